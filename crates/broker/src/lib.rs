@@ -25,5 +25,5 @@ pub use counters::{Counter, Counters};
 pub use delivery::Delivery;
 pub use durable::Stage;
 pub use error::AttachError;
-pub use message::{Expiry, Message, is_socket, reserved};
+pub use message::{Expiry, Message, is_socket, recoverable_socket, reserved, transient_socket};
 pub use sys::{Reach, Teller};

@@ -73,8 +73,13 @@ mod tests {
 
     use super::*;
 
-    const OPTIONS: Options =
-        Options { qos: QoS::AtLeastOnce, no_local: false, retain_as_published: false, identifier: 0 };
+    const OPTIONS: Options = Options {
+        qos: QoS::AtLeastOnce,
+        no_local: false,
+        retain_as_published: false,
+        identifier: 0,
+        implied: false,
+    };
 
     fn picks(group: &mut Group, lengths: &[u64]) -> Option<u64> {
         let length = |session: u64| lengths.get(session as usize).copied().unwrap_or_default();

@@ -16,7 +16,7 @@ pub(crate) struct Interest {
     plain: FilterTrie<u64, Options>,
     /// Shared subscriptions with QoS 1 or 2.
     groups: OrdMap<TopicFilter, Group>,
-    /// Of the plain filters that more than one session wants with QoS 1 or 2: how many do.
+    /// Of the plain filters that more than one session needs a route for: how many do.
     crowds: OrdMap<TopicFilter, u32>,
     routes: Routes,
     version: u64,
@@ -43,9 +43,9 @@ impl Interest {
             Some(options) => self.plain.insert(filter, session, options),
             None => self.plain.remove(filter, &session),
         };
-        let was_queued = old.is_some_and(Options::is_queued);
-        let is_queued = options.is_some_and(Options::is_queued);
-        match (was_queued, is_queued) {
+        let was_routed = old.is_some_and(Options::is_routed);
+        let is_routed = options.is_some_and(Options::is_routed);
+        match (was_routed, is_routed) {
             (false, true) => self.join(filter),
             (true, false) => self.leave(filter),
             _ => {}

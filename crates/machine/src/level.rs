@@ -41,7 +41,8 @@ pub const BROUGHT: &[(Level, &str)] = &[
          published retained messages that made way, and which are newer: `Retain.remember`, `Message.version`; one time of day for all nodes: `Grant.now_ms`; who may do \
          what, and who may not connect: `SetAccess`; client ids with owners: `Claim.user`; requests between gateways: `Relay`; what \
          a will says that its client could not know before: `Release.last_words`; by which placement a node calls another: \
-         `RaftCall.placement`; when a forwarded message was published: `ForwardBatch.taken_ms`",
+         `RaftCall.placement`; when a forwarded message was published: `ForwardBatch.taken_ms`; sockets of Socket.IO \
+         that are found by their ids, without routes: `Subscription.implied`",
     ),
 ];
 
@@ -71,6 +72,9 @@ pub const RELAY: Level = 3;
 
 /// The level from which on a client's end may change what its will says.
 pub const LAST_WORDS: Level = 3;
+
+/// The level from which on every node finds a socket of Socket.IO by its id.
+pub const IMPLIED_ROUTES: Level = 3;
 
 /// The level from which on a node may keep its log where 0.1.0 does not look for it: no such node is in the cluster then.
 pub const LOG_APART: Level = 3;
@@ -177,6 +181,11 @@ impl ShardBatch {
                 message: Some(Message { version: 1.., .. }), ..
             }) => Some(REPLACED),
             shard_command::Command::Release(Release { last_words: Some(_), .. }) => Some(LAST_WORDS),
+            shard_command::Command::Subscribe(subscribe)
+                if subscribe.subscriptions.iter().any(|subscription| subscription.implied) =>
+            {
+                Some(IMPLIED_ROUTES)
+            }
             _ => Some(1),
         };
         self.commands.iter().try_fold(1, |most, command| Some(needs(command)?.max(most)))

@@ -130,7 +130,7 @@ impl Shard {
             let Some(session) = self.session_mut(number) else { break };
             let existed = session.subscriptions.insert(filter.clone(), options).is_some();
             self.interest.set(&filter, number, Some(options), true);
-            let since = if options.is_queued() { self.interest.since(&filter) } else { 0 };
+            let since = if options.is_routed() { self.interest.since(&filter) } else { 0 };
             lines.push(SubscribedLine { existed, since });
         }
         if let Some(session) = self.session_mut(number).filter(|_| subscribe.replay) {

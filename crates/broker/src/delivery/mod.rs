@@ -3,6 +3,7 @@
 //! Knows no publishers and no connections. Start at [`LocalSessions`].
 
 mod bundle;
+mod implied;
 mod left_behind;
 mod local;
 mod mailbox;
@@ -12,6 +13,7 @@ mod subscriptions;
 mod targets;
 
 pub(crate) use self::bundle::{Bundle, Receivers};
+pub(crate) use self::implied::is_implied;
 pub(crate) use self::left_behind::LeftBehind;
 pub(crate) use self::local::LocalSessions;
 pub use self::mailbox::Delivery;

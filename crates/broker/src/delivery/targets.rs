@@ -13,6 +13,7 @@ use zwerm_cluster::{Cluster, NodeId};
 use zwerm_routing::{Destination, Interest, Matches};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
+use super::implied::implied;
 use super::once::Once;
 use super::subscriptions::{SessionKey, Subscriber, Subscriptions};
 use crate::access::Rules;
@@ -205,6 +206,7 @@ impl Resolver {
         self.withhold(topic);
         if let Some(cluster) = &self.cluster {
             cluster.control.routes().matches(topic, &mut self.routes);
+            self.routes.plain.extend(implied(cluster, topic).map(|to| (to, Interest::of(1))));
         }
         let (nodes, shards) = self.elsewhere();
         let local = self.copies();

@@ -4,6 +4,7 @@
 
 mod delayed;
 mod reserved;
+mod sockets;
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,8 +19,10 @@ use zwerm_machine::records::{self, Delay, Enqueue, Retain};
 use zwerm_wire::{MessageProperties, Protocol, Publish, PublishFrame, QoS, SolePublish, TopicName};
 
 pub(crate) use self::delayed::{Delayed, Malformed};
+pub use self::reserved::reserved;
 pub(crate) use self::reserved::{SYS, is_from_sockets, is_sys};
-pub use self::reserved::{is_socket, reserved};
+pub(crate) use self::sockets::Addressee;
+pub use self::sockets::{is_socket, recoverable_socket, transient_socket};
 
 /// Longer than any connection is behind with reading its clock.
 const LONG_DEAD: Duration = Duration::from_secs(60);

@@ -5,14 +5,10 @@
 //! `$io/<namespace>/from/` is what sockets of Socket.IO have sent: whoever reads it can believe who it was. Start at
 //! [`reserved`].
 
+use super::sockets::{below_namespace, is_socket};
+
 /// The first level of the broker's own topics.
 pub(crate) const SYS: &str = "$SYS";
-
-/// What the topics of Socket.IO begin with.
-const SOCKETS: &str = "$io/";
-
-/// Characters of the id of a socket.
-const SOCKET_ID: usize = 22;
 
 /// Whether a topic or filter is of `$SYS`.
 pub(crate) fn is_sys(text: &str) -> bool {
@@ -38,18 +34,9 @@ fn reserved_root(client_id: &str, topic: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether a client id is one that only sockets of Socket.IO have: `~t` or `~r`, and 20 letters, digits, `-` and `_`.
-#[must_use]
-pub fn is_socket(client_id: &str) -> bool {
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let rest = client_id.strip_prefix("~t").or_else(|| client_id.strip_prefix("~r"));
-    client_id.len() == SOCKET_ID && rest.is_some_and(|rest| rest.bytes().all(is_letter))
-}
-
 /// Whether sockets alone publish there.
 pub(crate) fn is_from_sockets(topic: &str) -> bool {
-    let rest = topic.strip_prefix(SOCKETS).and_then(|rest| rest.split_once('/'));
-    rest.is_some_and(|(_, rest)| rest == "from" || rest.starts_with("from/"))
+    below_namespace(topic).is_some_and(|rest| rest == "from" || rest.starts_with("from/"))
 }
 
 fn is_state_of_bridge(topic: &str) -> bool {
@@ -107,10 +94,5 @@ mod tests {
             assert_eq!(reserved(SOCKET, topic), None, "{topic}");
         }
         assert!(reserved(SOCKET, "$SYS/broker/uptime").is_some());
-        for (id, expected) in
-            [(SOCKET, true), (&SOCKET[1..], false), ("~t", false), ("~xAAAAAAAAAAA123456-_z", false)]
-        {
-            assert_eq!(is_socket(id), expected);
-        }
     }
 }

@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use zwerm_cluster::{Cluster, Routed, Tasks};
 use zwerm_machine::records::{self, EndReplay, Subscription};
+use zwerm_routing::{Destination, Interest};
 use zwerm_wire::{
     QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscribeOptions, TopicFilter,
 };
@@ -23,7 +24,7 @@ use super::exclusive::holder;
 use super::replay::{Begun, Budget, Head, Replay, Retained, wants_replay};
 use super::revoked::{revoked, take_back};
 use crate::access::Rules;
-use crate::delivery::{Mailbox, SessionKey, Subscriber, Subscriptions};
+use crate::delivery::{Mailbox, SessionKey, Subscriber, Subscriptions, is_implied};
 use crate::publish::Floor;
 
 /// How long a session that is continued waits for its routes for QoS 0.
@@ -37,6 +38,10 @@ pub(crate) async fn route(
 ) -> Option<Routed> {
     let permit = cluster.routes.permit().await?;
     let send = |interest| permit.set(filter.clone(), interest);
+    if is_implied(cluster, filter, Destination::Node(cluster.own.id)) {
+        // No command, but the answer waits until every node knows that this one is up.
+        return Some(send(Interest::NONE));
+    }
     Some(subscriptions.with_interest(filter, send))
 }
 
@@ -156,10 +161,12 @@ impl Subscribing {
     async fn subscribe_durable(self, lines: Vec<Line>, floor: Floor) -> Vec<ReasonCode> {
         let (client_id, epoch) = (self.client_id().to_string(), self.epoch);
         let replay = lines.iter().any(|line| line.begun.is_some());
+        let shard = self.cluster.shard_of(&client_id).map(Destination::Shard);
+        let implied = |filter| shard.is_some_and(|shard| is_implied(&self.cluster, filter, shard));
         let subscribe = records::Subscribe {
             client_id: client_id.clone(),
             epoch,
-            subscriptions: lines.iter().map(Line::record).collect(),
+            subscriptions: lines.iter().map(|line| line.record(implied(&line.filter.filter))).collect(),
             replay,
         };
         let subscribed = match self.cluster.shards.subscribe(subscribe).await {
@@ -290,7 +297,7 @@ impl Subscribing {
 }
 
 impl Line {
-    fn record(&self) -> Subscription {
+    fn record(&self, implied: bool) -> Subscription {
         let options = &self.filter.options;
         Subscription {
             filter: self.filter.filter.to_string(),
@@ -299,6 +306,7 @@ impl Line {
             retain_as_published: options.retain_as_published,
             identifier: self.subscriber.subscription_id.map_or(0, std::num::NonZeroU32::get),
             since: 0,
+            implied,
         }
     }
 }

@@ -22,6 +22,7 @@ mod delayed;
 mod delivery;
 mod durable;
 mod exclusive;
+mod implied;
 mod leases;
 mod owners;
 mod retained;

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use zwerm_cluster::MovedConnection;
 use zwerm_socketio::engine::Revision;
 use zwerm_socketio::packet::Namespace;
@@ -15,9 +13,6 @@ use crate::engineio::{Introduction, Make};
 
 /// The namespace where clients are clients of MQTT.
 pub(super) const MQTT: &str = "/mqtt";
-
-/// Characters of chance in the id of a socket, behind the node's.
-const CHANCE: usize = 9;
 
 /// Makes clients.
 #[derive(Debug, Clone)]
@@ -54,13 +49,6 @@ impl Door {
         let can = can && introduction.revision == Revision::Four;
         if can { self.config.recovery.min(self.shared.limits.session_expiry_maximum) } else { 0 }
     }
-}
-
-/// The id of a socket that is gone with its connection.
-pub(super) fn transient_id(node: u64) -> String {
-    let node = URL_SAFE_NO_PAD.encode(node.to_be_bytes());
-    let chance = URL_SAFE_NO_PAD.encode(rand::random::<[u8; CHANCE]>());
-    format!("~t{node}{}", chance.get(..CHANCE).unwrap_or_default())
 }
 
 impl Make for Arc<Door> {

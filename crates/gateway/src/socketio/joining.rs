@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout};
 use zwerm_auth::token::is_token;
-use zwerm_broker::{AttachError, Attached, Delivery, Detach, Identity};
+use zwerm_broker::{AttachError, Attached, Delivery, Detach, Identity, transient_socket};
 use zwerm_socketio::engine::Revision;
 use zwerm_socketio::event::Place;
 use zwerm_socketio::packet::{Namespace, quoted};
@@ -20,7 +20,7 @@ use zwerm_wire::{
 };
 
 use super::command::{is_personal, listen_alone};
-use super::door::{Door, MQTT, transient_id};
+use super::door::{Door, MQTT};
 use super::recovery::{Recovery, new_pid, socket_id};
 use super::saying::Saying;
 use super::socket::Socket;
@@ -271,7 +271,10 @@ impl Entering {
     fn connect(&self, pid: Option<&str>, is_new: bool) -> (String, Connect) {
         let (user, node) =
             (self.user.as_deref().unwrap_or_default(), self.door.shared.broker.cluster().own.id);
-        let id = pid.map_or_else(|| transient_id(node), |pid| socket_id(pid, &self.namespace, user));
+        let id = pid.map_or_else(
+            || transient_socket(node, rand::random()),
+            |pid| socket_id(pid, &self.namespace, user),
+        );
         let seconds = pid.map(|_| self.seconds);
         let connect = entering((&self.place, &id), is_new, seconds);
         (id, connect)

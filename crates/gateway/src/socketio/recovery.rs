@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
+use zwerm_broker::recoverable_socket;
 use zwerm_socketio::engine::Engine;
 use zwerm_socketio::packet::Namespace;
 use zwerm_wire::PacketId;
@@ -34,8 +35,7 @@ pub(super) fn socket_id(pid: &str, namespace: &Namespace, user: &str) -> String 
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    let text = URL_SAFE_NO_PAD.encode(hash.finalize());
-    format!("~r{}", text.get(..20).unwrap_or_default())
+    recoverable_socket(&hash.finalize().into())
 }
 
 /// How far a client is with the events of its queue.

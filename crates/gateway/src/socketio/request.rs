@@ -11,14 +11,13 @@ use bytestring::ByteString;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
-use zwerm_broker::{Attachment, Broker, Detach, Grant, Identity};
+use zwerm_broker::{Attachment, Broker, Detach, Grant, Identity, transient_socket};
 use zwerm_socketio::event::{Arguments, Deed, Meaning, Place, Request, Wrong};
 use zwerm_socketio::packet::{Namespace, quoted};
 use zwerm_wire::{Publish, QoS, ReasonCode, TopicName};
 
 use super::command::listen_alone;
 use super::directory::{Directory, Wanted, shown};
-use super::door::transient_id;
 use super::joining::{connect, line};
 use super::saying::{Saying, arguments_of};
 use super::socket::settle;
@@ -174,9 +173,9 @@ struct Asking {
 }
 
 impl Asking {
-    /// One that hears no answers: every node would have to learn where they go.
+    /// One that hears no answers.
     async fn attach(broker: &Broker, place: &Place, identity: Identity) -> Option<Self> {
-        let id = transient_id(broker.cluster().own.id);
+        let id = transient_socket(broker.cluster().own.id, rand::random());
         let attached = broker.attach(&connect(id.clone()), identity).await.ok()?;
         Some(Self { place: place.clone(), id: id.into(), attachment: attached.attachment })
     }

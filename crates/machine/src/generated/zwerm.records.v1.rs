@@ -681,6 +681,9 @@ pub struct Subscription {
     /// Told of a resumed session: the version of the shard's routes that a publisher must know to reach it; 0: none.
     #[prost(uint64, tag = "6")]
     pub since: u64,
+    /// Every topic that matches names this shard, so it makes no route. Not of shared subscriptions. From feature level 3 on.
+    #[prost(bool, tag = "7")]
+    pub implied: bool,
 }
 /// A durable session subscribes. Ignored unless the epoch is the current one.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -67,6 +67,8 @@ pub struct Options {
     pub retain_as_published: bool,
     /// Of 5.0; 0 is none.
     pub identifier: u32,
+    /// Publishers know this shard from the topic, without a route.
+    pub implied: bool,
 }
 
 /// A message in the queue of a session.
@@ -138,7 +140,7 @@ impl Session {
     /// What the next owner needs to know; `since` is how old the route of a filter is.
     pub(crate) fn resumed(&self, since: impl Fn(&TopicFilter) -> u64) -> Resumed {
         let subscription = |(filter, options): (&TopicFilter, &Options)| Subscription {
-            since: if options.is_queued() { since(filter) } else { 0 },
+            since: if options.is_routed() { since(filter) } else { 0 },
             ..options.record(filter)
         };
         Resumed {
@@ -236,6 +238,11 @@ impl Options {
         self.qos != QoS::AtMostOnce
     }
 
+    /// Publishers have to be told of it.
+    pub(crate) fn is_routed(self) -> bool {
+        self.is_queued() && !self.implied
+    }
+
     pub(crate) fn record(self, filter: &TopicFilter) -> Subscription {
         Subscription {
             filter: filter.as_str().to_owned(),
@@ -244,17 +251,22 @@ impl Options {
             retain_as_published: self.retain_as_published,
             identifier: self.identifier,
             since: 0,
+            implied: self.implied,
         }
     }
 
     /// `None` if no SUBSCRIBE could have made it.
     pub(crate) fn restore(record: &Subscription) -> Option<(TopicFilter, Self)> {
         let filter = TopicFilter::new(record.filter.as_str()).ok()?;
+        if record.implied && filter.is_shared() {
+            return None;
+        }
         let options = Self {
             qos: crate::message::qos_of(record.qos).ok()?,
             no_local: record.no_local,
             retain_as_published: record.retain_as_published,
             identifier: record.identifier,
+            implied: record.implied,
         };
         Some((filter, options))
     }

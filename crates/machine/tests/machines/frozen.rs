@@ -249,7 +249,7 @@ fn full_subscribe(epoch: u64) -> Subscribe {
         no_local: true,
         retain_as_published: true,
         identifier,
-        since: 0,
+        ..Subscription::default()
     };
     let subscriptions = vec![subscription("sensors/#", 2, 7), subscription("$share/g/#", 1, 0)];
     Subscribe { client_id: "client".into(), epoch, subscriptions, replay: true }

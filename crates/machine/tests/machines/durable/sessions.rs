@@ -251,3 +251,24 @@ fn whoever_has_something_new_or_a_new_owner_is_touched() {
     let lost = Command::OwnerLost(OwnerLost { node: 1, incarnation: 1 });
     assert_eq!(touched(&mut shard, &|shard| shard.does(NOW, lost.clone())), ["one", "two"]);
 }
+
+#[test]
+fn an_implied_subscription_queues_without_a_route_and_leaves_that_of_another_alone() {
+    let mut shard = Replica::new();
+    let implied = [Subscription { implied: true, ..to("a", 1) }];
+    let epoch = shard.joins(&claim_of("c"), &implied);
+    let mut shard = shard.restored();
+    assert_eq!((shard.routes_version(), shard.publishes("a", "1")), (0, (1, 0)));
+
+    let other = shard.joins(&claim_of("d"), &[to("a", 1)]);
+    assert_eq!(shard.subscribes("c", epoch, &implied), [SubscribedLine { existed: true, since: 0 }]);
+    assert_eq!(route(&shard, "a"), Some((1, 0, 1)));
+    // As when the level has risen.
+    shard.subscribes("d", other, &implied);
+    assert_eq!((route(&shard, "a"), shard.publishes("a", "2")), (None, (2, 0)));
+
+    let shared = subscribe("c", epoch, &[Subscription { implied: true, ..to("$share/g/a", 1) }]);
+    assert!(matches!(shard.reply(NOW, shared), Reply::Ignored(_)));
+    let commands = vec![ShardCommand { command: Some(subscribe("c", epoch, &implied)), at_ms: NOW }];
+    assert_eq!(ShardBatch { commands, ..ShardBatch::default() }.needs(), Some(3));
+}

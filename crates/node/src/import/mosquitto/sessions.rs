@@ -250,7 +250,7 @@ impl Moving {
                 no_local,
                 retain_as_published,
                 identifier,
-                since: 0,
+                ..Subscription::default()
             });
         }
         if self.holds_unasked(&filters, queue) {
