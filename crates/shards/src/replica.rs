@@ -189,10 +189,9 @@ impl ShardReplica {
         self.engine.commit(batch)
     }
 
-    /// Whether messages may stay in memory until a batch is answered, or longer. Not while a backup reads what was there, and
-    /// not when there is room to be given back on the disk.
+    /// Whether messages may stay in memory until a batch is answered, or longer. Not while a backup reads what was there.
     fn may_wait(&self) -> bool {
-        self.may_wait > 0 && !self.log.has_deletions() && self.view.pin.is_idle()
+        self.may_wait > 0 && self.view.pin.is_idle()
     }
 
     fn commit(&mut self) {
@@ -202,7 +201,19 @@ impl ShardReplica {
             self.view.pin.release().into_iter().for_each(|number| self.log.forget(number));
         }
         let machine = &self.machine;
-        if let Err(error) = self.log.commit(|number| number < kept_below || machine.names_message(number)) {
+        let written = self.log.commit(|number| number < kept_below || machine.names_message(number));
+        self.check(written);
+    }
+
+    /// Gives room back at once: there may be no commit for long.
+    fn free(&mut self) {
+        let (machine, kept_below) = (&self.machine, self.kept_below.unwrap_or_default());
+        let freed = self.log.free(|number| number < kept_below || machine.names_message(number));
+        self.check(freed);
+    }
+
+    fn check(&mut self, written: Result<(), StoreError>) {
+        if let Err(error) = written {
             tracing::error!(
                 group = self.group,
                 error = &error as &dyn std::error::Error,
@@ -237,8 +248,8 @@ impl Machine for ShardReplica {
     }
 
     fn applied(&mut self, index: u64) -> Result<(), String> {
-        if self.failed.is_none() && !self.may_wait() {
-            self.commit();
+        if self.failed.is_none() {
+            if self.may_wait() { self.free() } else { self.commit() }
         }
         self.is_between = true;
         if let Some(reason) = &self.failed {

@@ -1,13 +1,16 @@
 //! [`BySize`]: a database whose large values, written once and deleted once, lie in journals: it would write them several times.
 //!
-//! Messages are in the journal of the logs of Raft, which has their payloads already: so there is one copy for the log and all
-//! queues (`cuts.rs`). Chunks of snapshots are in one of their own: an append must not wait for them.
+//! * **The log's** has messages that were cut around their payloads. It has these already, so there is one copy for the log and all
+//!   queues (`cuts.rs`).
+//! * **The queues'** has other runs of messages. Among the entries of the log they would outlive half of each segment, and be
+//!   written a third time to free it.
+//! * **The snapshots'** has their chunks: an append must not wait for them.
 //!
 //! A power cut takes different amounts of them, so this is for key spaces only of which any version does, as long as it
 //! is there: messages (`message_log`), and chunks of snapshots, which nobody names before a sync. A key that is in a
 //! journal stays there when its value shrinks. Start at [`BySize::commit`](Engine::commit).
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,13 +22,40 @@ use crate::message_log::run::goes_on;
 use crate::{Batch, Engine, Journal, StoreError, SyncMode};
 
 /// Values from this size on are large. A journal has some 70 bytes of memory for each.
-pub(crate) const LARGE: usize = 4 << 10;
+const LARGE: usize = 512;
 
-/// A database, and who has its large values.
-pub(crate) struct BySize {
-    small: Arc<dyn Engine>,
-    /// By the prefixes of their keys, in order.
-    large: [(u8, Arc<Journal>); 2],
+/// One of the journals. Where two have a key the later one counts, and any counts before the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Home {
+    Chunks,
+    Queues,
+    Log,
+}
+
+impl Home {
+    const ALL: [Self; 3] = [Self::Chunks, Self::Queues, Self::Log];
+
+    /// Of the keys that it has for the database.
+    fn prefix(self) -> u8 {
+        match self {
+            Self::Chunks => RaftSnapshotChunk::PREFIX,
+            Self::Queues | Self::Log => ShardMessage::PREFIX,
+        }
+    }
+
+    /// Those that may have a key, in order.
+    fn of_key(key: &[u8]) -> impl DoubleEndedIterator<Item = Self> {
+        Self::ALL.into_iter().filter(|home| key.first() == Some(&home.prefix()))
+    }
+
+    /// Where a value belongs; `None`: in the database.
+    fn of_value(key: &[u8], value: &[u8]) -> Option<Self> {
+        if is_piece(key, value) {
+            Some(Self::Log)
+        } else {
+            Self::of_key(key).next().filter(|_| value.len() >= LARGE)
+        }
+    }
 }
 
 /// Whether it is a piece of a message that was cut, which a power cut must not part from the others.
@@ -33,43 +63,51 @@ fn is_piece(key: &[u8], value: &[u8]) -> bool {
     ShardMessage::parse(key).is_some_and(|key| key.chunk > 0 || goes_on(value))
 }
 
-impl BySize {
-    pub(crate) fn new(small: Arc<dyn Engine>, chunks: Journal, messages: Arc<Journal>) -> Self {
-        let large = [(RaftSnapshotChunk::PREFIX, Arc::new(chunks)), (ShardMessage::PREFIX, messages)];
-        Self { small, large }
-    }
+/// A database, and who has its large values.
+pub(crate) struct BySize {
+    pub(crate) small: Arc<dyn Engine>,
+    pub(crate) chunks: Journal,
+    pub(crate) queues: Journal,
+    pub(crate) log: Arc<Journal>,
+}
 
-    /// Who has the large values of a key space, by their number among all.
-    fn journal_of(&self, key: &[u8]) -> Option<(usize, &Journal)> {
-        let mut journals = self.large.iter().enumerate();
-        journals.find_map(|(at, (prefix, journal))| (key.first() == Some(prefix)).then_some((at, &**journal)))
+impl BySize {
+    fn journal(&self, home: Home) -> &Journal {
+        match home {
+            Home::Chunks => &self.chunks,
+            Home::Queues => &self.queues,
+            Home::Log => &self.log,
+        }
     }
 
     /// What a batch writes into the database, and into each journal.
-    fn split(&self, batch: Batch) -> Result<(Batch, [Batch; 2]), StoreError> {
-        let (mut small, mut large) = (Batch::new(), [Batch::new(), Batch::new()]);
-        // What a write of the same batch puts into a journal.
-        let mut put = HashSet::new();
+    fn split(&self, batch: Batch) -> Result<(Batch, [Batch; 3]), StoreError> {
+        let (mut small, mut large) = (Batch::new(), Home::ALL.map(|_| Batch::new()));
+        // Where writes of the same batch put a key.
+        let mut put: HashMap<Vec<u8>, [bool; 3]> = HashMap::new();
         for write in batch.into_writes() {
             let (Write::Put { key, .. } | Write::Delete { key }) = &write;
-            let Some((at, journal)) = self.journal_of(key) else {
-                small.push(write);
-                continue;
-            };
-            let (is_there, into) = (put.contains(key) || journal.contains(key), &mut large[at]);
-            match write {
-                Write::Put { key, value } if is_there || value.len() >= LARGE || is_piece(&key, &value) => {
-                    put.insert(key.clone());
-                    into.put(key, value);
-                }
-                Write::Delete { key } if is_there => {
-                    // After a restart both may have it.
-                    if self.small.get(&key)?.is_some() {
-                        small.delete(key.clone());
+            let was_put = put.get(key).copied().unwrap_or_default();
+            let homes =
+                Home::of_key(key).filter(|&home| was_put[home as usize] || self.journal(home).contains(key));
+            if let Write::Put { value, .. } = &write {
+                match homes.chain(Home::of_value(key, value)).max() {
+                    Some(home) => {
+                        put.entry(key.clone()).or_default()[home as usize] = true;
+                        large[home as usize].push(write);
                     }
-                    into.delete(key);
+                    None => small.push(write),
                 }
-                write => small.push(write),
+                continue;
+            }
+            // After a restart, or a copy from another node, several may have it.
+            let mut was_large = false;
+            for home in homes {
+                large[home as usize].push(write.clone());
+                was_large = true;
+            }
+            if !was_large || self.small.get(key)?.is_some() {
+                small.push(write);
             }
         }
         Ok((small, large))
@@ -77,18 +115,11 @@ impl BySize {
 
     /// Large values between two keys, not read yet.
     fn find(&self, from: &[u8], to: &[u8], limit: usize, reverse: bool) -> Vec<(Bytes, Value)> {
-        let mut found = Vec::new();
-        let mut add = |(prefix, journal): &(u8, Arc<Journal>)| {
-            let space = ([*prefix], [prefix + 1]);
-            let (from, to) = (from.max(&space.0), to.min(&space.1));
-            found.extend(journal.find(from, to, limit - found.len(), reverse));
-        };
-        if reverse {
-            self.large.iter().rev().for_each(&mut add);
-        } else {
-            self.large.iter().for_each(&mut add);
-        }
-        found
+        Home::ALL.into_iter().fold(Vec::new(), |found, home| {
+            let space = ([home.prefix()], [home.prefix() + 1]);
+            let more = self.journal(home).find(from.max(&space.0), to.min(&space.1), limit, reverse);
+            merge(found, more, limit, reverse).collect()
+        })
     }
 }
 
@@ -123,8 +154,8 @@ fn merge<T>(
 
 impl Engine for BySize {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let large = self.journal_of(key).map(|(_, journal)| journal.get(key)).transpose()?.flatten();
-        if large.is_some() { Ok(large) } else { self.small.get(key) }
+        let large = Home::of_key(key).rev().find_map(|home| self.journal(home).get(key).transpose());
+        large.map_or_else(|| self.small.get(key), |value| value.map(Some))
     }
 
     fn scan(
@@ -153,14 +184,14 @@ impl Engine for BySize {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
         batch.check()?;
         let (small, large) = self.split(batch)?;
-        for ((_, journal), large) in self.large.iter().zip(large) {
-            journal.commit(large)?;
+        for (home, large) in Home::ALL.into_iter().zip(large) {
+            self.journal(home).commit(large)?;
         }
         if small.is_empty() { Ok(()) } else { self.small.commit(small) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.large.iter().try_for_each(|(_, journal)| journal.sync())?;
+        Home::ALL.into_iter().try_for_each(|home| self.journal(home).sync())?;
         self.small.sync()
     }
 
@@ -169,13 +200,12 @@ impl Engine for BySize {
     }
 
     fn keeps_one_copy(&self) -> bool {
-        self.large.iter().all(|(_, journal)| journal.keeps_one_copy())
+        self.log.keeps_one_copy()
     }
 
     fn size_on_disk(&self) -> Result<u64, StoreError> {
         // The log counts its own.
-        let [(_, chunks), _] = &self.large;
-        Ok(self.small.size_on_disk()? + chunks.size_on_disk()?)
+        Ok(self.small.size_on_disk()? + self.chunks.size_on_disk()? + self.queues.size_on_disk()?)
     }
 }
 
@@ -188,7 +218,8 @@ mod tests {
     fn engine() -> BySize {
         let config = JournalConfig { segment_bytes: 100_000, ..JournalConfig::new(1, SyncMode::Fsync) };
         let journal = || Journal::create(Arc::new(MemoryDisk::new()), config).unwrap();
-        BySize::new(Arc::new(MemoryEngine::new()), journal(), Arc::new(journal()))
+        let small = Arc::new(MemoryEngine::new());
+        BySize { small, chunks: journal(), queues: journal(), log: Arc::new(journal()) }
     }
 
     fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {
@@ -251,8 +282,25 @@ mod tests {
         batch.put(key(1), vec![1; 5]);
         engine.commit(batch).unwrap();
         // In one frame of the journal.
-        assert_eq!(engine.large[1].1.keys(&[], &[0xff], 9).unwrap(), [key(0), key(1)]);
+        assert_eq!(engine.log.keys(&[], &[0xff], 9).unwrap(), [key(0), key(1)]);
         assert!(engine.small.keys(&[], &[0xff], 9).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_message_that_came_whole_and_is_cut_here_is_read_as_it_was_written_last() {
+        let (engine, key) = (engine(), ShardMessage::key(MessageKey { group: 1, number: 7, chunk: 0 }));
+        let (whole, piece) = (vec![0; 9_000], vec![1; 20]);
+        for value in [&whole, &piece, &whole] {
+            put(&engine, &key, value);
+            assert_eq!(engine.get(&key).unwrap().unwrap(), *value);
+            let found = engine.scan(&key, &[0xff], 9, true).unwrap();
+            assert_eq!(found, [(key.clone().into(), value.clone().into())]);
+        }
+        assert!(engine.queues.contains(&key) && engine.log.contains(&key));
+        let mut batch = Batch::new();
+        batch.delete(key.clone());
+        engine.commit(batch).unwrap();
+        assert_eq!(engine.get(&key).unwrap(), None);
     }
 
     #[test]

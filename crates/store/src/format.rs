@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | first: Raft votes, logs and snapshots |
 //! | 2 | after 0.1.0 | votes and logs are in files of their own ([`Journal`](crate::Journal)) |
+//! | 3 | after 0.1.0 | so are the messages of queues |
 //!
 //! Each record has a version of its own as well (`zwerm-raft`'s `record`); this number changes when an older
 //! release would misread or damage the data.
@@ -15,8 +16,10 @@ use crate::{Batch, Engine, StoreError};
 const FIRST: u32 = 1;
 /// From this version on the log is not in the database.
 pub(crate) const LOG_APART: u32 = 2;
+/// From this version on queues have a journal.
+pub(crate) const QUEUES_APART: u32 = 3;
 /// The newest version that this release can read.
-pub const CURRENT: u32 = LOG_APART;
+pub const CURRENT: u32 = QUEUES_APART;
 
 /// Checks the version of the data and writes the first one into an empty database. Returns the version found.
 ///
@@ -68,7 +71,7 @@ mod tests {
         let error = check(&with_format(&[0, 0, 0, 9])).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the data has format 9, this release reads up to 2: start a newer release"
+            "the data has format 9, this release reads up to 3: start a newer release"
         );
     }
 

@@ -53,13 +53,23 @@ pub struct JournalConfig {
     pub sums_up: bool,
     /// Values from this size on are kept once when several keys get the same within a short while; `None`: each by itself.
     pub one_copy_from: Option<usize>,
+    /// Megabytes come between two syncs. Then the disk is asked to take them meanwhile, so that the sync at the end of a segment
+    /// keeps nobody waiting, and no file is kept to be written over.
+    pub is_synced_seldom: bool,
 }
 
 impl JournalConfig {
     /// As nodes have it.
     #[must_use]
     pub fn new(mark: u64, mode: SyncMode) -> Self {
-        Self { mark, mode, segment_bytes: SEGMENT_BYTES, sums_up: false, one_copy_from: None }
+        Self {
+            mark,
+            mode,
+            segment_bytes: SEGMENT_BYTES,
+            sums_up: false,
+            one_copy_from: None,
+            is_synced_seldom: false,
+        }
     }
 }
 

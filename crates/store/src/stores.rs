@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::by_size::{BySize, LARGE};
-use crate::format::{self, LOG_APART};
+use crate::by_size::BySize;
+use crate::format::{self, LOG_APART, QUEUES_APART};
 use crate::keyspace::{Format, KeySpace, LogMark, RaftSnapshot, RaftVote, behind};
 use crate::{
     Batch, Engine, Journal, JournalConfig, SegmentDisk, SegmentFolder, SledEngine, StoreError, SyncMode,
@@ -17,6 +17,9 @@ use crate::{
 /// In the folder of the database.
 const LOG_FOLDER: &str = "log";
 const CHUNKS_FOLDER: &str = "snapshots";
+const QUEUES_FOLDER: &str = "queues";
+/// Values from this size on are worth the look whether they are there already.
+const ONE_COPY_FROM: usize = 4 << 10;
 /// Pairs moved at a time.
 const PAGE: usize = 64;
 /// Bytes written between two syncs, about: an engine must not be given gigabytes.
@@ -29,6 +32,8 @@ pub struct Files {
     pub log: Arc<dyn SegmentDisk>,
     /// Of chunks of snapshots.
     pub chunks: Arc<dyn SegmentDisk>,
+    /// Of the other messages of queues, but for the smallest.
+    pub queues: Arc<dyn SegmentDisk>,
 }
 
 impl std::fmt::Debug for Files {
@@ -72,9 +77,10 @@ impl Stores {
     ) -> Result<Self, StoreError> {
         let database = SledEngine::open(folder, cache_bytes, mode)?;
         let may_move = may_move(&database)?;
-        let log = Arc::new(SegmentFolder::open(&folder.join(LOG_FOLDER))?);
-        let chunks = Arc::new(SegmentFolder::open(&folder.join(CHUNKS_FOLDER))?);
-        Self::open(Arc::new(database), Files { log, chunks }, JournalConfig::new(mark, mode), may_move)
+        let open = |name| SegmentFolder::open(&folder.join(name)).map(Arc::new);
+        let files =
+            Files { log: open(LOG_FOLDER)?, chunks: open(CHUNKS_FOLDER)?, queues: open(QUEUES_FOLDER)? };
+        Self::open(Arc::new(database), files, JournalConfig::new(mark, mode), may_move)
     }
 
     fn is_one(&self) -> bool {
@@ -94,33 +100,38 @@ impl Stores {
         config: JournalConfig,
         may_move: bool,
     ) -> Result<Self, StoreError> {
-        let config = JournalConfig { sums_up: true, one_copy_from: Some(LARGE), ..config };
-        if format::check(state.as_ref())? < LOG_APART {
+        let config = JournalConfig { sums_up: true, one_copy_from: Some(ONE_COPY_FROM), ..config };
+        let format = format::check(state.as_ref())?;
+        if format < LOG_APART {
             if !may_move {
                 return Ok(Self::one(state));
             }
+            let create = |disk| Journal::create(Arc::clone(disk), config).map(drop);
             let moved = move_log(state.as_ref(), Arc::clone(&files.log), config);
             if let Err(error) =
-                moved.and_then(|()| Journal::create(Arc::clone(&files.chunks), config).map(drop))
+                moved.and_then(|()| create(&files.chunks)).and_then(|()| create(&files.queues))
             {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "the log stays in the database: it needs as much room again on the disk to be moved; the next start tries again"
                 );
-                [&files.log, &files.chunks].into_iter().try_for_each(|disk| empty(disk.as_ref()))?;
+                for disk in [files.log, files.chunks, files.queues] {
+                    empty(disk.as_ref())?;
+                }
                 return Ok(Self::one(state));
             }
-            let mut batch = Batch::new();
-            batch.put(LogMark::key(()), config.mark.to_be_bytes().to_vec());
-            batch.put(Format::key(()), LOG_APART.to_be_bytes().to_vec());
-            state.commit(batch)?;
-            state.sync()?;
+            switch(state.as_ref(), config.mark)?;
         }
         let config = JournalConfig { mark: mark_of(state.as_ref())?, ..config };
         let log = Arc::new(Journal::open(files.log, config)?);
         delete_moved(state.as_ref())?;
-        let chunks = Journal::open(files.chunks, config)?;
-        Ok(Self { state: Arc::new(BySize::new(state, chunks, Arc::clone(&log))), log })
+        if format == LOG_APART {
+            Journal::create(Arc::clone(&files.queues), config)?;
+            switch(state.as_ref(), config.mark)?;
+        }
+        let config = JournalConfig { is_synced_seldom: true, ..config };
+        let (chunks, queues) = (Journal::open(files.chunks, config)?, Journal::open(files.queues, config)?);
+        Ok(Self { state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log) }), log })
     }
 
     /// Bytes of both.
@@ -131,6 +142,15 @@ impl Stores {
         let log = if self.is_one() { 0 } else { self.log.size_on_disk()? };
         Ok(self.state.size_on_disk()? + log)
     }
+}
+
+/// From here on the journals with this mark belong to the database.
+fn switch(state: &dyn Engine, mark: u64) -> Result<(), StoreError> {
+    let mut batch = Batch::new();
+    batch.put(LogMark::key(()), mark.to_be_bytes().to_vec());
+    batch.put(Format::key(()), QUEUES_APART.to_be_bytes().to_vec());
+    state.commit(batch)?;
+    state.sync()
 }
 
 fn mark_of(state: &dyn Engine) -> Result<u64, StoreError> {
@@ -208,11 +228,11 @@ mod tests {
 
     fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_move: bool) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
-        let files = Files { log: disk.0.clone(), chunks: disk.1.clone() };
+        let files = Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone() };
         Stores::open(Arc::<MemoryEngine>::clone(state), files, config, may_move)
     }
 
-    type Disks = (Arc<MemoryDisk>, Arc<MemoryDisk>);
+    type Disks = (Arc<MemoryDisk>, Arc<MemoryDisk>, Arc<MemoryDisk>);
 
     /// As an older release left it.
     fn old() -> (Arc<MemoryEngine>, Vec<(Bytes, Bytes)>) {
@@ -280,6 +300,41 @@ mod tests {
     }
 
     #[test]
+    fn small_messages_that_wait_keep_nothing_of_the_log_and_their_room_is_given_back_as_they_go() {
+        let (state, disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+        let stores = open(&state, &disk, true).unwrap();
+        let (mut queue, log) = (MessageLog::new(1, Arc::clone(&stores.state)), disk.0.bytes());
+        for number in 1..=1_000 {
+            queue.store([(number, vec![7; 1_000].into())]);
+            queue.commit(|_| true).unwrap();
+        }
+        let full = disk.2.bytes();
+        assert!(full > 1_000_000 && disk.0.bytes() == log && state.size_on_disk().unwrap() < 1_000);
+        for taken in [250, 500] {
+            (taken - 249..=taken).for_each(|number| queue.forget(number));
+            queue.free(|number| number > taken).unwrap();
+        }
+        assert!(disk.2.bytes() < full * 6 / 10, "{} of {full}", disk.2.bytes());
+    }
+
+    #[test]
+    fn format_2_gets_files_for_queues_and_from_then_on_they_are_missed() {
+        let (state, mut disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+        let mut queue = MessageLog::new(1, open(&state, &disk, true).unwrap().log);
+        let message = Bytes::from(vec![7; 5_000]);
+        queue.store([(1, message.clone())]);
+        queue.commit(|_| true).unwrap();
+        let mut batch = Batch::new();
+        batch.put(Format::key(()), LOG_APART.to_be_bytes().to_vec());
+        state.commit(batch).unwrap();
+        disk.2 = Arc::default();
+        let queue = MessageLog::new(1, open(&state, &disk, true).unwrap().state);
+        assert_eq!(queue.reader().read(&[1]).unwrap(), [Some(message)]);
+        disk.2 = Arc::default();
+        assert!(matches!(open(&state, &disk, true), Err(StoreError::Damaged(_))));
+    }
+
+    #[test]
     fn a_log_moves_when_it_may_and_is_deleted_where_it_was() {
         let ((state, log), disk) = (old(), Disks::default());
         let stores = open(&state, &disk, false).unwrap();
@@ -304,6 +359,7 @@ mod tests {
                 state.crash_keeping(if kept { usize::MAX } else { 0 });
                 disk.0.crash(|| kept);
                 disk.1.crash(|| kept);
+                disk.2.crash(|| kept);
                 assert_eq!(log_of(open(&state, &disk, true).unwrap().log.as_ref()), log, "cut at {point}");
                 assert_eq!(log_of(state.as_ref()), []);
                 if done {

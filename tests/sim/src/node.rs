@@ -51,10 +51,11 @@ pub(crate) struct Node {
     pub(crate) place: Place,
     size: u64,
     net: Net,
-    /// Its disk: the database, and the files of its log and of snapshots.
+    /// Its disk: the database, and the files of its log, of snapshots and of queues.
     engine: Arc<MemoryEngine>,
     log: Arc<MemoryDisk>,
     chunks: Arc<MemoryDisk>,
+    queues: Arc<MemoryDisk>,
     starts: u64,
     /// Web clients come.
     has_browsers: bool,
@@ -91,6 +92,7 @@ impl Node {
             engine: Arc::default(),
             log: Arc::default(),
             chunks: Arc::default(),
+            queues: Arc::default(),
             starts: 0,
             has_browsers,
             now_ms: Arc::default(),
@@ -125,7 +127,7 @@ impl Node {
         let dial = Arc::new(self.net.dialer(self.place));
         let log =
             JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::new(self.place, SyncMode::Fsync) };
-        let files = Files { log: self.log.clone(), chunks: self.chunks.clone() };
+        let files = Files { log: self.log.clone(), chunks: self.chunks.clone(), queues: self.queues.clone() };
         let stores = Stores::open(self.engine.clone(), files, log, true)?;
         let started = Arc::clone(&parts);
         let gateway = zwerm_gateway::Config {
@@ -214,7 +216,9 @@ impl Node {
         let unsynced = u64::try_from(self.engine.unsynced()).unwrap_or_default();
         let kept = dice.within(0..unsynced + 1);
         self.engine.crash_keeping(usize::try_from(kept).unwrap_or_default());
-        [&self.log, &self.chunks].into_iter().for_each(|files| files.crash(|| dice.within(0..2) == 1));
+        for files in [&self.log, &self.chunks, &self.queues] {
+            files.crash(|| dice.within(0..2) == 1);
+        }
     }
 
     /// Takes a connection of a web client. False: nobody listens.

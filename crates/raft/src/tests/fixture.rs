@@ -82,7 +82,7 @@ impl Machine for Ledger {
 /// What a node finds again when it restarts.
 #[derive(Clone)]
 pub(super) enum Disk {
-    Memory(Arc<MemoryEngine>, [Arc<MemoryDisk>; 2]),
+    Memory(Arc<MemoryEngine>, [Arc<MemoryDisk>; 3]),
     Sled(Arc<TempDir>),
 }
 
@@ -98,8 +98,8 @@ impl Disk {
     pub(super) fn open(&self) -> Stores {
         let config = JournalConfig { segment_bytes: 64 << 10, ..JournalConfig::new(7, SyncMode::Fsync) };
         let opened = match self {
-            Self::Memory(state, [log, chunks]) => {
-                let files = Files { log: log.clone(), chunks: chunks.clone() };
+            Self::Memory(state, [log, chunks, queues]) => {
+                let files = Files { log: log.clone(), chunks: chunks.clone(), queues: queues.clone() };
                 Stores::open(state.clone(), files, config, true)
             }
             Self::Sled(dir) => Stores::open_folder(dir.path(), 8 << 20, SyncMode::Fsync, 7, |_| Ok(true)),

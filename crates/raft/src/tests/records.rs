@@ -160,12 +160,18 @@ fn held(cluster: &Cluster) -> (usize, usize, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn what_the_disk_holds_follows_what_lives_and_not_what_was() {
+    // In the database, and in a journal: that gives room back by segments of 64 KiB.
+    disk_follows_what_lives(100, 20_000).await;
+    disk_follows_what_lives(1_000, 200_000).await;
+}
+
+async fn disk_follows_what_lives(size: u64, most: u64) {
     let config = Config { disk_work: DiskWork::Inline(Arc::new(|| Duration::ZERO)), ..small() };
     let cluster = start(1, config).await;
     let mut next = 0;
     for round in 1..=4_u64 {
         for _ in 0..200 {
-            cluster.propose(&store(4, 200)).await;
+            cluster.propose(&store(4, size)).await;
             // Ten messages live at any time.
             for number in (next..next + 4).filter_map(|number: u64| number.checked_sub(10)) {
                 cluster.propose(&forget(number)).await;
@@ -183,7 +189,7 @@ async fn what_the_disk_holds_follows_what_lives_and_not_what_was() {
         soon("the log is short", purged).await;
         let (records, log, bytes) = held(&cluster);
         assert!(records <= 10, "{records} records after {round} rounds");
-        assert!(bytes < 20_000, "{log} log records, {bytes} bytes after {round} rounds");
+        assert!(bytes < most, "{log} log records, {bytes} bytes after {round} rounds");
     }
     cluster.shutdown().await;
 }

@@ -18,7 +18,7 @@ use super::message::QueuedMessage;
 use crate::replica::ShardView;
 
 /// Messages and bytes loaded at a time.
-const LOAD: usize = 128;
+const LOAD: usize = 256;
 const LOAD_BYTES: usize = 256 << 10;
 /// Bytes given by one read, about.
 const READ_BYTES: usize = 1 << 20;
@@ -42,6 +42,15 @@ fn standing(state: &Shard, client_id: &str, epoch: u64) -> Standing {
         Some(owner) if owner > epoch => Standing::Lost,
         _ => Standing::Before,
     }
+}
+
+/// Why a read gave less than the queue has.
+#[derive(Debug, Clone, Copy)]
+enum Short {
+    /// It gave enough bytes for once.
+    Enough,
+    /// The message at this position is not in memory.
+    Missing(u64),
 }
 
 /// What was loaded and not read yet.
@@ -94,30 +103,30 @@ impl LocalReader {
         }
         let queued: Vec<Queued> = state.queue(&self.client_id, after).take(max).collect();
         let is_whole = queued.len() == max;
-        let missing = self.give(queued, into);
-        match missing {
-            Some(missing) if !missing.is_empty() => self.load(missing, applied),
-            Some(_) => self.interest.wake(),
+        match self.give(queued, into) {
+            Some(Short::Missing(position)) => {
+                // More than was asked for: a client with a small window would have each run read several times.
+                let ahead = state.queue(&self.client_id, position - 1).take(LOAD);
+                self.load(ahead.map(|queued| queued.message), applied);
+            }
+            Some(Short::Enough) => self.interest.wake(),
             None if is_whole => self.interest.disarm(),
             None => {}
         }
         true
     }
 
-    /// Gives what is in memory, up to the first message that is not: returns the numbers from there on, `None` if
-    /// there are none, an empty list if it stopped for the bytes it gave.
-    fn give(&self, queued: Vec<Queued>, into: &mut Vec<QueuedMessage>) -> Option<Vec<u64>> {
+    /// Gives what is in memory, up to the first message that is not.
+    fn give(&self, queued: Vec<Queued>, into: &mut Vec<QueuedMessage>) -> Option<Short> {
         let recent = self.view.messages().recent(queued.iter().map(|queued| &queued.message));
         let mut loaded = self.loaded.lock();
         let mut bytes = 0;
-        let mut rest = queued.into_iter().zip(recent);
-        while let Some((queued, recent)) = rest.next() {
+        for (queued, recent) in queued.into_iter().zip(recent) {
             if bytes > READ_BYTES {
-                return Some(Vec::new());
+                return Some(Short::Enough);
             }
             let Some(message) = recent.or_else(|| loaded.messages.remove(&queued.message)) else {
-                let numbers = std::iter::once(queued).chain(rest.map(|(queued, _)| queued));
-                return Some(numbers.map(|queued| queued.message).take(LOAD).collect());
+                return Some(Short::Missing(queued.position));
             };
             bytes += message.payload.len();
             into.push(QueuedMessage::new(queued, message));
@@ -127,12 +136,12 @@ impl LocalReader {
 
     /// Loads messages beside the reader and wakes it. What the view names and the disk does not have was
     /// acknowledged since: the view is about to change, and that is waited for.
-    fn load(&self, numbers: Vec<u64>, mut applied: tokio::sync::watch::Receiver<u64>) {
+    fn load(&self, numbers: impl Iterator<Item = u64>, mut applied: tokio::sync::watch::Receiver<u64>) {
         if std::mem::replace(&mut self.loaded.lock().loading, true) {
             return;
         }
         let (messages, loaded) = (Arc::clone(self.view.messages()), Arc::clone(&self.loaded));
-        let wake = self.interest.waker();
+        let (numbers, wake) = (numbers.collect::<Vec<_>>(), self.interest.waker());
         self.tasks.spawn(async move {
             let first = numbers.first().copied();
             let found = messages.load(numbers, LOAD_BYTES).await;

@@ -18,8 +18,6 @@ use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
 const RECENT_BYTES: usize = 2 << 20;
 /// What a message in memory costs beyond its bytes, about.
 pub(crate) const OVERHEAD: usize = 256;
-/// Messages read from disk at a time, at most.
-const STEP: usize = 64;
 
 /// Messages with their numbers.
 type Numbered = Vec<(u64, Arc<Message>)>;
@@ -135,21 +133,15 @@ impl MessageStore {
     }
 }
 
-fn read(disk: &MessageReader, mut numbers: &[u64], bytes: usize) -> Result<Vec<(u64, Bytes)>, StoreError> {
+fn read(disk: &MessageReader, numbers: &[u64], bytes: usize) -> Result<Vec<(u64, Bytes)>, StoreError> {
     let (mut found, mut read) = (Vec::new(), 0);
-    let mut step = 1;
-    while !numbers.is_empty() && read < bytes {
-        let (now, rest) = numbers.split_at(step.min(numbers.len()));
-        for (number, record) in now.iter().zip(disk.read(now)?) {
-            if let Some(record) = record {
-                read += OVERHEAD + record.len();
-                found.push((*number, record));
-            }
+    for (number, record) in numbers.iter().zip(disk.one_by_one(numbers)) {
+        let Some(record) = record? else { continue };
+        read += OVERHEAD + record.len();
+        found.push((*number, record));
+        if read >= bytes {
+            break;
         }
-        numbers = rest;
-        // Twice as many each time, while they are small: how large they are is known only then.
-        let average = (read / found.len().max(1)).max(1);
-        step = (2 * step).min(STEP).min(bytes.saturating_sub(read) / average + 1);
     }
     Ok(found)
 }

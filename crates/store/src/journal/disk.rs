@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +52,9 @@ pub trait SegmentFile: Send + Sync {
     /// # Errors
     /// The disk refuses or is full: some of the bytes may have been written.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Asks the disk to begin with bytes that were written. Waits for nothing and promises nothing.
+    fn write_back(&self, _bytes: Range<u64>) {}
 
     /// Returns when all that was written before is on the disk.
     ///
@@ -134,6 +138,14 @@ impl SegmentFile for Named {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_back(&self, bytes: Range<u64>) {
+        use rustix::fs::{Advice, fadvise};
+        // Linux begins to write the pages that are dirty, and keeps those. `sync_file_range` would take `unsafe`.
+        let len = std::num::NonZeroU64::new(bytes.end - bytes.start);
+        let _only_a_hint = fadvise(&self.file, bytes.start, len, Advice::DontNeed);
     }
 
     fn sync(&self) -> io::Result<()> {

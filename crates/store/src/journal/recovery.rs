@@ -171,7 +171,9 @@ fn last_frame(files: &[Found], mark: u64) -> Result<Stamp, StoreError> {
             return Ok(frame.stamp);
         }
     }
-    Err(StoreError::Damaged("its log is missing: the files in the folder `log` belong to it".to_owned()))
+    Err(StoreError::Damaged(
+        "its log is missing: the folders `log`, `queues` and `snapshots` belong to it".to_owned(),
+    ))
 }
 
 /// Looks for what was written and is lost. That is no damage, unless a frame says that one before it, which is not there,

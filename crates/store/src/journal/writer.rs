@@ -23,10 +23,12 @@ use crate::batch::Write;
 const SPARE: usize = 1;
 /// Segments that are not looked at for what could be moved.
 const FEW: u64 = 2;
-/// Files that do not count any more and wait for a sync, while little is left in the others.
+/// Files that do not count any more and wait for a sync.
 const RETIRED: usize = 2;
 /// Bytes that a commit moves at least, while there is something to move.
 const MOVED_AT_ONCE: usize = 64 << 10;
+/// Bytes that the disk is asked to take together, where syncs are seldom.
+const WRITTEN_BACK: u64 = 1 << 20;
 
 /// What readers see.
 #[derive(Default)]
@@ -67,6 +69,7 @@ pub(super) struct Writer {
     disk: Arc<dyn SegmentDisk>,
     shared: Arc<RwLock<Shared>>,
     segment_bytes: u64,
+    is_synced_seldom: bool,
     /// Of the next frame.
     stamp: Stamp,
     file: Arc<dyn SegmentFile>,
@@ -121,6 +124,7 @@ impl Writer {
             disk,
             shared: Arc::new(RwLock::new(Shared { index, files })),
             segment_bytes: config.segment_bytes,
+            is_synced_seldom: config.is_synced_seldom,
             stamp: Stamp { number: last.number + 1, life: last.life + 1, ..last },
             file,
             end,
@@ -191,6 +195,10 @@ impl Writer {
             bytes.resize(len + usize::try_from(self.allocated - end).unwrap_or_default(), 0);
         }
         self.file.write(self.end, &bytes).map_err(StoreError::io("write the log"))?;
+        let filled = self.end - self.end % WRITTEN_BACK..end - end % WRITTEN_BACK;
+        if self.is_synced_seldom && !filled.is_empty() {
+            self.file.write_back(filled);
+        }
         let mut shared = self.shared.write();
         for (part, entry) in parts.iter().zip(entries) {
             let key = part.key();
@@ -301,7 +309,8 @@ impl Writer {
     /// Keeps a file to be written over, if there are few and nobody reads it.
     fn reuse(&mut self, file: Arc<dyn SegmentFile>) -> Result<(), StoreError> {
         let is_large = file.size().is_ok_and(|size| size > self.segment_bytes * 2);
-        if self.spare.len() < SPARE && !is_large && Arc::strong_count(&file) == 1 {
+        let is_wanted = self.spare.len() < SPARE && !self.is_synced_seldom;
+        if is_wanted && !is_large && Arc::strong_count(&file) == 1 {
             self.spare.push(file);
             return Ok(());
         }
@@ -346,12 +355,9 @@ impl Writer {
         if writes.is_empty() { Ok(()) } else { self.append(&writes).map(drop) }
     }
 
-    /// When nearly all was deleted, nobody may commit or sync for long: then the room is given back now.
+    /// Nobody may sync for long: when much was deleted, its room is given back now.
     fn shrink(&mut self) -> Result<(), StoreError> {
-        if self.retired.len() < RETIRED || self.shared.read().index.live() > self.segment_bytes / 4 {
-            return Ok(());
-        }
-        self.sync()
+        if self.retired.len() < RETIRED { Ok(()) } else { self.sync() }
     }
 
     fn to_move(&self) -> Vec<Key> {

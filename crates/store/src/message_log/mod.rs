@@ -30,17 +30,17 @@ const RUN_BYTES: usize = 8 << 10;
 
 /// The messages of one shard. Owned by the shard's state machine; everybody else has a [`MessageReader`].
 ///
-/// Nothing is written before [`commit`](Self::commit).
+/// No message is written before [`commit`](Self::commit).
 pub struct MessageLog {
     engine: Arc<dyn Engine>,
     group: u32,
     parts: Parts,
     /// Stored since the last commit, by first number.
     stored: BTreeMap<u64, Run>,
-    /// Forgotten since the last commit.
+    /// Forgotten, and perhaps on the disk.
     forgotten: Vec<u64>,
-    /// Some of these are on the disk.
-    deletes: bool,
+    /// The run that a queue was in the middle of when room was freed last, as it is on the disk.
+    begun: Option<Run>,
 }
 
 impl std::fmt::Debug for MessageLog {
@@ -53,7 +53,7 @@ impl MessageLog {
     /// The log of a shard's Raft group. Reads nothing.
     pub fn new(group: u32, engine: Arc<dyn Engine>) -> Self {
         let (stored, forgotten) = (BTreeMap::new(), Vec::new());
-        Self { engine, group, parts: no_parts, stored, forgotten, deletes: false }
+        Self { engine, group, parts: no_parts, stored, forgotten, begun: None }
     }
 
     /// The same of messages with parts that others store, too.
@@ -93,13 +93,56 @@ impl MessageLog {
 
     /// Nothing names this message any more.
     pub fn forget(&mut self, number: u64) {
-        self.deletes |= !holds_number(&self.stored, number);
-        self.forgotten.push(number);
+        // What is stored and forgotten between two commits is never written.
+        if !holds_number(&self.stored, number) {
+            self.forgotten.push(number);
+        }
     }
 
-    /// Whether the next commit frees room on the disk. What was stored and forgotten since the last one is never written.
-    pub fn has_deletions(&self) -> bool {
-        self.deletes
+    /// Gives back the room of what was forgotten. What was stored stays unwritten: it may be forgotten soon. So may the rest of the
+    /// last run that lost messages, which is not written anew either. `named` is as for [`commit`](Self::commit).
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    pub fn free(&mut self, named: impl Fn(u64) -> bool) -> Result<(), StoreError> {
+        if self.forgotten.is_empty() {
+            return Ok(());
+        }
+        let mut batch = self.deletions(&named)?;
+        if let Some(run) = self.begun.take_if(|run| !run.messages.iter().any(|(number, _)| named(*number))) {
+            batch.delete(Self::key_from(self.group, run.first));
+        }
+        if batch.is_empty() { Ok(()) } else { self.engine.commit(batch) }
+    }
+
+    /// What becomes of the runs that have lost messages, but for the last one: that is `begun` then.
+    fn deletions(&mut self, named: &impl Fn(u64) -> bool) -> Result<Batch, StoreError> {
+        let (engine, mut batch) = (self.engine.as_ref(), Batch::new());
+        let mut forgotten = std::mem::take(&mut self.forgotten);
+        forgotten.retain(|number| !named(*number));
+        forgotten.sort_unstable();
+        for stretch in forgotten.chunk_by(|one, next| one + 1 == *next) {
+            let deleted = match *stretch {
+                [first, .., last] => run::delete_within(engine, &mut batch, self.group, first..last + 1)?,
+                _ => 0..0,
+            };
+            for &number in stretch.iter().filter(|number| !deleted.contains(number)) {
+                let holds = |run: &Run| run.find(number).is_some();
+                if self.begun.as_ref().is_some_and(holds) {
+                    continue;
+                }
+                if let Some(run) = self.begun.take() {
+                    shrink(&mut batch, (self.group, self.parts), &run, named);
+                }
+                let Some((first, value)) = run::beginning(engine, self.group, number)? else { continue };
+                if !run::goes_on(&value) {
+                    self.begun = Some(Run::parse(first, value)?).filter(holds);
+                } else if first == number {
+                    run::delete(engine, &mut batch, (self.group, first), &value)?;
+                }
+            }
+        }
+        Ok(batch)
     }
 
     /// Writes what was stored and forgotten since the last commit in one batch; does not sync. `named` says
@@ -108,31 +151,12 @@ impl MessageLog {
     /// # Errors
     /// When the disk refuses. Nothing was written then, and the replica must stop.
     pub fn commit(&mut self, named: impl Fn(u64) -> bool) -> Result<(), StoreError> {
-        let (engine, mut batch, group) = (self.engine.as_ref(), Batch::new(), (self.group, self.parts));
-        self.deletes = false;
-        let mut forgotten = std::mem::take(&mut self.forgotten);
-        forgotten.sort_unstable();
-        let stored = std::mem::take(&mut self.stored);
-        let mut shrunk = None;
-        for number in forgotten {
-            let holds = |run: &Run| run.find(number).is_some();
-            if shrunk.as_ref().is_some_and(holds) || holds_number(&stored, number) {
-                continue;
-            }
-            if let Some(run) = shrunk.take() {
-                shrink(&mut batch, group, &run, &named);
-            }
-            let Some((first, value)) = run::beginning(engine, self.group, number)? else { continue };
-            if !run::goes_on(&value) {
-                shrunk = Some(Run::parse(first, value)?).filter(holds);
-            } else if first == number && !named(number) {
-                run::delete(engine, &mut batch, (self.group, first), &value)?;
-            }
-        }
-        if let Some(run) = shrunk {
+        let mut batch = self.deletions(&named)?;
+        let (engine, group) = (self.engine.as_ref(), (self.group, self.parts));
+        if let Some(run) = self.begun.take() {
             shrink(&mut batch, group, &run, &named);
         }
-        for run in stored.into_values() {
+        for run in std::mem::take(&mut self.stored).into_values() {
             let left = run.left(&named);
             if !left.messages.is_empty() {
                 left.put(&mut batch, group);
@@ -200,17 +224,18 @@ impl MessageReader {
     /// # Errors
     /// As [`Engine::get`].
     pub fn read(&self, numbers: &[u64]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let mut found = Vec::with_capacity(numbers.len());
+        self.one_by_one(numbers).collect()
+    }
+
+    /// The same for who may stop early: nothing is read before it is asked for.
+    pub fn one_by_one(&self, numbers: &[u64]) -> impl Iterator<Item = Result<Option<Bytes>, StoreError>> {
         let mut run: Option<Run> = None;
-        for number in numbers {
-            if run.as_ref().and_then(|run| run.find(*number)).is_none() {
-                run = Run::load(self.engine.as_ref(), self.group, *number)?;
+        numbers.iter().map(move |&number| {
+            if run.as_ref().and_then(|run| run.find(number)).is_none() {
+                run = Run::load(self.engine.as_ref(), self.group, number)?;
             }
-            let message = run.as_ref().and_then(|run| run.find(*number));
-            // A copy: a message that somebody keeps does not keep its run.
-            found.push(message.map(|message| Bytes::copy_from_slice(message)));
-        }
-        Ok(found)
+            Ok(run.as_ref().and_then(|run| run.detached(number)))
+        })
     }
 }
 

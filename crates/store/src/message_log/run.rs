@@ -35,6 +35,12 @@ impl Run {
         self.messages.get(at).map(|(_, message)| message)
     }
 
+    /// A message that does not keep the others in memory.
+    pub(super) fn detached(&self, number: u64) -> Option<Bytes> {
+        let message = self.find(number)?;
+        Some(if self.messages.len() == 1 { message.clone() } else { Bytes::copy_from_slice(message) })
+    }
+
     /// The same without what is not named.
     pub(super) fn left(&self, named: &impl Fn(u64) -> bool) -> Self {
         let left = self.messages.iter().filter(|(number, _)| named(*number));
@@ -126,6 +132,10 @@ pub(super) fn beginning(
     group: u32,
     number: u64,
 ) -> Result<Option<(u64, Bytes)>, StoreError> {
+    // Who goes through a queue comes to each record at its first number.
+    if let Some(value) = engine.get(&ShardMessage::key(MessageKey { group, number, chunk: 0 }))? {
+        return Ok(Some((number, value)));
+    }
     let from = ShardMessage::key(MessageKey { group, number: 0, chunk: 0 });
     let to = ShardMessage::key(MessageKey { group, number, chunk: 1 });
     let Some((key, value)) = engine.scan(&from, &to, 1, true)?.pop() else { return Ok(None) };
@@ -149,6 +159,28 @@ pub(super) fn delete(
     let Range { start, end } = ShardMessage::of_number(group, first);
     engine.keys(&start, &end, usize::MAX)?.into_iter().for_each(|key| batch.delete(key));
     Ok(())
+}
+
+/// Removes, unread, the records of which the keys tell that they hold none but these numbers: a record ends before the next one
+/// begins. Returns the numbers that are in no record then.
+pub(super) fn delete_within(
+    engine: &dyn Engine,
+    batch: &mut Batch,
+    group: u32,
+    numbers: Range<u64>,
+) -> Result<Range<u64>, StoreError> {
+    let from = ShardMessage::key(MessageKey { group, number: numbers.start, chunk: 0 });
+    let to = ShardMessage::key(MessageKey { group, number: numbers.end, chunk: 1 });
+    let keys = engine.keys(&from, &to, usize::MAX)?;
+    let number = |key: &Bytes| ShardMessage::parse(key).map(|key| key.number).ok_or_else(damaged);
+    let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(0..0) };
+    let within = number(first)?..number(last)?;
+    for key in keys {
+        if within.contains(&number(&key)?) {
+            batch.delete(key);
+        }
+    }
+    Ok(within)
 }
 
 /// The numbers in a record of which this is one key and value; a large message is known by its key.
@@ -185,6 +217,10 @@ fn join(engine: &dyn Engine, group: u32, number: u64, length: usize) -> Result<B
     let Range { start, end } = ShardMessage::of_number(group, number);
     for (_, value) in engine.scan(&start, &end, usize::MAX, false)? {
         record.extend_from_slice(&value);
+        // What follows is left of a copy from a node that cuts into more pieces.
+        if record.len() >= length {
+            break;
+        }
     }
     if record.len() != length {
         return Err(damaged());

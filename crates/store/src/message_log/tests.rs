@@ -88,6 +88,34 @@ fn a_run_of_which_half_is_forgotten_is_written_again_and_deleted_with_its_last_m
 }
 
 #[test]
+fn a_queue_that_is_taken_in_order_has_nothing_written_while_its_room_is_freed() {
+    for step in [1, 3, 8, 30] {
+        let (mut log, engine) = log();
+        log.store((1..=120).map(|number| message(number, 1_000)));
+        log.commit(|_| true).unwrap();
+        let runs = records(engine.as_ref());
+        log.store([message(121, 10)]);
+        for taken in (step..=120).step_by(step as usize) {
+            (taken + 1 - step..=taken).for_each(|number| log.forget(number));
+            log.free(|number| number > taken).unwrap();
+            assert!(records(engine.as_ref()) == runs[taken as usize / 8..], "{taken} in steps of {step}");
+        }
+    }
+}
+
+#[test]
+fn a_message_is_whole_when_it_was_there_in_more_pieces_before() {
+    let (mut log, engine) = log();
+    let mut cutting =
+        MessageLog { parts: |whole| vec![whole.slice(9..90_000)], ..MessageLog::new(7, engine) };
+    for log in [&mut cutting, &mut log] {
+        log.store([message(1, 100_000)]);
+        log.commit(|_| true).unwrap();
+        assert_eq!(log.reader().read(&[1]).unwrap(), [Some(message(1, 100_000).1)]);
+    }
+}
+
+#[test]
 fn bytes_that_are_no_run_are_damage_and_never_a_panic() {
     let (mut log, engine) = log();
     log.store([message(1, 30), message(2, 30)]);
@@ -145,7 +173,8 @@ fn states(entries: &[Entry]) -> Vec<BTreeMap<u64, Bytes>> {
     states
 }
 
-/// Applies entries `range` (of which `states` is the outcome), a commit after each group of `step`.
+/// Applies entries `range` (of which `states` is the outcome), a commit after each group of `step`; between them room is
+/// freed now and then.
 fn apply(
     engine: &Arc<MemoryEngine>,
     entries: &[Entry],
@@ -165,6 +194,8 @@ fn apply(
         numbers.iter().filter(|number| !states[at + 1].contains_key(number)).for_each(|n| log.forget(*n));
         if (at + 1) % step == 0 || at + 1 == range.end {
             log.commit(|number| states[at + 1].contains_key(&number)).unwrap();
+        } else if at % 3 > 0 {
+            log.free(|number| states[at + 1].contains_key(&number)).unwrap();
         }
     }
 }

@@ -65,7 +65,7 @@ fn data_survives_closing_and_a_newer_format_is_refused() {
     engine.sync().unwrap();
     drop(engine);
     let error = unlocked(|| SledEngine::open(dir.path(), CACHE, SyncMode::Fsync)).unwrap_err();
-    assert!(matches!(error, StoreError::NewerFormat { found: 9, supported: 2 }), "{error:?}");
+    assert!(matches!(error, StoreError::NewerFormat { found: 9, supported: 3 }), "{error:?}");
 }
 
 #[test]
