@@ -122,7 +122,7 @@ impl Groups {
     /// How they are.
     #[must_use]
     pub fn statuses(&self) -> Vec<GroupStatus> {
-        self.open().iter().map(|group| group.watch().borrow().clone()).collect()
+        self.open().iter().map(Group::status).collect()
     }
 
     /// Whether this node leads a group.

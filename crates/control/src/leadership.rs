@@ -75,7 +75,7 @@ async fn transfer(control: &ControlView, group: Group, heir: Heir) {
         return;
     }
     let is_heard = |node| group.has_heard(node, HEARD);
-    let next = successor(&control.state(), &group.watch().borrow(), is_heard, heir);
+    let next = successor(&control.state(), &group.status(), is_heard, heir);
     let Some(successor) = next else { return };
     if let Ok(Err(error)) = tokio::time::timeout(TRANSFER, group.transfer_leader(successor)).await {
         tracing::debug!(group = %group.id(), %error, "leadership was not handed over");

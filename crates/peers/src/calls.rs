@@ -237,7 +237,12 @@ impl Peers {
     }
 
     fn peer(&self, node: NodeId) -> Result<Peer, CallError> {
-        self.book.lock().get(&node).cloned().ok_or(CallError::UnknownNode(node))
+        self.of_peer(node, Peer::clone)
+    }
+
+    /// A part of it, for calls that each message waits for: a client is not cheap to clone.
+    fn of_peer<T>(&self, node: NodeId, part: impl FnOnce(&Peer) -> T) -> Result<T, CallError> {
+        self.book.lock().get(&node).map(part).ok_or(CallError::UnknownNode(node))
     }
 
     /// Asks an address who lives there: over the connection to the node that did last, if that answers.
@@ -269,8 +274,9 @@ impl Peers {
         request: ProposeRequest,
         timeout: Duration,
     ) -> Result<ProposeReply, CallError> {
-        let Peer { mut control, mut bulk, .. } = self.peer(node)?;
-        let client = if request.command.len() > LARGE { &mut bulk } else { &mut control };
+        let is_large = request.command.len() > LARGE;
+        let mut client =
+            self.of_peer(node, |peer| if is_large { &peer.bulk } else { &peer.control }.clone())?;
         within(timeout, client.propose(request)).await
     }
 
@@ -360,8 +366,8 @@ impl Peers {
 
     /// One Raft call about a group, by this version of its placement.
     pub async fn raft(&self, node: NodeId, group: (u32, u64), payload: Bytes) -> Result<Bytes, CallError> {
-        let Peer { raft, large, .. } = self.peer(node)?;
-        let link = if payload.len() > LARGE { large } else { raft };
+        let is_large = payload.len() > LARGE;
+        let link = self.of_peer(node, |peer| Arc::clone(if is_large { &peer.large } else { &peer.raft }))?;
         link.call(group, payload).await
     }
 }

@@ -20,7 +20,8 @@ pub struct Config {
     pub election_max: Duration,
     /// A group snapshots after this many log entries since its last snapshot.
     pub snapshot_after_entries: u64,
-    /// A group also snapshots after applying this many bytes of commands since.
+    /// A group also snapshots after applying this many bytes of commands since; one with a small state when all groups
+    /// together have applied half as many.
     pub snapshot_after_bytes: u64,
     /// Entries kept behind a snapshot for followers that lag a little.
     pub keep_entries: u64,
@@ -30,6 +31,9 @@ pub struct Config {
     pub log_cache_bytes: usize,
     /// Bytes of one request to a peer, about: appends are cut there and snapshots chunked.
     pub max_request_bytes: usize,
+    /// Appends that follow each other closely before followers learn of commits with the next entries. When none come that costs
+    /// them a millisecond or two, so once in this many at worst.
+    pub busy_after: u32,
     /// Longest wait for a peer to take a chunk of a snapshot (and to install it, after the last one).
     pub snapshot_chunk_timeout: Duration,
     /// Longest wait for a proposal, a linearizable read or a change of leader or members.
@@ -51,6 +55,7 @@ impl Default for Config {
             keep_bytes: 16 << 20,
             log_cache_bytes: 4 << 20,
             max_request_bytes: 1 << 20,
+            busy_after: 64,
             snapshot_chunk_timeout: Duration::from_secs(10),
             propose_timeout: Duration::from_secs(5),
             disk_work: DiskWork::Threads,

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::consensus::{Command, Raft, Types};
 use crate::serve::Server;
-use crate::{GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, transfer_time};
+use crate::{GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, status, transfer_time};
 
 /// Which Raft group: 0 is control, 1 + n is shard n.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -176,7 +176,13 @@ impl Group {
         self.inner.role.clone()
     }
 
-    /// The status, now and at every change.
+    /// The status of this moment.
+    pub fn status(&self) -> GroupStatus {
+        let running = self.inner.status.borrow().running;
+        GroupStatus { running, ..status::of(self.inner.id, &self.inner.raft.metrics().borrow_watched()) }
+    }
+
+    /// The status for who waits for a change; its indices may be some milliseconds old.
     pub fn watch(&self) -> watch::Receiver<GroupStatus> {
         self.inner.status.clone()
     }

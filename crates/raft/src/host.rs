@@ -28,7 +28,7 @@ use crate::replica::Replica;
 use crate::serve::Server;
 use crate::snapshot::SnapshotStore;
 use crate::status::{self, Reporter};
-use crate::weight::Weight;
+use crate::weight::{Total, Weight};
 use crate::{Config, Group, GroupId, HandleError, HostError, Machine, Network, NodeId};
 
 /// All Raft groups of this node; clones share it.
@@ -46,6 +46,7 @@ struct Inner {
     logs: Disk,
     network: Arc<dyn Network>,
     writer: Arc<Writer>,
+    total: Total,
     groups: RwLock<Groups>,
     /// The task of the pulse; taken when it is ended.
     pulse: Mutex<Option<JoinHandle<()>>>,
@@ -127,7 +128,9 @@ impl Host {
         let groups = RwLock::new(Groups { known, ..Groups::default() });
         let (config, writer) = (Arc::new(config), Arc::new(writer));
         let (rounds, pulse) = ((config.first_heartbeat, config.heartbeat), Mutex::default());
-        let inner = Arc::new(Inner { node, config, openraft, disk, logs, network, writer, groups, pulse });
+        let total = Total::default();
+        let inner =
+            Arc::new(Inner { node, config, openraft, disk, logs, network, writer, total, groups, pulse });
         let host = Arc::downgrade(&inner);
         let running = pulse::run(rounds, move || Some(host.upgrade()?.open_groups()));
         *inner.pulse.lock() = Some(tokio::spawn(running));
@@ -196,13 +199,13 @@ impl Host {
         machine: Box<dyn Machine>,
         openraft: Arc<openraft::Config>,
     ) -> Result<Open, HostError> {
-        let Inner { node, config, disk, network, .. } = self.inner.as_ref();
+        let Inner { node, config, disk, network, total, .. } = self.inner.as_ref();
         let (log, snapshots) = self.read_disk(id, machine.parts()).await?;
         let records = machine.records();
         let outgoing =
             records.as_ref().map(|records| Outgoing { disk: disk.clone(), keys: records.keys.clone() });
         let incoming = records.map(|records| Incoming::new(disk.clone(), records));
-        let weight = Arc::new(Weight::new(config.keep_bytes));
+        let weight = Arc::new(Weight::new(config, total.clone()));
         let snapshots = Arc::new(snapshots);
         let replica = Replica::new(machine, disk.clone(), Arc::clone(&snapshots), Arc::clone(&weight));
         let (network, peers_config) = (Arc::clone(network), Arc::clone(config));
@@ -213,7 +216,7 @@ impl Host {
         let (sender, status) = watch::channel(status::of(id, &raft.metrics().borrow_watched()));
         let (role_sender, role) = watch::channel(Some(status.borrow().state));
         let reporter = Reporter { id, raft: raft.clone(), status: sender, role: role_sender, weight };
-        let reporter = tokio::spawn(reporter.run(config.snapshot_after_bytes));
+        let reporter = tokio::spawn(reporter.run());
         let server = Server::new(raft.clone(), config.snapshot_chunk_timeout, incoming);
         let group = Group::new(id, *node, raft, (status, role), (config.propose_timeout, server));
         Ok(Open { group, reporter, snapshots })

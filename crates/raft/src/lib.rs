@@ -17,6 +17,7 @@ mod host;
 mod log;
 mod machine;
 mod network;
+mod notices;
 mod peer;
 mod proto;
 mod pulse;

@@ -7,16 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 
 use crate::consensus::{Snapshot, SnapshotMeta, Types, Vote};
+use crate::notices::without_needless;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::Outgoing;
 use crate::{Config, GroupId, Network, NodeId, transfer_time};
@@ -244,6 +248,21 @@ impl RaftNetworkV2<Types> for Peer {
             append_reply::Result::Conflict(_) => AppendEntriesResponse::Conflict,
             append_reply::Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
         })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let appends = without_needless(appends, self.config.busy_after);
+        stream_append_sequential(self, Box::pin(appends), option)
     }
 
     async fn vote(

@@ -134,6 +134,7 @@ impl RaftStateMachine<Types> for Replica {
             serialise: Mutex::new(Some(written.map(|()| self.machine.snapshot()))),
             disk: self.disk.clone(),
             snapshots: Arc::clone(&self.snapshots),
+            weight: Arc::clone(&self.weight),
         }
     }
 
@@ -144,6 +145,7 @@ impl RaftStateMachine<Types> for Replica {
         self.machine
             .restore(snapshot.clone(), index)
             .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
+        self.weight.has_snapshot(snapshot.len());
         self.keep_installed(meta.clone(), snapshot).await.map_err(io::Error::other)?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -166,6 +168,7 @@ pub(crate) struct SnapshotBuilder {
     serialise: Mutex<Option<Result<Serialise, String>>>,
     disk: Disk,
     snapshots: Arc<SnapshotStore>,
+    weight: Arc<Weight>,
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
@@ -182,6 +185,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             Ok(data)
         };
         let snapshot = self.disk.run(build).await.map_err(io::Error::other)?;
+        self.weight.has_snapshot(snapshot.len());
         Ok(Snapshot { meta: self.meta.clone(), snapshot })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
@@ -10,6 +11,10 @@ use tokio::sync::watch;
 use crate::consensus::{LogId, Raft, Types};
 use crate::weight::Weight;
 use crate::{GroupId, NodeId};
+
+/// How old the indices of a status may be. They change several times for each entry, and each task that is woken meanwhile
+/// keeps an acknowledgement waiting. Leader, term and members are shown at once.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// What this node is in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -95,13 +100,16 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     /// Runs until the group has stopped.
-    pub(crate) async fn run(self, snapshot_after_bytes: u64) {
-        let mut metrics = self.raft.metrics();
+    pub(crate) async fn run(self) {
+        let (mut metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut aged = self.weight.aged();
         // As far as was asked for: it may be done later, when no follower is sent what is to go.
         let mut asked = 0;
         loop {
             let status = of(self.id, &metrics.borrow_and_update());
             let (running, purged, snapshot) = (status.running, status.purged, status.snapshot);
+            let replicated = status.matched.values().copied().min().unwrap_or(status.last_log);
+            let has_grown = status.last_log != self.status.borrow().last_log;
             let role = running.then_some(status.state);
             self.role.send_if_modified(|shown| std::mem::replace(shown, role) != role);
             self.status.send_if_modified(|shown| {
@@ -112,16 +120,22 @@ impl Reporter {
             if !running {
                 return;
             }
-            if self.weight.unsnapshotted() >= snapshot_after_bytes {
+            if self.weight.is_snapshot_due() {
                 self.begin_snapshot().await;
             }
-            let too_old = self.weight.too_old().map_or(0, |index| index.min(snapshot));
+            let too_old = self.weight.too_old(replicated).min(snapshot);
             if too_old > asked.max(purged) {
                 asked = too_old;
                 self.purge(too_old).await;
             }
-            if metrics.changed().await.is_err() {
-                break;
+            if has_grown {
+                let _either = tokio::time::timeout(PAUSE, server.changed()).await;
+            }
+            // Cancel safe.
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { break },
+                Ok(()) = aged.changed() => {}
             }
         }
         self.role.send_replace(None);

@@ -114,7 +114,7 @@ async fn a_node_that_missed_a_purge_gets_a_snapshot_in_chunks_and_keeps_it() {
     cluster.wait_status(leader, "purges", |status| status.purged >= 60).await;
 
     cluster.start_node(lagging).await;
-    let index = cluster.group(leader).watch().borrow().applied;
+    let index = cluster.group(leader).status().applied;
     all_have(&cluster, &commands, index).await;
     let status = cluster.wait_status(lagging, "has the snapshot", |status| status.snapshot >= 60).await;
     assert!(status.purged >= 55, "the log before the snapshot is not kept: {status:?}");
@@ -134,6 +134,20 @@ async fn bytes_alone_make_a_snapshot_due() {
         cluster.propose(&command(number, 10_000)).await;
     }
     cluster.wait_status(1, "takes a snapshot", |status| status.snapshot > 0 && status.purged > 0).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_has_gone_quiet_gives_up_its_log_when_another_fills_the_files() {
+    let config = Config { snapshot_after_bytes: 400_000, keep_bytes: 50_000, keep_entries: 1_000, ..quick() };
+    let cluster = Cluster::start(1, 2, config, Disk::memory).await;
+    for (group, _) in cluster.nodes[&1].groups.values() {
+        soon("it leads", group.watch().wait_for(|status| status.applied > 0)).await.unwrap();
+        for number in 0..12 {
+            group.propose(command(number, 10_000)).await.unwrap();
+        }
+    }
+    cluster.wait_status(1, "gives up what is old", |status| status.purged >= 12).await;
     cluster.shutdown().await;
 }
 
@@ -182,7 +196,7 @@ async fn a_leader_that_is_cut_off_takes_nothing_and_follows_when_it_is_back() {
         .await;
     let error = cluster.group(old).propose(command(3, 10)).await.unwrap_err();
     assert_eq!(error, ProposeError::NotLeader { leader: cluster.group(old).leader() });
-    let index = cluster.group(new).watch().borrow().applied;
+    let index = cluster.group(new).status().applied;
     let view = cluster.wait_applied(old, index).await;
     assert!(view.commands.contains(&command(2, 10)), "what the majority took is there");
     cluster.shutdown().await;

@@ -1,4 +1,7 @@
-//! How much a group's log weighs: openraft counts entries, of which one may be a byte or a mebibyte.
+//! How much the logs weigh: openraft counts entries, of which one may be a byte or a mebibyte, and knows one group.
+//!
+//! All groups of a host write into the same files, which go oldest first. So an entry ages by what all groups apply behind it:
+//! else the log would take as much room again for each shard, and what a quiet one has in it would be moved along for ever.
 //!
 //! The replica adds what it applies; the reporter asks when a snapshot is due, and which entries behind it are too many to be kept
 //! for followers that lag. Start at [`Weight::add`].
@@ -6,65 +9,115 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-/// Bytes between two marks, at least.
-const BETWEEN: u64 = 1 << 20;
+use crate::Config;
+
+/// Marks within the bytes that are kept, at most.
+const MARKS: u64 = 16;
+/// A snapshot before its time frees so many times what it writes, at least.
+const WORTH: u64 = 16;
+
+/// Bytes that all groups of a host have applied; clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Total(watch::Sender<u64>);
 
 /// Of one group since it was opened.
 #[derive(Debug)]
 pub(crate) struct Weight {
+    /// Bytes between two snapshots, at most.
+    most: u64,
     /// Bytes of entries that are kept behind a snapshot.
     kept: u64,
+    /// Bytes that are worth a look.
+    step: u64,
+    total: Total,
     applied: Mutex<Applied>,
+}
+
+/// An entry, and the bytes that were applied up to it.
+#[derive(Debug, Clone, Copy, Default)]
+struct Mark {
+    index: u64,
+    own: u64,
+    total: u64,
 }
 
 #[derive(Debug, Default)]
 struct Applied {
-    /// Bytes of all commands.
-    sum: u64,
-    /// The same when the last snapshot was begun.
-    snapshotted: u64,
-    /// Some entries, with the sum after each.
-    marks: VecDeque<(u64, u64)>,
+    last: Mark,
+    /// Bytes since the last snapshot was begun, and the total before the first of them.
+    unsnapshotted: u64,
+    since: u64,
+    /// Bytes of the last snapshot.
+    snapshot: u64,
+    /// Some entries.
+    marks: VecDeque<Mark>,
 }
 
 impl Weight {
-    /// So many bytes are kept behind a snapshot.
-    pub(crate) fn new(kept: u64) -> Self {
-        Self { kept, applied: Mutex::default() }
+    /// Of one of the groups that make a total.
+    pub(crate) fn new(config: &Config, total: Total) -> Self {
+        let (most, kept) = (config.snapshot_after_bytes, config.keep_bytes);
+        Self { most, kept, step: (kept / MARKS).max(1), total, applied: Mutex::default() }
     }
 
     /// An entry was applied.
     pub(crate) fn add(&self, index: u64, bytes: usize) {
+        let (bytes, mut before) = (bytes as u64, 0);
+        self.total.0.send_if_modified(|total| {
+            before = std::mem::replace(total, *total + bytes);
+            before / self.step != *total / self.step
+        });
         let mut applied = self.applied.lock();
-        applied.sum += bytes as u64;
-        let sum = applied.sum;
-        if applied.marks.back().is_none_or(|(_, before)| sum - before >= BETWEEN) {
-            applied.marks.push_back((index, sum));
+        if applied.unsnapshotted == 0 {
+            applied.since = before;
+        }
+        applied.unsnapshotted += bytes;
+        let last = Mark { index, own: applied.last.own + bytes, total: before + bytes };
+        applied.last = last;
+        if applied.marks.back().is_none_or(|mark| last.own - mark.own >= self.step) {
+            applied.marks.push_back(last);
         }
         // The first stays the last one that is too old.
-        while applied.marks.get(1).is_some_and(|(_, before)| sum - before >= self.kept) {
+        while applied.marks.get(1).is_some_and(|mark| last.own - mark.own >= self.kept) {
             applied.marks.pop_front();
         }
     }
 
+    /// Changes when the answers below may have, although this group does nothing.
+    pub(crate) fn aged(&self) -> watch::Receiver<u64> {
+        self.total.0.subscribe()
+    }
+
     /// A snapshot is begun.
     pub(crate) fn begin_snapshot(&self) {
-        let mut applied = self.applied.lock();
-        applied.snapshotted = applied.sum;
+        self.applied.lock().unsnapshotted = 0;
     }
 
-    /// Bytes of commands applied since the last snapshot was begun.
-    pub(crate) fn unsnapshotted(&self) -> u64 {
-        let applied = self.applied.lock();
-        applied.sum - applied.snapshotted
+    /// One of so many bytes was made or installed.
+    pub(crate) fn has_snapshot(&self, bytes: usize) {
+        self.applied.lock().snapshot = bytes as u64;
     }
 
-    /// The last entry that is not worth keeping behind a snapshot, for those after it are enough.
-    pub(crate) fn too_old(&self) -> Option<u64> {
+    /// Whether it is time for a snapshot.
+    pub(crate) fn is_snapshot_due(&self) -> bool {
+        let total = *self.total.0.borrow();
+        let Applied { unsnapshotted, since, snapshot, .. } = *self.applied.lock();
+        let is_worth = unsnapshotted >= self.step.max(WORTH * snapshot);
+        unsnapshotted >= self.most || (is_worth && total >= since + self.most / 2)
+    }
+
+    /// The last entry that is not worth keeping behind a snapshot; 0: none. For the sake of other groups only those go that all
+    /// followers have, up to `replicated`.
+    pub(crate) fn too_old(&self, replicated: u64) -> u64 {
+        let total = *self.total.0.borrow();
         let applied = self.applied.lock();
-        let (index, sum) = applied.marks.front().copied()?;
-        (applied.sum - sum >= self.kept).then_some(index)
+        let is_old = |mark: &&Mark| {
+            applied.last.own >= mark.own + self.kept
+                || (mark.index <= replicated && total >= mark.total + self.kept)
+        };
+        applied.marks.iter().rfind(is_old).map_or(0, |mark| mark.index)
     }
 }
 
@@ -72,19 +125,39 @@ impl Weight {
 mod tests {
     use super::*;
 
+    /// Two groups of a host.
+    fn weights() -> [Weight; 2] {
+        let config = Config { snapshot_after_bytes: 6_400, keep_bytes: 1_600, ..Config::default() };
+        let total = Total::default();
+        [Weight::new(&config, total.clone()), Weight::new(&config, total)]
+    }
+
     #[test]
     fn entries_are_too_old_when_enough_bytes_follow_them() {
-        let weight = Weight::new(3 * BETWEEN);
-        let half = usize::try_from(BETWEEN / 2).unwrap();
-        (1..=6).for_each(|index| weight.add(index, half));
-        assert_eq!((weight.too_old(), weight.unsnapshotted()), (None, 3 * BETWEEN));
-        weight.add(7, half);
-        assert_eq!(weight.too_old(), Some(1));
-        (8..=100).for_each(|index| weight.add(index, half));
+        let [weight, _] = weights();
+        weight.has_snapshot(1_000);
+        (1..=32).for_each(|index| weight.add(index, 50));
+        assert_eq!((weight.too_old(0), weight.is_snapshot_due()), (0, false));
+        weight.add(33, 50);
+        assert_eq!(weight.too_old(0), 1);
+        (34..=128).for_each(|index| weight.add(index, 50));
         // Every second one is marked.
-        assert_eq!(weight.too_old(), Some(93));
-        assert!(weight.applied.lock().marks.len() < 6);
+        assert_eq!((weight.too_old(0), weight.is_snapshot_due()), (95, true));
+        assert_eq!(weight.applied.lock().marks.len(), 17);
         weight.begin_snapshot();
-        assert_eq!((weight.too_old(), weight.unsnapshotted()), (Some(93), 0));
+        assert_eq!((weight.too_old(0), weight.is_snapshot_due()), (95, false));
+    }
+
+    #[test]
+    fn a_quiet_group_makes_room_unless_its_state_is_large_or_a_follower_lags() {
+        let [quiet, busy] = weights();
+        (1..=10).for_each(|index| quiet.add(index, 100));
+        let aged = quiet.aged();
+        assert_eq!((quiet.too_old(10), quiet.is_snapshot_due()), (0, false));
+        busy.add(1, 2_200);
+        assert!(aged.has_changed().unwrap() && quiet.is_snapshot_due() && !busy.is_snapshot_due());
+        assert_eq!((quiet.too_old(10), quiet.too_old(4)), (10, 4));
+        quiet.has_snapshot(63);
+        assert!(!quiet.is_snapshot_due());
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn keep_shard(
     client: &ShardClient,
 ) {
     let mut role = group.role();
-    let mut applied = view.applied();
+    let mut duties = view.duties();
     let mut control = here.control.arranged();
     let mut lost = Lost::new();
     let mut leading = None;
@@ -65,7 +65,7 @@ pub(crate) async fn keep_shard(
         // All branches are cancel safe; a closed watch means that the node is stopping.
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },
-            changed = applied.changed(), if leads => if changed.is_err() { return },
+            changed = duties.changed(), if leads => if changed.is_err() { return },
             changed = control.changed(), if leads => if changed.is_err() { return },
             () = tokio::time::sleep(wait), if leads => {}
         }

@@ -80,7 +80,7 @@ pub(crate) async fn publish_outbox(
     client: &ShardClient,
 ) {
     let mut role = group.role();
-    let mut applied = view.applied();
+    let mut duties = view.duties();
     let mut control = route_table.arranged();
     let mut window = Window::new(shard_of_group(group.id()));
     loop {
@@ -109,7 +109,7 @@ pub(crate) async fn publish_outbox(
                 }
             },
             changed = role.changed() => if changed.is_err() { return },
-            changed = applied.changed(), if leads => if changed.is_err() { return },
+            changed = duties.changed(), if leads => if changed.is_err() { return },
             changed = control.changed(), if leads => if changed.is_err() { return },
             // What could not be read is tried again, whatever happens meanwhile.
             () = tokio::time::sleep(LOOK), if is_left => {}

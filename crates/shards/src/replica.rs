@@ -28,6 +28,7 @@ pub struct ShardView {
     messages: Arc<MessageStore>,
     interests: Arc<Interests>,
     applied: watch::Sender<u64>,
+    duties: watch::Sender<()>,
     retired: CancellationToken,
     pin: Pin,
 }
@@ -39,6 +40,7 @@ impl ShardView {
             messages: Arc::new(messages),
             interests: Arc::default(),
             applied: watch::Sender::new(0),
+            duties: watch::Sender::new(()),
             retired: CancellationToken::new(),
             pin: Pin::default(),
         }
@@ -85,9 +87,20 @@ impl ShardView {
         self.applied.subscribe()
     }
 
+    /// Changes with each state in which the leader may have something else to do: timers, the outbox, routes. Messages that come
+    /// and go wake nobody.
+    pub(crate) fn duties(&self) -> watch::Receiver<()> {
+        self.duties.subscribe()
+    }
+
     fn publish(&self, state: Shard, index: u64) {
-        self.state.store(Arc::new(state));
+        let duties = |state: &Shard| (state.next_due_ms(), state.routes_version());
+        let (now, has_outbox) = (duties(&state), state.outbox_len() > 0);
+        let before = self.state.swap(Arc::new(state));
         self.applied.send_replace(index);
+        if has_outbox || now != duties(&before) {
+            self.duties.send_replace(());
+        }
     }
 }
 

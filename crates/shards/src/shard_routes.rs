@@ -35,7 +35,7 @@ pub(crate) async fn publish_shard_routes(
     view: &ShardView,
 ) {
     let mut role = group.role();
-    let mut applied = view.applied();
+    let mut duties = view.duties();
     let mut control = route_table.arranged();
     let mut publisher =
         Publisher { ledger, retry, shard: shard_of_group(group.id()), table: None, void: None };
@@ -47,7 +47,7 @@ pub(crate) async fn publish_shard_routes(
         // All branches are cancel safe; a closed watch means that the node is stopping.
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },
-            changed = applied.changed(), if leads => if changed.is_err() { return },
+            changed = duties.changed(), if leads => if changed.is_err() { return },
             changed = control.changed(), if leads => if changed.is_err() { return },
         }
     }

@@ -33,6 +33,8 @@ const SHARDS: u32 = 3;
 const SYNC_US: std::ops::Range<u64> = 0..3_000;
 /// Log entries between two snapshots: so few that a short run sees some.
 const SNAPSHOT_ENTRIES: u64 = 400;
+/// The same in bytes of all groups.
+const SNAPSHOT_BYTES: u64 = 256 << 10;
 /// Bytes whose messages are not on the disk yet, of each shard: more than one entry, less than a run has.
 const UNWRITTEN: usize = 10_000;
 /// Bytes of a file of the log: so few that there are some.
@@ -185,6 +187,10 @@ impl Node {
             raft: RaftConfig {
                 snapshot_after_entries: SNAPSHOT_ENTRIES,
                 keep_entries: SNAPSHOT_ENTRIES / 10,
+                snapshot_after_bytes: SNAPSHOT_BYTES,
+                keep_bytes: SNAPSHOT_BYTES / 4,
+                // Simulated clients are slow: no group would ever be busy.
+                busy_after: 1,
                 disk_work: DiskWork::Inline(Arc::new(sync)),
                 ..RaftConfig::default()
             },

@@ -67,7 +67,12 @@ where
         Ok((
             dir,
             log,
-            Replica::new(Box::new(Sum(0)), disk(&engine), snapshots, Arc::new(crate::weight::Weight::new(0))),
+            Replica::new(
+                Box::new(Sum(0)),
+                disk(&engine),
+                snapshots,
+                Arc::new(crate::weight::Weight::new(&crate::Config::default(), Default::default())),
+            ),
         ))
     }
 }
