@@ -5,12 +5,20 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::records::shard_command::Command;
-use crate::records::{Message, ShardBatch};
+use crate::records::{Message, ShardCommand};
 
-/// The payloads of the messages that a [`ShardBatch`] may store, as slices of it, in order.
+/// A `ShardBatch` whose commands are not decoded.
+#[derive(prost::Message)]
+struct Commands {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    encoded: Vec<Bytes>,
+}
+
+/// The payloads of the messages that a [`ShardBatch`](crate::records::ShardBatch) may store, as slices of it, in order. Commands
+/// of fewer than `least` bytes are not looked into.
 #[must_use]
-pub fn in_batch(batch: &Bytes) -> Vec<Bytes> {
-    let Ok(batch) = ShardBatch::decode(batch.clone()) else { return Vec::new() };
+pub fn in_batch(batch: &Bytes, least: usize) -> Vec<Bytes> {
+    let Ok(commands) = Commands::decode(batch.clone()) else { return Vec::new() };
     let message = |command| match command {
         Command::Claim(claim) => claim.will?.message,
         Command::Enqueue(enqueue) => enqueue.message,
@@ -19,7 +27,8 @@ pub fn in_batch(batch: &Bytes) -> Vec<Bytes> {
         Command::Delay(delay) => delay.message,
         _ => None,
     };
-    let messages = batch.commands.into_iter().filter_map(|command| message(command.command?));
+    let large = commands.encoded.into_iter().filter(|command| command.len() >= least);
+    let messages = large.filter_map(|command| message(ShardCommand::decode(command).ok()?.command?));
     messages.map(|message| message.payload).collect()
 }
 
@@ -32,7 +41,7 @@ pub fn in_message(message: &Bytes) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::{Enqueue, ShardCommand, Tick};
+    use crate::records::{Enqueue, ShardBatch, Tick};
 
     #[test]
     fn payloads_are_found_where_they_lie() {
@@ -47,13 +56,14 @@ mod tests {
         let commands = commands.map(|command| ShardCommand { command: Some(command), at_ms: 7 });
         let batch: Bytes =
             ShardBatch { commands: commands.into(), ..ShardBatch::default() }.encode_to_vec().into();
-        let found = in_batch(&batch);
+        assert!(in_batch(&batch, 100).is_empty());
+        let found = in_batch(&batch, 3);
         assert_eq!(found, ["one", "two"]);
         for (payload, text) in found.iter().zip(["one", "two"]) {
             let at = payload.as_ptr().addr() - batch.as_ptr().addr();
             assert_eq!(&batch[at..at + 3], text.as_bytes(), "it is no copy");
         }
         assert_eq!(in_message(&message("three").encode_to_vec().into()), ["three"]);
-        assert!(in_batch(&Bytes::from_static(b"?")).is_empty());
+        assert!(in_batch(&Bytes::from_static(b"?"), 0).is_empty());
     }
 }

@@ -16,7 +16,7 @@ use zwerm_machine::records::ShardBatch;
 use zwerm_machine::{Effects, Shard, payloads};
 use zwerm_raft::{GroupId, Machine, Names, Records};
 use zwerm_store::keyspace::{KeySpace, Pinned, behind};
-use zwerm_store::{Batch, Engine, MessageLog, Parts, StoreError};
+use zwerm_store::{Batch, Engine, MessageLog, PART, Parts, StoreError};
 
 use crate::pin::Pin;
 use crate::queue::{Interests, MessageStore, OVERHEAD};
@@ -277,7 +277,7 @@ impl Machine for ShardReplica {
     }
 
     fn parts(&self) -> Parts {
-        payloads::in_batch
+        |batch| payloads::in_batch(batch, PART)
     }
 
     fn owes_records(&self) -> bool {

@@ -49,12 +49,14 @@ pub struct JournalConfig {
     pub mode: SyncMode,
     /// Bytes of a segment, about.
     pub segment_bytes: u64,
+    /// Files that are kept to be written over.
+    pub spare_files: usize,
     /// Whether full segments are summed up. Then opening reads the last one only, for some 40 bytes more of each value.
     pub sums_up: bool,
     /// Values from this size on are kept once when several keys get the same within a short while; `None`: each by itself.
     pub one_copy_from: Option<usize>,
     /// Megabytes come between two syncs. Then the disk is asked to take them meanwhile, so that the sync at the end of a segment
-    /// keeps nobody waiting, and no file is kept to be written over.
+    /// keeps nobody waiting, and frames are not padded.
     pub is_synced_seldom: bool,
 }
 
@@ -66,6 +68,7 @@ impl JournalConfig {
             mark,
             mode,
             segment_bytes: SEGMENT_BYTES,
+            spare_files: 1,
             sums_up: false,
             one_copy_from: None,
             is_synced_seldom: false,

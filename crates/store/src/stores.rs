@@ -20,6 +20,8 @@ const CHUNKS_FOLDER: &str = "snapshots";
 const QUEUES_FOLDER: &str = "queues";
 /// Values from this size on are worth the look whether they are there already.
 const ONE_COPY_FROM: usize = 4 << 10;
+/// As many as a snapshot frees: under steady load no file of the log grows, which would make its syncs take twice as long.
+const SPARE_LOG_FILES: usize = 3;
 /// Pairs moved at a time.
 const PAGE: usize = 64;
 /// Bytes written between two syncs, about: an engine must not be given gigabytes.
@@ -123,13 +125,14 @@ impl Stores {
             switch(state.as_ref(), config.mark)?;
         }
         let config = JournalConfig { mark: mark_of(state.as_ref())?, ..config };
-        let log = Arc::new(Journal::open(files.log, config)?);
+        let log =
+            Arc::new(Journal::open(files.log, JournalConfig { spare_files: SPARE_LOG_FILES, ..config })?);
         delete_moved(state.as_ref())?;
         if format == LOG_APART {
             Journal::create(Arc::clone(&files.queues), config)?;
             switch(state.as_ref(), config.mark)?;
         }
-        let config = JournalConfig { is_synced_seldom: true, ..config };
+        let config = JournalConfig { is_synced_seldom: true, spare_files: 0, ..config };
         let (chunks, queues) = (Journal::open(files.chunks, config)?, Journal::open(files.queues, config)?);
         Ok(Self { state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log) }), log })
     }

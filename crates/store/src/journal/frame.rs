@@ -5,7 +5,7 @@
 //!        | segment (4) | oldest segment (4) | life (4) | mark (8) | number (8) | synced (8)
 //! heads:   length of the key (4) | length of the value, or all ones: deleted (4) | checksum of the value (4) | key
 //!          | segment and offset (4 each) of a value that was written before, if the highest bit of the key's length is set
-//! values:  the new ones, one behind the other
+//! values:  the new ones, one behind the other; then perhaps padding, which counts among their bytes
 //! ```
 //!
 //! Numbers are little-endian, checksums CRC-32. The bytes are frozen by a test; others begin with another word than
@@ -103,6 +103,15 @@ pub(super) fn len(parts: &[Part<'_>]) -> usize {
     HEADER + parts.iter().map(|part| part.head_len() + part.value().len()).sum::<usize>()
 }
 
+/// Bytes to be left free behind a frame of this length that begins there. A sync writes each page that was touched: where another
+/// frame like this one would touch a page less by beginning on the next, and little room is lost by that, it is to begin there.
+pub(super) fn padding(begins: u64, len: usize) -> usize {
+    let end = (begins % PAGE as u64) as usize + len;
+    let rest = end.next_multiple_of(PAGE) - end;
+    let saves_a_page = rest + len.next_multiple_of(PAGE) < len + PAGE;
+    if saves_a_page && rest <= len.max(PAGE) / 4 { rest } else { 0 }
+}
+
 /// What each part makes of its key, in a frame that begins there in its segment.
 fn entries(segment: u32, begins: u64, parts: &[Part<'_>]) -> Vec<Entry> {
     let heads: usize = parts.iter().map(|part| part.head_len()).sum();
@@ -128,7 +137,7 @@ fn entries(segment: u32, begins: u64, parts: &[Part<'_>]) -> Vec<Entry> {
 }
 
 /// The bytes of a frame that begins there in its segment, with room for the rest of a page, and what each part makes of its key.
-pub(super) fn encode(stamp: Stamp, begins: u64, parts: &[Part<'_>]) -> (Vec<u8>, Vec<Entry>) {
+pub(super) fn encode(stamp: Stamp, begins: u64, parts: &[Part<'_>], padding: usize) -> (Vec<u8>, Vec<Entry>) {
     let entries = entries(stamp.segment, begins, parts);
     let mut frame = Vec::with_capacity(len(parts) + PAGE);
     frame.resize(HEADER, 0);
@@ -147,6 +156,7 @@ pub(super) fn encode(stamp: Stamp, begins: u64, parts: &[Part<'_>]) -> (Vec<u8>,
     }
     let heads = frame.len();
     parts.iter().for_each(|part| frame.extend(part.value()));
+    frame.resize(frame.len() + padding, 0);
     let Stamp { segment, oldest, life, mark, number, synced } = stamp;
     let header = [size(heads - HEADER), size(frame.len() - heads), segment, oldest, life];
     let header = header.into_iter().flat_map(u32::to_le_bytes);
@@ -209,7 +219,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Frame<'_>> {
         };
         writes.push((key, entry));
     }
-    (offset == end).then_some(Frame { stamp, writes, len: end })
+    (offset <= end).then_some(Frame { stamp, writes, len: end })
 }
 
 fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
@@ -240,7 +250,7 @@ mod tests {
 
     /// The bytes, for people, of a frame that reads back as it was written.
     fn frozen(writes: &[Part<'_>]) -> String {
-        let (frame, entries) = encode(STAMP, 0, writes);
+        let (frame, entries) = encode(STAMP, 0, writes, 0);
         assert_eq!(frame.len(), len(writes));
         let found = decode(&frame).unwrap();
         assert_eq!((found.stamp, found.len), (STAMP, frame.len()));
@@ -264,9 +274,27 @@ mod tests {
     }
 
     #[test]
+    fn padding_saves_pages_and_takes_little_room() {
+        // Of 300 frames: pages that their syncs write, and that they take.
+        for (len, written, taken) in [(1_100, 300, 100), (10_500, 900, 900), (PAGE, 300, 300), (100, 300, 8)]
+        {
+            let (mut at, mut pages) = (0, 0);
+            for _ in 0..300 {
+                let end = at + len + padding(at as u64, len);
+                pages += end.div_ceil(PAGE) - at / PAGE;
+                at = end;
+            }
+            assert_eq!((pages, at.div_ceil(PAGE)), (written, taken), "{len} bytes");
+        }
+        assert_eq!(padding(0, 2_100), 0, "half of the room would be lost");
+        let (plain, padded) = (encode(STAMP, 0, &writes(), 0).0, encode(STAMP, 0, &writes(), 9).0);
+        assert_eq!(decode(&padded), decode(&plain).map(|frame| Frame { len: frame.len + 9, ..frame }));
+    }
+
+    #[test]
     fn two_keys_of_a_frame_have_one_value() {
         let (begins, values) = (0x100, [new(b"a", b"one"), Part::Same { key: b"b", part: 0 }]);
-        let (frame, entries) = encode(STAMP, begins, &values);
+        let (frame, entries) = encode(STAMP, begins, &values, 0);
         let [Entry::New(first), Entry::Again(second)] = entries[..] else { panic!("{entries:?}") };
         assert_eq!(first, second);
         assert_eq!(&frame[first.offset as usize - 0x100..], b"one");
@@ -276,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_frame_that_is_not_whole_is_none() {
-        let (frame, _) = encode(STAMP, 0, &writes());
+        let (frame, _) = encode(STAMP, 0, &writes(), 0);
         for len in 0..frame.len() {
             assert_eq!(decode(&frame[..len]), None, "{len} bytes of it");
         }

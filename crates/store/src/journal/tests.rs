@@ -209,7 +209,7 @@ fn a_message_that_looks_like_a_frame_is_none() {
     let disk = Arc::new(MemoryDisk::new());
     let journal = create(&disk);
     let forged = frame::Stamp { segment: 1, oldest: 1, life: 9, mark: 0, number: 900, synced: 900 };
-    put(&journal, b"a", frame::encode(forged, 0, &[]).0);
+    put(&journal, b"a", frame::encode(forged, 0, &[], 0).0);
     drop(journal);
     // The frame around it is lost.
     let file = &disk.files().unwrap()[0];

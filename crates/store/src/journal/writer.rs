@@ -19,8 +19,6 @@ use super::twins::Twins;
 use crate::StoreError;
 use crate::batch::Write;
 
-/// Files kept to be written over.
-const SPARE: usize = 1;
 /// Segments that are not looked at for what could be moved.
 const FEW: u64 = 2;
 /// Files that do not count any more and wait for a sync.
@@ -69,6 +67,7 @@ pub(super) struct Writer {
     disk: Arc<dyn SegmentDisk>,
     shared: Arc<RwLock<Shared>>,
     segment_bytes: u64,
+    spare_files: usize,
     is_synced_seldom: bool,
     /// Of the next frame.
     stamp: Stamp,
@@ -124,6 +123,7 @@ impl Writer {
             disk,
             shared: Arc::new(RwLock::new(Shared { index, files })),
             segment_bytes: config.segment_bytes,
+            spare_files: config.spare_files,
             is_synced_seldom: config.is_synced_seldom,
             stamp: Stamp { number: last.number + 1, life: last.life + 1, ..last },
             file,
@@ -188,7 +188,9 @@ impl Writer {
         if self.end > 0 && self.end + len as u64 > self.segment_bytes && !writes.is_empty() {
             self.begin_segment()?;
         }
-        let (mut bytes, entries) = frame::encode(self.stamp, self.end, &parts);
+        let padding = if self.is_synced_seldom { 0 } else { frame::padding(self.end, len) };
+        let (mut bytes, entries) = frame::encode(self.stamp, self.end, &parts, padding);
+        let len = bytes.len();
         let end = self.end + len as u64;
         if end > self.allocated {
             self.allocated = end.next_multiple_of(frame::PAGE as u64);
@@ -309,8 +311,7 @@ impl Writer {
     /// Keeps a file to be written over, if there are few and nobody reads it.
     fn reuse(&mut self, file: Arc<dyn SegmentFile>) -> Result<(), StoreError> {
         let is_large = file.size().is_ok_and(|size| size > self.segment_bytes * 2);
-        let is_wanted = self.spare.len() < SPARE && !self.is_synced_seldom;
-        if is_wanted && !is_large && Arc::strong_count(&file) == 1 {
+        if self.spare.len() < self.spare_files && !is_large && Arc::strong_count(&file) == 1 {
             self.spare.push(file);
             return Ok(());
         }
