@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -121,6 +122,14 @@ impl Started {
             }
         }
         self.ready().await
+    }
+
+    /// Where the nodes keep their data.
+    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+        match &self.running {
+            Running::Zwerm(cluster) => cluster.nodes().iter().map(|node| node.data_dir()).collect(),
+            Running::Other { dir, .. } => vec![dir.path().to_owned()],
+        }
     }
 
     /// Ends it.
