@@ -21,7 +21,7 @@ const QUEUES_FOLDER: &str = "queues";
 /// Values from this size on are worth the look whether they are there already.
 const ONE_COPY_FROM: usize = 4 << 10;
 /// As many as a snapshot frees: under steady load no file of the log grows, which would make its syncs take twice as long.
-const SPARE_LOG_FILES: usize = 3;
+const SPARE_LOG_FILES: usize = 4;
 /// Pairs moved at a time.
 const PAGE: usize = 64;
 /// Bytes written between two syncs, about: an engine must not be given gigabytes.

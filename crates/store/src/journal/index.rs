@@ -151,7 +151,12 @@ impl Index {
         !self.live.contains_key(&segment)
     }
 
-    /// Bytes that are wanted, about.
+    /// Bytes that are wanted of a segment, about.
+    pub(super) fn live_in(&self, segment: u32) -> u64 {
+        self.live.get(&segment).copied().unwrap_or_default()
+    }
+
+    /// The same of all.
     pub(super) fn live(&self) -> u64 {
         self.live.values().sum()
     }

@@ -106,6 +106,39 @@ fn the_room_of_what_was_deleted_last_is_given_back_though_nobody_syncs() {
 }
 
 #[test]
+fn one_commit_that_deletes_much_gives_its_room_back_and_leaves_no_summary_behind() {
+    let config = JournalConfig { segment_bytes: 100_000, sums_up: true, ..config() };
+    let journal = Journal::create(Arc::<MemoryDisk>::default(), config).unwrap();
+    let mut batch = Batch::new();
+    for key in 0..2_000_u32 {
+        put(&journal, &key.to_be_bytes(), vec![7; 1_000]);
+        // Some stay, as votes do.
+        if key % 200 > 0 {
+            batch.delete(key.to_be_bytes());
+        }
+    }
+    journal.commit(batch).unwrap();
+    let size = journal.size_on_disk().unwrap();
+    assert!(size < 500_000, "{size} bytes for 10,000 that are wanted");
+    assert_eq!(all(&journal).len(), 10);
+    assert!((1..=15).all(|segment| !journal.contains(&summary::key(segment))));
+}
+
+#[test]
+fn a_vote_does_not_keep_files_from_being_written_over() {
+    let disk = Arc::new(MemoryDisk::new());
+    let journal =
+        Journal::create(disk.clone(), JournalConfig { segment_bytes: 100_000, ..config() }).unwrap();
+    put(&journal, b"vote", vec![1; 20]);
+    for _ in 0..1_000 {
+        put(&journal, b"entry", vec![2; 1_000]);
+        journal.sync().unwrap();
+    }
+    assert_eq!(disk.files().unwrap().iter().map(|file| file.name()).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(all(&journal).len(), 2);
+}
+
+#[test]
 fn what_is_summed_up_is_not_read_again() {
     let config = JournalConfig { segment_bytes: 100_000, sums_up: true, ..config() };
     let disk = Arc::new(MemoryDisk::new());

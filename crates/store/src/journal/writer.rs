@@ -21,8 +21,12 @@ use crate::batch::Write;
 
 /// Segments that are not looked at for what could be moved.
 const FEW: u64 = 2;
+/// One byte of so many is wanted of a segment that is nearly dead.
+const NEARLY_DEAD: u64 = 256;
 /// Files that do not count any more and wait for a sync.
 const RETIRED: usize = 2;
+/// Segments that a commit gives up at most: deleting a file takes milliseconds, and appends wait meanwhile.
+const DROPPED_AT_ONCE: usize = 32;
 /// Bytes that a commit moves at least, while there is something to move.
 const MOVED_AT_ONCE: usize = 64 << 10;
 /// Bytes that the disk is asked to take together, where syncs are seldom.
@@ -163,11 +167,7 @@ impl Writer {
     /// Writes some values and deletions as one frame, and whatever keeps the log short.
     pub(super) fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         self.check()?;
-        let done = self.append(writes).and_then(|len| {
-            let dropped = self.drop_dead();
-            self.move_some(len.max(MOVED_AT_ONCE), dropped)?;
-            self.shrink()
-        });
+        let done = self.append(writes).and_then(|len| self.keep_short(len.max(MOVED_AT_ONCE)));
         // What the disk has of it is not known.
         done.inspect_err(|_| self.failed = true)
     }
@@ -318,30 +318,45 @@ impl Writer {
         self.disk.remove(file.name()).map_err(StoreError::io("delete a file of the log"))
     }
 
-    /// Gives up the oldest segments of which nothing is wanted; what has to be deleted with them.
-    fn drop_dead(&mut self) -> Vec<Write> {
-        let mut dropped = Vec::new();
-        let is_dead = |segment| self.shared.read().index.is_dead(segment);
-        while let Some(oldest) = self.sealed.first_entry().filter(|oldest| is_dead(*oldest.key())) {
-            let mut shared = self.shared.write();
-            let file = shared.files.remove(oldest.key());
-            self.stamp.oldest = oldest.key() + 1;
-            let summary = summary::key(*oldest.key());
-            if shared.index.get(&summary).is_some() {
-                dropped.push(Write::Delete { key: summary.to_vec() });
+    /// Gives up the oldest segments, as long as no more than `moved` bytes keep each: this commit may be the last for long.
+    fn keep_short(&mut self, moved: usize) -> Result<(), StoreError> {
+        // Not those that are filled meanwhile.
+        for _ in 0..self.sealed.len().min(DROPPED_AT_ONCE) {
+            if self.drop_dead()? {
+                continue;
             }
-            oldest.remove();
-            self.retired.extend(file.map(|file| (self.stamp.number, file)));
+            self.move_some(moved)?;
+            if !self.drop_dead()? {
+                break;
+            }
         }
-        dropped
+        self.shrink()
     }
 
-    /// Writes some values of the oldest segment anew, if a third of the log is not wanted any more.
-    fn move_some(&mut self, bytes: usize, mut writes: Vec<Write>) -> Result<(), StoreError> {
+    /// Gives up the oldest segment if nothing of it is wanted. Its summary goes with it, which may be all that keeps the next.
+    fn drop_dead(&mut self) -> Result<bool, StoreError> {
+        let oldest = self.stamp.oldest;
+        if !self.shared.read().index.is_dead(oldest) || self.sealed.remove(&oldest).is_none() {
+            return Ok(false);
+        }
+        let file = self.shared.write().files.remove(&oldest);
+        self.retired.extend(file.map(|file| (self.stamp.number, file)));
+        self.stamp.oldest += 1;
+        self.moving.clear();
+        let summary = summary::key(oldest);
+        if self.shared.read().index.get(&summary).is_some() {
+            self.append(&[Write::Delete { key: summary.to_vec() }])?;
+        }
+        Ok(true)
+    }
+
+    /// Writes some values of the oldest segment anew, if a third of the log is not wanted any more, or next to nothing of that
+    /// segment: a few votes must not keep files from being written over.
+    fn move_some(&mut self, bytes: usize) -> Result<(), StoreError> {
         if self.moving.is_empty() {
             self.moving = self.to_move();
         }
-        let mut found = 0;
+        let (mut found, mut writes) = (0, Vec::new());
         while found < bytes
             && let Some(key) = self.moving.pop()
         {
@@ -365,7 +380,12 @@ impl Writer {
         let written = self.sealed.values().sum::<u64>() + self.end;
         let shared = self.shared.read();
         let is_wasteful = 2 * written > 3 * shared.index.live() + 2 * FEW * self.segment_bytes;
-        if is_wasteful { shared.index.keys_in(self.stamp.oldest) } else { Vec::new() }
+        let is_nearly_dead = shared.index.live_in(self.stamp.oldest) <= self.segment_bytes / NEARLY_DEAD;
+        if is_wasteful || (is_nearly_dead && self.spare.len() < self.spare_files) {
+            shared.index.keys_in(self.stamp.oldest)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Bytes of all files.
