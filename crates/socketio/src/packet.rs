@@ -298,12 +298,14 @@ fn plain(kind: &str, namespace: &Namespace, json: &str) -> ByteString {
 pub fn event(namespace: &Namespace, event: &Event, last: Option<&str>) -> ByteString {
     let Event { name, arguments, answer } = event;
     let mut text = head(("2", "5"), namespace, *answer, (arguments, 64));
-    text.push_str(&quoted(name));
-    for argument in [Some(arguments.list()), last.map(quoted).as_deref()].into_iter().flatten() {
-        if !argument.is_empty() {
-            text.push(',');
-            text.push_str(argument);
-        }
+    push_quoted(name, &mut text);
+    if !arguments.list().is_empty() {
+        text.push(',');
+        text.push_str(arguments.list());
+    }
+    if let Some(last) = last {
+        text.push(',');
+        push_quoted(last, &mut text);
     }
     text.push(']');
     text.into()
@@ -336,9 +338,10 @@ fn head(
     let mut text = String::with_capacity(room + arguments.list().len() + more);
     // writing to a String cannot fail
     let _written = match arguments.attachments().len() {
-        0 => write!(text, "{kind}{name}{comma}"),
-        count => write!(text, "{with_attachments}{count}-{name}{comma}"),
+        0 => text.write_str(kind),
+        count => write!(text, "{with_attachments}{count}-"),
     };
+    text.extend([name, comma]);
     if let Some(number) = number {
         let _written = write!(text, "{number}");
     }
@@ -353,6 +356,15 @@ pub fn quoted(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()
 }
 
+/// Adds the same to a packet. Most names have nothing to be escaped.
+fn push_quoted(text: &str, packet: &mut String) {
+    if text.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
+        packet.push_str(&quoted(text));
+    } else {
+        packet.extend(["\"", text, "\""]);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -364,6 +376,15 @@ mod tests {
 
     fn read(text: &str) -> Packet {
         decode(text).unwrap().unwrap()
+    }
+
+    #[test]
+    fn names_are_quoted_as_json_has_it() {
+        for letter in '\0'..='\u{2030}' {
+            let (name, mut packet) = (format!("a{letter}"), String::new());
+            push_quoted(&name, &mut packet);
+            assert_eq!(packet, quoted(&name));
+        }
     }
 
     fn read_event(text: &str) -> Event {

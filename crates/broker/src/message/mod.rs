@@ -6,6 +6,7 @@ mod delayed;
 mod reserved;
 mod sockets;
 
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -45,6 +46,8 @@ struct Encoded {
     frames: [OnceLock<Option<PublishFrame>>; 4],
     /// For other nodes.
     body: OnceLock<Body>,
+    /// For clients of another protocol, which only their gateway knows.
+    translated: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl Encoded {
@@ -306,6 +309,16 @@ impl Message {
         is_sole.then(measure)?.ok()
     }
 
+    /// What it is in another protocol than MQTT, made once for all receivers: it must depend on the message alone.
+    pub fn translated<T: Any + Clone + Send + Sync>(self: &Arc<Self>, translate: impl Fn(&Self) -> T) -> T {
+        if self.encoded.get().is_none() && Arc::strong_count(self) == 1 {
+            return translate(self);
+        }
+        let kept =
+            self.encoded.get_or_init(Box::default).translated.get_or_init(|| Box::new(translate(self)));
+        kept.downcast_ref().cloned().unwrap_or_else(|| translate(self))
+    }
+
     /// What goes to other nodes. The clock is read only for a message that expires.
     pub(crate) fn outgoing(&self, now: impl FnOnce() -> Instant) -> Outgoing<'_> {
         let left = |at: Instant| {
@@ -401,6 +414,15 @@ mod tests {
     #[test]
     fn a_message_is_small_enough_to_be_moved_without_a_call() {
         assert!(size_of::<Message>() <= 128);
+    }
+
+    #[test]
+    fn a_message_is_translated_once_for_all_and_not_kept_for_one() {
+        let record = records::Message { topic: "t".to_owned(), ..Default::default() };
+        let message = Arc::new(Message::recorded(&record, 0, Instant::now()).unwrap());
+        assert_eq!(message.translated(|_| 1), 1);
+        assert_eq!(Arc::clone(&message).translated(|_| 2), 2);
+        assert_eq!((message.translated(|_| 3), message.translated(|_| "another")), (2, "another"));
     }
 
     #[test]

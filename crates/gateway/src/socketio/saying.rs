@@ -94,7 +94,8 @@ impl Saying {
 
 /// What a message says.
 pub(super) fn arguments_of(delivery: &Delivery) -> Arguments {
-    let message = &delivery.message;
-    let kind = message.properties().and_then(|properties| properties.content_type.as_deref());
-    Arguments::of_payload(message.payload(), kind)
+    delivery.message.translated(|message| {
+        let kind = message.properties().and_then(|properties| properties.content_type.as_deref());
+        Arguments::of_payload(message.payload(), kind)
+    })
 }
