@@ -321,6 +321,28 @@ mod tests {
     }
 
     #[test]
+    fn a_sync_of_the_state_reaches_messages_wherever_they_lie() {
+        for is_synced in [false, true] {
+            let (state, disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+            let engine = open(&state, &disk, true).unwrap().state;
+            let messages = [10, 1_000, 9_000].map(|size| Bytes::from(vec![7; size]));
+            let mut queue = MessageLog::new(1, Arc::clone(&engine)).with_parts(all_of_it);
+            (1..).zip(messages.clone()).for_each(|message| queue.store([message]));
+            queue.commit(|_| true).unwrap();
+            if is_synced {
+                engine.sync().unwrap();
+            }
+            state.crash();
+            [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| false));
+            let queue = MessageLog::new(1, open(&state, &disk, true).unwrap().state);
+            assert_eq!(
+                queue.reader().read(&[1, 2, 3]).unwrap(),
+                messages.map(|message| is_synced.then_some(message))
+            );
+        }
+    }
+
+    #[test]
     fn format_2_gets_files_for_queues_and_from_then_on_they_are_missed() {
         let (state, mut disk) = (Arc::new(MemoryEngine::new()), Disks::default());
         let mut queue = MessageLog::new(1, open(&state, &disk, true).unwrap().log);
