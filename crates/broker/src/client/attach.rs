@@ -270,13 +270,8 @@ impl Claims {
         continues: bool,
     ) -> Result<Attached, AttachError> {
         let subscriptions = &attached.subscriptions;
-        let subscribing = (!subscriptions.is_empty()).then(|| attached.attachment.subscribing());
-        let resumed = async {
-            match &subscribing {
-                Some(subscribing) => subscribing.resume(subscriptions).await,
-                None => true,
-            }
-        };
+        let resuming = (!subscriptions.is_empty()).then(|| attached.attachment.resume(subscriptions));
+        let resumed = async { OptionFuture::from(resuming).await.unwrap_or(true) };
         let begun = async { tokio::join!(taken_over, resumed).1 };
         if tokio::time::timeout(self.patience, begun).await == Ok(true) {
             return Ok(attached);

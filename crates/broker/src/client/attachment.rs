@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use zwerm_cluster::Lease;
+use zwerm_machine::records::Subscription;
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName, Unsubscribe};
 
 use super::ending::{Detach, Ownership};
@@ -19,7 +20,7 @@ use super::review::end_if_kept_out;
 use crate::access::{Identity, Rights};
 use crate::delivery::Delivery;
 use crate::durable::{Durable, Stage};
-use crate::message::{Delayed, Message};
+use crate::message::{Delayed, Message, is_socket};
 use crate::publish::{Change, Pipeline};
 use crate::subscribe::Subscribing;
 
@@ -387,7 +388,19 @@ impl Attachment {
         .boxed()
     }
 
-    pub(super) fn subscribing(&mut self) -> Subscribing {
+    /// Makes the subscriptions of a continued session live; false if the cluster does not know them all. A socket's answers come
+    /// by this node's routes and wait nowhere, so what it says stays behind those, as behind a SUBSCRIBE.
+    pub(super) fn resume<'a>(
+        &mut self,
+        subscriptions: &'a [Subscription],
+    ) -> impl Future<Output = bool> + use<'a> {
+        let turn =
+            is_socket(self.ownership.mailbox.client_id()).then(|| self.pipeline().turn(Change::Subscribe));
+        let subscribing = self.subscribing();
+        async move { subscribing.resume(subscriptions, turn).await }
+    }
+
+    fn subscribing(&mut self) -> Subscribing {
         let Ownership { host, key, epoch, mailbox, .. } = &self.ownership;
         let places = || Arc::new(Semaphore::new(Subscribing::REPLAYS));
         Subscribing {

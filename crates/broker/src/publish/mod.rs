@@ -14,4 +14,4 @@ mod turn;
 
 pub(crate) use self::outbox::publish_outboxes;
 pub(crate) use self::pipeline::Pipeline;
-pub(crate) use self::turn::{Change, Floor};
+pub(crate) use self::turn::{Change, Floor, Turn};

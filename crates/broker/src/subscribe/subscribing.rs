@@ -25,7 +25,7 @@ use super::replay::{Begun, Budget, Head, Replay, Retained, wants_replay};
 use super::revoked::{revoked, take_back};
 use crate::access::Rules;
 use crate::delivery::{Mailbox, SessionKey, Subscriber, Subscriptions, is_implied};
-use crate::publish::Floor;
+use crate::publish::{Floor, Turn};
 
 /// How long a session that is continued waits for its routes for QoS 0.
 const QOS_0_PATIENCE: Duration = Duration::from_millis(500);
@@ -225,8 +225,8 @@ impl Subscribing {
     }
 
     /// Makes the subscriptions of a continued session live on this node; false if the cluster does not know
-    /// them all.
-    pub(crate) async fn resume(&self, subscriptions: &[Subscription]) -> bool {
+    /// them all. A turn is kept until every node routes here, which may be later.
+    pub(crate) async fn resume(&self, subscriptions: &[Subscription], turn: Option<Turn>) -> bool {
         let mut filters = Vec::with_capacity(subscriptions.len());
         let revoked = self.take_back(subscriptions).await;
         for record in subscriptions {
@@ -240,7 +240,7 @@ impl Subscribing {
             subscriber.cover(&filter, &self.rules);
             filters.push((filter, record.since));
         }
-        let here = self.route_soon(filters.iter().map(|(filter, _)| filter.clone()).collect());
+        let here = self.route_soon(filters.iter().map(|(filter, _)| filter.clone()).collect(), turn);
         let shard = self.shard_routed(filters.iter().map(|(filter, since)| (filter, *since)));
         let ((), shard) = tokio::join!(here, shard);
         shard.into_iter().all(|routed| routed)
@@ -258,10 +258,11 @@ impl Subscribing {
     /// Publishes what this node wants now of each filter, and waits until every node knows, but not for long: a
     /// node that died keeps all from knowing until it is declared down, and what comes to a durable session this
     /// way is QoS 0.
-    async fn route_soon(&self, filters: Vec<TopicFilter>) {
+    async fn route_soon(&self, filters: Vec<TopicFilter>, turn: Option<Turn>) {
         let (routing, (done, routed)) = (self.clone(), oneshot::channel());
         self.tasks.spawn(async move {
             routing.route(filters).await;
+            drop(turn);
             // Who does not wait any more has connected.
             done.send(()).unwrap_or_default();
         });

@@ -295,3 +295,32 @@ async fn what_a_member_did_not_acknowledge_goes_to_another() {
     assert_eq!(found, numbers(1..6));
     world.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_socket_asks_when_it_is_back_waits_until_every_node_knows_where_the_answer_goes() {
+    let mut world = Brokers::new(3);
+    // Longer than a continued session waits for its routes.
+    world.lease.ttl = std::time::Duration::from_secs(4);
+    world.form(&Config::default()).await;
+    let id = zwerm_broker::recoverable_socket(&[7; 32]);
+    let answer = format!("$io/main/to/{id}/save/1");
+    let mut socket = world.durable(1, &id).await;
+    socket.subscribe(vec![line(&answer, QoS::AtMostOnce)], 0).await;
+    socket.leave().await;
+    let mut back_end = world.client(3, "back end").await;
+    back_end.subscribe(vec![line("question", QoS::AtLeastOnce)], 0).await;
+
+    // Node 2 can tell nobody of further routes until this one holds everywhere, so until node 1 is declared down.
+    let mut other = world.client(2, "other").await;
+    world.kill(1).await;
+    let asked = async {
+        let mut socket = world.durable(2, &id).await;
+        socket.publish_accepted(publish("question", "?", QoS::AtLeastOnce, 1)).await;
+        assert_eq!(back_end.payloads(1).await, ["?"]);
+        let answered = back_end.publish_accepted(publish(&answer, "!", QoS::AtLeastOnce, 1)).await;
+        assert_eq!(answered, ReasonCode::Success);
+        assert_eq!(socket.payloads(1).await, ["!"]);
+    };
+    tokio::join!(other.subscribe(vec![line("other", QoS::AtMostOnce)], 0), asked);
+    world.end().await;
+}
