@@ -35,6 +35,12 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub struct CaughtUp(BTreeMap<u32, Arc<ShardView>>);
 
 impl CaughtUp {
+    /// Whether this node's replica of a shard is among them.
+    #[must_use]
+    pub fn has(&self, shard: u32) -> bool {
+        self.0.contains_key(&shard)
+    }
+
     /// Where to read a shard.
     pub(crate) fn replica(&self, shard: u32) -> Option<&ShardView> {
         self.0.get(&shard).map(|view| &**view)

@@ -105,8 +105,18 @@ async fn a_replica_that_has_caught_up_is_read_without_the_others() {
     keep_many(&world, "here", 100).await;
     for node in 1..=3 {
         let filters = ["here/7", "here/+"].map(|filter| TopicFilter::new(filter).unwrap());
-        let caught_up =
-            soon("replicas catch up", world.cluster(node).retained.catch_up(filters.iter())).await;
+        // A shard is left out while its leader is not known or not confirmed.
+        let all = async {
+            let cluster = world.cluster(node);
+            loop {
+                let caught_up = cluster.retained.catch_up(filters.iter()).await;
+                if (0..cluster.control.state().shards()).all(|shard| caught_up.has(shard)) {
+                    return caught_up;
+                }
+                tokio::task::yield_now().await;
+            }
+        };
+        let caught_up = soon("replicas catch up", all).await;
         world.isolate(node);
         for (filter, count) in filters.iter().zip([1, 100]) {
             assert_eq!(read_as_of(&world, node, filter, &caught_up).await.len(), count, "node {node}");
