@@ -131,11 +131,6 @@ impl Ticket {
         self.refuse_for(Refusal::Unspecified);
     }
 
-    /// The place accepts a retained message as this version.
-    pub fn accept_as(self, version: u64) {
-        self.0.version.store(version, Ordering::Release);
-    }
-
     /// The place refuses and says why.
     pub fn refuse_for(self, reason: Refusal) {
         self.0.refusal.store(reason.into(), Ordering::Release);
@@ -147,6 +142,37 @@ impl Drop for Ticket {
         if self.0.open.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.0.bell.ring();
         }
+    }
+}
+
+/// Accepts many tickets, and rings their bells when it is dropped. Who was woken by the first would answer for that one alone, and
+/// its client would send the next one alone: two writes and two syncs where one does, round after round.
+#[derive(Debug, Default)]
+pub struct Peal(Vec<Bell>);
+
+impl Peal {
+    /// As dropping the ticket, but for the bell.
+    pub fn accept(&mut self, ticket: Ticket) {
+        let count = Arc::clone(&ticket.0);
+        // So that the ticket is not the last, which rings.
+        count.open.fetch_add(1, Ordering::AcqRel);
+        drop(ticket);
+        let is_complete = count.open.fetch_sub(1, Ordering::AcqRel) == 1;
+        if is_complete && !self.0.last().is_some_and(|last| Arc::ptr_eq(&last.0, &count.bell.0)) {
+            self.0.push(count.bell.clone());
+        }
+    }
+
+    /// The same for a retained message, which got this version.
+    pub fn accept_as(&mut self, ticket: Ticket, version: u64) {
+        ticket.0.version.store(version, Ordering::Release);
+        self.accept(ticket);
+    }
+}
+
+impl Drop for Peal {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Bell::ring);
     }
 }
 
@@ -198,7 +224,7 @@ impl Drop for Advance {
 mod tests {
     use std::pin::pin;
 
-    use futures::poll;
+    use futures::{FutureExt, poll};
 
     use super::*;
 
@@ -223,6 +249,21 @@ mod tests {
             bell.ring();
         }
         bell.wait().await;
+    }
+
+    #[test]
+    fn a_peal_rings_at_its_end_for_the_receipts_that_it_completed() {
+        let bells = [Bell::new(), Bell::new(), Bell::new()];
+        let rung = || bells.each_ref().map(|bell| bell.wait().now_or_never().is_some());
+        let receipts = [0, 0, 1, 2].map(|bell| Receipt::new(bells[bell].clone()));
+        let (elsewhere, mut peal) = (receipts[3].ticket(), Peal::default());
+        receipts.iter().for_each(|receipt| peal.accept(receipt.ticket()));
+        assert_eq!(receipts.each_ref().map(Receipt::is_complete), [true, true, true, false]);
+        assert_eq!(rung(), [false; 3]);
+        drop(peal);
+        assert_eq!(rung(), [true, true, false]);
+        drop(elsewhere);
+        assert_eq!(rung(), [false, false, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use zwerm_control::{Ledger, Tasks, group_of};
+use zwerm_lanes::receipt::Peal;
 use zwerm_machine::records::{
     Owner, Release, ShardBatch, ShardCommand, ShardReplies, ShardReply, shard_command::Command,
     shard_reply::Reply,
@@ -106,21 +107,21 @@ impl Batches {
             tracing::error!(shard, sequence, replies = replies.len(), "a shard did not answer a whole batch");
         }
         self.shards.counters.dropped_full.fetch_add(dropped(&replies), Ordering::Relaxed);
-        let mut replies = replies.into_iter();
+        let (mut replies, mut peal) = (replies.into_iter(), Peal::default());
         answers
             .into_iter()
-            .filter_map(|answer| self.settle(answer, replies.next().unwrap_or_default()))
+            .filter_map(|answer| self.settle(answer, replies.next().unwrap_or_default(), &mut peal))
             .collect()
     }
 
-    fn settle(&self, answer: Answer, reply: ShardReply) -> Option<Job> {
+    fn settle(&self, answer: Answer, reply: ShardReply, peal: &mut Peal) -> Option<Job> {
         match answer {
             // Nobody waits any more: the connection is gone.
             Answer::To(sender) => drop(sender.send(reply)),
             Answer::Claim(client_id, sender) => {
                 return sender.send(reply).err().and_then(|reply| self.give_back(client_id, &reply));
             }
-            Answer::Done(done) => done.settle(reply.reply),
+            Answer::Done(done) => done.settle(reply.reply, peal),
             Answer::Nobody => {}
         }
         None

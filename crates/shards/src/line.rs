@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot};
-use zwerm_lanes::receipt::Ticket;
+use zwerm_lanes::receipt::{Peal, Ticket};
 use zwerm_machine::records::{
     Claim, Claimed, EndReplay, Exclude, Held, Holder, Holds, Refusal, Release, ShardReply, Subscribe,
     Subscribed, Unsubscribe, Unsubscribed, Vacate, shard_command::Command, shard_reply::Reply,
@@ -76,12 +76,13 @@ pub(crate) enum Answer {
 pub(crate) struct Done(Option<Ticket>);
 
 impl Done {
-    pub(crate) fn settle(mut self, reply: Option<Reply>) {
+    pub(crate) fn settle(mut self, reply: Option<Reply>, peal: &mut Peal) {
         match (self.0.take(), reply) {
             (Some(ticket), Some(Reply::Ignored(ignored))) => ticket.refuse_for(ignored.reason()),
-            (Some(ticket), Some(Reply::Retained(retained))) => ticket.accept_as(retained.version),
+            (Some(ticket), Some(Reply::Retained(retained))) => peal.accept_as(ticket, retained.version),
             (Some(ticket), None) => ticket.refuse_for(Refusal::Unspecified),
-            (_, Some(_)) | (None, None) => {}
+            (Some(ticket), Some(_)) => peal.accept(ticket),
+            (None, _) => {}
         }
     }
 }
@@ -451,7 +452,7 @@ mod tests {
             hand(&client, PUBLISHED, 1, &receipt).unwrap();
             let Some(Job { answer: Answer::Done(done), .. }) = queue.take(1, 1).pop() else { panic!() };
             assert!(!receipt.is_complete());
-            done.settle(reply);
+            done.settle(reply, &mut Peal::default());
             assert!(receipt.is_complete());
             assert_eq!(receipt.refusal(), refusal);
         }
