@@ -235,13 +235,14 @@ enum Waiting {
 
 impl Worker {
     async fn run(mut self) {
-        let mut open = true;
+        // Who rested right after an append would be woken by its commit, for nothing.
+        let (mut open, mut was_idle) = (true, true);
         while open {
             let first = if !self.purges.is_empty() {
                 // A purge goes on between the requests.
                 tokio::task::yield_now().await;
                 self.queue.try_recv().ok().map(Some)
-            } else if self.may_rest() {
+            } else if was_idle && self.may_rest() {
                 // Cancel safe.
                 tokio::select! {
                     biased;
@@ -251,6 +252,7 @@ impl Worker {
             } else {
                 tokio::time::timeout(IDLE, self.queue.recv()).await.ok()
             };
+            was_idle = first.is_none();
             open = match first {
                 Some(Some(request)) => self.round(request).await,
                 Some(None) => false,

@@ -58,6 +58,21 @@ fn all(journal: &Journal) -> BTreeMap<Vec<u8>, Bytes> {
 }
 
 #[test]
+fn a_file_grows_seldom_by_small_commits_and_by_no_more_than_is_needed_by_others() {
+    for (bytes, is_synced_seldom, lengths) in [(1_000, false, 4), (1_000, true, 27), (10_000, false, 100)] {
+        let config = JournalConfig { is_synced_seldom, ..JournalConfig::new(MARK, SyncMode::Fsync) };
+        let journal = Journal::create(Arc::<MemoryDisk>::default(), config).unwrap();
+        let mut seen = Vec::from_iter((0..100).map(|key| {
+            put(&journal, &[key], vec![key; bytes]);
+            journal.size_on_disk().unwrap()
+        }));
+        seen.dedup();
+        assert_eq!(seen.len(), lengths, "{bytes} bytes");
+        assert_eq!(seen[1..].iter().all(|length| length % (64 << 10) == 0), lengths == 4, "{seen:?}");
+    }
+}
+
+#[test]
 fn conforms_in_memory_and_in_a_folder() {
     crate::conformance::all(|| create(&Arc::default()));
     let folders = RefCell::new(Vec::new());

@@ -31,6 +31,8 @@ const DROPPED_AT_ONCE: usize = 32;
 const MOVED_AT_ONCE: usize = 64 << 10;
 /// Bytes that the disk is asked to take together, where syncs are seldom.
 const WRITTEN_BACK: u64 = 1 << 20;
+/// Bytes by which a file grows that takes small frames.
+const ZEROS_AHEAD: u64 = 64 << 10;
 
 /// What readers see.
 #[derive(Default)]
@@ -192,11 +194,15 @@ impl Writer {
         let (mut bytes, entries) = frame::encode(self.stamp, self.end, &parts, padding);
         let len = bytes.len();
         let end = self.end + len as u64;
-        if end > self.allocated {
+        let grows = end > self.allocated;
+        if grows {
             self.allocated = end.next_multiple_of(frame::PAGE as u64);
             bytes.resize(len + usize::try_from(self.allocated - end).unwrap_or_default(), 0);
         }
         self.file.write(self.end, &bytes).map_err(StoreError::io("write the log"))?;
+        if grows && len <= frame::PAGE && !writes.is_empty() && !self.is_synced_seldom {
+            self.grow_ahead().map_err(StoreError::io("write the log"))?;
+        }
         let filled = self.end - self.end % WRITTEN_BACK..end - end % WRITTEN_BACK;
         if self.is_synced_seldom && !filled.is_empty() {
             self.file.write_back(filled);
@@ -214,6 +220,18 @@ impl Writer {
         }
         (self.end, self.stamp.number) = (end, self.stamp.number + 1);
         Ok(len)
+    }
+
+    /// A sync of a file that grew writes a page more, and waits for it. With small frames that is one for each page of them: zeros
+    /// ahead are no more bytes, and far fewer waits.
+    fn grow_ahead(&mut self) -> io::Result<()> {
+        let length = self.allocated.next_multiple_of(ZEROS_AHEAD.min(self.segment_bytes.div_ceil(4)));
+        while self.allocated < length {
+            // One by one: of a larger write Linux makes one folio, all of which counts as written by each frame in it.
+            self.file.write(self.allocated, &[0; frame::PAGE])?;
+            self.allocated += frame::PAGE as u64;
+        }
+        Ok(())
     }
 
     /// How writes are written: each with its value, or with where the same one lies.
