@@ -104,7 +104,9 @@ impl Run {
         if first != number {
             return Ok(None);
         }
-        Self::parse(number, join(engine, group, number, record_len(&value)?)?).map(Some)
+        join(engine, group, number, record_len(&value)?)?
+            .map(|record| Self::parse(number, record))
+            .transpose()
     }
 
     /// Reads a whole record.
@@ -212,7 +214,12 @@ fn record_len(value: &[u8]) -> Result<usize, StoreError> {
     Ok(HEADER + u32::from_be_bytes(length) as usize)
 }
 
-fn join(engine: &dyn Engine, group: u32, number: u64, length: usize) -> Result<Bytes, StoreError> {
+pub(super) fn join(
+    engine: &dyn Engine,
+    group: u32,
+    number: u64,
+    length: usize,
+) -> Result<Option<Bytes>, StoreError> {
     let mut record = BytesMut::new();
     let Range { start, end } = ShardMessage::of_number(group, number);
     for (_, value) in engine.scan(&start, &end, usize::MAX, false)? {
@@ -222,10 +229,12 @@ fn join(engine: &dyn Engine, group: u32, number: u64, length: usize) -> Result<B
             break;
         }
     }
-    if record.len() != length {
-        return Err(damaged());
+    if record.len() == length {
+        return Ok(Some(record.freeze()));
     }
-    Ok(record.freeze())
+    // It may have been forgotten since its first value was read.
+    let first = engine.get(&ShardMessage::key(MessageKey { group, number, chunk: 0 }))?;
+    if first.is_some() { Err(damaged()) } else { Ok(None) }
 }
 
 fn leb_len(value: u64) -> usize {

@@ -60,6 +60,23 @@ fn a_message_larger_than_a_value_is_cut_and_goes_as_a_whole() {
 }
 
 #[test]
+fn a_message_that_is_deleted_while_it_is_read_is_forgotten_and_one_that_lacks_a_piece_is_damaged() {
+    let (mut log, engine) = log();
+    log.store([message(1, 200_000)]);
+    log.commit(|_| true).unwrap();
+    let pieces = records(engine.as_ref());
+    let length = pieces.iter().map(|(_, value)| value.len()).sum();
+    let without = |gone: &[(Bytes, Bytes)]| {
+        let mut batch = Batch::new();
+        gone.iter().for_each(|(key, _)| batch.delete(key.clone()));
+        engine.commit(batch).unwrap();
+        run::join(engine.as_ref(), 7, 1, length)
+    };
+    assert!(matches!(without(&pieces[1..2]), Err(StoreError::Damaged(_))));
+    assert_eq!(without(&pieces).unwrap(), None);
+}
+
+#[test]
 fn what_is_stored_and_forgotten_between_two_commits_is_never_written() {
     let (mut log, engine) = log();
     log.store([message(1, 10)]);
