@@ -61,6 +61,9 @@ struct Arguments {
     /// All clients wait for their answers; the others do the same as with those who do not.
     #[arg(long)]
     polite: bool,
+    /// Every other fault is a power cut, of one node or of all; without it half the seeds have none.
+    #[arg(long)]
+    power_cuts: bool,
     /// Breaks a rule of the broker.
     #[arg(long = "break", value_name = "RULE")]
     broken: Option<String>,
@@ -72,7 +75,8 @@ impl Arguments {
         let transient = self.transient.then(|| "--transient".to_owned());
         let broken = self.broken.as_ref().map(|rule| format!("--break={rule}"));
         let polite = self.polite.then(|| "--polite".to_owned());
-        transient.into_iter().chain(polite).chain(broken).collect()
+        let power_cuts = self.power_cuts.then(|| "--power-cuts".to_owned());
+        transient.into_iter().chain(polite).chain(power_cuts).chain(broken).collect()
     }
 }
 
@@ -111,8 +115,13 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     arguments.broken.as_deref().map_or(Ok(()), break_rule)?;
     let sessions = if arguments.transient { Sessions::Transient } else { Sessions::Mixed };
-    let outcome =
-        world::run(Wanted { seed, is_shown: arguments.trace, sessions, is_polite: arguments.polite })?;
+    let outcome = world::run(Wanted {
+        seed,
+        is_shown: arguments.trace,
+        sessions,
+        is_polite: arguments.polite,
+        cuts_power: arguments.power_cuts,
+    })?;
     let passed = outcome.report.verdicts.is_empty() && outcome.troubles.is_empty();
     let shown = if arguments.trace { usize::MAX } else { SHOWN };
     show(seed, &outcome, shown, &options);

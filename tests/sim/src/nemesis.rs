@@ -51,6 +51,8 @@ const KINDS: [Kind; 12] = [
     Kind::CutClient,
 ];
 
+const POWER_CUTS: [Kind; 4] = [Kind::Crash, Kind::Crash, Kind::Crash, Kind::CrashAll];
+
 /// What mends a fault.
 #[derive(Debug, Clone, Copy)]
 enum Remedy {
@@ -65,6 +67,9 @@ enum Remedy {
 pub(crate) struct Nemesis {
     dice: Dice,
     theme: Vec<Kind>,
+    /// Every other fault is a power cut, whatever the theme.
+    cuts_power: bool,
+    faults: u64,
     next_ms: u64,
     remedies: Vec<(u64, Remedy)>,
     /// Nodes that are cut off, stopped or dead.
@@ -90,7 +95,7 @@ pub(crate) struct Reach<'a> {
 
 impl Nemesis {
     /// It does nothing until it is told to [`begin`](Self::begin).
-    pub(crate) fn new(mut dice: Dice) -> Self {
+    pub(crate) fn new(mut dice: Dice, cuts_power: bool) -> Self {
         let share = dice.within(20..70);
         let theme = KINDS.into_iter().filter(|kind| {
             let share = if *kind == Kind::CrashAll { share / 4 } else { share };
@@ -100,6 +105,8 @@ impl Nemesis {
         Self {
             dice,
             theme,
+            cuts_power,
+            faults: 0,
             next_ms: u64::MAX,
             remedies: Vec::new(),
             impaired: BTreeSet::new(),
@@ -136,7 +143,10 @@ impl Nemesis {
         self.mend(now_ms, reach)?;
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.dice.within(PAUSE_MS);
-            if let Some(kind) = self.dice.pick(&self.theme) {
+            let kinds =
+                if self.cuts_power && self.faults.is_multiple_of(2) { &POWER_CUTS[..] } else { &self.theme };
+            self.faults += 1;
+            if let Some(kind) = self.dice.pick(kinds) {
                 self.break_something(kind, now_ms, reach);
             }
         }

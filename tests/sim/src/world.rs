@@ -48,6 +48,8 @@ pub(crate) struct Wanted {
     pub(crate) sessions: Sessions,
     /// All clients wait for their answers.
     pub(crate) is_polite: bool,
+    /// Every other fault is a power cut.
+    pub(crate) cuts_power: bool,
 }
 
 /// What became of a run.
@@ -189,7 +191,7 @@ impl World {
             .chain(ruled.thief.iter().map(Thief::place))
             .chain(web.browsers.iter().map(Browser::place))
             .collect();
-        let nemesis = Nemesis::new(dice.fork());
+        let nemesis = Nemesis::new(dice.fork(), wanted.cuts_power);
         let record = Record::new(wanted.is_shown);
         Ok(Self {
             dice,

@@ -9,7 +9,7 @@ fn simulated(seed: &str, more: &[&str]) -> String {
     let mut command = Command::new("nice");
     command.args(["-n", "19", env!("CARGO_BIN_EXE_zwerm-sim"), "--seed", seed]).args(more);
     let output = command.output().unwrap();
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
 #[test]
@@ -21,6 +21,13 @@ fn a_seed_replays_to_the_same_trace_and_another_one_is_another_run() {
         let trace = one.split("trace ").nth(1).and_then(|rest| rest.split(',').next());
         assert!(traces.insert(trace.unwrap().to_owned()), "{one}");
     }
+}
+
+#[test]
+fn power_is_cut_on_request_in_a_seed_that_has_no_cut_by_itself() {
+    let starts = |more| simulated("1248778", more).matches("mended: Start").count();
+    assert_eq!(starts(&["--trace"]), 0);
+    assert!(starts(&["--trace", "--power-cuts"]) > 0);
 }
 
 /// With these, QoS 2 messages of a shared subscription came to two members: when a node was cut off, or when the leader
