@@ -28,7 +28,7 @@ use zwerm_wire::TopicFilter;
 use crate::backup::BackupServer;
 use crate::relays::Relays;
 
-/// Raft calls of one peer that are being answered at the same time.
+/// Calls of one stream that are being answered at the same time.
 const RAFT_IN_FLIGHT: usize = 512;
 const RETAINED_QUEUE: usize = 4;
 
@@ -107,23 +107,15 @@ impl Peer for Service {
     ) -> Result<Response<Replies<RaftReply>>, Status> {
         let from = self.caller(&request)?;
         let groups = Arc::clone(&self.control.groups);
-        let calls = request.into_inner().take_while(Result::is_ok).filter_map(Result::ok);
-        let answer = move |call: RaftCall| {
+        Ok(answer_each(request.into_inner(), move |RaftCall { group, payload, placement, .. }| {
             let groups = Arc::clone(&groups);
             async move {
-                let RaftCall { id, group, payload, placement } = call;
                 if !groups.may_call(from, GroupId(group), placement).await {
-                    let error = "the caller does not hold this shard, as far as is known here".to_owned();
-                    return Ok(RaftReply { id, payload: Bytes::new(), error });
+                    return Err("the caller does not hold this shard, as far as is known here".to_owned());
                 }
-                Ok(match groups.host.handle(from, GroupId(group), payload).await {
-                    Ok(payload) => RaftReply { id, payload, error: String::new() },
-                    Err(error) => RaftReply { id, payload: Bytes::new(), error: error.to_string() },
-                })
+                groups.host.handle(from, GroupId(group), payload).await.map_err(|error| error.to_string())
             }
-        };
-        let answers = futures::StreamExt::buffer_unordered(calls.map(answer), RAFT_IN_FLIGHT);
-        Ok(Response::new(Box::pin(Gathered::new(answers))))
+        }))
     }
 
     type LeaseStream = Replies<Grant>;
@@ -146,6 +138,23 @@ impl Peer for Service {
             ProposeReply { outcome: Outcome::Unknown.into(), ..ProposeReply::default() }
         });
         Ok(Response::new(reply))
+    }
+
+    type BatchesStream = Replies<RaftReply>;
+
+    async fn batches(
+        &self,
+        request: Request<Streaming<RaftCall>>,
+    ) -> Result<Response<Replies<RaftReply>>, Status> {
+        self.caller(&request)?;
+        let groups = Arc::clone(&self.control.groups);
+        Ok(answer_each(request.into_inner(), move |RaftCall { group, payload, .. }| {
+            let groups = Arc::clone(&groups);
+            async move {
+                let reply = groups.propose(ProposeRequest { group, command: payload, barrier: false }).await;
+                reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string())
+            }
+        }))
     }
 
     type ForwardStream = Replies<ForwardAck>;
@@ -240,6 +249,24 @@ impl Peer for Service {
         self.caller(&request)?;
         Ok(Response::new(self.shards.takeovers.kicked(request.into_inner()).await))
     }
+}
+
+/// Answers the calls of a stream side by side, each under its id.
+fn answer_each<F>(
+    calls: Streaming<RaftCall>,
+    answer: impl Fn(RaftCall) -> F + Send + 'static,
+) -> Response<Replies<RaftReply>>
+where
+    F: Future<Output = Result<Bytes, String>> + Send + 'static,
+{
+    let answers = calls.map_while(Result::ok).map(move |call| {
+        let id = call.id;
+        futures::FutureExt::map(answer(call), move |answer| match answer {
+            Ok(payload) => Ok(RaftReply { id, payload, error: String::new() }),
+            Err(error) => Ok(RaftReply { id, payload: Bytes::new(), error }),
+        })
+    });
+    Response::new(Box::pin(Gathered::new(futures::StreamExt::buffer_unordered(answers, RAFT_IN_FLIGHT))))
 }
 
 /// Reads the shards one after the other; the caller's window holds the reading back.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use zwerm_machine::level::BATCHES;
 use zwerm_machine::records::ControlReply;
 use zwerm_machine::records::control_command::Command;
 use zwerm_machine::records::control_reply::Reply;
@@ -116,10 +117,12 @@ impl Ledger {
             let attempt = tokio::time::timeout(patience, self.groups.propose(request.clone()));
             return attempt.await.unwrap_or_else(|_| Err(Unproposed("no answer in time".to_owned())));
         }
-        self.peers
-            .propose(node, request.clone(), patience)
-            .await
-            .map_err(|error| Unproposed(format!("node {node:016x}: {error}")))
+        let reply = if request.group != CONTROL.0 && self.here.control.level() >= BATCHES {
+            self.peers.propose_batch(node, (request.group, request.command.clone()), patience).await
+        } else {
+            self.peers.propose(node, request.clone(), patience).await
+        };
+        reply.map_err(|error| Unproposed(format!("node {node:016x}: {error}")))
     }
 
     /// Who leads a group, if this node takes part in it and knows.

@@ -42,7 +42,7 @@ pub const BROUGHT: &[(Level, &str)] = &[
          what, and who may not connect: `SetAccess`; client ids with owners: `Claim.user`; requests between gateways: `Relay`; what \
          a will says that its client could not know before: `Release.last_words`; by which placement a node calls another: \
          `RaftCall.placement`; when a forwarded message was published: `ForwardBatch.taken_ms`; sockets of Socket.IO \
-         that are found by their ids, without routes: `Subscription.implied`",
+         that are found by their ids, without routes: `Subscription.implied`; batches for shards over one stream: `Batches`",
     ),
 ];
 
@@ -78,6 +78,9 @@ pub const IMPLIED_ROUTES: Level = 3;
 
 /// The level from which on a node may keep its log where 0.1.0 does not look for it: no such node is in the cluster then.
 pub const LOG_APART: Level = 3;
+
+/// The level from which on batches go to the leaders of shards over a stream.
+pub const BATCHES: Level = 3;
 
 /// Replicas of a shard where nobody said how many.
 pub const DEFAULT_REPLICAS: u32 = 3;

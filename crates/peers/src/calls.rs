@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use prost::Message as _;
 use thiserror::Error;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +33,7 @@ use crate::proto::{
     ProposeRequest, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest,
     SettleReply, SettleRequest,
 };
-use crate::raft_link::RaftLink;
+use crate::raft_link::{RaftLink, Rpc};
 use crate::severable::Severable;
 
 /// Largest message between nodes: a PUBLISH of 256 MiB and what is around it.
@@ -143,6 +144,7 @@ struct Peer {
     raft: Arc<RaftLink>,
     /// For calls that are [`LARGE`].
     large: Arc<RaftLink>,
+    batches: Arc<RaftLink>,
 }
 
 /// Everything this node knows of how to reach the others. Cheap to clone.
@@ -196,9 +198,10 @@ impl Peers {
             );
             return;
         };
-        let [raft, large] = [&control, &bulk].map(|client| Arc::new(RaftLink::new(client.clone())));
+        let [raft, large, batches] = [(&control, Rpc::Raft), (&bulk, Rpc::Raft), (&control, Rpc::Batches)]
+            .map(|(client, rpc)| Arc::new(RaftLink::new(client.clone(), rpc)));
         let address = address.to_owned();
-        let peer = Peer { address, incarnation, life, control, data, bulk, raft, large };
+        let peer = Peer { address, incarnation, life, control, data, bulk, raft, large, batches };
         if let Some(former) = book.insert(node, peer) {
             former.life.cancel();
         }
@@ -277,7 +280,25 @@ impl Peers {
         let is_large = request.command.len() > LARGE;
         let mut client =
             self.of_peer(node, |peer| if is_large { &peer.bulk } else { &peer.control }.clone())?;
-        within(timeout, client.propose(request)).await
+        // Boxed: each batch would have room for it.
+        within(timeout, Box::pin(client.propose(request))).await
+    }
+
+    /// The same for a batch of a shard, over a stream that stays open. From feature level 3 on.
+    pub async fn propose_batch(
+        &self,
+        node: NodeId,
+        (group, command): (u32, Bytes),
+        timeout: Duration,
+    ) -> Result<ProposeReply, CallError> {
+        // Those of other shards would wait behind it.
+        if command.len() > LARGE {
+            return self.propose(node, ProposeRequest { group, command, barrier: false }, timeout).await;
+        }
+        let link = self.of_peer(node, |peer| Arc::clone(&peer.batches))?;
+        let reply = tokio::time::timeout(timeout, link.call((group, 0), command)).await;
+        let reply = reply.map_err(|_| CallError::Timeout)??;
+        ProposeReply::decode(reply).map_err(|error| CallError::Failed(error.to_string()))
     }
 
     /// Closes an outdated connection of a client, there or by way of there.

@@ -1,4 +1,4 @@
-//! Raft calls to one peer over one stream: many in flight, answered by id.
+//! Calls about Raft groups to one peer over one stream: many in flight, answered by id.
 //!
 //! A unary gRPC call costs tens of microseconds; an item on an open stream about two. The link opens
 //! itself at the first call and again after a failure. Knows nothing of what it carries. Start at
@@ -37,10 +37,18 @@ struct Open {
     _reader: JoinSet<()>,
 }
 
+/// Which stream of `peer.proto` a link is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Rpc {
+    Raft,
+    Batches,
+}
+
 /// The stream to one peer.
 #[derive(Debug)]
 pub(crate) struct RaftLink {
     client: Client,
+    rpc: Rpc,
     open: tokio::sync::Mutex<Option<Open>>,
     next_id: std::sync::atomic::AtomicU64,
 }
@@ -60,8 +68,8 @@ impl Drop for Waiter {
 }
 
 impl RaftLink {
-    pub(crate) fn new(client: Client) -> Self {
-        Self { client, open: tokio::sync::Mutex::default(), next_id: Default::default() }
+    pub(crate) fn new(client: Client, rpc: Rpc) -> Self {
+        Self { client, rpc, open: tokio::sync::Mutex::default(), next_id: Default::default() }
     }
 
     /// Sends a call about a group, by this version of its placement, and waits for its answer.
@@ -89,8 +97,14 @@ impl RaftLink {
             return Ok((open.calls.clone(), Arc::clone(&open.waiting)));
         }
         let (calls, receiver) = mpsc::channel(QUEUE);
-        let mut client = self.client.clone();
-        let opening = client.raft(Gathered::new(ReceiverStream::new(receiver)));
+        // Boxed: each call would have room for it.
+        let opening = Box::pin(async {
+            let (mut client, calls) = (self.client.clone(), Gathered::new(ReceiverStream::new(receiver)));
+            match self.rpc {
+                Rpc::Raft => client.raft(calls).await,
+                Rpc::Batches => client.batches(calls).await,
+            }
+        });
         let replies = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(|_| CallError::Timeout)??;
         let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let mut reader = JoinSet::new();

@@ -905,6 +905,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Propose"));
             self.inner.unary(req, path, codec).await
         }
+        /// The same for batches of shards, without a call for each: payloads are a ShardBatch and a ProposeReply. From feature level 3 on.
+        pub async fn batches(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Batches",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// One ordered lane of published messages from one node to another.
         pub async fn forward(
             &mut self,
@@ -1147,6 +1172,17 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ProposeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status>;
+        /// Server streaming response type for the Batches method.
+        type BatchesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The same for batches of shards, without a call for each: payloads are a ShardBatch and a ProposeReply. From feature level 3 on.
+        async fn batches(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::RaftCall>>,
+        ) -> std::result::Result<tonic::Response<Self::BatchesStream>, tonic::Status>;
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardAck, tonic::Status>,
@@ -1552,6 +1588,50 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/zwerm.peer.v1.Peer/Batches" => {
+                    #[allow(non_camel_case_types)]
+                    struct BatchesSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for BatchesSvc<T> {
+                        type Response = super::RaftReply;
+                        type ResponseStream = T::BatchesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::RaftCall>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::batches(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BatchesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
