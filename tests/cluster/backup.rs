@@ -33,6 +33,11 @@ const RETAINED: usize = 40;
 /// What the last message of a queue says.
 const FENCE: &str = "fence";
 
+/// Most are so large that they are kept outside the states.
+fn retained_value(number: usize) -> String {
+    format!("value {number}{}", ".".repeat(2_000 * number))
+}
+
 async fn zwerm(arguments: &[&str]) -> Result<Output> {
     let mut command = Command::new(zwerm_binary()?);
     command.args(arguments).kill_on_drop(true);
@@ -336,7 +341,7 @@ async fn prepare(cluster: &Cluster) -> Result<()> {
     }
     let mut client = Client::connect(Options::new(cluster.mqtt(1), "keeper", Version::V5)).await?;
     for number in 0..RETAINED {
-        let payload = format!("value {number}");
+        let payload = retained_value(number);
         client.publish(&format!("retained/{number}"), payload.as_bytes(), QoS::One, true).await?;
     }
     client.publish("$delayed/20/later/x", b"later", QoS::One, false).await?;
@@ -372,7 +377,7 @@ async fn check_restored(cluster: &Cluster, before: &[usize]) -> Result<()> {
         values.push((message.topic.clone(), message.text()));
     }
     for number in 0..RETAINED {
-        let wanted = (format!("retained/{number}"), format!("value {number}"));
+        let wanted = (format!("retained/{number}"), retained_value(number));
         ensure!(values.contains(&wanted), "{wanted:?} is missing");
     }
     all_published(cluster, 2).await?;

@@ -277,7 +277,7 @@ async fn answer_retained(
     replies: &mpsc::Sender<Result<RetainedBatch, Status>>,
 ) {
     for (shard, after) in shards {
-        let after = Some(after.as_str()).filter(|after| !after.is_empty());
+        let mut after = Some(after).filter(|after| !after.is_empty());
         let (into, mut batches) = mpsc::channel::<RetainedMessages>(RETAINED_QUEUE);
         // Owns its end, so that the reading ends with it when the caller is gone.
         let forward = async move {
@@ -289,7 +289,7 @@ async fn answer_retained(
             }
         };
         let read = async {
-            let read = retained.read(shard, filter, after, &into).await;
+            let read = retained.read(shard, filter, &mut after, &into).await;
             drop(into);
             read
         };

@@ -42,7 +42,8 @@ pub const BROUGHT: &[(Level, &str)] = &[
          what, and who may not connect: `SetAccess`; client ids with owners: `Claim.user`; requests between gateways: `Relay`; what \
          a will says that its client could not know before: `Release.last_words`; by which placement a node calls another: \
          `RaftCall.placement`; when a forwarded message was published: `ForwardBatch.taken_ms`; sockets of Socket.IO \
-         that are found by their ids, without routes: `Subscription.implied`; batches for shards over one stream: `Batches`",
+         that are found by their ids, without routes: `Subscription.implied`; batches for shards over one stream: `Batches`; \
+         retained payloads outside the state: `Retain.apart`",
     ),
 ];
 
@@ -81,6 +82,9 @@ pub const LOG_APART: Level = 3;
 
 /// The level from which on batches go to the leaders of shards over a stream.
 pub const BATCHES: Level = 3;
+
+/// The level from which on the payload of a retained message may be kept as those of queues are.
+pub const RETAINED_APART: Level = 3;
 
 /// Replicas of a shard where nobody said how many.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -176,6 +180,7 @@ impl ShardBatch {
             shard_command::Command::Claim(claim) if claim.user != 0 || claim.disowns => Some(ACCESS),
             shard_command::Command::Claim(claim) if claim.yields => Some(YIELDS),
             shard_command::Command::Claim(claim) if claim.continues => Some(CONTINUES),
+            shard_command::Command::Retain(Retain { apart: true, .. }) => Some(RETAINED_APART),
             shard_command::Command::Retain(Retain { remember: true, .. }) => Some(REPLACED),
             shard_command::Command::Enqueue(Enqueue {
                 message: Some(Message { version: 1.., .. }), ..

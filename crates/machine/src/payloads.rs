@@ -25,6 +25,7 @@ pub fn in_batch(batch: &Bytes, least: usize) -> Vec<Bytes> {
         Command::Deliver(deliver) => deliver.message,
         Command::Receive(receive) => receive.message,
         Command::Delay(delay) => delay.message,
+        Command::Retain(retain) => retain.message,
         _ => None,
     };
     let large = commands.encoded.into_iter().filter(|command| command.len() >= least);

@@ -1,7 +1,9 @@
 //! The retained messages of a shard. Knows no subscribers. Start at [`Shard::retain`].
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::Shard;
@@ -14,6 +16,15 @@ use crate::shard::{Outcome, checked};
 
 /// All that is kept of its topic is newer.
 const LATE: Retained = Retained { replaced: false, repeated: true, version: 0 };
+
+/// What the state has of a retained message.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RetainedEntry {
+    /// Without its payload if that is apart.
+    pub message: Arc<Message>,
+    /// The number under which the whole message is [kept outside](crate::Effects).
+    pub apart: Option<NonZeroU64>,
+}
 
 impl Shard {
     pub(crate) fn retain(&mut self, retain: &Retain, now_ms: u64) -> Outcome {
@@ -40,9 +51,19 @@ impl Shard {
             self.epoch += 1;
             version = self.epoch;
         }
-        let kept = kept.then(|| Arc::new(Message { version, ..message::detached(message) }));
+        let kept = kept.then(|| self.keep_retained(message, version, retain.apart));
         let replaced = self.set_retained(topic, kept);
         Ok(Reply::Retained(Retained { replaced, repeated: false, version }))
+    }
+
+    fn keep_retained(&mut self, message: &Message, version: u64, is_apart: bool) -> RetainedEntry {
+        let (rest, apart) = if is_apart {
+            let rest = message::detached(&Message { payload: Bytes::new(), ..message.clone() });
+            (rest, NonZeroU64::new(self.messages.store_named(message)))
+        } else {
+            (message::detached(message), None)
+        };
+        RetainedEntry { message: Arc::new(Message { version, ..rest }), apart }
     }
 
     /// A later connection of the same publisher has published to the topic.
@@ -50,7 +71,7 @@ impl Shard {
         let is_later = |kept: &Message| {
             kept.publisher == message.publisher && kept.publisher_epoch > message.publisher_epoch
         };
-        message.publisher_epoch > 0 && self.retained.get(topic).is_some_and(|kept| is_later(kept))
+        message.publisher_epoch > 0 && self.retained.get(topic).is_some_and(|kept| is_later(&kept.message))
     }
 
     /// Remembers over which connections what makes way for a message came, and that one itself if it is not kept.
@@ -58,7 +79,7 @@ impl Shard {
         let says_it = |old: &Message| {
             is_kept && old.publisher == message.publisher && old.publisher_epoch <= message.publisher_epoch
         };
-        if let Some(old) = self.retained.get(topic).filter(|old| !says_it(old)) {
+        if let Some(old) = self.retained.get(topic).map(|old| &old.message).filter(|old| !says_it(old)) {
             self.replaced.note(old);
         }
         if !is_kept {
@@ -67,13 +88,16 @@ impl Shard {
     }
 
     /// Sets or removes the message of a topic and its timer. True if there was one.
-    pub(crate) fn set_retained(&mut self, topic: TopicName, message: Option<Arc<Message>>) -> bool {
-        let expires = |message: &Arc<Message>| (message.expires_at_ms > 0).then_some(message.expires_at_ms);
-        let new_ms = message.as_ref().and_then(expires);
-        let old = match message {
-            Some(message) => self.retained.insert(&topic, message),
+    pub(crate) fn set_retained(&mut self, topic: TopicName, entry: Option<RetainedEntry>) -> bool {
+        let expires = |entry: &RetainedEntry| Some(entry.message.expires_at_ms).filter(|at_ms| *at_ms > 0);
+        let new_ms = entry.as_ref().and_then(expires);
+        let old = match entry {
+            Some(entry) => self.retained.insert(&topic, entry),
             None => self.retained.remove(&topic),
         };
+        if let Some(number) = old.as_ref().and_then(|old| old.apart) {
+            self.messages.release(number.get());
+        }
         self.due.reset(&Timer::Retained(topic), old.as_ref().and_then(expires), new_ms);
         old.is_some()
     }
@@ -84,8 +108,14 @@ impl Shard {
         &self,
         filter: &TopicFilter,
         now_ms: u64,
-    ) -> impl Iterator<Item = (TopicName, &Arc<Message>)> {
-        self.retained.matches(filter).filter(move |(_, message)| !message::is_expired(message, now_ms))
+    ) -> impl Iterator<Item = (TopicName, &RetainedEntry)> {
+        self.retained.matches(filter).filter(move |(_, entry)| !message::is_expired(&entry.message, now_ms))
+    }
+
+    /// That of one topic, likewise.
+    #[must_use]
+    pub fn retained_of(&self, topic: &TopicName, now_ms: u64) -> Option<&RetainedEntry> {
+        self.retained.get(topic).filter(|entry| !message::is_expired(&entry.message, now_ms))
     }
 
     /// Retained messages, those included that are dead and wait for a tick.

@@ -29,6 +29,7 @@ use crate::records::{
     Applied, Drained, Ignored, Message, Refusal, ShardBatch, ShardCommand, ShardReplies, ShardReply,
 };
 use crate::replaced::Replaced;
+use crate::retain::RetainedEntry;
 use crate::routes::Routes;
 use crate::session::{Load, Queued, Session};
 
@@ -39,7 +40,7 @@ pub struct Shard {
     /// is gone.
     pub(crate) epoch: u64,
     pub(crate) clients: OrdMap<Arc<str>, Arc<Entry>>,
-    pub(crate) retained: RetainedIndex<Arc<Message>>,
+    pub(crate) retained: RetainedIndex<RetainedEntry>,
     pub(crate) replaced: Replaced,
     pub(crate) outbox: Outbox,
     pub(crate) peers: Peers,
@@ -171,7 +172,7 @@ impl Shard {
         self.interest.version()
     }
 
-    /// Whether a queue, the outbox or a QoS 2 exchange still needs a message.
+    /// Whether a queue, the outbox, a QoS 2 exchange or a topic that retains it still needs a message.
     #[must_use]
     pub fn names_message(&self, number: u64) -> bool {
         self.messages.is_named(number)

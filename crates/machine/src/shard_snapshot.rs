@@ -3,6 +3,7 @@
 //! What follows from the rest is not written: lookup, the members of routes, how often a message is named, timers.
 //! The bytes of messages are not part of the state.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use zwerm_wire::TopicFilter;
@@ -11,13 +12,13 @@ use crate::entry::Entry;
 use crate::message;
 use crate::records::shard_record::Record;
 use crate::records::{
-    self, ArrivalsRecord, ClientRecord, GroupRecord, Message, OutboxRecord, QueueRecord, SessionRecord,
-    ShardHead, ShardRecord,
+    self, ArrivalsRecord, ClientRecord, GroupRecord, Message, OutboxRecord, QueueRecord, RetainedApartRecord,
+    SessionRecord, ShardHead, ShardRecord,
 };
 use crate::routes::ShardRoute;
 use crate::session::Session;
 use crate::snapshot::{self, Kind, Writer};
-use crate::{Shard, SnapshotError};
+use crate::{RetainedEntry, Shard, SnapshotError};
 
 /// Format 1 had no durable sessions; no released version wrote it.
 const SHARD: Kind = Kind { magic: *b"ZWSH", format: 2 };
@@ -52,8 +53,12 @@ impl Shard {
         for (filter, cursor) in self.interest.cursors() {
             push(Record::Group(GroupRecord { filter: filter.as_str().to_owned(), cursor }));
         }
-        for (_, message) in &self.retained {
-            push(Record::Retained(Message::clone(message)));
+        for (_, RetainedEntry { message, apart }) in &self.retained {
+            let message = Message::clone(message);
+            push(match apart.map(NonZeroU64::get) {
+                Some(number) => Record::RetainedApart(RetainedApartRecord { message: Some(message), number }),
+                None => Record::Retained(message),
+            });
         }
         self.replaced.records().for_each(|replaced| push(Record::Replaced(replaced)));
         self.outbox.iter().for_each(|(sequence, entry)| push(Record::Outbox(entry.record(sequence))));
@@ -104,11 +109,10 @@ impl Shard {
             Record::Queue(record) => self.restore_queue(record),
             Record::Route(record) => self.restore_route(&record),
             Record::Group(record) => self.restore_group(&record),
-            Record::Retained(message) => {
-                let topic =
-                    message::check(&message).map_err(|_| damaged("a retained message without a topic"))?;
-                self.set_retained(topic, Some(Arc::new(message)));
-                Ok(())
+            Record::Retained(message) => self.restore_retained(message, None),
+            Record::RetainedApart(RetainedApartRecord { message, number }) => {
+                self.name(number)?;
+                self.restore_retained(message.unwrap_or_default(), NonZeroU64::new(number))
             }
             Record::Replaced(record) => {
                 self.replaced.restore(&record);
@@ -181,6 +185,12 @@ impl Shard {
         let filter = TopicFilter::new(record.filter.as_str()).ok();
         let restored = filter.and_then(|filter| self.interest.restore_cursor(&filter, record.cursor));
         restored.ok_or(damaged("a shared subscription without members"))
+    }
+
+    fn restore_retained(&mut self, message: Message, apart: Option<NonZeroU64>) -> Result<(), SnapshotError> {
+        let topic = message::check(&message).map_err(|_| damaged("a retained message without a topic"))?;
+        self.set_retained(topic, Some(RetainedEntry { message: Arc::new(message), apart }));
+        Ok(())
     }
 
     fn restore_outbox(&mut self, record: &OutboxRecord) -> Result<(), SnapshotError> {

@@ -9,12 +9,13 @@ use std::sync::{Arc, OnceLock};
 
 use zwerm_control::{Here, Membership};
 use zwerm_lanes::receipt::Ticket;
-use zwerm_machine::level::{LAST_WORDS, Level, REPLACED};
+use zwerm_machine::level::{LAST_WORDS, Level, REPLACED, RETAINED_APART};
 use zwerm_machine::records::{
     Acknowledge, Claim, Claimed, Complete, Delay, Deliver, EndReplay, Enqueue, Pick, Receive, Release,
     Retain, Subscribe, Subscribed, Unsubscribe, Unsubscribed, shard_command::Command,
 };
 use zwerm_routing::Destination;
+use zwerm_store::PART;
 use zwerm_wire::TopicFilter;
 
 use crate::line::{AWAITED, PUBLISHED, Room, ShardClient, ShardCounters, ShardError};
@@ -194,8 +195,17 @@ impl Shards {
         retain: impl FnOnce() -> Retain,
         ticket: impl FnOnce() -> Ticket,
     ) -> Result<(), ShardError> {
-        let remember = self.here.control.level() >= REPLACED;
-        let retain = || Command::Retain(Retain { remember, ..retain() });
+        let level = self.here.control.level();
+        let retain = || {
+            let retain = retain();
+            // From this size on the log's copy serves for it: it is not written again.
+            let is_large = retain.message.as_ref().is_some_and(|message| message.payload.len() >= PART);
+            Command::Retain(Retain {
+                remember: level >= REPLACED,
+                apart: is_large && level >= RETAINED_APART,
+                ..retain
+            })
+        };
         self.client_of(topic)?.hand(PUBLISHED, retain, || Some(ticket()))
     }
 

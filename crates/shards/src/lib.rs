@@ -11,6 +11,7 @@ mod duties;
 mod exclusive;
 mod holding;
 mod keeper;
+mod lent;
 mod line;
 mod opening;
 mod outbox;

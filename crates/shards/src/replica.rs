@@ -18,6 +18,7 @@ use zwerm_raft::{GroupId, Machine, Names, Records};
 use zwerm_store::keyspace::{KeySpace, Pinned, behind};
 use zwerm_store::{Batch, Engine, MessageLog, PART, Parts, StoreError};
 
+use crate::lent::Lent;
 use crate::pin::Pin;
 use crate::queue::{Interests, MessageStore, OVERHEAD};
 
@@ -26,6 +27,7 @@ use crate::queue::{Interests, MessageStore, OVERHEAD};
 pub struct ShardView {
     state: ArcSwap<Shard>,
     messages: Arc<MessageStore>,
+    lent: Lent,
     interests: Arc<Interests>,
     applied: watch::Sender<u64>,
     duties: watch::Sender<()>,
@@ -38,6 +40,7 @@ impl ShardView {
         Self {
             state: ArcSwap::default(),
             messages: Arc::new(messages),
+            lent: Lent::default(),
             interests: Arc::default(),
             applied: watch::Sender::new(0),
             duties: watch::Sender::new(()),
@@ -68,6 +71,11 @@ impl ShardView {
     #[must_use]
     pub fn messages(&self) -> &Arc<MessageStore> {
         &self.messages
+    }
+
+    /// Those of them that are retained and on their way to somebody.
+    pub(crate) fn lent(&self) -> &Lent {
+        &self.lent
     }
 
     /// Who waits for queues to grow.

@@ -5,6 +5,8 @@
 //! all the shards it leads. A read that breaks goes on behind the last topic that it brought: no topic comes
 //! twice, and what comes later is as new or newer. Start at [`Retained::read`].
 
+mod local;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,90 +16,20 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
-use zwerm_control::{Groups, Here, Ledger, Membership, group_of, shard_of};
+use zwerm_control::{Ledger, Membership, group_of, shard_of};
 use zwerm_machine::records::Message;
 use zwerm_peers::proto::{RetainedBatch, RetainedRequest};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
 use zwerm_wire::TopicFilter;
 
+pub use self::local::{LocalRetained, RetainedMessages};
 use crate::line::ShardError;
 use crate::read_index::{CaughtUp, ReadLine};
-use crate::replica::ShardView;
-use crate::replicas::Replicas;
 
-/// Messages and bytes handed on at a time, about.
-const BATCH: usize = 256;
-const BATCH_BYTES: usize = 256 * 1024;
 /// How long a read looks for leaders before it gives up.
 const PATIENCE: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(50);
-
-/// Messages that matched, in no order across shards.
-pub type RetainedMessages = Vec<Arc<Message>>;
-
-/// Reads what this node holds.
-#[derive(Debug)]
-pub struct LocalRetained {
-    here: Here,
-    groups: Arc<Groups>,
-    replicas: Arc<Replicas>,
-}
-
-impl LocalRetained {
-    /// From these replicas.
-    #[must_use]
-    pub fn new(here: Here, groups: Arc<Groups>, replicas: Arc<Replicas>) -> Self {
-        Self { here, groups, replicas }
-    }
-
-    /// Reads one shard that this node leads, behind a topic; false if it does not (any more).
-    pub async fn read(
-        &self,
-        shard: u32,
-        filter: &TopicFilter,
-        after: Option<&str>,
-        into: &mpsc::Sender<RetainedMessages>,
-    ) -> bool {
-        let (Some(group), Some(view)) = (self.groups.get(group_of(shard)), self.replicas.get(shard)) else {
-            return false;
-        };
-        if group.linearize().await.is_err() {
-            return false;
-        }
-        self.read_view(&view, filter, after, into).await;
-        true
-    }
-
-    /// Reads a replica as it is, behind a topic, while somebody listens.
-    async fn read_view(
-        &self,
-        view: &ShardView,
-        filter: &TopicFilter,
-        after: Option<&str>,
-        into: &mpsc::Sender<RetainedMessages>,
-    ) {
-        let state = view.state();
-        let (mut batch, mut bytes) = (RetainedMessages::new(), 0);
-        let came = |topic: &str| after.is_some_and(|after| in_order(topic, after).is_le());
-        for (_, message) in
-            state.retained(filter, self.here.now_ms()).skip_while(|(_, message)| came(&message.topic))
-        {
-            bytes += message.payload.len() + message.topic.len();
-            batch.push(Arc::clone(message));
-            if batch.len() == BATCH || bytes > BATCH_BYTES {
-                bytes = 0;
-                if into.send(std::mem::take(&mut batch)).await.is_err() {
-                    return;
-                }
-            }
-        }
-        if !batch.is_empty() {
-            // Nobody listens any more: nothing is missing.
-            into.send(batch).await.unwrap_or_default();
-        }
-    }
-}
 
 /// Reads retained messages, wherever they are.
 #[derive(Debug)]
@@ -162,21 +94,23 @@ impl Retained {
         self.membership.formation().ok_or(ShardError::Unavailable)?;
         let mut missing = BTreeMap::new();
         for shard in self.matching(filter) {
-            match caught_up.replica(shard) {
-                Some(view) => self.local.read_view(view, filter, None, into).await,
-                None => {
-                    missing.insert(shard, None);
-                }
+            let mut after = None;
+            let is_read = match caught_up.replica(shard) {
+                Some(view) => self.local.read_view(view, filter, &mut after, into).await,
+                None => false,
+            };
+            if !is_read {
+                missing.insert(shard, after);
             }
         }
         let mut reading = Reading { retained: self, filter, into, missing };
         let deadline = Instant::now() + PATIENCE;
         let mut round = 0;
         while !reading.missing.is_empty() && !into.is_closed() {
-            reading.round(round).await;
             if Instant::now() > deadline {
                 return Err(ShardError::Unavailable);
             }
+            reading.round(round).await;
             if !reading.missing.is_empty() {
                 tokio::time::sleep(RETRY).await;
             }
@@ -195,16 +129,11 @@ struct Reading<'a> {
     missing: BTreeMap<u32, Option<String>>,
 }
 
-/// How the machine's retained messages are ordered: level by level.
-fn in_order(one: &str, other: &str) -> std::cmp::Ordering {
-    one.split('/').cmp(other.split('/'))
-}
-
 impl Reading<'_> {
     /// Asks every leader for what is missing.
     async fn round(&mut self, round: usize) {
         for (leader, shards) in self.leaders(round) {
-            if leader == self.retained.local.here.own.id {
+            if leader == self.retained.local.node() {
                 self.read_own(shards).await;
             } else if let Err(error) = self.read_remote(leader, shards).await {
                 tracing::debug!(leader = format_args!("{leader:016x}"), %error, "a retained read broke; going on");
@@ -228,8 +157,8 @@ impl Reading<'_> {
 
     async fn read_own(&mut self, shards: Vec<u32>) {
         for shard in shards {
-            let after = self.missing.get(&shard).cloned().flatten();
-            if self.retained.local.read(shard, self.filter, after.as_deref(), self.into).await {
+            let after = self.missing.entry(shard).or_default();
+            if self.retained.local.read(shard, self.filter, after, self.into).await {
                 self.missing.remove(&shard);
             }
         }
@@ -268,27 +197,5 @@ impl Reading<'_> {
                 last.clone_from(&message.topic);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use zwerm_routing::RetainedIndex;
-    use zwerm_wire::TopicName;
-
-    use super::*;
-
-    #[test]
-    fn topics_are_ordered_as_the_index_orders_them() {
-        let mut index = RetainedIndex::new();
-        let deep = ["x"; 70].join("/");
-        let topics =
-            ["a", "a/b", "a/b/c", "a/", "a!", "/", "", "b", "a/c", "a/b!", &deep, &format!("{deep}/y")];
-        for topic in topics.into_iter().filter(|topic| !topic.is_empty()) {
-            index.insert(&TopicName::new(topic).unwrap(), ());
-        }
-        let found: Vec<String> = index.iter().map(|(topic, ())| topic.to_string()).collect();
-        assert_eq!(found.len(), topics.len() - 1);
-        assert!(found.is_sorted_by(|one, other| in_order(one, other).is_lt()), "{found:?}");
     }
 }

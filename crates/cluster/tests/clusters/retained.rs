@@ -241,3 +241,72 @@ async fn readers_that_read_no_further_hold_up_no_messages() {
     }
     world.stop().await;
 }
+
+/// Messages that a node's replicas keep outside their states.
+fn apart(world: &World<App>, node: NodeId) -> u64 {
+    world.cluster(node).replicas.all().values().map(|view| view.state().named_messages()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_payloads_are_apart_from_level_3_on_and_come_with_a_snapshot_and_after_a_restart() {
+    for (level, expected) in [(2, 0), (3, 8)] {
+        let mut world = World::new(3);
+        (world.max_level, world.snapshot_entries) = (Some(level), 10);
+        world.form().await;
+        world.kill(3).await;
+        let kept = Vec::from_iter((0..8).map(|at| (format!("large/{at}"), at.to_string().repeat(100_000))));
+        for (topic, payload) in &kept {
+            keep(&world, 1, topic, payload).await;
+        }
+        // Until no log has them any more.
+        for number in 0..200 {
+            keep(&world, 1, &format!("small/{number}"), "v").await;
+        }
+        world.kill_all().await;
+        world.form().await;
+        for node in 1..=3 {
+            until("it has caught up", || apart(&world, node) == expected).await;
+            assert!(read(&world, node, "large/#").await == kept, "level {level}, node {node}");
+            for view in world.cluster(node).replicas.all().values() {
+                for number in view.state().message_numbers(0) {
+                    assert_eq!(view.messages().load_records(vec![number], 1).await.unwrap().len(), 1);
+                }
+            }
+        }
+        world.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_reader_gets_what_has_replaced_the_large_payloads_that_it_had_not_come_to() {
+    let mut world = World::new(1);
+    world.form().await;
+    let cluster = world.cluster(1);
+    let topics = (100..).map(|number| format!("slow/{number}"));
+    let topics: Vec<String> = topics.filter(|topic| cluster.shard_of(topic) == Some(0)).take(7).collect();
+    // Each is a batch by itself.
+    let [old, new] = ["o", "n"].map(|letter| letter.repeat(300_000));
+    for topic in &topics {
+        keep(&world, 1, topic, &old).await;
+    }
+    let (into, mut batches) = mpsc::channel(1);
+    let reading = async move {
+        cluster
+            .retained
+            .read(&TopicFilter::new("slow/#").unwrap(), &CaughtUp::default(), &into)
+            .await
+            .unwrap();
+    };
+    let taking = async {
+        let mut found = batches.recv().await.unwrap();
+        for (topic, payload) in topics[3..].iter().zip([new.as_str(), "", "small"]) {
+            keep(&world, 1, topic, payload).await;
+        }
+        while let Some(batch) = batches.recv().await {
+            found.extend(batch);
+        }
+        found.iter().map(|message| char::from(message.payload[0])).collect::<String>()
+    };
+    assert_eq!(soon("the read ends", async { tokio::join!(reading, taking) }).await.1, "ooonso");
+    world.stop().await;
+}

@@ -1001,6 +1001,9 @@ pub struct Retain {
     /// publisher that is. Level 3.
     #[prost(bool, tag = "8")]
     pub remember: bool,
+    /// It is kept under a number, as those of queues are, and the state does not have its payload. Level 3.
+    #[prost(bool, tag = "9")]
+    pub apart: bool,
 }
 /// A message that the shard publishes when its time has come.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1347,7 +1350,7 @@ pub struct ShardRouteRecord {
 pub struct ShardRecord {
     #[prost(
         oneof = "shard_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub record: ::core::option::Option<shard_record::Record>,
 }
@@ -1394,7 +1397,20 @@ pub mod shard_record {
         /// One per topic and publisher whose retained message made way. Level 3.
         #[prost(message, tag = "13")]
         Replaced(super::ReplacedRecord),
+        /// In place of `retained`. Level 3.
+        #[prost(message, tag = "14")]
+        RetainedApart(super::RetainedApartRecord),
     }
+}
+/// A retained message that is kept under a number.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RetainedApartRecord {
+    /// Without its payload.
+    #[prost(message, optional, tag = "1")]
+    pub message: ::core::option::Option<Message>,
+    /// Of the whole message.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
 }
 /// A publisher whose retained message made way.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

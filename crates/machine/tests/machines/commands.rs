@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use zwerm_machine::records::*;
-use zwerm_machine::{Control, Shard};
+use zwerm_machine::{Control, RetainedEntry, Shard};
 use zwerm_wire::TopicFilter;
 
 /// Proposed at this time unless a test says otherwise.
@@ -152,7 +152,10 @@ impl Replica {
     /// Payloads of the retained messages that a filter finds.
     pub(crate) fn found(&self, filter: &str, now_ms: u64) -> Vec<String> {
         let filter = TopicFilter::new(filter.to_owned()).unwrap();
-        self.retained(&filter, now_ms).map(|(_, message)| text(message)).collect()
+        let whole = |entry: &RetainedEntry| {
+            text(entry.apart.map_or(&entry.message, |number| &self.messages[&number.get()]))
+        };
+        self.retained(&filter, now_ms).map(|(_, entry)| whole(entry)).collect()
     }
 }
 

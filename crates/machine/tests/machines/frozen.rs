@@ -433,6 +433,17 @@ fn the_bytes_of_a_shard_of_level_3_are_frozen_and_give_the_state_back() {
 }
 
 #[test]
+fn the_bytes_of_a_shard_with_a_retained_payload_apart_are_frozen_and_give_the_state_back() {
+    let retain = Shards::Retain(Retain { message: Some(full_message()), apart: true, ..Retain::default() });
+    let batch = ShardBatch { commands: vec![shard_command(NOW, retain)], ..ShardBatch::default() };
+    assert_eq!(batch.needs(), Some(3));
+    let mut shard = Replica::new();
+    shard.shard.apply_batch(&batch);
+    insta::assert_snapshot!("shard_snapshot_retained_apart", hex(&shard.encode_snapshot()));
+    assert!(shard.restored().names_message(1));
+}
+
+#[test]
 fn a_newer_or_a_foreign_snapshot_is_refused() {
     let mut newer = shard().encode_snapshot();
     newer[4] = 3;

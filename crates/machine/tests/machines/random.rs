@@ -70,8 +70,9 @@ fn step() -> impl Strategy<Value = Step> {
         ..Release::default()
     });
     let origin = prop::option::weighted(0.3, (0u32..2, 0u64..6));
-    let retain = (prop::option::weighted(0.9, any_message()), origin, any::<bool>());
-    let retain = retain.prop_map(|(message, origin, remember)| Retain {
+    let retain = (prop::option::weighted(0.9, any_message()), origin, any::<[bool; 2]>());
+    let retain = retain.prop_map(|(message, origin, [remember, apart])| Retain {
+        apart,
         message,
         remember,
         origin: origin.map(|(shard, sequence)| Origin { shard, sequence }),
@@ -174,10 +175,11 @@ impl Observer {
                 (will, session) => will.or(session),
             });
         let all = zwerm_wire::TopicFilter::new("#").unwrap();
-        let expiries = shard.retained(&all, 0).map(|(_, message)| message.expires_at_ms).filter(|at| *at > 0);
+        let expiries =
+            shard.retained(&all, 0).map(|(_, entry)| entry.message.expires_at_ms).filter(|at| *at > 0);
         let hidden = zwerm_wire::TopicFilter::new("$c").unwrap();
         let hidden =
-            shard.retained(&hidden, 0).map(|(_, message)| message.expires_at_ms).filter(|at| *at > 0);
+            shard.retained(&hidden, 0).map(|(_, entry)| entry.message.expires_at_ms).filter(|at| *at > 0);
         assert_eq!(shard.next_due_ms(), timers.chain(expiries).chain(hidden).min(), "at {at_ms}");
     }
 }

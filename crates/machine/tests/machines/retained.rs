@@ -4,7 +4,7 @@ use bytes::Bytes;
 use zwerm_machine::limits::MAX_DUE;
 use zwerm_machine::records::shard_command::Command;
 use zwerm_machine::records::shard_reply::Reply;
-use zwerm_machine::records::{Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained};
+use zwerm_machine::records::{Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained, Tick};
 
 use crate::commands::*;
 
@@ -155,10 +155,31 @@ fn a_kept_message_does_not_hold_the_log_entry_it_came_in() {
     let mut shard = Replica::new();
     shard.retains(small.clone());
     let filter = zwerm_wire::TopicFilter::new("a").unwrap();
-    let kept = shard.retained(&filter, NOW).next().unwrap().1;
+    let kept = &shard.retained(&filter, NOW).next().unwrap().1.message;
     assert_eq!(**kept, small);
     assert_ne!(kept.payload.as_ptr(), small.payload.as_ptr());
     let data =
         |message: &Message| message.properties.as_ref().unwrap().correlation_data.as_ref().unwrap().as_ptr();
     assert_ne!(data(kept), data(&small));
+}
+
+#[test]
+fn a_payload_that_is_apart_is_in_no_snapshot_and_is_forgotten_however_its_message_ends() {
+    let retain =
+        |message, apart| Command::Retain(Retain { message: Some(message), apart, ..Retain::default() });
+    let (mut shard, large) = (Replica::new(), "x".repeat(1_000));
+    shard.reply(NOW, retain(Message { expires_at_ms: NOW + 5, ..message("a", &large) }, true));
+    assert!(shard.encode_snapshot().len() < 100);
+    for (end, found, kept) in [
+        (retain(message("a", "apart"), true), &["apart"][..], 1),
+        (retain(message("a", "inside"), false), &["inside"], 0),
+        (retain(message("a", ""), true), &[], 0),
+        (Command::Tick(Tick::default()), &[], 0),
+    ] {
+        let mut shard = shard.restored();
+        assert_eq!(shard.found("a", NOW), [large.as_str()]);
+        shard.reply(NOW + 5, end);
+        assert_eq!(shard.found("a", NOW), found);
+        assert_eq!(shard.messages.len(), kept, "{found:?}");
+    }
 }

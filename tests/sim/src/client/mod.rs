@@ -307,7 +307,7 @@ impl Client {
         let retain = self.dice.percent(publishing.retain_percent);
         let is_deletion = retain && self.dice.percent(publishing.delete_percent);
         let message = around.message();
-        let most = if self.dice.percent(2) { 20_000 } else { 60 };
+        let most = if self.dice.percent(if retain { 15 } else { 2 }) { 20_000 } else { 60 };
         let padding = self.dice.within(0..most);
         let payload = if is_deletion { bytes::Bytes::new() } else { plan::payload(message, padding) };
         let outgoing = Outgoing::new(message, &topic.into(), qos, retain, payload);

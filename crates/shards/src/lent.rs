@@ -1,0 +1,84 @@
+//! Retained payloads that were read from the disk, for as long as somebody has them: a fleet that subscribes to its firmware
+//! shares one read and one copy. No cache: what nobody holds is gone. Knows no disk. Start at [`Lent::payload`].
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+/// Those of one shard, by the numbers of their messages; clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Lent(Arc<Mutex<BTreeMap<u64, Weak<Loan>>>>);
+
+#[derive(Debug)]
+struct Loan {
+    number: u64,
+    payload: OnceCell<Bytes>,
+    lent: Lent,
+}
+
+impl Lent {
+    /// The payload of a message. `read` is awaited only if nobody has it; if that fails, the next in line tries.
+    pub(crate) async fn payload<E>(
+        &self,
+        number: u64,
+        read: impl Future<Output = Result<Bytes, E>>,
+    ) -> Result<Bytes, E> {
+        let loan = self.loan(number);
+        loan.payload.get_or_try_init(|| read).await?;
+        Ok(Bytes::from_owner(Share(loan)))
+    }
+
+    fn loan(&self, number: u64) -> Arc<Loan> {
+        let mut loans = self.0.lock();
+        loans.get(&number).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let loan = Arc::new(Loan { number, payload: OnceCell::new(), lent: self.clone() });
+            loans.insert(number, Arc::downgrade(&loan));
+            loan
+        })
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        let mut loans = self.lent.0.lock();
+        // Another one may have taken its place just now.
+        if loans.get(&self.number).is_some_and(|loan| loan.strong_count() == 0) {
+            loans.remove(&self.number);
+        }
+    }
+}
+
+/// Of a loan that has its payload.
+struct Share(Arc<Loan>);
+
+impl AsRef<[u8]> for Share {
+    fn as_ref(&self) -> &[u8] {
+        self.0.payload.get().map_or(&[], Bytes::as_ref)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn slowly(read: Result<&'static str, ()>) -> Result<Bytes, ()> {
+        tokio::task::yield_now().await;
+        read.map(Bytes::from)
+    }
+
+    #[tokio::test]
+    async fn a_payload_is_read_once_while_somebody_has_it_and_forgotten_with_the_last() {
+        let lent = Lent::default();
+        let ask = |number, read| lent.payload(number, slowly(read));
+        let (failed, first, second, other) =
+            tokio::join!(ask(1, Err(())), ask(1, Ok("first")), ask(1, Ok("second")), ask(2, Ok("other")));
+        assert_eq!((failed, second, other), (Err(()), Ok("first".into()), Ok("other".into())));
+        assert_eq!(ask(1, Ok("later")).await, first);
+        drop(first);
+        assert_eq!(ask(1, Ok("anew")).await.unwrap(), "anew");
+        assert!(lent.0.lock().is_empty());
+    }
+}
