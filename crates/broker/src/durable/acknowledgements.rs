@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 
 use zwerm_cluster::receipt::{Bell, Receipt};
 use zwerm_machine::records::Acknowledge;
-use zwerm_wire::PacketId;
+use zwerm_wire::{PacketId, TopicName};
 
 use super::owner::Owner;
+use super::withheld::Withheld;
 
 /// Positions in one command.
 const MOST: usize = 1_024;
@@ -30,6 +31,7 @@ pub(super) struct Acknowledgements {
     committing_done: usize,
     /// PUBRECs that are safe.
     safe: VecDeque<PacketId>,
+    withheld: Withheld,
     blocked: bool,
 }
 
@@ -44,6 +46,16 @@ struct Committing {
 impl Acknowledgements {
     pub(super) fn done(&mut self, position: u64) {
         self.done.push_back(position);
+    }
+
+    /// The last message that is done with was of this topic, and the rules kept it from the client.
+    pub(super) fn withheld(&mut self, topic: TopicName) {
+        self.withheld.add(topic, self.done.len() + self.committing_done);
+    }
+
+    /// Whether a message of this topic would overtake such a one. The bell rings when it would not any more.
+    pub(super) fn would_overtake(&self, topic: &TopicName) -> bool {
+        self.withheld.has(topic)
     }
 
     pub(super) fn received(&mut self, packet_id: PacketId, position: u64) {
@@ -67,7 +79,8 @@ impl Acknowledgements {
         while !(self.done.is_empty() && self.received.is_empty()) {
             let (done, received) = (self.done.len().min(MOST), self.received.len().min(MOST));
             // Nobody waits for what is only done with, as long as there is room for more.
-            let is_awaited = received > 0 || 2 * (self.committing_done + done) > UNSAFE;
+            let is_awaited =
+                received > 0 || !self.withheld.is_empty() || 2 * (self.committing_done + done) > UNSAFE;
             let receipt = Receipt::new(if is_awaited { owner.bell.clone() } else { Bell::new() });
             let command = || Acknowledge {
                 client_id: owner.client_id.to_string(),
@@ -101,6 +114,7 @@ impl Acknowledgements {
             self.committing_done -= done;
             if receipt.refusal().is_none() {
                 self.safe.extend(received);
+                self.withheld.settle(done);
             }
         }
     }

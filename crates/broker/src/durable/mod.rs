@@ -9,6 +9,7 @@ mod acknowledgements;
 mod inbound;
 mod owner;
 mod under_way;
+mod withheld;
 
 use std::sync::Arc;
 
@@ -104,12 +105,18 @@ impl Durable {
             let delivery = self.delivery(queued);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
             let Some(may) = topic.map_or(Some(false), &may_receive) else { break };
+            if may && topic.is_some_and(|topic| self.acknowledgements.would_overtake(topic)) {
+                break;
+            }
             self.taken = position;
             self.under_way.insert(position);
-            match delivery.filter(|_| may) {
-                Some(delivery) => into.push(delivery),
-                None => {
-                    self.done(self.taken);
+            match delivery {
+                Some(delivery) if may => into.push(delivery),
+                unsent => {
+                    self.done(position);
+                    if let Some(withheld) = unsent {
+                        self.acknowledgements.withheld(withheld.message.topic().clone());
+                    }
                     // Fewer than asked for otherwise means that there is no more.
                     self.owner.bell.ring();
                 }
