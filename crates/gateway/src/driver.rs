@@ -450,6 +450,7 @@ impl<L: Link> Driver<L> {
         let (released, is_released) = oneshot::channel();
         let detach = async {
             if let Some(mut attachment) = attachment {
+                attachment.parts();
                 // Whatever is lost then was never acknowledged.
                 drop(timeout(SETTLE, settled(&mut attachment, &mut answers)).await);
                 if let Some(shares) = seldom.and_then(|seldom| seldom.shares) {

@@ -44,11 +44,13 @@ impl<L: Link> Driver<L> {
         match &mut self.parting {
             _ if self.attachment.is_none() => self.feed(end, now),
             Some(parting) => (parting.end, parting.reads) = (end, false),
-            None => {
-                let parting = Parting { end, reads: false, client: Listening::Waits, until };
-                self.parting = Some(Box::new(parting));
-            }
+            None => self.begin_parting(Parting { end, reads: false, client: Listening::Waits, until }),
         }
+    }
+
+    fn begin_parting(&mut self, parting: Parting) {
+        self.attachment.iter().for_each(Attachment::parts);
+        self.parting = Some(Box::new(parting));
     }
 
     /// Nothing more can be read, and nobody hears what is written.
@@ -80,7 +82,7 @@ impl<L: Link> Driver<L> {
             Some(parting) => parting.client = client,
             None => {
                 let until = now + self.shared.config.close_timeout;
-                self.parting = Some(Box::new(Parting { end, reads: true, client, until }));
+                self.begin_parting(Parting { end, reads: true, client, until });
                 self.readable = true;
             }
         }

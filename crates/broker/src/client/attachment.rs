@@ -204,6 +204,12 @@ impl Attachment {
         self.ownership.mailbox.touch();
     }
 
+    /// The client is sent no more messages, though its end may take seconds. One of a shared subscription that comes from now on is
+    /// acknowledged when another member has it: this node may die before.
+    pub fn parts(&self) {
+        self.ownership.mailbox.part();
+    }
+
     /// Takes the acknowledgements that are due, those of each quality of service in the order of the publishes. The
     /// client is to get them before anything else is waited for.
     pub fn take_accepted(&mut self, into: &mut Vec<Accepted>) {

@@ -70,6 +70,8 @@ struct Queue {
     /// Somebody looks after the client already.
     watched: bool,
     closed: bool,
+    /// The connection only waits for what its client has sent.
+    parts: bool,
     /// Retained replays that run. Boxed: mostly none does.
     replays: Option<Box<Replays>>,
 }
@@ -198,8 +200,8 @@ impl Mailbox {
     ) -> Pushed {
         let mut pushed = Pushed::default();
         let mut queue = self.queue.lock();
-        // What a client that is told to go has not got yet ends with it.
-        if queue.closed || self.kicked().is_some() {
+        // What a client that goes, or is told to, has not got yet ends with it.
+        if queue.closed || queue.parts || self.kicked().is_some() {
             pushed.is_gone = true;
             return pushed;
         }
@@ -387,6 +389,11 @@ impl Mailbox {
         queue.idle_since
     }
 
+    /// The client is sent nothing more: for those who publish it is as one that is told to go.
+    pub(crate) fn part(&self) {
+        self.queue.lock().parts = true;
+    }
+
     /// Tells the connection to end for this reason; the first reason stays. True: this is the first.
     pub(crate) fn kick(&self, reason: ReasonCode) -> bool {
         let first =
@@ -504,6 +511,19 @@ mod tests {
         let mut taken = Vec::new();
         mailbox.take(usize::MAX, &mut taken);
         taken.iter().map(|delivery| delivery.message.payload().clone()).collect()
+    }
+
+    #[test]
+    fn a_client_that_parts_accepts_nothing_and_what_is_left_with_it_is_waited_for() {
+        let (mailbox, bell) = mailbox(10);
+        let group = Some(TopicFilter::new("$share/g/t").unwrap());
+        let shared = || Delivery { group: group.clone(), ..delivery(QoS::AtLeastOnce, "1", false) };
+        mailbox.part();
+        assert_eq!(push(&mailbox, shared(), &mut Acceptance::new(&bell)), Became::Closed);
+        let receipt = Receipt::new(bell);
+        assert!(mailbox.keep(shared(), &mut || Some(receipt.ticket())));
+        let left = mailbox.close();
+        assert_eq!((left.shared.len(), receipt.is_complete()), (1, false));
     }
 
     #[test]
