@@ -68,7 +68,7 @@ impl Fate<'_, '_> {
                 && line.acked.is_some_and(|(acked, qos)| {
                     // who subscribes when others have it already came too late
                     let is_before = arrivals.iter().all(|arrival| arrival.event > acked);
-                    is_before && self.watches(acked) && qos.min(self.will.qos) > 0
+                    is_before && self.watches(acked, !arrivals.is_empty()) && qos.min(self.will.qos) > 0
                 })
                 && drained.is_some_and(|drained| line.until.is_none_or(|until| until > drained))
                 && line.matches(&self.will.topic)
@@ -95,10 +95,12 @@ impl Fate<'_, '_> {
     }
 
     /// Whether a subscription that was acknowledged here was there before the will can have fired: the cluster may
-    /// give a node up before the clients of that node notice.
-    fn watches(&self, acked: usize) -> bool {
-        let ended = self.connection.ended.map_or(Duration::MAX, |(place, _)| self.book.at(place));
-        acked < self.connection.connect || self.book.at(acked) + self.rules.under_way < ended
+    /// give a node up before the clients of that node notice. One that did fire may have since its client last heard of its node.
+    fn watches(&self, acked: usize, has_fired: bool) -> bool {
+        let ended = self.connection.ended.map(|(place, _)| place);
+        let alive = if has_fired { self.connection.heard.or(ended) } else { ended };
+        let alive = alive.map_or(Duration::MAX, |place| self.book.at(place));
+        acked < self.connection.connect || self.book.at(acked) + self.rules.under_way < alive
     }
 
     /// How long the session can be away before the will fires: it fires at the latest when the session ends.

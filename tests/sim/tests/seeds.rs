@@ -73,3 +73,16 @@ fn who_comes_or_leaves_at_a_bad_moment_loses_nothing_and_keeps_nobody_waiting() 
         assert!(said.contains("trace ") && !said.contains(" wrong; replay"), "{said}");
     }
 }
+
+/// * 2712867: the rules kept queued messages from a client, and then let newer ones through. Its node died before the shard knew of
+///   the first, and the next owner sent them (P9).
+/// * 2713719: a member of a group had closed its connection, which waited for a SUBACK and went on accepting messages until its node
+///   died (P1).
+/// * 2710346: the oracle asked for a will that had fired before its watcher subscribed.
+#[test]
+fn promises_hold_where_power_cuts_follow_each_other() {
+    for seed in ["2712867", "2710346", "2713719"] {
+        let said = simulated(seed, &["--power-cuts"]);
+        assert!(said.contains("trace ") && !said.contains(" wrong; "), "{said}");
+    }
+}

@@ -26,6 +26,16 @@ fn who_subscribes_when_others_have_a_will_already_is_owed_none() {
     late.drained("l", 1).drained("s", 1).passes();
 }
 
+/// Nor may those who have it show that at once.
+#[test]
+fn a_will_that_fired_is_owed_to_who_subscribed_while_its_client_was_known_to_be_there() {
+    let connect = |script: Script| script.with_will("c", 1, (1, 0), 0).connack("c", 1, false);
+    let subscribe = |script: Script| script.transient("l", 1).subscribed("l", 1, "w");
+    let end = |script: Script| script.wait(3).lost("c", 1).got("s", 1, 1, "w").wait(60).drained("l", 1);
+    end(subscribe(connect(watched()))).passes();
+    end(connect(subscribe(watched()))).fails(Promise::P6, Breach::WillMissed, 1);
+}
+
 #[test]
 fn a_will_comes_once() {
     let lost = watched().with_will("c", 1, (1, 0), 0).connack("c", 1, false).lost("c", 1);
