@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::book::{Book, Publication, Stream, Subscription};
-use crate::history::{Ending, What};
+use crate::history::{Ending, Event, What};
 use crate::report::{Breach, Promise, Verdict};
 
 /// So long it may take until all nodes have heard that a member left: the leader has to be missed, and another elected.
@@ -252,16 +252,20 @@ fn may_get(book: &Book<'_>, line: &Subscription<'_>, sent: usize) -> bool {
 
 /// Whether a member left shortly before a QoS 2 message was published, and a node crashed shortly after it. While nobody leads,
 /// no other node hears that a member left. So the message went to the node that this one had been at, which passes it on; but if that
-/// dies before, nobody knows whether a member was sent it.
+/// dies before, nobody knows whether a member was sent it. Nor does a node that stood still while the member's crashed: when it
+/// continues, it may send before it reads that the connection is gone.
 fn fell_silent(book: &Book<'_>, line: &Subscription<'_>, published: &Publication<'_>) -> bool {
     let at = |event: usize| book.events[event].at;
     let left = [line.until, book.sessions[line.session].gone].into_iter().flatten().min();
-    let is_late = left.is_some_and(|left| left < published.sent && at(published.sent) - at(left) < WORD);
-    let mut after =
-        book.events[published.sent..].iter().take_while(|event| event.at - at(published.sent) < WORD);
-    published.qos == 2
-        && is_late
-        && after.any(|event| matches!(&event.what, What::Fault(says) if says.starts_with("Crash")))
+    let left = left.filter(|left| *left < published.sent && at(published.sent) - at(*left) < WORD);
+    let Some(left) = left.filter(|_| published.qos == 2) else { return false };
+    let is = |event: &Event, fault| matches!(&event.what, What::Fault(says) if says.starts_with(fault));
+    let follows = |fault| {
+        let after = book.events[published.sent..].iter();
+        after.take_while(|event| event.at - at(published.sent) < WORD).any(|event| is(event, fault))
+    };
+    let cause = || book.events[..left].iter().rfind(|event| event.what != What::End(Ending::Lost));
+    follows("Crash") || (follows("mended: Continue") && cause().is_some_and(|event| is(event, "Crash")))
 }
 
 /// Whether a member that was given a message still had it in the end, and had time to show it.

@@ -240,6 +240,23 @@ fn a_node_that_dies_before_all_have_heard_that_a_member_left_may_have_sent_it_th
 }
 
 #[test]
+fn a_node_that_stood_still_may_send_the_message_to_one_that_crashed_meanwhile() {
+    let fault = |script: Script, says: &str| script.event("nemesis", 0, What::Fault(says.into()));
+    let crashed = || fault(group(), "Crash 1 1 until 9 ms").lost("b", 1);
+    let continues = |script| fault(script, "mended: Continue(2)");
+    continues(crashed().sent_once("p", 1, "t/a")).drained("a", 1).passes();
+    for lost in [
+        crashed().sent_once("p", 1, "t/a"),
+        continues(crashed()).sent_once("p", 1, "t/a"),
+        continues(crashed().wait(2).sent_once("p", 1, "t/a")),
+        continues(group().lost("b", 1).sent_once("p", 1, "t/a")),
+    ] {
+        lost.drained("a", 1).fails(Promise::P2, Breach::Lost, 1);
+    }
+    continues(crashed().sent("p", 1, "t/a")).drained("a", 1).fails(Promise::P1, Breach::Lost, 1);
+}
+
+#[test]
 fn a_message_under_another_topic_is_forged() {
     pair().sent("p", 1, "t/a").got("s", 1, 1, "t/b").fails(Promise::P1, Breach::Forged, 1);
 }
