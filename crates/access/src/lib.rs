@@ -43,7 +43,7 @@ pub use change::{Change, ChangeError, Origin};
 pub use explain::Explanation;
 pub use foreign::{ForeignTopic, Subject};
 pub use pattern::{MAX_TOPIC, NamePattern, PatternError};
-pub use permit::{Permit, Verdict};
+pub use permit::{Permit, Verdict, behind_delay};
 pub use policy::{
     ANONYMOUS, ClientIds, EVERYONE, Idle, MAX_NAME, MAX_ROLES, MAX_ROLES_OF_USER, MAX_RULES, MAX_USERS,
     Policy, RefusedPublish, Role, Settings, User, WideSubscriptions,

@@ -158,7 +158,8 @@ fn allows(rule: Option<&Placed>) -> bool {
 }
 
 /// The topic to which a message goes in the end: `$delayed/5/t` is judged as `t`.
-fn behind_delay(topic: &TopicName) -> &str {
+#[must_use]
+pub fn behind_delay(topic: &TopicName) -> &str {
     let delayed = topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/'));
     delayed.map(|(_, topic)| topic).filter(|topic| !topic.is_empty()).unwrap_or(topic)
 }

@@ -271,10 +271,15 @@ const inNamespaceMqtt = {
     await backEnd.publish(`${topic}/kept`, "", { retain: true });
   }),
   '/mqtt: what is not for clients is refused': inMqtt(async ({ other }) => {
-    for (const event of [["subscribe", "$io/#"], ["subscribe", "$SYS/#"], ["publish", "$io/main/all/hello", 1]]) {
+    const filters = ["$io/#", "$SYS/#", "$share/g/$io/#", "$share/g/$SYS/#", "$exclusive/$io/main/all/hello"];
+    const topics = ["$io/main/all/hello", "$delayed/0/$io/main/all/hello"];
+    const events = [...filters.map((filter) => ["subscribe", filter]), ...topics.map((topic) => ["publish", topic, 1])];
+    const taken = [];
+    for (const event of events) {
       const [answer] = await within(other.ask(...event), "the callback");
-      assert.equal(typeof answer.error, "string", event.join(" "));
+      if (answer.error !== "not authorized") taken.push(event.join(" "));
     }
+    assert.deepEqual(taken, []);
   }),
 };
 

@@ -5,6 +5,7 @@
 use std::num::NonZeroU32;
 
 use tokio::time::Instant;
+use zwerm_access::behind_delay;
 use zwerm_broker::Delivery;
 use zwerm_socketio::event::{Arguments, Mqtt, MqttOptions, Shape, Wrong};
 use zwerm_socketio::packet::{Event, quoted};
@@ -58,7 +59,7 @@ pub(super) fn run(socket: &mut Socket, event: &Event, now: Instant) -> Result<Ou
         }
         Mqtt::Publish(topic, payload, options) => {
             let topic = TopicName::new(topic).map_err(|_| Wrong("this is no topic to publish to"))?;
-            if is_closed(&topic) {
+            if is_closed(behind_delay(&topic)) {
                 return Err(Wrong("not authorized"));
             }
             let saying = Saying { qos: qos(options), retain: options.retain, ..Saying::new(topic, payload) };
@@ -72,5 +73,5 @@ pub(super) fn run(socket: &mut Socket, event: &Event, now: Instant) -> Result<Ou
 
 fn filter(text: String) -> Result<TopicFilter, Wrong> {
     let filter = TopicFilter::new(text).map_err(|_| Wrong("this is no topic filter"))?;
-    if is_closed(filter.as_str()) { Err(Wrong("not authorized")) } else { Ok(filter) }
+    if is_closed(filter.parts().filter) { Err(Wrong("not authorized")) } else { Ok(filter) }
 }
