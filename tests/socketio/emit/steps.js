@@ -36,6 +36,15 @@ const byServer = {
     assert.deepEqual([answer.contentType, answer.text], [SEVERAL, '["got","world"]']);
     await stage.heard([[["hello", "world"]], [], []]);
   },
+  'an answer is not published in the name of another socket': async (stage, [a, b], backEnd) => {
+    await backEnd.subscribe("$io/main/from/+/answered");
+    const [others, own] = [b, a].map(({ id }) => `$io/main/from/${level(id)}/answered`);
+    for (const responseTopic of [others, own]) {
+      await backEnd.answer(`$io/main/to/${level(a.id)}/hello`, [1], { properties: { responseTopic } });
+    }
+    assert.equal((await backEnd.next(/\/answered$/)).topic, own);
+    await stage.heard([[["hello", 1], ["hello", 1]], [], []]);
+  },
   'socket.timeout(ms).emit("hello", "world", callback)': async (stage, [a], backEnd) => {
     const ask = (name, timeout) => stage.done({ emit: name, args: ["world"], to: [a.id], timeout });
     const { answers, missing } = await ask("hello", PATIENCE);

@@ -29,6 +29,9 @@ fn reserved_root(client_id: &str, topic: &str) -> Option<&'static str> {
         Some("only the broker publishes to $SYS")
     } else if is_from_sockets(topic) && !is_socket(client_id) {
         Some("only sockets of Socket.IO publish below $io/<namespace>/from/")
+    } else if is_from_sockets(topic) && topic.split('/').nth(3) != Some(client_id) {
+        // Whoever asks a socket chooses the topic of its answer.
+        Some("below $io/<namespace>/from/ a socket publishes under its own id only")
     } else {
         None
     }
@@ -91,8 +94,10 @@ mod tests {
             ("$iot/main/from/x", false),
         ] {
             assert_eq!(reserved("c", topic).is_some(), expected, "{topic}");
-            assert_eq!(reserved(SOCKET, topic), None, "{topic}");
+            assert_eq!(reserved(SOCKET, topic).is_some(), expected, "{topic}");
         }
+        assert_eq!(reserved(SOCKET, &format!("$io/main/from/{SOCKET}/x")), None);
+        assert!(reserved("c", "$io/main/from/c/x").is_some());
         assert!(reserved(SOCKET, "$SYS/broker/uptime").is_some());
     }
 }
