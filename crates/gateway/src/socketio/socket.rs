@@ -417,6 +417,7 @@ impl Socket {
 
     /// Ends it.
     pub(super) async fn leave(mut self, departure: Departure) {
+        self.attachment.parts();
         let may_return =
             !matches!(departure, Departure::Left | Departure::SentAway | Departure::Closed(Closed::ByClient));
         let comes_back = self.recovery.is_some() && may_return;

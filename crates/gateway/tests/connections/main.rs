@@ -17,6 +17,7 @@ mod fixture;
 
 mod authentication;
 mod bans;
+mod browser;
 mod client;
 mod durable;
 mod endings;

@@ -1,14 +1,12 @@
 //! Clients that come with a token in the place of a password, over a whole broker.
 
 use std::fs;
-use std::future::poll_fn;
-use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use p256::ecdsa::signature::Signer as _;
 use p256::ecdsa::{Signature, SigningKey};
@@ -19,11 +17,11 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 use zwerm_auth::token::{LEEWAY, Terms};
 use zwerm_gateway::{
-    Config, FetchedKeys, Files, Gateway, KeyFile, KeySource, Link as _, MemoryLink, Peer, SocketIo,
-    SocketIoConfig, Tokens,
+    Config, FetchedKeys, Files, Gateway, KeyFile, KeySource, SocketIo, SocketIoConfig, Tokens,
 };
 use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode, TopicName, Will};
 
+use crate::browser::Browser;
 use crate::client::{Client, Server, durable, publish, subscription, transient};
 use crate::fixture::soon;
 use crate::rules::rule;
@@ -225,47 +223,25 @@ async fn when_a_token_expires_its_client_goes_and_its_will_comes() {
     server.end().await;
 }
 
-/// All that a client of Socket.IO is told that comes with a token, says nothing more and listens to the end.
-async fn told(link: &mut MemoryLink, token: &str) -> String {
-    let hello = format!("40{}", json!({ "token": token }));
-    let length = u16::try_from(hello.len()).unwrap().to_be_bytes();
-    let asked = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: zwerm\r\nUpgrade: websocket\r\n\
-        Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-    // a text of 126 bytes or more, under a mask that leaves it as it is
-    let frame = [&[0x81, 0x80 | 126], &length[..], &[0; 4], hello.as_bytes()].concat();
-    link.write(&[IoSlice::new(asked.as_bytes()), IoSlice::new(&frame)]).unwrap();
-    let mut told = BytesMut::new();
-    loop {
-        poll_fn(|context| link.poll_readable(context)).await.unwrap();
-        told.reserve(1_024);
-        match link.read(&mut told) {
-            Ok(0) => return String::from_utf8_lossy(&told).into_owned(),
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => panic!("{error}"),
-            _ => {}
-        }
-    }
-}
-
 #[tokio::test]
 async fn when_a_token_expires_its_web_client_goes_too() {
     let dir = tempfile::tempdir().unwrap();
     let (config, _) = config(&dir);
     let server = Server::start_with(Config { socketio: Some(SocketIoConfig::default()), ..config }).await;
     let socketio = SocketIo::new(&server.connections, server.stop.clone()).unwrap();
-    let told = loop {
+    // The last second of a token may be over before the broker looks, or before it has answered.
+    for attempt in 1.. {
         let now = server.broker().cluster().now_ms() / 1_000;
         let dying = token(&server, "anna", &json!({ "exp": now + 1 - LEEWAY.as_secs() }));
-        let (mut near, far) = MemoryLink::pair(64 * 1_024);
-        let stop = server.stop.child_token();
-        let served = tokio::spawn(socketio.serve(&server.connections, far, Peer::local(), stop));
-        let told = soon("its connection ends", told(&mut near, &dying)).await;
-        drop(near);
-        served.await.unwrap();
-        if !told.contains("not authorized") {
-            break told;
+        let mut browser = Browser::open(&server, &socketio);
+        browser.say(&format!("40{}", json!({ "token": dying })));
+        let told = soon("its connection ends", browser.told(None)).await;
+        browser.close().await;
+        if told.contains("40{\"sid\"") {
+            break;
         }
-    };
-    assert!(told.contains("40{\"sid\""), "it was let in before: {told}");
+        assert!(attempt < 10, "it is never let in: {told}");
+    }
     server.end().await;
 }
 

@@ -1,0 +1,58 @@
+//! A client of Socket.IO over a WebSocket in memory, which takes all that it is told for one text.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+
+use bytes::BytesMut;
+use tokio::task::JoinHandle;
+use zwerm_gateway::{Link as _, MemoryLink, Peer, SocketIo};
+
+use crate::client::Server;
+use crate::fixture::soon;
+
+const UPGRADE: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: zwerm\r\nUpgrade: websocket\r\n\
+    Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+
+pub struct Browser {
+    link: MemoryLink,
+    served: JoinHandle<()>,
+}
+
+impl Browser {
+    pub fn open(server: &Server, socketio: &SocketIo) -> Self {
+        let (mut link, far) = MemoryLink::pair(64 * 1_024);
+        link.write(&[IoSlice::new(UPGRADE.as_bytes())]).unwrap();
+        let serving = socketio.serve(&server.connections, far, Peer::local(), server.stop.child_token());
+        Self { link, served: tokio::spawn(serving) }
+    }
+
+    /// One packet of Engine.IO, under a mask that leaves it as it is.
+    pub fn say(&mut self, text: &str) {
+        let length = match u16::try_from(text.len()).unwrap().to_be_bytes() {
+            [0, short @ ..126] => vec![0x80 | short],
+            [high, low] => vec![0x80 | 126, high, low],
+        };
+        let frame = [&[0x81], &length[..], &[0; 4], text.as_bytes()].concat();
+        self.link.write(&[IoSlice::new(&frame)]).unwrap();
+    }
+
+    /// What it is told until these words have come, or the connection has ended.
+    pub async fn told(&mut self, until: Option<&str>) -> String {
+        let mut told = BytesMut::new();
+        while !until.is_some_and(|words| String::from_utf8_lossy(&told).contains(words)) {
+            soon("more, or the end", poll_fn(|context| self.link.poll_readable(context))).await.unwrap();
+            told.reserve(1_024);
+            match self.link.read(&mut told) {
+                Ok(0) => break,
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => panic!("{error}"),
+                _ => {}
+            }
+        }
+        String::from_utf8_lossy(&told).into_owned()
+    }
+
+    pub async fn close(self) {
+        drop(self.link);
+        self.served.await.unwrap();
+    }
+}
