@@ -80,9 +80,10 @@ fn who_comes_or_leaves_at_a_bad_moment_loses_nothing_and_keeps_nobody_waiting() 
 ///   died (P1).
 /// * 2710346: the oracle asked for a will that had fired before its watcher subscribed.
 /// * 2734612: it asked for a QoS 2 message of a group that was sent to a node whose death the sender could not know of yet.
+/// * 2750323: it asked for the will of a web client whose attempts to come back were not in the history.
 #[test]
 fn promises_hold_where_power_cuts_follow_each_other() {
-    for seed in ["2712867", "2710346", "2713719", "2734612"] {
+    for seed in ["2712867", "2710346", "2713719", "2734612", "2750323"] {
         let said = simulated(seed, &["--power-cuts"]);
         assert!(said.contains("trace ") && !said.contains(" wrong; "), "{said}");
     }

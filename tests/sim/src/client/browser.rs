@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tungstenite::protocol::Role;
 use tungstenite::{Error, Message, WebSocket};
-use zwerm_oracle::{Ending, Filter, Granted, History, RetainedRead, What, Will};
+use zwerm_oracle::{Ending, Event, Filter, Granted, History, RetainedRead, What, Will};
 
 use super::{Around, plan};
 use crate::dice::Dice;
@@ -51,7 +51,8 @@ pub(crate) fn parting_of(topic: &str) -> Option<u64> {
     Some(parting(socket))
 }
 
-/// A history without the partings of sockets that no client knew: each was lost before it heard that it was in.
+/// A history without the partings of sockets that no client knew: each was lost before it heard that it was in. And without the
+/// returns that came to nothing: those sockets are gone, however soon they tried.
 pub(crate) fn without_strangers(history: &History) -> History {
     let events = history.events();
     let known: HashSet<u64> = events
@@ -61,12 +62,17 @@ pub(crate) fn without_strangers(history: &History) -> History {
             _ => None,
         })
         .collect();
-    let is_strange = |what: &What| match what {
+    let answers = events.iter().filter(|event| matches!(event.what, What::ConnAck { .. }));
+    let answered: HashSet<_> = answers.map(|event| (&event.client, event.connection)).collect();
+    let is_strange = |event: &Event| match &event.what {
+        What::Connect { will: Some(will), .. } => {
+            parting_of(&will.topic).is_some() && !answered.contains(&(&event.client, event.connection))
+        }
         What::Delivered { message, topic, .. } => parting_of(topic).is_some() && !known.contains(message),
         _ => false,
     };
     let mut kept = History::new();
-    for event in events.iter().filter(|event| !is_strange(&event.what)) {
+    for event in events.iter().filter(|event| !is_strange(event)) {
         kept.push(event.at, Arc::clone(&event.client), event.connection, event.what.clone());
     }
     kept
@@ -86,6 +92,8 @@ pub(crate) struct Browser {
     /// What it is known by when it comes back, and what it has seen last.
     pid: Option<String>,
     offset: Option<String>,
+    /// Noted when it first tries to come back: an attempt that is never answered may keep its session, too.
+    returns_with: Option<What>,
     is_in_room: bool,
     /// Events have no packet identifiers; as each is to come once, each gets its own.
     packet_id: u16,
@@ -147,6 +155,7 @@ impl Browser {
             habit_at_ms: u64::MAX,
             pid: None,
             offset: None,
+            returns_with: None,
             is_in_room: false,
             packet_id: 0,
         }
@@ -259,6 +268,9 @@ impl Browser {
                     (Some(pid), None) => json!({ "pid": pid }).to_string(),
                     _ => String::new(),
                 };
+                if let Some(connect) = self.returns_with.take() {
+                    around.record().push(now_ms, &self.name, self.number + 1, connect);
+                }
                 connection.say(&format!("40{known}"))
             }
             ("40", said) => {
@@ -277,7 +289,10 @@ impl Browser {
                 let will =
                     Will { message: parting(&socket), topic, qos: 1, retain: false, delay: RECOVERY_S };
                 let what = What::Connect { clean: false, expiry: RECOVERY_S, will: Some(will) };
-                self.note(now_ms, around, what);
+                if !is_known {
+                    self.note(now_ms, around, what.clone());
+                }
+                self.returns_with = Some(what);
                 self.note(now_ms, around, What::ConnAck { present: is_known, expiry: None });
                 self.habit_at_ms = now_ms + self.dice.within(HABIT_MS);
                 connection.phase = Phase::In;
