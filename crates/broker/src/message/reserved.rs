@@ -26,10 +26,12 @@ pub fn reserved(client_id: &str, topic: &str) -> Option<&'static str> {
 #[inline(never)]
 fn reserved_root(client_id: &str, topic: &str) -> Option<&'static str> {
     if is_sys(topic) && !is_state_of_bridge(topic) {
-        Some("only the broker publishes to $SYS")
-    } else if is_from_sockets(topic) && !is_socket(client_id) {
+        return Some("only the broker publishes to $SYS");
+    }
+    let sender = sender_of(topic)?;
+    if !is_socket(client_id) {
         Some("only sockets of Socket.IO publish below $io/<namespace>/from/")
-    } else if is_from_sockets(topic) && topic.split('/').nth(3) != Some(client_id) {
+    } else if sender != client_id {
         // Whoever asks a socket chooses the topic of its answer.
         Some("below $io/<namespace>/from/ a socket publishes under its own id only")
     } else {
@@ -39,7 +41,13 @@ fn reserved_root(client_id: &str, topic: &str) -> Option<&'static str> {
 
 /// Whether sockets alone publish there.
 pub(crate) fn is_from_sockets(topic: &str) -> bool {
-    below_namespace(topic).is_some_and(|rest| rest == "from" || rest.starts_with("from/"))
+    sender_of(topic).is_some()
+}
+
+/// The level behind `$io/<namespace>/from`; empty if the topic ends there.
+fn sender_of(topic: &str) -> Option<&str> {
+    let mut levels = below_namespace(topic)?.split('/');
+    (levels.next()? == "from").then(|| levels.next().unwrap_or_default())
 }
 
 fn is_state_of_bridge(topic: &str) -> bool {
