@@ -192,11 +192,18 @@ impl Groups {
         };
         let Some(group) = self.get(id) else { return Ok(not_leader(None)) };
         let _pass = self.gate(id).read_owned().await;
-        let proposed = if request.command.is_empty() {
-            group.linearize().await.map(|index| Proposed { index, reply: Bytes::new() })
-        } else {
-            match self.stamp(id, request.command)? {
-                Ok(command) => group.propose(command).await,
+        let mut is_current = false;
+        let proposed = loop {
+            if request.command.is_empty() {
+                break group.linearize().await.map(|index| Proposed { index, reply: Bytes::new() });
+            }
+            match self.stamp(id, request.command.clone())? {
+                Ok(command) => break group.propose(command).await,
+                // A refusal is final, and who asks may have applied a rise of the level before this node.
+                Err(_) if !is_current => match group.linearize().await {
+                    Ok(_) => is_current = true,
+                    Err(error) => break Err(error),
+                },
                 Err(reply) => {
                     let outcome = Outcome::Refused.into();
                     return Ok(ProposeReply { outcome, leader: self.here.own.id, reply });
@@ -251,5 +258,83 @@ impl Groups {
             command.at_ms = now_ms;
         }
         Ok(Ok(batch.encode_to_vec().into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Barrier;
+
+    use tokio::task::block_in_place;
+    use tokio_util::sync::CancellationToken;
+    use zwerm_machine::Control;
+    use zwerm_machine::level::{Levels, NEWEST};
+    use zwerm_machine::records::{Form, Node, Placement, SetReplicas};
+    use zwerm_peers::Own;
+    use zwerm_raft::{Config, MemoryNetwork};
+    use zwerm_store::{MemoryEngine, Stores};
+
+    use super::*;
+    use crate::clock::Clock;
+    use crate::levels::Ceiling;
+    use crate::view::{ControlReplica, OnControl};
+
+    /// Of node 1, which has opened the control group and does not lead it. `before`: see [`ControlReplica::new`].
+    async fn opened(before: OnControl) -> Groups {
+        let (own, clock) = (Own::new(1, "n1".to_owned(), 1), Clock::new(Arc::new(|| 1)));
+        let here = Here { own: Arc::new(own), control: Arc::default(), clock: Arc::new(clock) };
+        let ceiling = Ceiling::new(Levels { oldest: 1, newest: NEWEST }, CancellationToken::new());
+        let replica = ControlReplica::new(ceiling, Arc::clone(&here.control), before, Box::new(|_, _| ()));
+        let stores = Stores::one(Arc::new(MemoryEngine::new()));
+        let host = Host::start(1, Config::default(), stores, MemoryNetwork::new().socket(1)).await.unwrap();
+        host.open(CONTROL, Box::new(replica)).await.unwrap();
+        Groups::new(here, host, NEWEST, Arc::default(), Duration::from_secs(1))
+    }
+
+    async fn form_at_level_1(groups: &Groups) {
+        let group = groups.get(CONTROL).unwrap();
+        group.initialize([1].into()).await.unwrap();
+        group.watch().wait_for(|status| status.leader == Some(1)).await.unwrap();
+        let (name, cluster_addr) = ("n1".to_owned(), "n1:1".to_owned());
+        let nodes = vec![Node { id: 1, name, cluster_addr, newest_level: NEWEST, ..Node::default() }];
+        let placement = vec![Placement { voters: vec![1], ..Placement::default() }];
+        let form = Form { cluster_id: "c".to_owned(), nodes, shards: 1, placement, ..Form::default() };
+        groups.decide(Command::Form(form)).await;
+    }
+
+    async fn propose_of_level_2(groups: &Groups) -> Outcome {
+        let request = control_request(Command::SetReplicas(SetReplicas { replicas: 1 }), false);
+        groups.propose(request).await.unwrap().outcome()
+    }
+
+    #[tokio::test]
+    async fn who_does_not_lead_refuses_nothing_for_its_level() {
+        let groups = opened(Box::new(|_, _| ())).await;
+        assert_eq!(propose_of_level_2(&groups).await, Outcome::NotLeader);
+        groups.host.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_level_that_is_committed_counts_before_the_leader_has_applied_it() {
+        // Met when the rise is committed, and again to let it be applied.
+        let meeting = Arc::new(Barrier::new(2));
+        let once = Mutex::new(Some(Arc::clone(&meeting)));
+        let hold_back = move |control: &Control, _| {
+            if let Some(meeting) = once.lock().take_if(|_| control.level() > 1) {
+                block_in_place(|| (meeting.wait(), meeting.wait()));
+            }
+        };
+        let groups = opened(Box::new(hold_back)).await;
+        form_at_level_1(&groups).await;
+        assert_eq!(propose_of_level_2(&groups).await, Outcome::Refused);
+
+        let raise = groups.here.control.state().next_level(NEWEST).unwrap();
+        let mut rise = pin!(groups.decide(Command::RaiseLevel(raise)));
+        assert!(futures::poll!(&mut rise).is_pending());
+        meeting.wait();
+        let (outcome, _, ()) = futures::join!(propose_of_level_2(&groups), async { meeting.wait() }, rise);
+        assert_eq!(outcome, Outcome::Committed);
+        groups.host.shutdown().await;
     }
 }
