@@ -2,6 +2,7 @@
 
 mod archive;
 mod fixture;
+mod power_cuts;
 mod pulse;
 mod records;
 mod seeded;

@@ -179,4 +179,6 @@ impl Engine for Journal {
 }
 
 #[cfg(test)]
+mod power_cuts;
+#[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use crate::batch::Write;
-use crate::{Batch, Engine, StoreError};
+use crate::{Batch, Engine, Fuse, StoreError};
 
 type Map = BTreeMap<Vec<u8>, Bytes>;
 
@@ -17,6 +17,7 @@ type Map = BTreeMap<Vec<u8>, Bytes>;
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
     state: RwLock<State>,
+    fuse: Fuse,
 }
 
 #[derive(Debug, Default)]
@@ -32,14 +33,17 @@ struct State {
     failed: bool,
     /// Commits fail.
     full: bool,
-    /// Commits and syncs that are still done; then the process has stopped.
-    left: Option<u32>,
 }
 
 impl MemoryEngine {
     /// An empty engine.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// The same, whose commits and syncs pass a fuse.
+    pub fn behind(fuse: &Fuse) -> Self {
+        Self { fuse: fuse.clone(), ..Self::default() }
     }
 
     /// Drops everything that was committed after the last sync: the worst that a power cut may do.
@@ -61,12 +65,7 @@ impl MemoryEngine {
                 None => state.visible.remove(&key),
             };
         }
-        (state.failed, state.fail_sync, state.left) = (false, false, None);
-    }
-
-    /// Lets so many commits and syncs happen; all later ones fail and do nothing until a crash.
-    pub fn stop_after(&self, calls: u32) {
-        self.state.write().left = Some(calls);
+        (state.failed, state.fail_sync) = (false, false);
     }
 
     /// Commits since the last sync.
@@ -91,13 +90,6 @@ impl MemoryEngine {
 }
 
 impl State {
-    fn go_on(&mut self) -> Result<(), StoreError> {
-        let Some(left) = &mut self.left else { return Ok(()) };
-        let next = left.checked_sub(1).ok_or_else(|| std::io::Error::other("told to stop"));
-        *left = next.map_err(StoreError::io("use the memory engine"))?;
-        Ok(())
-    }
-
     /// Does a write; returns its key and what it replaced.
     fn apply(&mut self, write: Write) -> (Vec<u8>, Option<Bytes>) {
         let (key, value) = match write {
@@ -143,7 +135,7 @@ impl Engine for MemoryEngine {
             return Ok(());
         }
         let mut state = self.state.write();
-        state.go_on()?;
+        self.fuse.pass().map_err(StoreError::io("commit to the memory engine"))?;
         if state.full {
             let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(StoreError::io("commit to the memory engine")(full));
@@ -155,7 +147,7 @@ impl Engine for MemoryEngine {
 
     fn sync(&self) -> Result<(), StoreError> {
         let mut state = self.state.write();
-        state.go_on()?;
+        self.fuse.pass().map_err(StoreError::io("sync the memory engine"))?;
         state.failed |= std::mem::take(&mut state.fail_sync);
         if state.failed {
             return Err(StoreError::io("sync the memory engine")(std::io::Error::other("told to fail")));

@@ -104,6 +104,8 @@ impl Stores {
     ) -> Result<Self, StoreError> {
         let config = JournalConfig { sums_up: true, one_copy_from: Some(ONE_COPY_FROM), ..config };
         let format = format::check(state.as_ref())?;
+        // A process that was killed may have left the name of a snapshot unsynced, by which this one deletes from the journals.
+        state.sync()?;
         if format < LOG_APART {
             if !may_move {
                 return Ok(Self::one(state));
@@ -227,7 +229,7 @@ mod tests {
 
     use super::*;
     use crate::keyspace::{LogKey, RaftLog};
-    use crate::{MemoryDisk, MemoryEngine, MessageLog, SyncMode};
+    use crate::{Fuse, MemoryDisk, MemoryEngine, MessageLog, SyncMode};
 
     fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_move: bool) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
@@ -238,8 +240,8 @@ mod tests {
     type Disks = (Arc<MemoryDisk>, Arc<MemoryDisk>, Arc<MemoryDisk>);
 
     /// As an older release left it.
-    fn old() -> (Arc<MemoryEngine>, Vec<(Bytes, Bytes)>) {
-        let engine = Arc::new(MemoryEngine::new());
+    fn old(engine: MemoryEngine) -> (Arc<MemoryEngine>, Vec<(Bytes, Bytes)>) {
+        let engine = Arc::new(engine);
         format::check(engine.as_ref()).unwrap();
         let mut batch = Batch::new();
         for group in 0..3 {
@@ -361,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_log_moves_when_it_may_and_is_deleted_where_it_was() {
-        let ((state, log), disk) = (old(), Disks::default());
+        let ((state, log), disk) = (old(MemoryEngine::new()), Disks::default());
         let stores = open(&state, &disk, false).unwrap();
         assert!(stores.is_one(), "an older release can read it");
         assert_eq!(format::check(state.as_ref()).unwrap(), 1);
@@ -375,20 +377,21 @@ mod tests {
 
     #[test]
     fn a_move_may_be_cut_at_any_point() {
-        // What is not synced is lost, or happened to be written.
-        for kept in [false, true] {
+        // What is not synced is lost, or happened to be written: in the database, and in the files.
+        for (kept, is_written) in [(0, false), (0, true), (usize::MAX, false), (usize::MAX, true)] {
             for point in 0.. {
-                let ((state, log), disk) = (old(), Disks::default());
-                state.stop_after(point);
+                let fuse = Fuse::default();
+                let files = || Arc::new(MemoryDisk::behind(&fuse));
+                let ((state, log), disk) = (old(MemoryEngine::behind(&fuse)), (files(), files(), files()));
+                fuse.blow_after(point);
                 let done = open(&state, &disk, true).is_ok_and(|stores| !stores.is_one());
-                state.crash_keeping(if kept { usize::MAX } else { 0 });
-                disk.0.crash(|| kept);
-                disk.1.crash(|| kept);
-                disk.2.crash(|| kept);
+                fuse.mend();
+                state.crash_keeping(kept);
+                [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| is_written));
                 assert_eq!(log_of(open(&state, &disk, true).unwrap().log.as_ref()), log, "cut at {point}");
                 assert_eq!(log_of(state.as_ref()), []);
                 if done {
-                    assert!(point > 3, "{point} calls and no more");
+                    assert!(point > 30, "{point} calls and no more");
                     break;
                 }
             }
@@ -397,7 +400,7 @@ mod tests {
 
     #[test]
     fn without_room_the_log_stays_where_it_is() {
-        let ((state, log), disk) = (old(), Disks::default());
+        let ((state, log), disk) = (old(MemoryEngine::new()), Disks::default());
         disk.0.fill(true);
         let stores = open(&state, &disk, true).unwrap();
         assert!(stores.is_one());
@@ -408,7 +411,7 @@ mod tests {
 
     #[test]
     fn a_log_that_is_gone_is_damage() {
-        let (state, _) = old();
+        let (state, _) = old(MemoryEngine::new());
         drop(open(&state, &Disks::default(), true).unwrap());
         let error = open(&state, &Disks::default(), true).unwrap_err();
         assert!(error.to_string().contains("its log is missing"), "{error}");

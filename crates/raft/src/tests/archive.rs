@@ -53,7 +53,8 @@ impl Archive {
         group: GroupId,
         view: watch::Sender<View>,
     ) -> Box<dyn Machine> {
-        let log = MessageLog::new(group.0, engine);
+        // Large messages lie in the journal of the log, as payloads do.
+        let log = MessageLog::new(group.0, engine).with_parts(|message| vec![message.clone()]);
         Box::new(Self { group: group.0, state: State::default(), log, next: Arc::default(), view })
     }
 

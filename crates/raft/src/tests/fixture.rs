@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use tempfile::TempDir;
 use tokio::sync::watch;
-use zwerm_store::{Engine, Files, JournalConfig, MemoryDisk, MemoryEngine, Stores, SyncMode};
+use zwerm_store::{Engine, Files, JournalConfig, MemoryDisk, MemoryEngine, StoreError, Stores, SyncMode};
 
 use super::toll::{Toll, Tolls};
 use crate::{
@@ -96,15 +96,18 @@ impl Disk {
     }
 
     pub(super) fn open(&self) -> Stores {
+        self.try_open().unwrap()
+    }
+
+    pub(super) fn try_open(&self) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 64 << 10, ..JournalConfig::new(7, SyncMode::Fsync) };
-        let opened = match self {
+        match self {
             Self::Memory(state, [log, chunks, queues]) => {
                 let files = Files { log: log.clone(), chunks: chunks.clone(), queues: queues.clone() };
                 Stores::open(state.clone(), files, config, true)
             }
             Self::Sled(dir) => Stores::open_folder(dir.path(), 8 << 20, SyncMode::Fsync, 7, |_| Ok(true)),
-        };
-        opened.unwrap()
+        }
     }
 }
 

@@ -17,7 +17,7 @@ pub trait SegmentDisk: Send + Sync + 'static {
     /// The folder cannot be read.
     fn files(&self) -> io::Result<Vec<Arc<dyn SegmentFile>>>;
 
-    /// Makes an empty file; its name survives a power cut when this returns.
+    /// Makes an empty file. Until the folder is synced a power cut may take it, with all that was synced in it.
     ///
     /// # Errors
     /// It is there already, or the disk refuses.
@@ -28,6 +28,12 @@ pub trait SegmentDisk: Send + Sync + 'static {
     /// # Errors
     /// The disk refuses.
     fn remove(&self, name: u32) -> io::Result<()>;
+
+    /// Returns when it is on the disk which files there are.
+    ///
+    /// # Errors
+    /// The disk refuses.
+    fn sync(&self) -> io::Result<()>;
 }
 
 /// One file. Who writes sees to it that nobody reads the same bytes.
@@ -108,13 +114,15 @@ impl SegmentDisk for SegmentFolder {
     }
 
     fn create(&self, name: u32) -> io::Result<Arc<dyn SegmentFile>> {
-        let file = self.open_file(name, true)?;
-        File::open(&self.path)?.sync_all()?;
-        Ok(file)
+        self.open_file(name, true)
     }
 
     fn remove(&self, name: u32) -> io::Result<()> {
         std::fs::remove_file(self.path_of(name))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        File::open(&self.path)?.sync_all()
     }
 }
 

@@ -210,10 +210,10 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Frame<'_>> {
             Entry::Deleted
         } else {
             let value = bytes.get(offset..offset.checked_add(len as usize)?)?;
-            if crc32fast::hash(value) != checksum {
+            let place = Place { segment: stamp.segment, offset: size(offset), len, checksum };
+            if !place.is_whole(value) {
                 return None;
             }
-            let place = Place { segment: stamp.segment, offset: size(offset), len, checksum };
             offset += value.len();
             Entry::New(place)
         };

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::disk::SegmentFile;
+#[cfg(test)]
+use super::power_cuts::{Rule, is_broken};
 use crate::StoreError;
 
 /// The keys of a Raft log have 17 bytes at most.
@@ -34,10 +36,19 @@ impl Place {
         Ok(bytes)
     }
 
+    /// Whether what lies there is what was written.
+    pub(super) fn is_whole(self, bytes: &[u8]) -> bool {
+        #[cfg(test)]
+        if is_broken(Rule::ValuesChecked) {
+            return true;
+        }
+        crc32fast::hash(bytes) == self.checksum
+    }
+
     /// Reads the value from the file of its segment.
     pub(super) fn read(self, file: &dyn SegmentFile) -> Result<Bytes, StoreError> {
-        let (Self { segment, offset, checksum, .. }, bytes) = (self, self.bytes(file)?);
-        if crc32fast::hash(&bytes) == checksum {
+        let (Self { segment, offset, .. }, bytes) = (self, self.bytes(file)?);
+        if self.is_whole(&bytes) {
             return Ok(bytes.into());
         }
         Err(StoreError::Damaged(format!(

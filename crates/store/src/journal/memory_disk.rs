@@ -1,5 +1,5 @@
 //! [`MemoryDisk`]: the files of segments in memory, for tests and the simulation. A power cut may lose each sector that was
-//! not synced by itself, the length of a file, and that a file was deleted.
+//! not synced by itself, the length of a file, and that a file was made or deleted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::disk::{SegmentDisk, SegmentFile};
+use crate::Fuse;
 
 /// What a disk writes as a whole.
 const SECTOR: usize = 512;
@@ -16,9 +17,10 @@ const SECTOR: usize = 512;
 #[derive(Debug, Default)]
 pub struct MemoryDisk {
     files: Mutex<BTreeMap<u32, Arc<MemoryFile>>>,
-    /// Deleted, and perhaps there again after a power cut.
-    deleted: Mutex<Vec<Arc<MemoryFile>>>,
+    /// Names that were given or deleted since the last sync of the folder, and the file that had each then.
+    unsynced: Mutex<BTreeMap<u32, Option<Arc<MemoryFile>>>>,
     condition: Arc<Mutex<Condition>>,
+    fuse: Fuse,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +36,7 @@ struct MemoryFile {
     name: u32,
     content: Mutex<Content>,
     condition: Arc<Mutex<Condition>>,
+    fuse: Fuse,
 }
 
 /// An open file.
@@ -54,12 +57,19 @@ impl MemoryDisk {
         Self::default()
     }
 
+    /// The same, whose changes and syncs pass a fuse.
+    #[must_use]
+    pub fn behind(fuse: &Fuse) -> Self {
+        Self { fuse: fuse.clone(), ..Self::default() }
+    }
+
     /// A power cut. `is_written` is asked for each thing that was not synced: whether the disk happened to have it.
     pub fn crash(&self, mut is_written: impl FnMut() -> bool) {
         let mut files = self.files.lock();
-        for file in self.deleted.lock().drain(..) {
+        for (name, had) in std::mem::take(&mut *self.unsynced.lock()) {
             if !is_written() {
-                files.entry(file.name).or_insert(file);
+                files.remove(&name);
+                files.extend(had.map(|file| (name, file)));
             }
         }
         files.values().for_each(|file| file.content.lock().crash(&mut is_written));
@@ -126,22 +136,31 @@ impl SegmentDisk for MemoryDisk {
     }
 
     fn create(&self, name: u32) -> io::Result<Arc<dyn SegmentFile>> {
+        self.fuse.pass()?;
         if self.condition.lock().full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let file = MemoryFile { name, content: Mutex::default(), condition: Arc::clone(&self.condition) };
-        let file = Arc::new(file);
-        // The folder is synced: what was deleted before stays so.
-        self.deleted.lock().clear();
-        match self.files.lock().insert(name, Arc::clone(&file)) {
-            None => Ok(Arc::new(Handle(file))),
-            Some(_) => Err(io::ErrorKind::AlreadyExists.into()),
+        let mut files = self.files.lock();
+        if files.contains_key(&name) {
+            return Err(io::ErrorKind::AlreadyExists.into());
         }
+        let (condition, fuse) = (Arc::clone(&self.condition), self.fuse.clone());
+        let file = Arc::new(MemoryFile { name, content: Mutex::default(), condition, fuse });
+        files.insert(name, Arc::clone(&file));
+        self.unsynced.lock().entry(name).or_insert(None);
+        Ok(Arc::new(Handle(file)))
     }
 
     fn remove(&self, name: u32) -> io::Result<()> {
+        self.fuse.pass()?;
         let file = self.files.lock().remove(&name).ok_or(io::ErrorKind::NotFound)?;
-        self.deleted.lock().push(file);
+        self.unsynced.lock().entry(name).or_insert(Some(file));
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.fuse.pass()?;
+        self.unsynced.lock().clear();
         Ok(())
     }
 }
@@ -165,6 +184,7 @@ impl SegmentFile for Handle {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.fuse.pass()?;
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         let mut content = self.0.content.lock();
         if self.0.condition.lock().full && offset + bytes.len() > content.bytes.len() {
@@ -175,6 +195,7 @@ impl SegmentFile for Handle {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.0.fuse.pass()?;
         if self.0.condition.lock().failing {
             return Err(io::Error::other("told to fail"));
         }

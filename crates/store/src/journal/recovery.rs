@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::disk::{SegmentDisk, SegmentFile};
 use super::frame::{self, Frame, MAGIC, Stamp};
 use super::index::{Index, Key, Place};
-use super::summary::{self, Content};
 #[cfg(test)]
-use super::tests::{Rule, is_broken};
+use super::power_cuts::{Rule, is_broken};
+use super::summary::{self, Content};
 use crate::StoreError;
 
 /// What was found.
@@ -66,8 +66,7 @@ fn frames(bytes: &[u8], mark: u64, segment: u32) -> impl Iterator<Item = (usize,
     std::iter::from_fn(move || {
         let frame = frame::decode(&bytes[at..])?;
         let stamp = frame.stamp;
-        let follows = |before: Stamp| stamp.number == before.number + 1 && is_later_life(stamp, before);
-        if stamp.mark != mark || stamp.segment != segment || !before.is_none_or(follows) {
+        if stamp.mark != mark || !before.map_or(stamp.segment == segment, |before| follows(stamp, before)) {
             return None;
         }
         let begins = at;
@@ -77,12 +76,14 @@ fn frames(bytes: &[u8], mark: u64, segment: u32) -> impl Iterator<Item = (usize,
     })
 }
 
-fn is_later_life(stamp: Stamp, before: Stamp) -> bool {
+/// Whether a frame was written behind another one, and is not what the file held there before.
+fn follows(stamp: Stamp, before: Stamp) -> bool {
+    let is_next = (stamp.segment, stamp.number) == (before.segment, before.number + 1);
+    let is_no_older = stamp.life >= before.life;
     #[cfg(test)]
-    if is_broken(Rule::LivesInOrder) {
-        return true;
-    }
-    stamp.life >= before.life
+    let (is_next, is_no_older) =
+        (is_next || is_broken(Rule::NumbersInOrder), is_no_older || is_broken(Rule::LivesInOrder));
+    is_next && is_no_older
 }
 
 /// What the frames of a segment write; `None`: it has none.
@@ -195,7 +196,8 @@ fn check_remains(file: &dyn SegmentFile, last: Stamp) -> Result<(), StoreError> 
     Ok(())
 }
 
-/// Has a file that holds nothing say so: a segment was begun in it and lost, and its number is given again.
+/// Has a file that holds nothing say so: a segment was begun in it and lost, and its number is given again. The writer
+/// syncs it before it begins.
 fn clear(file: &dyn SegmentFile) -> Result<(), StoreError> {
-    file.write(0, &[0; MAGIC.len()]).and_then(|()| file.sync()).map_err(failed)
+    file.write(0, &[0; MAGIC.len()]).map_err(failed)
 }

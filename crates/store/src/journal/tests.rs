@@ -1,36 +1,14 @@
-//! The journal as an engine, and what power cuts leave of it.
+//! The journal as an engine, and what it makes of a disk that is damaged or refuses.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-
-use proptest::prelude::*;
-use proptest::test_runner::TestRunner;
 
 use super::*;
 
 const MARK: u64 = 0x5eed;
 
-/// What keeps a journal whole, to be broken on purpose.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rule {
-    /// A file is written over when it is on the disk that it does not count.
-    ReuseWhenSaid,
-    /// A segment is on the disk before the next one begins.
-    SealWhenSynced,
-    /// A frame of an earlier life does not follow one of a later.
-    LivesInOrder,
-}
-
-thread_local! {
-    static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
-}
-
-pub(super) fn is_broken(rule: Rule) -> bool {
-    BROKEN.get() == Some(rule)
-}
-
 /// Segments so small that a test sees many.
-fn config() -> JournalConfig {
+pub(super) fn config() -> JournalConfig {
     JournalConfig { segment_bytes: 5_000, ..JournalConfig::new(MARK, SyncMode::Fsync) }
 }
 
@@ -296,120 +274,4 @@ fn what_was_synced_and_is_missing_is_damage_wherever_it_was() {
         }
     }
     assert_eq!((refused, unseen), (30, 1));
-}
-
-/// What is done to a journal.
-#[derive(Debug, Clone)]
-enum Step {
-    /// Keys, and the length of the value of each; none: it is deleted.
-    Commit(Vec<(u8, Option<u16>)>),
-    Sync,
-    /// A power cut, with which of the unsynced sectors the disk has.
-    Crash(Vec<bool>),
-}
-
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // Few lengths: a frame then often ends where a lost one did, and what was behind that one seems to go on.
-    let len = prop_oneof![8 => Just(600), 4 => Just(60), 1 => 0_u16..1_500];
-    let write = (0_u8..12, prop::option::weighted(0.8, len));
-    let step = prop_oneof![
-        8 => prop::collection::vec(write, 1..3).prop_map(Step::Commit),
-        3 => Just(Step::Sync),
-        1 => prop::collection::vec(any::<bool>(), 1..40).prop_map(Step::Crash),
-    ];
-    prop::collection::vec(step, 1..150)
-}
-
-/// Many power cuts, and frames that end where lost ones did: a large one and the first one of a life, which is empty, are as
-/// long as two small ones.
-fn hard_steps() -> impl Strategy<Value = Vec<Step>> {
-    let len = prop::sample::select(vec![600, 1_213]);
-    let step = prop_oneof![
-        6 => (0_u8..8, len).prop_map(|(key, len)| Step::Commit(vec![(key, Some(len))])),
-        1 => Just(Step::Sync),
-        2 => prop::collection::vec(any::<bool>(), 1..8).prop_map(Step::Crash),
-    ];
-    prop::collection::vec(step, 10..60)
-}
-
-type Map = BTreeMap<Vec<u8>, Bytes>;
-
-/// Plays the steps. After each power cut the journal holds what it held after some commit, none older than the last sync.
-fn survives(steps: Vec<Step>, disk: &Arc<MemoryDisk>, config: JournalConfig) -> Result<(), String> {
-    let mut journal = Journal::create(Arc::<MemoryDisk>::clone(disk), config).unwrap();
-    // After each commit since the last sync.
-    let mut states: Vec<Map> = vec![Map::new()];
-    for (number, step) in steps.into_iter().enumerate() {
-        match step {
-            Step::Commit(writes) => {
-                let (mut batch, mut state) = (Batch::new(), states.last().cloned().unwrap_or_default());
-                for (key, len) in writes {
-                    // With few different ones many come again.
-                    let byte = if config.one_copy_from.is_some() { number % 3 } else { number } as u8;
-                    let value = len.map(|len| Bytes::from(vec![byte; usize::from(len)]));
-                    match value {
-                        Some(value) => {
-                            batch.put([key], value.clone());
-                            state.insert(vec![key], value);
-                        }
-                        None => {
-                            batch.delete([key]);
-                            state.remove([key].as_slice());
-                        }
-                    }
-                }
-                journal.commit(batch).map_err(|error| error.to_string())?;
-                states.push(state);
-            }
-            Step::Sync => {
-                journal.sync().map_err(|error| error.to_string())?;
-                states.drain(..states.len() - 1);
-            }
-            Step::Crash(written) => {
-                drop(journal);
-                let mut written = written.into_iter().cycle();
-                disk.crash(|| written.next().unwrap_or_default());
-                let opened = Journal::open(Arc::<MemoryDisk>::clone(disk), config);
-                journal = opened.map_err(|error| format!("step {number}: {error}"))?;
-                let found = all(&journal);
-                let Some(at) = states.iter().rposition(|state| *state == found) else {
-                    return Err(format!("step {number}: it holds what it never held since the last sync"));
-                };
-                // The disk has it now, and nobody syncs it again: it must stay.
-                states = vec![states.swap_remove(at)];
-            }
-        }
-        let (found, held) = (all(&journal), states.last().cloned().unwrap_or_default());
-        if found != held {
-            return Err(format!("step {number}: it holds {found:?} instead of {held:?}"));
-        }
-    }
-    Ok(())
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
-
-    #[test]
-    fn a_power_cut_takes_the_last_commits_and_nothing_else(steps in steps(), sums_up: bool, one_copy: bool) {
-        let disk = Arc::new(MemoryDisk::new());
-        let config = JournalConfig { sums_up, one_copy_from: one_copy.then_some(60), ..config() };
-        prop_assert_eq!(survives(steps, &disk, config), Ok(()));
-        prop_assert!(disk.bytes() < 200_000, "{} bytes are kept", disk.bytes());
-    }
-}
-
-#[test]
-fn each_broken_rule_is_found() {
-    for rule in [Rule::ReuseWhenSaid, Rule::SealWhenSynced, Rule::LivesInOrder] {
-        BROKEN.set(Some(rule));
-        let cases = ProptestConfig { cases: 20_000, failure_persistence: None, ..Default::default() };
-        let found =
-            TestRunner::new(ProptestConfig { max_shrink_iters: 0, ..cases }).run(&hard_steps(), |steps| {
-                prop_assert_eq!(survives(steps, &Arc::default(), config()), Ok(()));
-                Ok(())
-            });
-        BROKEN.set(None);
-        assert!(found.is_err(), "nobody noticed that {rule:?} is broken");
-    }
 }

@@ -11,10 +11,10 @@ use super::JournalConfig;
 use super::disk::{SegmentDisk, SegmentFile};
 use super::frame::{self, Part, Stamp};
 use super::index::{Entry, Index, Key, Place};
+#[cfg(test)]
+use super::power_cuts::{Rule, is_broken};
 use super::recovery::{Recovered, Segment};
 use super::summary::{self, Content};
-#[cfg(test)]
-use super::tests::{Rule, is_broken};
 use super::twins::Twins;
 use crate::StoreError;
 use crate::batch::Write;
@@ -154,8 +154,12 @@ impl Writer {
         self.twins.is_some()
     }
 
-    /// Writes the first frame of this life, durably, where the last one ended. What was read is on the disk then, too.
+    /// Writes the first frame of this life, durably, where the last one ended. All that was read comes to the disk before it: the
+    /// last life may have been killed when it had just written frames, made a file, or cleared one.
     pub(super) fn begin(&mut self) -> Result<(), StoreError> {
+        let unused = self.retired.iter().map(|(_, file)| file);
+        let synced = unused.chain([&self.file]).try_for_each(|file| file.sync());
+        synced.and_then(|()| self.disk.sync()).map_err(StoreError::io("sync the log"))?;
         self.append(&[])?;
         self.sync()
     }
@@ -287,7 +291,7 @@ impl Writer {
         self.synced(self.stamp.number, synced)?;
         let file = match self.spare.pop() {
             Some(file) => file,
-            None => self.disk.create(self.name).map_err(StoreError::io("make a file for the log"))?,
+            None => self.make_file().map_err(StoreError::io("make a file for the log"))?,
         };
         self.name = self.name.max(file.name() + 1);
         self.allocated = file.size().map_err(StoreError::io("read the log"))?;
@@ -302,6 +306,15 @@ impl Writer {
         };
         let value = summary::encode(&Content { next, end, ..full });
         self.append(&[Write::Put { key: summary::key(self.stamp.segment - 1).to_vec(), value }]).map(drop)
+    }
+
+    fn make_file(&self) -> io::Result<Arc<dyn SegmentFile>> {
+        let file = self.disk.create(self.name)?;
+        #[cfg(test)]
+        if is_broken(Rule::NameSynced) {
+            return Ok(file);
+        }
+        self.disk.sync().map(|()| file)
     }
 
     /// The file that the next sync has to reach, and the frame after those that it puts on the disk.
