@@ -194,6 +194,15 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_whose_sync_fails_covers_nothing() {
+        let engine = Arc::new(MemoryEngine::new());
+        let store = SnapshotStore::open(7, engine.clone()).unwrap();
+        engine.fail_next_sync();
+        assert!(store.save(&meta(10), &Bytes::new()).is_err());
+        assert!(!store.covers(&meta(10)));
+    }
+
+    #[test]
     fn a_missing_chunk_is_damage() {
         let engine = Arc::new(MemoryEngine::new());
         let store = SnapshotStore::open(7, engine.clone()).unwrap();

@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes};
 use zwerm_store::StoreError;
 
 use super::fixture::{Cluster, Disk, GROUP, command, quick, soon};
+use crate::log::disk::restore;
 use crate::{Role, seed};
 
 /// The snapshot of a ledger with these commands.
@@ -22,6 +23,8 @@ async fn a_seeded_group_goes_on_from_its_state_and_grows(disk: fn() -> Disk) {
     {
         let stores = seeded.open();
         seed(&stores, GROUP, 1, &state(&commands)).unwrap();
+        let log = restore(stores.log.as_ref(), GROUP.0).unwrap();
+        assert!(log.vote.is_some() && log.purged.is_some(), "the log goes on behind the state");
         let again = seed(&stores, GROUP, 1, &state(&[])).unwrap_err();
         assert!(matches!(again, StoreError::Damaged(_)), "{again}");
     }

@@ -292,11 +292,14 @@ async fn appends_of_many_groups_that_wait_share_one_sync_and_none_is_answered_be
     writer.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_truncation_is_durable_when_it_returns() {
     let memory = Arc::new(MemoryEngine::new());
     let engine: Arc<dyn Engine> = memory.clone();
-    let (mut log, _writer) = open_log(&engine, 0);
+    // No thread, which could write it behind the crash.
+    let writer = Writer::start(Arc::clone(&engine), &DiskWork::Inline(Arc::new(|| Duration::from_millis(1))));
+    let mut log =
+        LogStore::open((7, no_parts), disk(&engine), Arc::new(writer.unwrap()), 0, 1 << 20).unwrap();
     log.blocking_append(entries(0..10, 20)).await.unwrap();
     log.truncate_after(Some(id(4))).await.unwrap();
     memory.crash();
