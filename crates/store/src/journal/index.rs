@@ -92,8 +92,17 @@ pub(super) struct Index {
     places: BTreeMap<Key, Place>,
     /// By segment and offset, values that several keys have: how many.
     together: BTreeMap<(u32, u32), u32>,
-    /// By segment: bytes of keys and values that are still wanted, about.
-    live: BTreeMap<u32, u64>,
+    /// By segment.
+    live: BTreeMap<u32, Live>,
+}
+
+/// What is still wanted of a segment.
+#[derive(Debug, Default)]
+struct Live {
+    /// Exactly: it goes with the last one.
+    keys: u64,
+    /// Of keys and values, about: they only say what is worth moving.
+    bytes: u64,
 }
 
 fn cost(key: &[u8], place: Place) -> u64 {
@@ -112,16 +121,22 @@ impl Index {
         };
         // First what is new: a key may be given again what it has, and nobody else.
         match entry {
-            Entry::New(place) => *self.live.entry(place.segment).or_default() += cost(key, place),
+            Entry::New(place) => self.want(place.segment, cost(key, place)),
             Entry::Again(place) => {
                 *self.together.entry((place.segment, place.offset)).or_insert(1) += 1;
-                *self.live.entry(place.segment).or_default() += key.len() as u64;
+                self.want(place.segment, key.len() as u64);
             }
             Entry::Deleted => {}
         }
         if let Some(before) = before {
             self.forget(key, before);
         }
+    }
+
+    fn want(&mut self, segment: u32, bytes: u64) {
+        let live = self.live.entry(segment).or_default();
+        live.keys += 1;
+        live.bytes += bytes;
     }
 
     fn forget(&mut self, key: &[u8], place: Place) {
@@ -137,8 +152,9 @@ impl Index {
             None => cost(key, place),
         };
         let Some(live) = self.live.get_mut(&place.segment) else { return };
-        *live = live.saturating_sub(cost);
-        if *live == 0 {
+        live.keys -= 1;
+        live.bytes = live.bytes.saturating_sub(cost);
+        if live.keys == 0 {
             self.live.remove(&place.segment);
         }
     }
@@ -164,17 +180,43 @@ impl Index {
 
     /// Bytes that are wanted of a segment, about.
     pub(super) fn live_in(&self, segment: u32) -> u64 {
-        self.live.get(&segment).copied().unwrap_or_default()
+        self.live.get(&segment).map_or(0, |live| live.bytes)
     }
 
     /// The same of all.
     pub(super) fn live(&self) -> u64 {
-        self.live.values().sum()
+        self.live.values().map(|live| live.bytes).sum()
     }
 
     /// The keys whose values lie in a segment.
     pub(super) fn keys_in(&self, segment: u32) -> Vec<Key> {
         let inside = self.places.iter().filter(|(_, place)| place.segment == segment);
         inside.map(|(key, _)| key.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_is_wanted_until_its_last_key_is_gone() {
+        let place = |offset, len| Place { segment: 1, offset, len, checksum: 0 };
+        let mut index = Index::default();
+        // An empty value begins where the next one does, which is given again when its first key is gone.
+        for (key, entry) in [
+            ("stays", Entry::New(place(0, 60))),
+            ("empty", Entry::New(place(60, 0))),
+            ("first", Entry::New(place(60, 600))),
+            ("first", Entry::Deleted),
+            ("again", Entry::Again(place(60, 600))),
+            ("empty", Entry::Deleted),
+            ("again", Entry::Deleted),
+        ] {
+            index.write(key.as_bytes(), entry);
+            assert!(!index.is_dead(1), "after {entry:?} of {key}");
+        }
+        index.write(b"stays", Entry::Deleted);
+        assert!(index.is_dead(1));
     }
 }

@@ -63,7 +63,7 @@ fn lives(steps: impl Strategy<Value = Vec<Step>>, calls: u32) -> impl Strategy<V
 
 fn long_lives() -> impl Strategy<Value = Vec<Life>> {
     // Few lengths: a frame then often ends where a lost one did, and what was behind that one seems to go on.
-    let len = prop_oneof![8 => Just(600), 4 => Just(60), 1 => 0_u16..1_500];
+    let len = prop_oneof![8 => Just(600), 4 => Just(60), 1 => Just(0), 1 => 0_u16..1_500];
     let write = (0_u8..12, prop::option::weighted(0.8, len));
     let step =
         prop_oneof![8 => prop::collection::vec(write, 1..3).prop_map(Step::Commit), 3 => Just(Step::Sync)];
