@@ -13,6 +13,7 @@ mod service;
 mod start;
 mod status;
 
+pub use backup::recover;
 pub use backup::{ArchiveError, Backup, BackupError, Draft, Seed, Summary, inspect, restore};
 pub use cluster::{Cluster, Local, Parts};
 pub use config::{Config, RaftConfig};

@@ -24,6 +24,7 @@ mod peer_security;
 mod policy_file;
 mod process;
 mod pubsub;
+mod recover;
 mod replace;
 mod restore;
 mod serve;

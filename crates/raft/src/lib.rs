@@ -24,6 +24,7 @@ mod pulse;
 mod record;
 mod records;
 mod replica;
+pub mod salvage;
 mod seed;
 mod serve;
 mod snapshot;

@@ -20,6 +20,7 @@ mod frame;
 mod index;
 mod memory_disk;
 mod recovery;
+pub mod salvage;
 mod summary;
 mod twins;
 mod writer;

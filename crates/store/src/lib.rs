@@ -28,6 +28,7 @@ pub use cuts::{PART, Parts, no_parts, parts_in, places, values};
 pub use engine::{Engine, SyncMode};
 pub use error::StoreError;
 pub use fuse::Fuse;
+pub use journal::salvage;
 pub use journal::{Journal, JournalConfig, MemoryDisk, SegmentDisk, SegmentFile, SegmentFolder};
 pub use memory::MemoryEngine;
 pub use message_log::{MessageLog, MessageReader};

@@ -32,6 +32,7 @@ mod archive;
 mod draft;
 mod format;
 mod gather;
+pub mod recover;
 mod restore;
 mod serve;
 

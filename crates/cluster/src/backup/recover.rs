@@ -1,0 +1,1 @@
+//! Writes a backup from the data directories of stopped nodes.

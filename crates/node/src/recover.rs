@@ -1,0 +1,1 @@
+//! `zwerm recover`: writes a backup from the data directories of stopped nodes.

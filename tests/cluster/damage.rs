@@ -1,0 +1,1 @@
+//! Nodes whose files are damaged, deleted or rolled back.

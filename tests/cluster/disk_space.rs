@@ -1,0 +1,1 @@
+//! Nodes whose volumes run out of space.

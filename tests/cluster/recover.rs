@@ -1,0 +1,1 @@
+//! `zwerm recover` on the directories of real nodes.
