@@ -10,7 +10,7 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   command: ["serve", "--config", "/etc/zwerm/zwerm.toml"]
   restart: unless-stopped
-  stop_grace_period: 60s
+  stop_grace_period: 90s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -14,6 +14,7 @@ mod routes;
 mod server;
 mod sockets;
 mod status;
+mod unavailable;
 mod view;
 
 pub use access::{
@@ -35,4 +36,5 @@ pub use status::{
     GroupRow, GroupState, Lag, Levels, NodeId, NodeRow, NodeState, NodeStatus, Rates, Readiness, Sessions,
     Shards, Status, Storage, ThisNode, Totals, VoterRole,
 };
+pub use unavailable::serve_unavailable;
 pub use view::NodeView;

@@ -4,23 +4,25 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{
-    AccessError, Ceiling, ChangeAccess, ControlView, Failure, Forming, Groups, Here, Lease, LeaveError,
-    Ledger, Membership, ReplicasError, RouteClient, Tasks, can_take_over, change_access, hand_over,
+    AccessError, Ceiling, ChangeAccess, ControlView, Forming, Groups, Here, Lease, LeaveError,
+    Ledger, Membership, Rebuild, ReplicasError, RouteClient, Tasks, can_take_over, change_access, hand_over,
     set_replicas, spared, take_out, until_next,
 };
 use zwerm_lanes::{Doubts, Inbound, InboundState, Lanes};
 use zwerm_machine::records::Node;
 use zwerm_peers::Own;
-use zwerm_raft::NodeId;
+use zwerm_raft::{Health, NodeId};
 use zwerm_shards::{Connections, Exclusives, Queues, Replicas, Retained, RoutedShards, Shards, Takeovers};
 
 use crate::backup::Backups;
 use crate::relays::Relays;
+use crate::scrub::Scrub;
 
 /// What the cluster asks of the broker on this node.
 pub trait Local: Inbound + Connections {
@@ -65,6 +67,13 @@ pub struct Parts {
     pub relays: Arc<Relays>,
     /// This node, and what time it is there.
     pub here: Here,
+    /// The faults of this node's storage.
+    pub health: Health,
+    /// Verifies this node's storage.
+    pub scrub: Arc<Scrub>,
+    pub(crate) rebuild: Arc<Rebuild>,
+    /// Whether this node has had its share of the shards since it started. It does not become unready for them again.
+    pub(crate) has_shards: AtomicBool,
     pub(crate) membership: Arc<Membership>,
     pub(crate) forming: Arc<Forming>,
     pub(crate) groups: Arc<Groups>,
@@ -177,14 +186,6 @@ impl Cluster {
     /// See [`AccessError`].
     pub async fn change_access(&self, change: ChangeAccess) -> Result<u64, AccessError> {
         change_access(&self.here, &self.ledger, change).await
-    }
-
-    /// Resolves when this node cannot take part any more: its disk refused what it had to keep, or the cluster can more
-    /// than its program. What it has acknowledged is safe with the others; it must end, and be started again when the
-    /// disk is well, or with another program.
-    pub async fn failed(&self) -> Failure {
-        self.broken.cancelled().await;
-        self.ceiling.failure()
     }
 
     /// Resolves when this node has given up everything that it held and is to end, because it was told to leave; or

@@ -7,6 +7,8 @@ use zwerm_lanes::LaneLimits;
 use zwerm_machine::level::Levels;
 use zwerm_raft::NodeId;
 
+use crate::scrub::ScrubConfig;
+
 /// Raft timing.
 pub use zwerm_raft::Config as RaftConfig;
 
@@ -46,6 +48,8 @@ pub struct Config {
     pub lease: LeaseConfig,
     /// Bounds of each lane.
     pub lanes: LaneLimits,
+    /// When and how fast stored data is verified.
+    pub scrub: ScrubConfig,
     /// The time of day.
     pub clock: WallClock,
 }

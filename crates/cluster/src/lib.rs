@@ -8,7 +8,9 @@ mod backup;
 mod cluster;
 mod config;
 mod error;
+mod failure;
 mod relays;
+mod scrub;
 mod service;
 mod start;
 mod status;
@@ -18,12 +20,14 @@ pub use backup::{ArchiveError, Backup, BackupError, Draft, Seed, Summary, inspec
 pub use cluster::{Cluster, Local, Parts};
 pub use config::{Config, RaftConfig};
 pub use error::StartError;
+pub use failure::{Failure, RebuildClient};
 pub use relays::{Relayed, Relays};
+pub use scrub::{Scrub, ScrubConfig, ScrubProgress};
 pub use status::{ClusterStatus, Formed};
 
 pub use zwerm_control::{
-    AccessError, ChangeAccess, ControlView, Failure, Here, Lease, LeaseConfig, LeaveError, LevelError,
-    LevelTooLow, ReplicasError, RouteClient, RoutePermit, Routed, Tasks, WallClock, log_may_move,
+    AccessError, ChangeAccess, ControlView, Here, Lease, LeaseConfig, LeaveError, LevelError,
+    LevelTooLow, RebuildError, ReplicasError, RouteClient, RoutePermit, Routed, Tasks, WallClock, load as load_formation, log_may_move,
 };
 pub use zwerm_lanes::{self as forward, Lanes, receipt};
 pub use zwerm_machine::Access;
@@ -37,7 +41,7 @@ pub use zwerm_peers::{
     CallError, Dial, Incoming, Io, MemoryDial, MemoryNet, Own, PeerName, PeerStream, PeerTls, Plain, Proof,
     TcpDial, TlsDial, TlsError, TlsProblem, tcp_incoming, tls_incoming,
 };
-pub use zwerm_raft::{GroupId, GroupStatus, NodeId, Role};
+pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
 pub use zwerm_shards::{
     CaughtUp, Connections, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage, Queues, RetainedMessages,
     ShardCounters, ShardError, ShardView, Succession,

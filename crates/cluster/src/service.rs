@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
-use zwerm_control::{Admission, Card, Forming, Groups, Here, Membership, Overseer, Tasks};
+use zwerm_control::{Admission, Card, Forming, Groups, Here, Membership, Overseer, RollbackDetector, Tasks};
 use zwerm_lanes::{Inbound, InboundState, accept_lane};
 use zwerm_peers::proto::peer_server::Peer;
 use zwerm_peers::proto::propose_reply::Outcome;
@@ -37,7 +37,8 @@ pub(crate) struct ControlCalls {
     pub(crate) card: Arc<Card>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) forming: Arc<Forming>,
-    pub(crate) admission: Admission,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) rollbacks: Arc<RollbackDetector>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) overseer: Arc<Overseer>,
 }
@@ -81,10 +82,11 @@ impl Service {
 #[tonic::async_trait]
 impl Peer for Service {
     async fn hello(&self, request: Request<Introduction>) -> Result<Response<Introduction>, Status> {
-        let ControlCalls { card, forming, admission, .. } = &self.control;
+        let ControlCalls { card, forming, admission, rollbacks, .. } = &self.control;
+        let progress = Some(rollbacks.progress_for(request.get_ref().id));
         let removed = admission.was_removed(request.get_ref());
         forming.meet(request.into_inner());
-        Ok(Response::new(Introduction { removed, known: forming.members_met(), ..card.introduction() }))
+        Ok(Response::new(Introduction { removed, progress, known: forming.members_met(), ..card.introduction() }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
@@ -106,14 +108,20 @@ impl Peer for Service {
         request: Request<Streaming<RaftCall>>,
     ) -> Result<Response<Replies<RaftReply>>, Status> {
         let from = self.caller(&request)?;
-        let groups = Arc::clone(&self.control.groups);
-        Ok(answer_each(request.into_inner(), move |RaftCall { group, payload, placement, .. }| {
-            let groups = Arc::clone(&groups);
+        let parts = Arc::new((Arc::clone(&self.control.groups), Arc::clone(&self.control.rollbacks)));
+        Ok(answer_each(request.into_inner(), move |RaftCall { id, group, payload, placement, progress }| {
+            let parts = Arc::clone(&parts);
             async move {
-                if !groups.may_call(from, GroupId(group), placement).await {
-                    return Err("the caller does not hold this shard, as far as is known here".to_owned());
-                }
-                groups.host.handle(from, GroupId(group), payload).await.map_err(|error| error.to_string())
+                let (groups, rollbacks) = &*parts;
+                let answer = if !rollbacks.accept(from, progress) {
+                    Err("the storage of one of the two nodes is not trusted".to_owned())
+                } else if !groups.may_call(from, GroupId(group), placement).await {
+                    Err("the caller does not hold this shard, as far as is known here".to_owned())
+                } else {
+                    groups.host.handle(from, GroupId(group), payload).await.map_err(|error| error.to_string())
+                };
+                // Read after the answer, so that it covers what the answer acknowledges.
+                RaftReply { progress: Some(rollbacks.progress_for(from)), ..reply_to(id, answer) }
             }
         }))
     }
@@ -148,11 +156,11 @@ impl Peer for Service {
     ) -> Result<Response<Replies<RaftReply>>, Status> {
         self.caller(&request)?;
         let groups = Arc::clone(&self.control.groups);
-        Ok(answer_each(request.into_inner(), move |RaftCall { group, payload, .. }| {
+        Ok(answer_each(request.into_inner(), move |RaftCall { id, group, payload, .. }| {
             let groups = Arc::clone(&groups);
             async move {
                 let reply = groups.propose(ProposeRequest { group, command: payload, barrier: false }).await;
-                reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string())
+                reply_to(id, reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string()))
             }
         }))
     }
@@ -251,21 +259,22 @@ impl Peer for Service {
     }
 }
 
-/// Answers the calls of a stream side by side, each under its id.
+fn reply_to(id: u64, answer: Result<Bytes, String>) -> RaftReply {
+    match answer {
+        Ok(payload) => RaftReply { id, payload, ..RaftReply::default() },
+        Err(error) => RaftReply { id, error, ..RaftReply::default() },
+    }
+}
+
+/// Answers the calls of a stream side by side.
 fn answer_each<F>(
     calls: Streaming<RaftCall>,
     answer: impl Fn(RaftCall) -> F + Send + 'static,
 ) -> Response<Replies<RaftReply>>
 where
-    F: Future<Output = Result<Bytes, String>> + Send + 'static,
+    F: Future<Output = RaftReply> + Send + 'static,
 {
-    let answers = calls.map_while(Result::ok).map(move |call| {
-        let id = call.id;
-        futures::FutureExt::map(answer(call), move |answer| match answer {
-            Ok(payload) => Ok(RaftReply { id, payload, error: String::new() }),
-            Err(error) => Ok(RaftReply { id, payload: Bytes::new(), error }),
-        })
-    });
+    let answers = calls.map_while(Result::ok).map(move |call| futures::FutureExt::map(answer(call), Ok));
     Response::new(Box::pin(Gathered::new(futures::StreamExt::buffer_unordered(answers, RAFT_IN_FLIGHT))))
 }
 

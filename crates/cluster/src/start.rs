@@ -2,6 +2,7 @@
 //!
 //! Start at [`Cluster::start`].
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::mpsc;
@@ -9,16 +10,16 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{
     Addresses, Admission, Barrier, Card, Ceiling, Clock, ControlReplica, ControlView, Forming, Granted,
     Groups, Heartbeat, Here, Known, Lease, Ledger, Membership, Opening, Overseer, Publisher, RaftCalls,
-    Reports, RouteClient, Settled, Tasks, Volume, Wanted, await_departure, check, keep_level, load,
-    rise_again, run_barrier, tend_members, until_next, yield_while_draining,
+    Rebuild, Reports, RollbackDetector, RouteClient, Settled, Tasks, Volume, Wanted, await_departure, check, keep_level, load,
+    rise_again, run_barrier, tend_members, until_next, yield_while_damaged, yield_while_draining,
 };
 use zwerm_lanes::{Doubts, Inbound, InboundState, Lanes, Settling};
 use zwerm_machine::Control;
 use zwerm_machine::level::said;
 use zwerm_peers::{Callers, Dial, Incoming, Own, Peers, serve};
-use zwerm_raft::Host;
+use zwerm_raft::{Health, Host};
 use zwerm_shards::{
-    Batches, Duties, Exclusives, Holder, LocalRetained, Opener, OutboxMessage, QueueServer, Queues,
+    Auditor, Batches, Duties, Exclusives, Holder, LocalRetained, Opener, OutboxMessage, QueueServer, Queues,
     ReadIndex, ReadLine, RemoteQueues, Replicas, Retained, RoutedShards, Shards, Takeovers,
 };
 use zwerm_store::Stores;
@@ -28,6 +29,7 @@ use crate::cluster::{Cluster, Local, Parts};
 use crate::config::{Config, RaftConfig};
 use crate::error::StartError;
 use crate::relays::Relays;
+use crate::scrub::Scrub;
 use crate::service::{ControlCalls, LaneCalls, Service, ShardCalls};
 
 /// Wills that wait to be published by the broker.
@@ -50,7 +52,9 @@ impl Cluster {
         if let Some(formation) = &known {
             check(config.levels, said(formation.level))?;
         }
-        let ground = Ground::lay(&config, stores, dial).await?;
+        let health = Health::default();
+        let stores = Stores { state: health.observe(stores.state), log: health.observe(stores.log) };
+        let ground = Ground::lay(&config, (stores.clone(), health), dial).await?;
         if let Some(formation) = known {
             ground.membership.adopt(formation);
         }
@@ -62,7 +66,8 @@ impl Cluster {
         let relays = Arc::new(Relays::new(Arc::clone(&ground.here.control), ground.peers.clone()));
         let backups = ground.serve((incoming, &relays), &members, &ways, &clients);
         ground.hold(&config, &members, &ways.lanes, &clients, outbox);
-        let Ground { here, tasks, membership, groups, ledger, broken, leaving, .. } = ground;
+        let scrub = ground.scrub(&config, stores, &clients);
+        let Ground { here, tasks, membership, groups, ledger, broken, leaving, health, .. } = ground;
         let Clients { shards, replicas, takeovers, exclusives, queues, retained, routed, .. } = clients;
         let cluster = Self(Arc::new(Parts {
             own: Arc::clone(&here.own),
@@ -80,6 +85,10 @@ impl Cluster {
             routed,
             relays,
             here,
+            health,
+            scrub,
+            rebuild: members.rebuild,
+            has_shards: AtomicBool::new(false),
             membership,
             forming: members.forming,
             groups,
@@ -101,6 +110,8 @@ struct Ground {
     here: Here,
     tasks: Tasks,
     volume: Volume,
+    health: Health,
+    rollbacks: Arc<RollbackDetector>,
     peers: Peers,
     cluster_id: Arc<OnceLock<String>>,
     membership: Arc<Membership>,
@@ -116,6 +127,8 @@ struct Members {
     ceiling: Ceiling,
     card: Arc<Card>,
     forming: Arc<Forming>,
+    admission: Arc<Admission>,
+    rebuild: Arc<Rebuild>,
     overseer: Arc<Overseer>,
     lease: Arc<Lease>,
     settled: Arc<Settled>,
@@ -139,21 +152,23 @@ struct Clients {
     exclusives: Arc<Exclusives>,
     queues: Arc<Queues>,
     read_index: Arc<ReadIndex>,
+    auditor: Arc<Auditor>,
     local_retained: Arc<LocalRetained>,
     retained: Retained,
     routed: RoutedShards,
 }
 
 impl Ground {
-    async fn lay(config: &Config, stores: Stores, dial: Arc<dyn Dial>) -> Result<Self, StartError> {
+    async fn lay(config: &Config, (stores, health): (Stores, Health), dial: Arc<dyn Dial>) -> Result<Self, StartError> {
         let own = Arc::new(Own::new(config.id, config.name.clone(), config.start));
         let clock = Arc::new(Clock::new(Arc::clone(&config.clock)));
         let here = Here { own, control: Arc::<ControlView>::default(), clock };
         let cluster_id: Arc<OnceLock<String>> = Arc::default();
         let peers = Peers::new((config.id, config.levels.newest), Arc::clone(&cluster_id), dial);
         let first_heartbeat = until_next(config.raft.heartbeat, (config.clock)());
-        let raft = RaftConfig { first_heartbeat, ..config.raft.clone() };
-        let network = Arc::new(RaftCalls::new(peers.clone(), Arc::clone(&here.control)));
+        let raft = RaftConfig { first_heartbeat, health: health.clone(), ..config.raft.clone() };
+        let rollbacks = Arc::new(RollbackDetector::new(Arc::clone(&stores.log), health.clone()));
+        let network = Arc::new(RaftCalls::new(peers.clone(), Arc::clone(&here.control), Arc::clone(&rollbacks)));
         let host = Host::start(config.id, raft, stores.clone(), network).await?;
         let (disk_work, unwritten) = (config.raft.disk_work.clone(), config.unwritten);
         let volume = Volume { engine: stores.state, disk_work, unwritten };
@@ -169,6 +184,8 @@ impl Ground {
             here,
             tasks,
             volume,
+            health,
+            rollbacks,
             peers,
             cluster_id,
             membership,
@@ -196,7 +213,11 @@ impl Ground {
             replicas: config.replicas,
         };
         let member = (Arc::clone(&card), Arc::clone(membership));
-        let forming = Arc::new(Forming::new(here.clone(), member, peers.clone(), ceiling.clone(), wanted));
+        let others = (peers.clone(), Arc::clone(&self.rollbacks));
+        let forming = Arc::new(Forming::new(here.clone(), member, others, ceiling.clone(), wanted));
+        let (member, led) = (Arc::clone(membership), Arc::clone(groups));
+        let admission = Arc::new(Admission::new(here.clone(), member, led, peers.clone(), Arc::clone(&forming)));
+        let rebuild = Arc::new(Rebuild::new(here.clone(), Arc::clone(&card), Arc::clone(&admission), self.health.clone()));
         let (led, reported) = (Arc::clone(groups), Arc::clone(reports));
         let overseer =
             Arc::new(Overseer::new(here.clone(), Arc::clone(membership), led, reported, config.lease));
@@ -207,7 +228,7 @@ impl Ground {
         let asked = Arc::clone(ledger);
         tasks.spawn(async move { run_barrier(&asked, &mut waiting).await });
         let (lease, settled) = (Arc::default(), Arc::default());
-        Members { ceiling, card, forming, overseer, lease, settled, routes, barrier }
+        Members { ceiling, card, forming, admission, rebuild, overseer, lease, settled, routes, barrier }
     }
 
     fn ways(&self, config: &Config, door: Arc<dyn Inbound>) -> Ways {
@@ -236,6 +257,7 @@ impl Ground {
         let (line, mut waiting) = ReadLine::new(member(), held());
         let read_index =
             Arc::new(ReadIndex::new(Arc::clone(&here.own), Arc::clone(groups), held(), peers.clone()));
+        let auditor = Arc::new(Auditor::new(here.clone(), Arc::clone(&read_index), self.health.clone()));
         let (asking, sweeping) = (Arc::clone(&read_index), Arc::clone(&exclusives));
         tasks.spawn(async move { asking.run(&mut waiting).await });
         tasks.spawn(async move { sweeping.keep_sweeping().await });
@@ -251,6 +273,7 @@ impl Ground {
             exclusives,
             queues,
             read_index,
+            auditor,
             local_retained,
             retained,
             routed,
@@ -268,8 +291,9 @@ impl Ground {
             until.run_until_cancelled(heartbeat.keep()).await;
         });
         let (risen, until, local) = (here.clone(), leaving.clone(), Arc::clone(local));
+        let health = self.health.clone();
         tasks.spawn(async move {
-            until.run_until_cancelled(rise_again(&risen, || local.fenced())).await;
+            until.run_until_cancelled(rise_again(&risen, &health, || local.fenced())).await;
         });
         let (forming, overseer) = (Arc::clone(&members.forming), Arc::clone(&members.overseer));
         tasks.spawn(async move { forming.introduce().await });
@@ -287,6 +311,20 @@ impl Ground {
         tasks.spawn(async move { keep_level(&control, &member).await });
         let (draining, led) = (here.clone(), Arc::clone(groups));
         tasks.spawn(async move { yield_while_draining(&draining, &led).await });
+        let (damaged, led, health) = (here.clone(), Arc::clone(groups), self.health.clone());
+        tasks.spawn(async move { yield_while_damaged(&damaged, &led, &health).await });
+        let rebuild = Arc::clone(&members.rebuild);
+        tasks.spawn(async move { rebuild.run().await });
+    }
+
+    /// Begins to verify the storage.
+    fn scrub(&self, config: &Config, stores: Stores, clients: &Clients) -> Arc<Scrub> {
+        let (replicas, auditor) = (Arc::clone(&clients.replicas), Arc::clone(&clients.auditor));
+        let disk = (stores, self.volume.disk_work.clone());
+        let scrub = Arc::new(Scrub::new(self.here.clone(), config.scrub, disk, replicas, auditor));
+        let running = Arc::clone(&scrub);
+        self.tasks.spawn(async move { running.run().await });
+        scrub
     }
 
     /// Begins to answer other nodes.
@@ -310,7 +348,8 @@ impl Ground {
                 card: Arc::clone(&members.card),
                 membership: member(),
                 forming: forming(),
-                admission: Admission::new(here.clone(), member(), led(), peers.clone(), forming()),
+                admission: Arc::clone(&members.admission),
+                rollbacks: Arc::clone(&self.rollbacks),
                 groups: led(),
                 overseer: Arc::clone(&members.overseer),
             },
@@ -348,16 +387,17 @@ impl Ground {
         let batches = Batches::new(own(), asked(), lines(), Arc::clone(takeovers), tasks.clone());
         let opening = Opening::new(own(), Arc::clone(groups), tasks.clone(), broken.clone());
         let timing = (config.raft.heartbeat, config.lease.interval);
-        let duties = Duties::new(here.clone(), asked(), outbox, tasks.clone(), timing);
+        let duties = Duties::new(here.clone(), (asked(), Arc::clone(&clients.auditor)), outbox, tasks.clone(), timing);
         let ceiling = members.ceiling.clone();
         let opener = Opener::new(opening.clone(), volume.clone(), ceiling, lines(), duties);
         let disk = (Arc::clone(groups), volume.clone());
         let holder = Holder::new(here.clone(), disk, Arc::clone(replicas), opener, broken.clone());
         let replica = self.control_replica(members, lanes);
-        let member = Arc::clone(membership);
+        let (member, forming) = (Arc::clone(membership), Arc::clone(&members.forming));
         tasks.spawn(async move {
             let formation = member.formed().await;
             batches.begin(formation.shards);
+            forming.greeted().await;
             opening.open_control(formation, replica).await;
             holder.hold().await;
         });

@@ -5,10 +5,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use zwerm_control::{CONTROL, Margins, group_of, holding_back, margins};
+use zwerm_control::{CONTROL, Margins, group_of, holding_back, is_replacing, margins, shards_short_of};
+use zwerm_machine::Control;
 use zwerm_machine::level::{Level, Levels};
 use zwerm_machine::records::{Node, Placement};
-use zwerm_raft::{GroupStatus, NodeId};
+use zwerm_raft::{Fault, GroupStatus, NodeId};
 
 use crate::cluster::Parts;
 
@@ -60,6 +61,14 @@ pub struct ClusterStatus {
     pub moving: Vec<u32>,
     /// Shards that this node is to hold and has no vote in yet.
     pub coming: Vec<u32>,
+    /// Whether the cluster still waits for this new node to restore the redundancy of its groups.
+    pub is_catching_up: bool,
+    /// Whether the startup check of this node's storage is still running.
+    pub is_verifying: bool,
+    /// The fault of this node's storage, if it has one.
+    pub fault: Option<Fault>,
+    /// Why the cluster does not rebuild this node although it has a fault.
+    pub rebuild_blocked: Option<String>,
     /// Routes of all nodes: pairs of node and filter.
     pub routes: usize,
     /// Retained messages in the shards that this node leads.
@@ -105,6 +114,26 @@ impl ClusterStatus {
         if leaderless > 0 {
             reasons.push(format!("{leaderless} of the shards held here have no leader"));
         }
+        reasons.extend(self.storage_reasons());
+        reasons
+    }
+
+    fn storage_reasons(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if self.is_verifying {
+            reasons.push("this node is verifying its storage".to_owned());
+        }
+        // A damaged node that cannot be rebuilt serves on: the cluster needs it.
+        if let Some(fault) = self.fault.as_ref().filter(|fault| fault.is_fatal() || self.rebuild_blocked.is_none()) {
+            reasons.push(format!("this node has a storage fault: {}", fault.cause));
+        }
+        if self.is_catching_up {
+            reasons.push("this node is still receiving its replicas; do not stop another node yet".to_owned());
+        }
+        let unavailable = self.margins.standing_still;
+        if unavailable > self.shards / 2 {
+            reasons.push(format!("{unavailable} of {} shards have no quorum", self.shards));
+        }
         reasons
     }
 }
@@ -138,6 +167,10 @@ impl Parts {
             margins: margins(&control),
             coming: moving.iter().filter(is_coming).map(|placement| placement.shard).collect(),
             moving: moving.iter().map(|placement| placement.shard).collect(),
+            is_catching_up: self.is_catching_up(&control),
+            is_verifying: self.scrub.is_starting(),
+            fault: self.health.fault(),
+            rebuild_blocked: self.rebuild.blocked(),
             routes: control.routes().len(),
             retained_led: led_states.iter().map(|state| state.retained_count()).sum(),
             clients_led: led_states.iter().map(|state| state.clients()).sum(),
@@ -145,6 +178,21 @@ impl Parts {
             forwarded: counters.taken.load(Ordering::Relaxed),
             lane_dropped: counters.dropped_full.load(Ordering::Relaxed),
         }
+    }
+
+    fn is_catching_up(&self, control: &Control) -> bool {
+        let has_joined = self.membership.formation().is_some_and(|formation| formation.joined);
+        if !has_joined || self.has_shards.load(Ordering::Relaxed) {
+            return false;
+        }
+        let own = self.own.id;
+        let is_awaited = is_replacing(control, own) || shards_short_of(control, own) > 0;
+        // The state is recent only once it contains this incarnation.
+        let is_recent = control.node(own).is_some_and(|node| node.incarnation == self.own.incarnation());
+        if !is_awaited && is_recent {
+            self.has_shards.store(true, Ordering::Relaxed);
+        }
+        is_awaited || !is_recent
     }
 
     fn formed_status(&self) -> Formed {

@@ -14,6 +14,7 @@ use zwerm_machine::records::{control_command::Command, control_reply::Reply};
 use zwerm_peers::Peers;
 use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{Formation, Introduction, JoinReply, JoinRequest};
+use zwerm_raft::NodeId;
 
 use crate::card::{introduction_of, node_of};
 use crate::formation::Forming;
@@ -21,6 +22,9 @@ use crate::groups::{CONTROL, Groups, control_request};
 use crate::here::Here;
 use crate::joining::VERSION;
 use crate::membership::Membership;
+
+const NO_MAJORITY: &str = "some of its Raft groups have no healthy majority without it; start the nodes that are down, or, if they \
+    are lost, run `zwerm recover` on the remaining data directories";
 
 fn later(refused: impl Into<String>) -> JoinReply {
     JoinReply { formation: None, refused: refused.into(), later: true }
@@ -55,8 +59,8 @@ impl Admission {
 
     /// Answers a node that asks to become a member; hands it on to the leader of the control group, once.
     pub async fn join(&self, request: JoinRequest) -> JoinReply {
-        let JoinRequest { node, version, forwarded } = request;
-        let Some(node) = node else { return refused("the request does not say for whom it is") };
+        let JoinRequest { version, forwarded, rebuild, predecessor, .. } = request;
+        let Some(node) = request.node.clone() else { return refused("the request does not say for whom it is") };
         let Some(formation) = self.membership.formation() else {
             return later("this node has no cluster yet");
         };
@@ -81,24 +85,35 @@ impl Admission {
         }
         let Some(leader) = self.groups.leader_of(CONTROL) else { return later(LEADERLESS) };
         if leader == self.here.own.id {
-            self.forming.meet(node.clone());
-            return self.take_in(&node, formation).await;
+            if !rebuild {
+                self.forming.meet(node.clone());
+            } else if !self.is_control_healthy_without(&node.name, predecessor) {
+                return later(NO_MAJORITY);
+            }
+            let join = Join { node: Some(node_of(&node)), rebuild, predecessor };
+            return self.take_in(&node, join, formation).await;
         }
         if forwarded {
             return later("the control group is changing its leader");
         }
-        let request = JoinRequest { node: Some(node), version, forwarded: true };
-        match self.peers.join(leader, request).await {
-            Ok(reply) if !reply.later => reply,
+        match self.peers.join(leader, JoinRequest { forwarded: true, ..request }).await {
+            Ok(reply) if !reply.later || rebuild => reply,
             // Who is taken for the leader may be the last one, from before a restart.
             Ok(_) | Err(_) => later(LEADERLESS),
         }
     }
 
+    /// The state machine checks the shards of a node that is to be rebuilt, but it does not know who votes in the control group.
+    fn is_control_healthy_without(&self, name: &str, predecessor: NodeId) -> bool {
+        let control = self.here.control.state();
+        let replaced = [predecessor, control.named(name).map_or(0, |node| node.id)];
+        let voters = self.groups.get(CONTROL).map(|group| group.status().voters).unwrap_or_default();
+        control.is_healthy_without(&Vec::from_iter(voters), &replaced)
+    }
+
     /// Makes a node a member, as the leader of the control group.
-    async fn take_in(&self, node: &Introduction, formation: &Formation) -> JoinReply {
-        let command = Command::Join(Join { node: Some(node_of(node)) });
-        let reply = match self.groups.propose(control_request(command, false)).await {
+    async fn take_in(&self, node: &Introduction, join: Join, formation: &Formation) -> JoinReply {
+        let reply = match self.groups.propose(control_request(Command::Join(join), false)).await {
             Ok(reply) if reply.outcome() == Outcome::Committed => reply.reply,
             Ok(_) => return later("the control group is changing its leader"),
             Err(error) => return later(error.to_string()),
@@ -134,6 +149,9 @@ impl Admission {
             Refusal::Removed => {
                 refused("a node with this id was removed; start it with an empty data directory")
             }
+            Refusal::NodeUp => later(format!("a node named {name:?} is still up, and has not reported any damage")),
+            Refusal::NoHealthyMajority => later(NO_MAJORITY),
+            Refusal::Rebuilding => later("another node is being rebuilt"),
             Refusal::Level => later("the feature level of the cluster is rising"),
             Refusal::NotFormed => later("the cluster is being formed"),
             Refusal::Limit => refused("the cluster has as many nodes as it can have, or a name is too long"),

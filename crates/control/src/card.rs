@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use zwerm_machine::level::Levels;
+use zwerm_machine::level::{Levels, STORAGE_FAULTS};
 use zwerm_machine::records::Node;
 use zwerm_peers::proto::Introduction;
 
@@ -39,7 +39,7 @@ impl Card {
     /// Who this node is now.
     #[must_use]
     pub fn introduction(&self) -> Introduction {
-        let own = &self.here.own;
+        let (own, level) = (&self.here.own, self.membership.level());
         Introduction {
             id: own.id,
             name: own.name.clone(),
@@ -53,7 +53,10 @@ impl Card {
             draining: own.is_going(),
             oldest_level: self.levels.oldest,
             newest_level: self.levels.newest,
-            level: self.membership.level(),
+            level,
+            damaged: level >= STORAGE_FAULTS && own.is_damaged(),
+            full: level >= STORAGE_FAULTS && own.is_full(),
+            progress: None,
         }
     }
 }
@@ -72,6 +75,8 @@ pub(crate) fn node_of(introduction: &Introduction) -> Node {
         leaving: false,
         draining: introduction.draining,
         newest_level: introduction.newest_level,
+        damaged: introduction.damaged,
+        full: introduction.full,
     }
 }
 

@@ -26,10 +26,13 @@ use crate::here::Here;
 use crate::joining::ask_to_join;
 use crate::levels::{self, Ceiling};
 use crate::membership::Membership;
+use crate::rollback::RollbackDetector;
 
 /// Between two rounds of introductions while the cluster is not formed, and after.
 const ROUND: Duration = Duration::from_millis(200);
 const ROUND_FORMED: Duration = Duration::from_secs(5);
+/// How long a starting node waits for peers that neither answer nor refuse its greeting.
+const FIRST_GREETINGS: Duration = Duration::from_secs(1);
 /// An introduction older than this does not count for forming.
 const FRESH: Duration = Duration::from_secs(3);
 /// One older than this is not passed on: members introduce themselves every [`ROUND_FORMED`].
@@ -86,6 +89,9 @@ pub struct Forming {
     /// A peer belongs to another cluster; for people.
     foreign: Mutex<Option<String>>,
     departed: CancellationToken,
+    rollbacks: Arc<RollbackDetector>,
+    /// Cancelled when each peer was greeted once.
+    greeted: CancellationToken,
 }
 
 impl Forming {
@@ -94,13 +100,18 @@ impl Forming {
     pub fn new(
         here: Here,
         (card, membership): (Arc<Card>, Arc<Membership>),
-        peers: Peers,
+        (peers, rollbacks): (Peers, Arc<RollbackDetector>),
         ceiling: Ceiling,
         wanted: Wanted,
     ) -> Self {
         let (met, forming, foreign) = (Acquaintances::default(), Mutex::default(), Mutex::default());
-        let departed = CancellationToken::new();
-        Self { here, card, membership, peers, ceiling, wanted, met, forming, foreign, departed }
+        let (departed, greeted) = (CancellationToken::new(), CancellationToken::new());
+        Self { here, card, membership, peers, ceiling, wanted, met, forming, foreign, departed, rollbacks, greeted }
+    }
+
+    /// Waits until the peers have had their chance to say that this node was rolled back, which must come before its first vote.
+    pub async fn greeted(&self) {
+        tokio::time::timeout(FIRST_GREETINGS, self.greeted.cancelled()).await.unwrap_or_default();
     }
 
     /// Cancelled when this node belongs to its cluster no longer.
@@ -119,6 +130,7 @@ impl Forming {
             let others = self.wanted.peers.iter().filter(|address| own.as_ref() != Some(address));
             let hellos = others.map(|address| self.greet(address));
             let is_alone = futures::future::join_all(hellos).await.into_iter().all(|is_self| is_self);
+            self.greeted.cancel();
             if self.membership.formation().is_none() {
                 let state = self.try_form(round, is_alone).await;
                 if reported.as_ref() != Some(&state) {
@@ -166,6 +178,7 @@ impl Forming {
                 }
                 if same_cluster {
                     self.ceiling.hear(introduction.level);
+                    self.rollbacks.accept(introduction.id, introduction.progress);
                 }
                 for other in introduction.known.iter().filter(|_| same_cluster) {
                     self.peers.learn(other.id, other.incarnation, &other.cluster_addr);
@@ -279,9 +292,10 @@ impl Forming {
 
     /// Notes who another node is and where.
     pub fn meet(&self, introduction: Introduction) {
-        if introduction.id != self.here.own.id {
+        // A damaged node that looks for its cluster greets with the ID 0.
+        if ![0, self.here.own.id].contains(&introduction.id) {
             self.peers.learn(introduction.id, introduction.incarnation, &introduction.cluster_addr);
-            self.met.note(Introduction { known: Vec::new(), ..introduction });
+            self.met.note(Introduction { known: Vec::new(), progress: None, ..introduction });
         }
     }
 

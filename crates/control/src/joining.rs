@@ -26,7 +26,7 @@ pub(crate) async fn ask_to_join(
     {
         return Err(format!("cannot join cluster {cluster}: {error}"));
     }
-    let request = JoinRequest { node: Some(own), version: VERSION, forwarded: false };
+    let request = JoinRequest { node: Some(own), version: VERSION, ..JoinRequest::default() };
     let reply = peers.join(member.id, request).await;
     let reply =
         reply.map_err(|error| format!("cluster {cluster} does not answer a request to join: {error}"))?;

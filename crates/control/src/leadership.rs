@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use zwerm_machine::Control;
 use zwerm_machine::records::{NodeDown, control_command::Command};
-use zwerm_raft::{Group, GroupStatus, NodeId};
+use zwerm_raft::{Group, GroupStatus, Health, NodeId};
 
-use crate::groups::{Groups, control_request};
+use crate::groups::{CONTROL, Groups, control_request};
 use crate::here::Here;
 use crate::ledger::Ledger;
 use crate::view::{ControlView, can_take_over};
 
 const RETRY: Duration = Duration::from_millis(200);
+/// The rounds of [`RETRY`] for which a damaged leader tries to fill a new replica before another damaged node does.
+const DAMAGED_TURN: u32 = 25;
 /// How long stopping waits for the rest of the cluster to take note.
 const FAREWELL: Duration = Duration::from_secs(2);
 /// Who has answered no longer ago than this can lead. One that has just died is up for a while yet in the replicated
@@ -45,6 +47,21 @@ pub async fn yield_while_draining(here: &Here, groups: &Groups) {
     }
 }
 
+/// A node with unreadable data leads no group that a healthy node can lead. Where a new replica is waiting for its copy, another
+/// damaged node gets a turn too, because it is unlikely to lack the same messages.
+pub async fn yield_while_damaged(here: &Here, groups: &Groups, health: &Health) {
+    health.wait_for(|_| true).await;
+    for round in 1_u32.. {
+        let transfers = groups.open().into_iter().map(|group| {
+            let is_copying = group.id() != CONTROL && !group.watch().borrow().learners.is_empty();
+            let heir = if is_copying && round.is_multiple_of(DAMAGED_TURN) { Heir::Fit } else { Heir::Healthy };
+            transfer(&here.control, group, heir)
+        });
+        futures::future::join_all(transfers).await;
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
 /// Who may lead in the place of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Heir {
@@ -52,6 +69,8 @@ enum Heir {
     Any,
     /// Only those.
     Fit,
+    /// Only those of them whose storage has no known damage.
+    Healthy,
 }
 
 /// The voter to lead next: one that stays and was heard just now, and of these who is furthest takes over soonest.
@@ -62,10 +81,16 @@ fn successor(
     heir: Heir,
 ) -> Option<NodeId> {
     let is_fit = |node: NodeId| control.node(node).is_some_and(can_take_over) && is_heard(node);
+    let is_healthy = |node: NodeId| is_fit(node) && control.node(node).is_some_and(|node| !node.damaged);
+    let qualifies = |node: NodeId| match heir {
+        Heir::Any => true,
+        Heir::Fit => is_fit(node),
+        Heir::Healthy => is_healthy(node),
+    };
     let others = status.matched.iter().filter(|(node, _)| Some(**node) != status.leader);
     let (_, node) = others
-        .filter(|(node, _)| status.voters.contains(node) && (heir == Heir::Any || is_fit(**node)))
-        .map(|(node, matched)| ((is_fit(*node), *matched), *node))
+        .filter(|(node, _)| status.voters.contains(node) && qualifies(**node))
+        .map(|(node, matched)| ((is_healthy(*node), is_fit(*node), *matched), *node))
         .max_by_key(|(rank, _)| *rank)?;
     Some(node)
 }

@@ -12,6 +12,7 @@ use zwerm_raft::NodeId;
 use crate::groups::Groups;
 use crate::here::Here;
 use crate::ledger::Ledger;
+use crate::rebuilding::admitted_successor;
 use crate::view::ControlView;
 
 /// Why a node is not taken out.
@@ -91,7 +92,8 @@ pub async fn await_departure(here: &Here, groups: &Groups) -> bool {
     loop {
         let control = here.control.state();
         let own = here.own.id;
-        let leaves = control.node(own).is_some_and(|node| node.leaving);
+        // A node that is rebuilt leaves too, but its process goes on.
+        let leaves = control.node(own).is_some_and(|node| node.leaving) && admitted_successor(&control, own).is_none();
         let holds = control.holds(own) || status.borrow_and_update().voters.contains(&own);
         if control.is_removed(own) || (leaves && !holds) {
             tracing::info!("this node holds nothing any more and is no member of its cluster: it ends");

@@ -66,15 +66,6 @@ fn what_to_do(newest: Level) -> &'static str {
     }
 }
 
-/// Why a node ends by itself.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    /// Its disk refused what it had to keep.
-    Disk,
-    /// The cluster can more than its program.
-    Level(LevelError),
-}
-
 /// Whether the levels of a program are enough for a cluster of this level.
 pub fn check(levels: Levels, cluster: Level) -> Result<(), LevelError> {
     let Levels { oldest, newest } = levels;
@@ -136,10 +127,10 @@ impl Ceiling {
         self.broken.cancel();
     }
 
-    /// Why this node ends, if that was the reason.
+    /// Why this node cannot take part, if its level is the reason.
     #[must_use]
-    pub fn failure(&self) -> Failure {
-        self.refused.get().cloned().map_or(Failure::Disk, Failure::Level)
+    pub fn refusal(&self) -> Option<LevelError> {
+        self.refused.get().cloned()
     }
 }
 
@@ -236,9 +227,9 @@ mod tests {
             assert_eq!(ceiling.admit(stamped, seen).err(), refused, "{stamped} {seen:?}");
             assert_eq!(ceiling.broken.is_cancelled(), refused.is_some());
             ceiling.hear(9);
-            assert_eq!(ceiling.failure(), Failure::Level(refused.unwrap_or(too_old(9))));
+            assert_eq!(ceiling.refusal(), Some(refused.unwrap_or(too_old(9))));
         }
-        assert_eq!(ceiling(2).failure(), Failure::Disk);
+        assert_eq!(ceiling(2).refusal(), None);
     }
 
     #[test]

@@ -106,6 +106,9 @@ fn next_voters(
     if *wanted == status.voters || wanted.is_empty() {
         return None;
     }
+    if wanted.len() < status.voters.len() && control.awaits_successor() {
+        return None;
+    }
     let is_up = |node: &&NodeId| control.node(**node).is_some_and(|node| node.up);
     let can_decide = |voters: &BTreeSet<NodeId>| voters.iter().filter(is_up).count() > voters.len() / 2;
     let is_ready =
@@ -181,6 +184,9 @@ fn moves(control: &Control, gone: &BTreeSet<NodeId>) -> Vec<(u32, u64, Vec<NodeI
             None
         };
         let Some(next) = next else { continue };
+        if next.len() < placement.voters.len() && control.awaits_successor() {
+            continue;
+        }
         let only_order = placement.next.is_empty()
             && next.iter().all(|node| placement.voters.contains(node))
             && next.len() == placement.voters.len();

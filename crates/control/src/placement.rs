@@ -168,6 +168,10 @@ pub(crate) fn step(
         (None, _) if missing.is_empty() && voters.first() != target.first() => {}
         (None, _) => return None,
     }
+    // All surplus voters that are dead go together, or each would block the replacement of the others.
+    if voters.iter().filter(|node| is_up(**node)).count() > voters.len() / 2 {
+        next.retain(|node| is_up(*node) || target.contains(node));
+    }
     if let Some(at) = target.first().and_then(|first| next.iter().position(|node| node == first)) {
         next.swap(0, at);
     }

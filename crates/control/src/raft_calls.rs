@@ -10,9 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use zwerm_machine::Control;
+use zwerm_peers::proto::RaftCall;
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::{GroupId, Network, NetworkError, NodeId};
 
+use crate::rollback::RollbackDetector;
 use crate::view::ControlView;
 
 /// The network of this node's Raft groups.
@@ -20,13 +22,14 @@ use crate::view::ControlView;
 pub struct RaftCalls {
     peers: Peers,
     control: Arc<ControlView>,
+    rollbacks: Arc<RollbackDetector>,
 }
 
 impl RaftCalls {
     /// By way of `peers`, as `control` says who holds what.
     #[must_use]
-    pub fn new(peers: Peers, control: Arc<ControlView>) -> Self {
-        Self { peers, control }
+    pub fn new(peers: Peers, control: Arc<ControlView>, rollbacks: Arc<RollbackDetector>) -> Self {
+        Self { peers, control, rollbacks }
     }
 }
 
@@ -45,12 +48,22 @@ impl Network for RaftCalls {
     ) -> BoxFuture<'_, Result<Bytes, NetworkError>> {
         let placement = version_of(&self.control.state(), group);
         Box::pin(async move {
-            self.peers.raft(target, (group.0, placement), request).await.map_err(|error| match error {
+            let untrusted = || NetworkError::Unreachable("the storage of one of the two nodes is not trusted".to_owned());
+            if !self.rollbacks.is_trusted() {
+                return Err(untrusted());
+            }
+            let progress = Some(self.rollbacks.progress_for(target));
+            let call = RaftCall { id: 0, group: group.0, payload: request, placement, progress };
+            let reply = self.peers.raft(target, call).await.map_err(|error| match error {
                 CallError::UnknownNode(_) | CallError::BadAddress { .. } => {
                     NetworkError::Unreachable(error.to_string())
                 }
                 _ => NetworkError::Failed(error.to_string()),
-            })
+            })?;
+            if !self.rollbacks.accept(target, reply.progress) {
+                return Err(untrusted());
+            }
+            if reply.error.is_empty() { Ok(reply.payload) } else { Err(NetworkError::Failed(reply.error)) }
         })
     }
 }

@@ -1,17 +1,36 @@
 //! How this node comes back after the cluster has given it up: as a new incarnation, without the clients that it had. Start
 //! at [`rise_again`].
 
+use zwerm_raft::{FaultKind, Health};
+
 use crate::here::Here;
 
 /// Comes back as a new incarnation, each time that the cluster gives one up, until the node leaves. `fenced` is called then:
 /// other nodes may own its clients by now.
-pub async fn rise_again(here: &Here, fenced: impl Fn()) {
+pub async fn rise_again(here: &Here, health: &Health, fenced: impl Fn()) {
     let mut applied = here.control.arranged();
     loop {
+        check_incarnation(here, health);
         rise_if_declared_down(here, &fenced);
         if applied.changed().await.is_err() {
             return;
         }
+    }
+}
+
+/// Incarnations only grow, so a later one in the control group means that this node's data directory was rolled back.
+fn check_incarnation(here: &Here, health: &Health) {
+    #[cfg(feature = "sabotage")]
+    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LaterIncarnation) {
+        return;
+    }
+    let known = here.control.state().node(here.own.id).map_or(0, |node| node.incarnation);
+    let own = here.own.incarnation();
+    if known > own {
+        let cause = format!(
+            "the data directory was rolled back: this is incarnation {own} of the node, but the cluster knows incarnation {known}"
+        );
+        health.report(FaultKind::Untrusted, cause);
     }
 }
 

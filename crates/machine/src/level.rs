@@ -24,7 +24,7 @@ pub type Level = u32;
 pub const OLDEST: Level = 1;
 
 /// The newest level that this program can.
-pub const NEWEST: Level = 3;
+pub const NEWEST: Level = 4;
 
 /// What each level brought, in order.
 pub const BROUGHT: &[(Level, &str)] = &[
@@ -44,6 +44,11 @@ pub const BROUGHT: &[(Level, &str)] = &[
          `RaftCall.placement`; when a forwarded message was published: `ForwardBatch.taken_ms`; sockets of Socket.IO \
          that are found by their ids, without routes: `Subscription.implied`; batches for shards over one stream: `Batches`; \
          retained payloads outside the state: `Retain.apart`",
+    ),
+    (
+        4,
+        "storage faults: `Node.damaged`, `Node.full`; rebuilding a damaged node: `Join.rebuild`; detecting rollbacks: \
+         `SyncProgress`",
     ),
 ];
 
@@ -85,6 +90,9 @@ pub const BATCHES: Level = 3;
 
 /// The level from which on the payload of a retained message may be kept as those of queues are.
 pub const RETAINED_APART: Level = 3;
+
+/// The level from which on nodes report damaged or full storage, and damaged nodes are rebuilt.
+pub const STORAGE_FAULTS: Level = 4;
 
 /// Replicas of a shard where nobody said how many.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -159,6 +167,8 @@ impl ControlCommand {
             Command::RaiseLevel(RaiseLevel { level, .. }) => said(*level).max(REPLICAS),
             Command::SetReplicas(_) => REPLICAS,
             Command::SetAccess(_) => ACCESS,
+            Command::Join(join) if join.rebuild => STORAGE_FAULTS,
+            Command::NodeUp(up) if up.node.as_ref().is_some_and(|node| node.damaged || node.full) => STORAGE_FAULTS,
             Command::NodeUp(_)
             | Command::NodeDown(_)
             | Command::Routes(_)

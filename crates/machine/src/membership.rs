@@ -31,7 +31,9 @@ impl Control {
         if self.nodes.len() >= MAX_NODES {
             return Err(Refusal::Limit);
         }
-        if let Some(replaced) = self.named(&node.name) {
+        if join.rebuild {
+            self.retire_for_rebuild(node, join.predecessor)?;
+        } else if let Some(replaced) = self.named(&node.name) {
             if replaced.up {
                 return Err(Refusal::NameTaken);
             }
@@ -127,7 +129,7 @@ impl Control {
         Ok(placement)
     }
 
-    fn member_mut(&mut self, id: u64) -> Result<&mut Member, Refusal> {
+    pub(crate) fn member_mut(&mut self, id: u64) -> Result<&mut Member, Refusal> {
         self.nodes.get_mut(&id).map(Arc::make_mut).ok_or(Refusal::UnknownNode)
     }
 
@@ -175,7 +177,7 @@ impl Control {
 
 impl Member {
     /// It leaves and never comes up again.
-    fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.node.leaving = true;
         self.removing = true;
     }

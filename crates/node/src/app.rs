@@ -13,13 +13,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::{Guard, NodeControl, NodeView, Server};
 use zwerm_broker::{Broker, Unstarted};
-use zwerm_cluster::level::Levels;
-use zwerm_cluster::{Cluster, Failure, log_may_move};
+use zwerm_cluster::{Cluster, Failure};
 use zwerm_gateway::{Counters, Files, Gateway, watch};
 use zwerm_store::Stores;
 
 use crate::access::Access;
 use crate::config::Config;
+use crate::damage::Damage;
 use crate::drain::Drainer;
 use crate::identity::Identity;
 use crate::peer_security::PeerSecurity;
@@ -28,10 +28,10 @@ use crate::shutdown::Hangups;
 use crate::sockets::WebClients;
 use crate::token_keys::Fetching;
 use crate::view::View;
-use crate::{departure, memory, parts, sys};
+use crate::{departure, memory, parts, storage, sys};
 
-/// The database's page cache has this part of the memory at most.
-const CACHE_PART: u64 = 4;
+/// How long a node that is about to be rebuilt takes to send its clients elsewhere. Its lease is no longer renewed.
+const REBUILD_DRAIN: Duration = Duration::from_secs(1);
 
 /// How often files are looked at that other nodes have to have the same of.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -52,7 +52,28 @@ pub struct App {
     memory: Option<u64>,
 }
 
-/// Builds a node and runs it until `shutdown` is cancelled and everything has ended. `hangups` have files read again.
+/// Why a node stopped by itself, and what it knew of its cluster then.
+#[derive(Debug)]
+pub struct Failed {
+    pub(crate) failure: Failure,
+    /// The storage fault, if there was one.
+    pub(crate) cause: String,
+    pub(crate) cluster_id: String,
+    /// The addresses of the other members.
+    pub(crate) peers: Vec<String>,
+}
+
+impl Failed {
+    fn of(cluster: &Cluster, failure: Failure, cluster_id: String) -> Self {
+        let cause = cluster.health.fault().map_or_else(|| "damage found before a restart".to_owned(), |fault| fault.cause);
+        let control = cluster.control.state();
+        let others = control.nodes().filter(|node| node.name != cluster.own.name);
+        Self { failure, cause, cluster_id, peers: others.map(|node| node.cluster_addr.clone()).collect() }
+    }
+}
+
+/// Builds a node and runs it until `shutdown` is cancelled and everything has ended, or until it fails. `hangups` have files
+/// read again.
 ///
 /// # Errors
 /// When the node cannot start or one of its parts fails.
@@ -61,7 +82,7 @@ pub async fn run(
     identity: Identity,
     shutdown: CancellationToken,
     hangups: Hangups,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<Failed>> {
     App::build(config, identity).await?.run(shutdown, hangups).await
 }
 
@@ -85,10 +106,10 @@ impl App {
         let http = listen(config.http.bind, "http.bind").await?;
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
-        let stores = open_stores(&config, &identity, memory).await?;
+        let stores = storage::open(&config, &identity, memory).await?;
         let unstarted = Unstarted::new(parts::broker(&config));
         let (cluster, outbox) = Cluster::start(
-            parts::cluster(&config, &identity),
+            parts::cluster(&config, (identity.id, identity.incarnation)),
             stores.clone(),
             security.dial(),
             security.incoming(peers),
@@ -104,7 +125,7 @@ impl App {
     ///
     /// # Errors
     /// When a client port is taken or HTTP fails.
-    pub async fn run(self, shutdown: CancellationToken, hangups: Hangups) -> anyhow::Result<()> {
+    pub async fn run(self, shutdown: CancellationToken, hangups: Hangups) -> anyhow::Result<Option<Failed>> {
         let Self { config, gateway, guard, peers, mut identity, http, cluster, broker, stores, memory } =
             self;
         // Between being told to end and ending the node drains: everything runs on.
@@ -126,9 +147,12 @@ impl App {
         let (draining, until) = (Arc::clone(&drainer), stop.clone());
         let draining = tokio::spawn(async move { draining.run(until).await });
         let measuring = memory.map(|all| memory::watch(gateway.headroom(), all, stop.clone()));
-        let mut left = false;
+        let (mut left, mut failed) = (false, None);
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
             identity.set_cluster_id(&cluster_id)?;
+            if identity.is_rejoining() {
+                Damage::clear(&config.node.data_dir).context("failed to delete the damage record")?;
+            }
             // A disk that fails while the node drains ends the draining.
             let drained = async {
                 left = tokio::select! {
@@ -145,17 +169,16 @@ impl App {
             };
             tokio::select! {
                 failure = cluster.failed() => {
-                    // Nothing that this node could still say to its clients would be kept: they go to others.
-                    if let Failure::Level(error) = failure {
-                        return Err(error).context("this node cannot take part in its cluster");
-                    }
-                    anyhow::bail!(
-                        "the database in {} cannot be written (the log says why); this node ends, start it again when its disk is well",
-                        identity.database().display()
-                    );
+                    failed = Some(Failed::of(&cluster, failure, cluster_id));
                 }
                 () = drained => {}
             }
+        }
+        match failed {
+            Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(REBUILD_DRAIN).await,
+            // Nothing that this node could still say to its clients would be kept: they go to others.
+            Some(_) => return Ok(failed),
+            None => {}
         }
         stop.cancel();
         tracing::info!("stopping: closing client connections");
@@ -174,7 +197,7 @@ impl App {
             identity.set_left()?;
             tracing::info!("this node has left its cluster; started again it joins as a new, empty one");
         }
-        Ok(())
+        Ok(failed)
     }
 }
 
@@ -241,14 +264,4 @@ fn tell(
     let every = Duration::from_secs(u64::from(config.mqtt.sys_interval));
     let telling = sys::tell(broker.clone(), view, counters, every, stop.clone());
     (!every.is_zero()).then(|| tokio::spawn(telling))
-}
-
-async fn open_stores(config: &Config, identity: &Identity, memory: Option<u64>) -> anyhow::Result<Stores> {
-    let (path, mode) = (identity.database(), parts::sync_mode(config));
-    let (shown, configured) = (path.display().to_string(), config.storage.cache_size.0);
-    let cache = memory.map_or(configured, |all| configured.min(all / CACHE_PART));
-    let (mark, levels) = (rand::random(), Levels::up_to(config.cluster.max_level));
-    let open = move || Stores::open_folder(&path, cache, mode, mark, |engine| log_may_move(engine, levels));
-    let opened = tokio::task::spawn_blocking(open).await?;
-    opened.with_context(|| format!("cannot open the database in {shown}"))
 }

@@ -9,11 +9,16 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+use zwerm_store::DATABASE_FOLDER as DATABASE;
 
 /// The format that this version writes and the newest it reads.
 const FORMAT: u32 = 1;
 
-const IDENTITY_FILE: &str = "node.toml";
+pub(crate) const IDENTITY_FILE: &str = "node.toml";
+/// Begins the first line of [`IDENTITY_FILE`], which has the checksum of the rest. It is a comment, so that earlier versions
+/// can read the file; what they write has none.
+const CHECKSUM: &str = "# checksum ";
 const LOCK_FILE: &str = "lock";
 /// Names the running process, for people and for `zwerm up`.
 pub const PID_FILE: &str = "zwerm.pid";
@@ -24,8 +29,6 @@ pub const CLUSTER_FILE: &str = "cluster.toml";
 const TOLD_FILE: &str = "peers-told";
 /// What this node saw last of `auth.policy_file`.
 const POLICY_FILE: &str = "policy-seen";
-/// The database, a directory inside the node's.
-const DATABASE: &str = "db";
 
 /// Why a node cannot use a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +52,7 @@ pub enum IdentityError {
         found: u32,
     },
     /// The file is there but says nothing sensible.
-    #[error("{}: {problem}; restore it from a backup, or move the data directory away to start empty", path.display())]
+    #[error("{}: {problem}", path.display())]
     Broken {
         /// node.toml
         path: PathBuf,
@@ -126,6 +129,8 @@ pub struct Identity {
     pub incarnation: u64,
     /// Of the cluster this node belongs to; `None` until it was formed.
     cluster_id: Option<String>,
+    /// Whether it is the successor of a damaged node, which knows its cluster before it has joined.
+    is_rejoining: bool,
     dir: PathBuf,
     /// Held, not read: the lock ends with the process, however it ends.
     _lock: File,
@@ -160,6 +165,7 @@ pub fn open_or_create(dir: &Path, name: &str) -> Result<Identity, IdentityError>
         name: record.name,
         incarnation: record.incarnation,
         cluster_id: record.cluster_id,
+        is_rejoining: false,
         dir: dir.to_owned(),
         _lock: lock,
     })
@@ -170,6 +176,15 @@ impl Identity {
     #[must_use]
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
+    }
+
+    /// Whether it replaces a damaged node, so that its database may be empty although it has a cluster.
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.is_rejoining
+    }
+
+    pub(crate) fn set_rejoining(&mut self, is_rejoining: bool) {
+        self.is_rejoining = is_rejoining;
     }
 
     /// Whether it is in a cluster from the time when nodes believed whoever called them, and was never told otherwise.
@@ -288,15 +303,7 @@ impl Prepared {
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn finish(mut self, id: u64, cluster_id: &str) -> Result<(), IdentityError> {
-        let record = Record {
-            format: FORMAT,
-            id: format!("{id:016x}"),
-            name: String::new(),
-            incarnation: 0,
-            cluster_id: Some(cluster_id.to_owned()),
-            left: false,
-        };
-        write(&self.dir, &record)?;
+        write_new(&self.dir, id, cluster_id)?;
         self.finished = true;
         Ok(())
     }
@@ -310,6 +317,21 @@ impl Drop for Prepared {
             fs::remove_file(self.dir.join(LOCK_FILE)).ok();
         }
     }
+}
+
+/// Writes the identity of a node that belongs to a cluster and has never run. The caller holds the lock.
+///
+/// # Errors
+/// When the file cannot be written.
+pub(crate) fn write_new(dir: &Path, id: u64, cluster_id: &str) -> Result<(), IdentityError> {
+    let (id, cluster_id) = (format!("{id:016x}"), Some(cluster_id.to_owned()));
+    write(dir, &Record { format: FORMAT, id, name: String::new(), incarnation: 0, cluster_id, left: false })
+}
+
+/// The node ID and the cluster ID of a data directory, if they can be read. Changes nothing.
+pub(crate) fn peek(dir: &Path) -> Option<(u64, Option<String>)> {
+    let record = read(dir).ok()??;
+    Some((record_id(dir, &record).ok()?, record.cluster_id))
 }
 
 /// The process that uses a data directory: `None` when nobody does, `Some(None)` when it did not say who it is.
@@ -340,7 +362,8 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Identi
     move |source| IdentityError::Io { action, path, source }
 }
 
-fn lock(dir: &Path) -> Result<File, IdentityError> {
+/// Locks a data directory for as long as the file is open.
+pub(crate) fn lock(dir: &Path) -> Result<File, IdentityError> {
     let path = dir.join(LOCK_FILE);
     let mut file = OpenOptions::new()
         .create(true)
@@ -374,8 +397,16 @@ fn read(dir: &Path) -> Result<Option<Record>, IdentityError> {
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            return Err(IdentityError::Broken { path, problem: "it is not valid UTF-8".to_owned() });
+        }
         Err(error) => return Err(failed("read", &path)(error)),
     };
+    if let Some((_, rest)) = text.split_once('\n').filter(|_| text.starts_with(CHECKSUM))
+        && text != with_checksum(rest)
+    {
+        return Err(IdentityError::Broken { path, problem: "its checksum does not match".to_owned() });
+    }
     let broken = |error: toml::de::Error| IdentityError::Broken {
         path: path.clone(),
         problem: error.message().to_owned(),
@@ -438,7 +469,11 @@ fn write(dir: &Path, record: &Record) -> Result<(), IdentityError> {
     let path = dir.join(IDENTITY_FILE);
     let text = toml::to_string(record)
         .map_err(|error| IdentityError::Broken { path: path.clone(), problem: error.to_string() })?;
-    replace_durably(&path, &text).map_err(failed("write", &path))
+    replace_durably(&path, &with_checksum(&text)).map_err(failed("write", &path))
+}
+
+fn with_checksum(text: &str) -> String {
+    format!("{CHECKSUM}{:016x}\n{text}", xxh3_64(text.as_bytes()))
 }
 
 /// Writes a file beside `path`, syncs it, renames it over `path` and syncs the directory.
@@ -603,9 +638,18 @@ mod tests {
         write(dir.path(), &record).unwrap();
         let text = fs::read_to_string(dir.path().join(IDENTITY_FILE)).unwrap();
         assert_eq!(
-            text,
+            text.strip_prefix("# checksum ").unwrap().split_once('\n').unwrap().1,
             "format = 1\nid = \"00000000000000ff\"\nname = \"node-1\"\nincarnation = 7\ncluster_id = \"c1\"\n"
         );
-        assert_eq!(read(dir.path()).unwrap(), Some(record));
+        assert_eq!(read(dir.path()).unwrap(), Some(record.clone()));
+        for at in 0..text.len() {
+            let mut flipped = text.clone().into_bytes();
+            flipped[at] ^= 2;
+            fs::write(dir.path().join(IDENTITY_FILE), flipped).unwrap();
+            match read(dir.path()) {
+                Ok(found) => assert_eq!(found, Some(record.clone()), "byte {at}"),
+                Err(error) => assert!(matches!(error, IdentityError::Broken { .. }), "byte {at}: {error}"),
+            }
+        }
     }
 }

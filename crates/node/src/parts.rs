@@ -15,7 +15,6 @@ use zwerm_wire::QoS;
 
 use crate::client_service::service;
 use crate::config::{self, Config};
-use crate::identity::Identity;
 use crate::process;
 use crate::token_keys::tokens;
 
@@ -23,14 +22,14 @@ use crate::token_keys::tokens;
 const UNWRITTEN: usize = 512 << 10;
 
 /// The part of the cluster that this node is.
-pub(crate) fn cluster(config: &Config, identity: &Identity) -> zwerm_cluster::Config {
+pub(crate) fn cluster(config: &Config, (id, start): (u64, u64)) -> zwerm_cluster::Config {
     // what others show of this node; an address says more than a file of this machine
     let by_address = config.listeners.iter().find(|listener| listener.bind.tcp().is_some());
     let mqtt_addr = by_address.or(config.listeners.first()).map(|listener| listener.bind.to_string());
     zwerm_cluster::Config {
-        id: identity.id,
-        name: identity.name.clone(),
-        start: identity.incarnation,
+        id,
+        name: config.node.name.clone(),
+        start,
         cluster_addr: config.cluster.advertised(),
         mqtt_addr: mqtt_addr.unwrap_or_default(),
         http_addr: found_at(config.http.bind, &config.cluster.advertised()),
@@ -48,6 +47,10 @@ pub(crate) fn cluster(config: &Config, identity: &Identity) -> zwerm_cluster::Co
         lease: zwerm_cluster::LeaseConfig::default(),
         lanes: zwerm_cluster::forward::LaneLimits::default(),
         unwritten: UNWRITTEN,
+        scrub: zwerm_cluster::ScrubConfig {
+            interval: Duration::from_secs(config.storage.scrub_interval),
+            rate: config.storage.scrub_rate.0,
+        },
         clock: Arc::new(wall_clock_ms),
     }
 }

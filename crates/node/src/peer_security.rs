@@ -97,6 +97,14 @@ impl PeerSecurity {
         Ok(unsaid(config))
     }
 
+    /// How a node that is not running calls the others.
+    ///
+    /// # Errors
+    /// A file cannot be used.
+    pub(crate) fn dial_only(config: &ClusterConfig) -> anyhow::Result<Arc<dyn Dial>> {
+        Ok(Self { files: read(config)?, warning: None }.dial())
+    }
+
     /// How the others are called.
     pub(crate) fn dial(&self) -> Arc<dyn Dial> {
         match &self.files {

@@ -1,7 +1,6 @@
 //! `zwerm serve`: one node in this process.
 //!
-//! Reads the configuration, takes the data directory and runs the app; what the app is made of is `app`'s
-//! business. Start at [`run`].
+//! Reads the configuration, and leaves the data directory and the node to `lifecycle`. Start at [`run`].
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -9,9 +8,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::config::{self, Config, Override, Sources};
+use crate::lifecycle::{self, Next};
 use crate::peer_security::PeerSecurity;
-use crate::shutdown::Hangups;
-use crate::{app, identity, parts, shutdown, telemetry};
+use crate::{parts, shutdown, telemetry};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -127,21 +126,19 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Err(error) = zwerm_bench::raise_open_files() {
         tracing::warn!(%error, "going on with fewer open files");
     }
-    let identity = identity::open_or_create(&config.node.data_dir, &config.node.name)?;
-    tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        node = identity.name,
-        data = %std::path::absolute(&config.node.data_dir)?.display(),
-        "starting"
-    );
+    // An upgrade may replace the file later, and the path then no longer resolves.
+    let program = std::env::current_exe()?;
     // Any thread may run any connection. Kept to one thread each they cost a sixth less CPU at fan-in, but a thread whose
     // clients are busy would get no help.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let (shutdown, watcher) = shutdown::on_signal()?;
-        let done = app::run(config, identity, shutdown, Hangups::listen()?).await;
+        let next = lifecycle::live(&config, &shutdown).await;
         watcher.abort();
-        done
+        match next? {
+            Next::Exit => Ok(()),
+            Next::Restart => Err(lifecycle::restart(&program)),
+        }
     })
 }
 

@@ -30,7 +30,7 @@ use crate::proto::peer_client::PeerClient;
 use crate::proto::{
     BackupReply, BackupRequest, Beat, DeliverReply, DeliverRequest, FormReply, Formation, ForwardAck,
     ForwardBatch, Grant, Introduction, JoinReply, JoinRequest, KickReply, KickRequest, ProposeReply,
-    ProposeRequest, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest,
+    ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest,
     SettleReply, SettleRequest,
 };
 use crate::raft_link::{RaftLink, Rpc};
@@ -296,9 +296,12 @@ impl Peers {
             return self.propose(node, ProposeRequest { group, command, barrier: false }, timeout).await;
         }
         let link = self.of_peer(node, |peer| Arc::clone(&peer.batches))?;
-        let reply = tokio::time::timeout(timeout, link.call((group, 0), command)).await;
-        let reply = reply.map_err(|_| CallError::Timeout)??;
-        ProposeReply::decode(reply).map_err(|error| CallError::Failed(error.to_string()))
+        let call = link.call(RaftCall { group, payload: command, ..RaftCall::default() });
+        let reply = tokio::time::timeout(timeout, call).await.map_err(|_| CallError::Timeout)??;
+        if !reply.error.is_empty() {
+            return Err(CallError::Failed(reply.error));
+        }
+        ProposeReply::decode(reply.payload).map_err(|error| CallError::Failed(error.to_string()))
     }
 
     /// Closes an outdated connection of a client, there or by way of there.
@@ -386,10 +389,10 @@ impl Peers {
     }
 
     /// One Raft call about a group, by this version of its placement.
-    pub async fn raft(&self, node: NodeId, group: (u32, u64), payload: Bytes) -> Result<Bytes, CallError> {
-        let is_large = payload.len() > LARGE;
+    pub async fn raft(&self, node: NodeId, call: RaftCall) -> Result<RaftReply, CallError> {
+        let is_large = call.payload.len() > LARGE;
         let link = self.of_peer(node, |peer| Arc::clone(if is_large { &peer.large } else { &peer.raft }))?;
-        link.call(group, payload).await
+        link.call(call).await
     }
 }
 

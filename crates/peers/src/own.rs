@@ -29,6 +29,8 @@ pub struct Own {
     draining: watch::Sender<bool>,
     /// It is to end, and keeps what it has until then.
     ending: AtomicBool,
+    damaged: AtomicBool,
+    full: AtomicBool,
 }
 
 impl Own {
@@ -38,7 +40,8 @@ impl Own {
         let boot_incarnation = start << RISING_BITS;
         let current = watch::Sender::new(boot_incarnation);
         let (draining, ending) = (watch::Sender::new(false), AtomicBool::new(false));
-        Self { id, name, boot_incarnation, current, draining, ending }
+        let (damaged, full) = Default::default();
+        Self { id, name, boot_incarnation, current, draining, ending, damaged, full }
     }
 
     /// Whether this node sends its clients and leaderships to others.
@@ -60,6 +63,28 @@ impl Own {
     /// Whether the others are to send clients and leaderships elsewhere.
     pub fn is_going(&self) -> bool {
         self.is_draining() || self.ending.load(Ordering::Relaxed)
+    }
+
+    /// Whether some of this node's stored data is unreadable.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.damaged.load(Ordering::Relaxed)
+    }
+
+    /// Reports unreadable data with the next heartbeat.
+    pub fn set_damaged(&self) {
+        self.damaged.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node's volume is below the limit of free space.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
+    /// Reports with the next heartbeat whether this node's volume is below the limit of free space.
+    pub fn set_full(&self, full: bool) {
+        self.full.store(full, Ordering::Relaxed);
     }
 
     /// Resolves while this node drains. Cancel safe.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -27,7 +26,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls without an answer by id; `None` once the stream broke.
-type Waiting = Option<BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>>;
+type Waiting = Option<BTreeMap<u64, oneshot::Sender<RaftReply>>>;
 
 #[derive(Debug)]
 struct Open {
@@ -72,22 +71,18 @@ impl RaftLink {
         Self { client, rpc, open: tokio::sync::Mutex::default(), next_id: Default::default() }
     }
 
-    /// Sends a call about a group, by this version of its placement, and waits for its answer.
-    pub(crate) async fn call(
-        &self,
-        (group, placement): (u32, u64),
-        payload: Bytes,
-    ) -> Result<Bytes, CallError> {
-        let timeout = CALL_TIMEOUT + transfer_time(payload.len());
+    /// Gives a call its ID, sends it, and waits for the reply, which may carry an error.
+    pub(crate) async fn call(&self, call: RaftCall) -> Result<RaftReply, CallError> {
+        let timeout = CALL_TIMEOUT + transfer_time(call.payload.len());
         let (calls, waiting) = self.stream().await?;
         let id = self.next_id.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
         let broken = || CallError::Failed("the Raft stream broke".to_owned());
         waiting.lock().as_mut().ok_or_else(broken)?.insert(id, answer);
         let _waiter = Waiter { id, waiting };
-        calls.send(RaftCall { id, group, payload, placement }).await.map_err(|_| broken())?;
+        calls.send(RaftCall { id, ..call }).await.map_err(|_| broken())?;
         let answered = tokio::time::timeout(timeout, answered).await.map_err(|_| CallError::Timeout)?;
-        answered.unwrap_or_else(|_| Err(broken()))
+        answered.map_err(|_| broken())
     }
 
     /// The open stream, opened if need be. The lock is held while opening: others want the same.
@@ -118,10 +113,8 @@ async fn read(mut replies: tonic::Streaming<RaftReply>, waiting: Arc<Mutex<Waiti
     while let Some(Ok(reply)) = replies.next().await {
         let answer = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&reply.id));
         if let Some(answer) = answer {
-            let result =
-                if reply.error.is_empty() { Ok(reply.payload) } else { Err(CallError::Failed(reply.error)) };
             // Nobody waits any more: the call was given up.
-            drop(answer.send(result));
+            drop(answer.send(reply));
         }
     }
     // Dropping the senders tells all that wait; the next call opens a new stream.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{DiskWork, HostError};
+use crate::{DiskWork, Health, HostError};
 
 /// Timing and sizes of every Raft group of a [`Host`](crate::Host). The defaults elect a new leader within
 /// about two seconds of a leader's death and tolerate a busy two-core machine.
@@ -40,6 +40,8 @@ pub struct Config {
     pub propose_timeout: Duration,
     /// Where the work that waits for the disk is done.
     pub disk_work: DiskWork,
+    /// Where the host reports storage faults.
+    pub health: Health,
 }
 
 impl Default for Config {
@@ -59,6 +61,7 @@ impl Default for Config {
             snapshot_chunk_timeout: Duration::from_secs(10),
             propose_timeout: Duration::from_secs(5),
             disk_work: DiskWork::Threads,
+            health: Health::default(),
         }
     }
 }

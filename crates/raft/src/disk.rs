@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::task::JoinError;
 use zwerm_store::{Engine, StoreError};
 
+use crate::Health;
+
 /// How long a simulated disk takes for the next sync. Asked once per sync; the log writer sleeps that long on
 /// the runtime's clock between the commit and the sync, so that a crash in between loses the commit.
 pub type DiskDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -52,12 +54,18 @@ impl fmt::Debug for DiskWork {
 pub(crate) struct Disk {
     engine: Arc<dyn Engine>,
     work: DiskWork,
+    health: Health,
 }
 
 impl Disk {
     /// An engine and where work on it is done.
     pub(crate) fn new(engine: Arc<dyn Engine>, work: DiskWork) -> Self {
-        Self { engine, work }
+        Self { engine, work, health: Health::default() }
+    }
+
+    /// Reports the damage that work finds, such as a missing chunk of a snapshot.
+    pub(crate) fn reporting_to(self, health: &Health) -> Self {
+        Self { health: health.clone(), ..self }
     }
 
     /// The engine, for those who hold it longer than one piece of work.
@@ -72,6 +80,9 @@ impl Disk {
     ) -> Result<T, StoreError> {
         let engine = self.engine();
         let done = self.work.run(move || work(engine.as_ref())).await;
+        if let Ok(Err(error)) = &done {
+            self.health.read_failed(error);
+        }
         done.unwrap_or_else(|error| Err(StoreError::Damaged(format!("work on the disk panicked: {error}"))))
     }
 }

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 use crate::consensus::{Command, Raft, Types};
 use crate::serve::Server;
-use crate::{GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, status, transfer_time};
+use crate::transfer::Transfer;
+use crate::{Config, GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, status, transfer_time};
 
 /// Which Raft group: 0 is control, 1 + n is shard n.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,6 +63,7 @@ struct Inner {
     status: watch::Receiver<GroupStatus>,
     role: watch::Receiver<Option<Role>>,
     timeout: Duration,
+    transfer: Transfer,
 }
 
 impl std::fmt::Debug for Group {
@@ -76,9 +78,10 @@ impl Group {
         node: NodeId,
         raft: Raft,
         (status, role): (watch::Receiver<GroupStatus>, watch::Receiver<Option<Role>>),
-        (timeout, server): (Duration, Server),
+        (config, server): (&Config, Server),
     ) -> Self {
-        Self { inner: Arc::new(Inner { id, node, raft, server, status, role, timeout }) }
+        let (timeout, transfer) = (config.propose_timeout, Transfer::new(config.election_max));
+        Self { inner: Arc::new(Inner { id, node, raft, server, status, role, timeout, transfer }) }
     }
 
     /// Which group.
@@ -195,7 +198,8 @@ impl Group {
         heard.is_some_and(|at| at.elapsed() <= within)
     }
 
-    /// Hands leadership to `to` and returns when this node has stopped to lead.
+    /// Hands leadership to `to` and returns when this node has stopped to lead. If `to` does not take over within an election
+    /// timeout, the transfer is abandoned and the group elects a leader.
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`], or [`ProposeError::Unavailable`] if it still leads after a while.
@@ -207,6 +211,7 @@ impl Group {
             return Ok(());
         }
         let raft = &self.inner.raft;
+        self.inner.transfer.begin(raft);
         raft.trigger().transfer_leader(to).await.map_err(|error| closed(&error))?;
         let stopped = raft.wait(Some(self.inner.timeout));
         let stopped = stopped.metrics(|metrics| metrics.state != ServerState::Leader, "hand over leadership");
@@ -266,6 +271,7 @@ impl Group {
 
     /// One round of the pulse.
     pub(crate) async fn beat(&self) {
+        self.inner.transfer.abandon_if_overdue(&self.inner.raft).await;
         self.inner.server.beat().round(&self.inner.raft).await;
     }
 

@@ -119,8 +119,8 @@ impl Host {
         network: Arc<dyn Network>,
     ) -> Result<Self, HostError> {
         let openraft = Arc::new(config.to_openraft()?);
-        let disk = Disk::new(state, config.disk_work.clone());
-        let logs = Disk::new(Arc::clone(&log), config.disk_work.clone());
+        let disk = Disk::new(state, config.disk_work.clone()).reporting_to(&config.health);
+        let logs = Disk::new(Arc::clone(&log), config.disk_work.clone()).reporting_to(&config.health);
         let mut known = disk.run(groups_on_disk).await?;
         known.append(&mut logs.run(groups_on_disk).await?);
         let writer = Writer::start(log, &config.disk_work)
@@ -202,8 +202,7 @@ impl Host {
         let Inner { node, config, disk, network, total, .. } = self.inner.as_ref();
         let (log, snapshots) = self.read_disk(id, machine.parts()).await?;
         let records = machine.records();
-        let outgoing =
-            records.as_ref().map(|records| Outgoing { disk: disk.clone(), keys: records.keys.clone() });
+        let outgoing = records.clone().map(|records| Outgoing { disk: disk.clone(), records });
         let incoming = records.map(|records| Incoming::new(disk.clone(), records));
         let weight = Arc::new(Weight::new(config, total.clone()));
         let snapshots = Arc::new(snapshots);
@@ -217,8 +216,8 @@ impl Host {
         let (role_sender, role) = watch::channel(Some(status.borrow().state));
         let reporter = Reporter { id, raft: raft.clone(), status: sender, role: role_sender, weight };
         let reporter = tokio::spawn(reporter.run());
-        let server = Server::new(raft.clone(), config.snapshot_chunk_timeout, incoming);
-        let group = Group::new(id, *node, raft, (status, role), (config.propose_timeout, server));
+        let server = Server::new(raft.clone(), id, config, incoming);
+        let group = Group::new(id, *node, raft, (status, role), (config, server));
         Ok(Open { group, reporter, snapshots })
     }
 
@@ -228,7 +227,13 @@ impl Host {
         let (state, logs, writer) = (disk.engine(), logs.clone(), Arc::clone(writer));
         let open = move |_: &dyn Engine| {
             let snapshots = SnapshotStore::open(id.0, state)?;
-            Ok((LogStore::open((id.0, parts), logs, writer, cache, request)?, snapshots))
+            let log = LogStore::open((id.0, parts), logs, writer, cache, request)?;
+            if let Some(purged) = log.purged().filter(|purged| !snapshots.reaches(*purged)) {
+                let index = purged.index;
+                let problem = format!("the log of group {id} begins after entry {index}, but no snapshot covers that entry");
+                return Err(StoreError::Damaged(problem));
+            }
+            Ok((log, snapshots))
         };
         let opened = self.inner.disk.run(open).await?;
         opened.0.resume_purge().await.map_err(|error| HostError::Group(id.0, error.to_string()))?;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use zwerm_store::{Parts, no_parts};
 
 /// A deterministic state machine: the same commands in the same order give the same state and the same
@@ -98,7 +99,15 @@ pub struct Records {
     /// The least key that an entry after those applied here can make a record under; what is before it need not
     /// be sent to this node. Called at any time from any thread: read it from the published view.
     pub next: Arc<dyn Fn() -> Vec<u8> + Send + Sync>,
+    /// Asked before records are sent, so that a hole in this node's storage is not copied.
+    pub is_complete: Completeness,
 }
+
+/// Whether the engine has everything that the machine's state refers to, from a key on.
+///
+/// The sender checks this, because the receiver of a snapshot cannot tell a lost record from one that a later entry deleted
+/// until it has applied that entry, and by then it counts as a replica.
+pub type Completeness = Arc<dyn Fn(&[u8]) -> BoxFuture<'static, bool> + Send + Sync>;
 
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

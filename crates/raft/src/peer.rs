@@ -116,6 +116,9 @@ impl Peer {
             record_reply::Result::Next(next) => next,
             record_reply::Result::HigherVote(vote) => return Ok(Some(vote.into())),
         };
+        if !(records.records.is_complete)(&from).await {
+            return Err(Unreachable::from_string("this node lacks records of its snapshot").into());
+        }
         loop {
             let page = records.page(from.to_vec(), self.config.max_request_bytes).await;
             let page = page.map_err(|error| NetworkError::new(&error))?;

@@ -26,7 +26,7 @@ const SCAN: usize = 64;
 #[derive(Clone)]
 pub(crate) struct Outgoing {
     pub(crate) disk: Disk,
-    pub(crate) keys: Range<Vec<u8>>,
+    pub(crate) records: Records,
 }
 
 /// Records from one key on.
@@ -39,7 +39,7 @@ pub(crate) struct Page {
 impl Outgoing {
     /// The records from key `from` on, up to about `max_bytes` but at least one if there is one.
     pub(crate) async fn page(&self, from: Vec<u8>, max_bytes: usize) -> Result<Page, StoreError> {
-        let end = self.keys.end.clone();
+        let end = self.records.keys.end.clone();
         self.disk.run(move |engine| read_page(engine, from, &end, max_bytes)).await
     }
 }
@@ -169,13 +169,17 @@ mod tests {
     }
 
     fn outgoing(engine: &Arc<MemoryEngine>) -> Outgoing {
-        Outgoing { disk: disk(engine), keys: MessageLog::keys(GROUP) }
+        Outgoing { disk: disk(engine), records: records(0) }
+    }
+
+    fn records(next: u64) -> Records {
+        let next = Arc::new(move || MessageLog::key_from(GROUP, next));
+        Records { keys: MessageLog::keys(GROUP), next, is_complete: Arc::new(|_| Box::pin(async { true })) }
     }
 
     /// Receives for a machine that has made the records before `next`.
     fn incoming(engine: &Arc<MemoryEngine>, next: u64) -> Incoming {
-        let next = Arc::new(move || MessageLog::key_from(GROUP, next));
-        Incoming::new(disk(engine), Records { keys: MessageLog::keys(GROUP), next })
+        Incoming::new(disk(engine), records(next))
     }
 
     /// One record per number, of `size` bytes.

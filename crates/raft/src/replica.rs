@@ -154,7 +154,13 @@ impl RaftStateMachine<Types> for Replica {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let store = Arc::clone(&self.snapshots);
-        self.disk.run(move |_| store.load()).await.map_err(io::Error::other)
+        match self.disk.run(move |_| store.load()).await {
+            // The damage is reported, and the state in memory is intact: another node may need it before this one is rebuilt.
+            Err(StoreError::Damaged(_)) if self.applied.is_some() => {
+                self.get_snapshot_builder().await.build_snapshot().await.map(Some)
+            }
+            loaded => loaded.map_err(io::Error::other),
+        }
     }
 }
 

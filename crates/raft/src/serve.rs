@@ -12,13 +12,14 @@ use openraft::raft::{
 };
 use prost::Message;
 
-use crate::HandleError;
-use crate::consensus::{Raft, Snapshot, SnapshotMeta, Types, Vote};
+use crate::consensus::{LogId, Raft, Snapshot, SnapshotMeta, Types, Vote};
+use crate::divergence::contradicts;
 use crate::proto::{
     self, Malformed, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply,
 };
 use crate::pulse::Beat;
 use crate::records::{self, TakeError};
+use crate::{Config, FaultKind, GroupId, HandleError, Health};
 
 impl From<Malformed> for HandleError {
     fn from(error: Malformed) -> Self {
@@ -51,6 +52,8 @@ impl From<TakeError> for HandleError {
 /// The receiving side of one group.
 pub(crate) struct Server {
     raft: Raft,
+    group: GroupId,
+    health: Health,
     /// Longest wait for a snapshot to be installed.
     timeout: Duration,
     beat: Beat,
@@ -75,9 +78,10 @@ struct Incoming {
 
 impl Server {
     /// Serves a group.
-    pub(crate) fn new(raft: Raft, timeout: Duration, records: Option<records::Incoming>) -> Self {
+    pub(crate) fn new(raft: Raft, group: GroupId, config: &Config, records: Option<records::Incoming>) -> Self {
         let arriving = tokio::sync::Mutex::new(Arriving { snapshot: None, records });
-        Self { raft, timeout, beat: Beat::new(), arriving }
+        let (health, timeout) = (config.health.clone(), config.snapshot_chunk_timeout);
+        Self { raft, group, health, timeout, beat: Beat::new(), arriving }
     }
 
     /// What the pulse knows of the group: whether its leader is heard.
@@ -111,6 +115,8 @@ impl Server {
             leader_commit: proto::parse_log_id(append.committed),
         };
         check_consecutive(&request)?;
+        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        self.check_history(request.vote, ids)?;
         let result = self.raft.append_entries(request).await?;
         if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
             self.beat.heard();
@@ -126,6 +132,18 @@ impl Server {
         Ok(proto::AppendReply { result: Some(result) })
     }
 
+    /// Stops this node if the log of the sender, which contains `ids`, lacks what is committed here.
+    fn check_history(&self, vote: Vote, mut ids: impl Iterator<Item = LogId>) -> Result<(), HandleError> {
+        let Some(committed) = self.raft.metrics().borrow_watched().local_committed else { return Ok(()) };
+        let Some(id) = ids.find(|id| contradicts(committed, vote.leader_id, *id)) else { return Ok(()) };
+        let cause = format!(
+            "group {} has committed entry {} of term {} on this node, but its leader {:016x} has entry {} of term {}",
+            self.group, committed.index, committed.leader_id.term, vote.leader_id.node_id, id.index, id.leader_id.term
+        );
+        self.health.report(FaultKind::Diverged, cause);
+        Err(HandleError::Closed)
+    }
+
     async fn snapshot(&self, chunk: proto::SnapshotChunk) -> Result<proto::SnapshotReply, HandleError> {
         let mut arriving = self.arriving.lock().await;
         let result = match receive(&mut arriving.snapshot, chunk)? {
@@ -138,6 +156,7 @@ impl Server {
     /// Installs a snapshot and answers when it is durable. openraft answers at once for one that it is still
     /// installing (the call that brought it was given up), so that is waited for here.
     async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<snapshot_reply::Result, HandleError> {
+        self.check_history(vote, snapshot.meta.last_log_id.into_iter())?;
         let last = snapshot.meta.last_log_id.map(|id| id.index);
         let installed = self.raft.install_full_snapshot(vote, snapshot).await?;
         if installed.vote > vote {

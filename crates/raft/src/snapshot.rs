@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use zwerm_store::keyspace::{ChunkKey, KeySpace, RaftSnapshot, RaftSnapshotChunk, behind};
 use zwerm_store::{Batch, Engine, StoreError};
 
-use crate::consensus::{Snapshot, SnapshotMeta};
+use crate::consensus::{LogId, Snapshot, SnapshotMeta};
 use crate::log::disk::damaged;
 use crate::proto;
 use crate::record;
@@ -55,7 +55,7 @@ impl SnapshotStore {
             let key = RaftSnapshotChunk::key(ChunkKey { group: self.group, snapshot: *number, chunk });
             let value = self.engine.get(&key)?;
             let value =
-                value.ok_or_else(|| StoreError::Damaged(format!("snapshot chunk {chunk} is missing")))?;
+                value.ok_or_else(|| StoreError::Damaged(format!("chunk {chunk} of the snapshot of group {} is missing", self.group)))?;
             data.extend_from_slice(&value);
         }
         if data.len() as u64 != *bytes {
@@ -67,6 +67,11 @@ impl SnapshotStore {
     /// Whether the current snapshot covers as much as another one.
     pub(crate) fn covers(&self, meta: &SnapshotMeta) -> bool {
         self.current.lock().as_ref().is_some_and(|current| current.meta.last_log_id >= meta.last_log_id)
+    }
+
+    /// Whether the current snapshot includes an entry.
+    pub(crate) fn reaches(&self, entry: LogId) -> bool {
+        self.current.lock().as_ref().is_some_and(|current| current.meta.last_log_id >= Some(entry))
     }
 
     /// Makes a snapshot the current one, durably, unless the present one covers as much or more.
@@ -154,7 +159,7 @@ mod tests {
     use zwerm_store::MemoryEngine;
 
     use super::*;
-    use crate::consensus::{LeaderId, LogId, StoredMembership};
+    use crate::consensus::{LeaderId, StoredMembership};
 
     fn meta(index: u64) -> SnapshotMeta {
         let last_log_id = Some(LogId { leader_id: LeaderId { term: 3, node_id: 7 }, index });

@@ -1,13 +1,14 @@
 //! What the leader of a shard does, beside answering proposals: a task for each duty, on every node that holds the shard,
-//! that waits while another node leads. Start at [`Duties::begin`].
+//! that waits while another node leads. One more task, on every replica, follows up on messages that could not be read. Start at [`Duties::begin`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use zwerm_control::{Here, Ledger, Tasks, move_shard};
+use zwerm_control::{Here, Ledger, Tasks, move_shard, shard_of_group};
 use zwerm_raft::Group;
 
+use crate::audit::Auditor;
 use crate::keeper::keep_shard;
 use crate::line::ShardClient;
 use crate::outbox::{OutboxMessage, publish_outbox};
@@ -19,6 +20,7 @@ use crate::shard_routes::publish_shard_routes;
 pub struct Duties {
     here: Here,
     ledger: Arc<Ledger>,
+    auditor: Arc<Auditor>,
     /// To the broker, which publishes.
     outbox: mpsc::Sender<OutboxMessage>,
     tasks: Tasks,
@@ -33,12 +35,12 @@ impl Duties {
     #[must_use]
     pub fn new(
         here: Here,
-        ledger: Arc<Ledger>,
+        (ledger, auditor): (Arc<Ledger>, Arc<Auditor>),
         outbox: mpsc::Sender<OutboxMessage>,
         tasks: Tasks,
         (heartbeat, retry): (Duration, Duration),
     ) -> Self {
-        Self { here, ledger, outbox, tasks, heartbeat, retry }
+        Self { here, ledger, auditor, outbox, tasks, heartbeat, retry }
     }
 
     /// Begins to do them for a shard that is open here, until the node stops or gives the shard up.
@@ -53,6 +55,11 @@ impl Duties {
         self.tasks.spawn(async move {
             let (duties, group, view, client) = &*publisher;
             publish_outbox(&duties.here.control, &duties.outbox, group, view, client).await;
+        });
+        let audited = Arc::clone(&shard);
+        self.tasks.spawn(async move {
+            let (duties, group, view, _) = &*audited;
+            view.retired().run_until_cancelled(duties.auditor.watch(shard_of_group(group.id()), view)).await;
         });
         let mover = Arc::clone(&shard);
         self.tasks.spawn(async move {

@@ -83,13 +83,13 @@ async fn make_way(here: &Here, shard: u32, group: &Group, since: Instant) {
     };
     let first = placement.voters.first().copied();
     let Some(successor) = first.filter(|node| *node != here.own.id) else { return };
-    let is_up = control.node(successor).is_some_and(|node| node.up);
+    let is_fit = control.node(successor).is_some_and(|node| node.up && !node.damaged);
     let has_caught_up = {
         let status = group.watch();
         let status = status.borrow();
         status.matched.get(&successor).is_some_and(|matched| matched + CAUGHT_UP >= status.last_log)
     };
-    if is_up && has_caught_up {
+    if is_fit && has_caught_up {
         match group.transfer_leader(successor).await {
             Ok(()) => tracing::debug!(shard, successor = format_args!("{successor:016x}"), "made way"),
             Err(error) => tracing::debug!(shard, %error, "could not make way; trying again"),

@@ -4,6 +4,7 @@
 //! Each shard is a Raft group of some nodes. Knows no sessions and no connections: the broker does, and is called through
 //! [`Connections`]. Start at [`Shards`] for commands, at [`Replicas`] for what this node holds.
 
+mod audit;
 mod batches;
 mod claiming;
 mod commands;
@@ -24,6 +25,7 @@ mod retained;
 mod shard_routes;
 mod takeover;
 
+pub use audit::{AuditPage, Auditor, audit_page};
 pub use batches::Batches;
 pub use claiming::Asked;
 pub use commands::Shards;

@@ -173,6 +173,14 @@ impl ReadIndex {
             .collect()
     }
 
+    /// Waits until a replica has applied everything that is committed by now. Returns false if it has not in time.
+    pub(crate) async fn catch_up(&self, shard: u32, view: &ShardView) -> bool {
+        let leader = self.groups.leader_of(group_of(shard)).unwrap_or(self.own.id);
+        let answer = self.ask(leader, vec![(shard, Vec::new())]).await.pop();
+        let Some(Answer { index: index @ 1.., .. }) = answer else { return false };
+        matches!(timeout(PATIENCE, view.applied().wait_for(|applied| *applied >= index)).await, Ok(Ok(_)))
+    }
+
     /// Tells who waits when this node's replica is there.
     async fn follow(&self, shard: u32, index: u64, waiting: Vec<Waiting>) {
         let Some(view) = self.replicas.readable(shard).filter(|_| index > 0) else { return };

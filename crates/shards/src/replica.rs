@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{Ceiling, Volume};
 use zwerm_machine::records::ShardBatch;
 use zwerm_machine::{Effects, Shard, payloads};
-use zwerm_raft::{GroupId, Machine, Names, Records};
-use zwerm_store::keyspace::{KeySpace, Pinned, behind};
+use zwerm_raft::{Completeness, GroupId, Machine, Names, Records};
+use zwerm_store::keyspace::{KeySpace, Pinned, ShardMessage, behind};
 use zwerm_store::{Batch, Engine, MessageLog, PART, Parts, StoreError};
 
+use crate::audit::is_complete;
 use crate::lent::Lent;
 use crate::pin::Pin;
 use crate::queue::{Interests, MessageStore, OVERHEAD};
@@ -32,6 +33,8 @@ pub struct ShardView {
     applied: watch::Sender<u64>,
     duties: watch::Sender<()>,
     retired: CancellationToken,
+    /// Whether a message is known to be lost here. It is sent again each time that a reader needs such a message.
+    damage: watch::Sender<bool>,
     pin: Pin,
 }
 
@@ -45,6 +48,7 @@ impl ShardView {
             applied: watch::Sender::new(0),
             duties: watch::Sender::new(()),
             retired: CancellationToken::new(),
+            damage: watch::Sender::new(false),
             pin: Pin::default(),
         }
     }
@@ -59,6 +63,23 @@ impl ShardView {
     pub(crate) fn retire(&self) {
         self.retired.cancel();
         self.interests.wake_all();
+    }
+
+    /// A message is lost here: readers go to another replica if there is one.
+    pub(crate) fn report_damage(&self) {
+        self.damage.send_replace(true);
+        self.interests.wake_all();
+    }
+
+    /// Whether a message is known to be lost here.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        *self.damage.borrow()
+    }
+
+    /// Changes each time that a reader needs a message that is lost here.
+    pub(crate) fn damage(&self) -> watch::Receiver<bool> {
+        self.damage.subscribe()
     }
 
     /// Cancelled when this node gives the shard up.
@@ -315,7 +336,12 @@ impl Machine for ShardReplica {
     fn records(&self) -> Option<Records> {
         let (group, view) = (self.group, Arc::clone(&self.view));
         let next = move || MessageLog::key_from(group, view.state().next_message());
-        Some(Records { keys: MessageLog::keys(group), next: Arc::new(next) })
+        let view = Arc::clone(&self.view);
+        let is_complete: Completeness = Arc::new(move |from| {
+            let (view, from) = (Arc::clone(&view), ShardMessage::parse_prefix(from).map_or(0, |key| key.number));
+            Box::pin(async move { is_complete(&view, from).await })
+        });
+        Some(Records { keys: MessageLog::keys(group), next: Arc::new(next), is_complete })
     }
 
     fn names(&self) -> Names {

@@ -37,12 +37,13 @@ impl Replicas {
     }
 
     /// The replica of a shard from which queues can be read here: it votes, so it is not far behind, and it works (one
-    /// whose disk failed shows nothing new any more).
+    /// whose disk failed shows nothing new any more). One that has lost messages is read only while no other voter is up.
     pub(crate) fn readable(&self, shard: u32) -> Option<Arc<ShardView>> {
         let control = self.here.control.state();
-        let votes =
-            control.placement_of(shard).is_some_and(|placement| placement.voters.contains(&self.here.own.id));
-        self.get(shard).filter(|_| votes && self.groups.is_running(shard))
+        let (own, voters) = (self.here.own.id, &control.placement_of(shard)?.voters);
+        let has_other = || voters.iter().any(|id| *id != own && control.node(*id).is_some_and(|node| node.up));
+        let view = self.get(shard).filter(|_| voters.contains(&own) && self.groups.is_running(shard))?;
+        (!view.is_damaged() || !has_other()).then_some(view)
     }
 
     /// Makes a shard's view known; only the task that opens shards does.

@@ -19,6 +19,7 @@ use crate::batch::Write;
 use crate::journal::Value;
 use crate::keyspace::{KeySpace, RaftSnapshotChunk, ShardMessage};
 use crate::message_log::run::goes_on;
+use crate::sync_counter::SyncCounter;
 use crate::{Batch, Engine, Journal, StoreError, SyncMode};
 
 /// Values from this size on are large. A journal has some 70 bytes of memory for each.
@@ -69,6 +70,8 @@ pub(crate) struct BySize {
     pub(crate) chunks: Journal,
     pub(crate) queues: Journal,
     pub(crate) log: Arc<Journal>,
+    /// Syncs the database, if the node has a watermark.
+    pub(crate) counter: Option<SyncCounter>,
 }
 
 impl BySize {
@@ -192,7 +195,7 @@ impl Engine for BySize {
 
     fn sync(&self) -> Result<(), StoreError> {
         Home::ALL.into_iter().try_for_each(|home| self.journal(home).sync())?;
-        self.small.sync()
+        self.counter.as_ref().map_or_else(|| self.small.sync(), SyncCounter::sync)
     }
 
     fn sync_mode(&self) -> SyncMode {
@@ -207,6 +210,13 @@ impl Engine for BySize {
         // The log counts its own.
         Ok(self.small.size_on_disk()? + self.chunks.size_on_disk()? + self.queues.size_on_disk()?)
     }
+
+    fn verify_files(&self) -> Result<(), StoreError> {
+        // The log verifies its own.
+        self.small.verify_files()?;
+        self.chunks.verify_files()?;
+        self.queues.verify_files()
+    }
 }
 
 #[cfg(test)]
@@ -219,7 +229,7 @@ mod tests {
         let config = JournalConfig { segment_bytes: 100_000, ..JournalConfig::new(1, SyncMode::Fsync) };
         let journal = || Journal::create(Arc::new(MemoryDisk::new()), config).unwrap();
         let small = Arc::new(MemoryEngine::new());
-        BySize { small, chunks: journal(), queues: journal(), log: Arc::new(journal()) }
+        BySize { small, chunks: journal(), queues: journal(), log: Arc::new(journal()), counter: None }
     }
 
     fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {

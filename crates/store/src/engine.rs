@@ -63,6 +63,28 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// When the file system cannot be asked.
     fn size_on_disk(&self) -> Result<u64, StoreError>;
+
+    /// How far the engine has come. It is zero for an engine that does not count its commits.
+    fn position(&self) -> SyncPosition {
+        SyncPosition::default()
+    }
+
+    /// Checks that the engine's files are still in place and could be opened again. Values are checked when they are read.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`], with the file and the offset.
+    fn verify_files(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+/// A count of commits that only grows, also across restarts, unless the storage is rolled back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SyncPosition {
+    /// What was found when the engine was opened. It is larger each time.
+    pub opened: u64,
+    /// What [`Engine::sync`] has confirmed.
+    pub synced: u64,
 }
 
 /// What [`Engine::sync`] waits for.

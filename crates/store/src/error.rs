@@ -9,8 +9,8 @@ pub enum StoreError {
     /// Another process has the database open: stop it, or use another directory.
     #[error("the database in {} is in use by another process", .0.display())]
     Locked(PathBuf),
-    /// The bytes on disk are not what was written: replace this node's volume.
-    #[error("the database is damaged: {0}")]
+    /// The bytes on disk are not what was written, or cannot be read. The data must come from another replica.
+    #[error("storage is damaged: {0}")]
     Damaged(String),
     /// A newer release wrote this directory: run that release.
     #[error("the data has format {found}, this release reads up to {supported}: start a newer release")]
@@ -35,6 +35,17 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether the operation failed because the volume is full.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if crate::is_out_of_space(source))
+    }
+
+    /// The error of each write that follows a failed one: what the disk holds is unknown until the store is opened again.
+    pub(crate) fn after_failure() -> Self {
+        Self::Io { action: "write", source: std::io::Error::other("an earlier write or sync failed") }
+    }
+
     /// Names what was tried when the operating system refused.
     pub(crate) fn io(action: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::Io { action, source }

@@ -23,19 +23,24 @@ mod recovery;
 pub mod salvage;
 mod summary;
 mod twins;
+mod verify;
 mod writer;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
+pub(crate) use self::disk::open_file;
 pub use self::disk::{SegmentDisk, SegmentFile, SegmentFolder};
 pub use self::memory_disk::MemoryDisk;
+pub(crate) use self::recovery::holds_data;
 use self::recovery::recover;
 pub(crate) use self::writer::Value;
 use self::writer::{Shared, Writer};
-use crate::{Batch, Engine, StoreError, SyncMode};
+use crate::watermark::Slot;
+use crate::{Batch, Engine, StoreError, SyncMode, SyncPosition};
 
 /// Bytes of a segment. Larger ones are begun less often, and are kept longer for a few values. Many gigabytes of messages may wait,
 /// and each file is held open.
@@ -82,6 +87,9 @@ pub struct Journal {
     mode: SyncMode,
     writer: Mutex<Writer>,
     shared: Arc<RwLock<Shared>>,
+    /// The [`SyncPosition`], in frames.
+    opened: u64,
+    synced: AtomicU64,
 }
 
 impl std::fmt::Debug for Journal {
@@ -109,8 +117,17 @@ impl Journal {
     /// # Errors
     /// [`StoreError::Damaged`] if it is not there, or if something is missing that was synced.
     pub fn open(disk: Arc<dyn SegmentDisk>, config: JournalConfig) -> Result<Self, StoreError> {
-        let recovered = recover(disk.as_ref(), config.mark)?;
-        Self::begin(Writer::resume(disk, recovered, config)?, config.mode)
+        Self::open_checked(disk, config, None)
+    }
+
+    /// Opens a journal that must reach its watermark, and advances that with each sync.
+    pub(crate) fn open_checked(
+        disk: Arc<dyn SegmentDisk>,
+        config: JournalConfig,
+        watermark: Option<Slot>,
+    ) -> Result<Self, StoreError> {
+        let recovered = recover(disk.as_ref(), config.mark, watermark.as_ref().map_or(0, Slot::get))?;
+        Self::begin(Writer::resume(disk, recovered, config)?.with_watermark(watermark), config.mode)
     }
 
     /// Whether a key has a value.
@@ -125,8 +142,10 @@ impl Journal {
     }
 
     fn begin(mut writer: Writer, mode: SyncMode) -> Result<Self, StoreError> {
+        let opened = writer.next_frame();
         writer.begin()?;
-        Ok(Self { mode, shared: writer.shared(), writer: Mutex::new(writer) })
+        let synced = AtomicU64::new(writer.next_frame());
+        Ok(Self { mode, shared: writer.shared(), writer: Mutex::new(writer), opened, synced })
     }
 }
 
@@ -158,12 +177,13 @@ impl Engine for Journal {
 
     fn sync(&self) -> Result<(), StoreError> {
         let (file, next) = self.writer.lock().unsynced()?;
-        if self.mode == SyncMode::Os {
-            return Ok(());
+        if self.mode == SyncMode::Fsync {
+            // Others commit meanwhile.
+            let synced = file.sync();
+            self.writer.lock().synced(next, synced)?;
         }
-        // Others commit meanwhile.
-        let synced = file.sync();
-        self.writer.lock().synced(next, synced)
+        self.synced.fetch_max(next, Ordering::Release);
+        Ok(())
     }
 
     fn sync_mode(&self) -> SyncMode {
@@ -176,6 +196,26 @@ impl Engine for Journal {
 
     fn size_on_disk(&self) -> Result<u64, StoreError> {
         self.writer.lock().size().map_err(StoreError::io("ask for the size of the log"))
+    }
+
+    fn position(&self) -> SyncPosition {
+        SyncPosition { opened: self.opened, synced: self.synced.load(Ordering::Acquire) }
+    }
+
+    fn verify_files(&self) -> Result<(), StoreError> {
+        let expected = |from| self.writer.lock().expected(from);
+        let mut from = 0;
+        while let Some(segment) = expected(from) {
+            // A segment that was given up meanwhile may be deleted already.
+            let still_counts = || expected(segment.segment).is_some_and(|now| now.segment == segment.segment);
+            if let Err(error) = segment.verify()
+                && still_counts()
+            {
+                return Err(error);
+            }
+            from = segment.segment + 1;
+        }
+        Ok(())
     }
 }
 

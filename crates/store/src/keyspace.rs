@@ -42,6 +42,10 @@ pub struct Pinned;
 #[derive(Debug)]
 pub struct LogMark;
 
+/// How often the database was synced: eight bytes, big-endian. It is compared with the node's watermark at each start.
+#[derive(Debug)]
+pub struct SyncCount;
+
 /// Vote of a Raft group: term and candidate (`zwerm.raft.v1.Vote`).
 #[derive(Debug)]
 pub struct RaftVote;
@@ -159,6 +163,16 @@ impl KeySpace for LogMark {
     }
 }
 
+impl KeySpace for SyncCount {
+    const PREFIX: u8 = 0x05;
+    const NAME: &'static str = "sync count";
+    type Key = ();
+
+    fn key((): ()) -> Vec<u8> {
+        vec![Self::PREFIX]
+    }
+}
+
 impl KeySpace for RaftLog {
     const PREFIX: u8 = 0x13;
     const NAME: &'static str = "raft log";
@@ -210,6 +224,11 @@ impl ShardMessage {
     pub fn parse(key: &[u8]) -> Option<MessageKey> {
         let (group, number, chunk) = parse_numbered(Self::PREFIX, key)?;
         Some(MessageKey { group, number, chunk })
+    }
+
+    /// Reads the key that a position begins with, such as one that [`behind`] returns.
+    pub fn parse_prefix(position: &[u8]) -> Option<MessageKey> {
+        Self::parse(position.get(..17)?)
     }
 
     /// All keys of a group, for [`Engine::scan`](crate::Engine::scan).
@@ -270,6 +289,7 @@ mod tests {
             (Holding::PREFIX, Holding::NAME),
             (Pinned::PREFIX, Pinned::NAME),
             (LogMark::PREFIX, LogMark::NAME),
+            (SyncCount::PREFIX, SyncCount::NAME),
             (RaftVote::PREFIX, RaftVote::NAME),
             (RaftCommitted::PREFIX, RaftCommitted::NAME),
             (RaftPurged::PREFIX, RaftPurged::NAME),

@@ -9,11 +9,13 @@
 //! [`MemoryEngine`] and [`MemoryDisk`] are what they have in tests and in the simulation. Another engine is one more file
 //! that passes the same conformance suite.
 
+mod ballast;
 mod batch;
 mod by_size;
 mod cuts;
 mod engine;
 mod error;
+mod folder;
 pub mod format;
 mod fuse;
 mod journal;
@@ -22,11 +24,15 @@ mod memory;
 mod message_log;
 mod sled_engine;
 mod stores;
+mod sync_counter;
+mod watermark;
 
+pub use ballast::{Ballast, is_out_of_space};
 pub use batch::{Batch, Write};
 pub use cuts::{PART, Parts, no_parts, parts_in, places, values};
-pub use engine::{Engine, SyncMode};
+pub use engine::{Engine, SyncMode, SyncPosition};
 pub use error::StoreError;
+pub use folder::{DATABASE_FOLDER, NodeStorage, WATERMARK_FILE};
 pub use fuse::Fuse;
 pub use journal::salvage;
 pub use journal::{Journal, JournalConfig, MemoryDisk, SegmentDisk, SegmentFile, SegmentFolder};
@@ -34,6 +40,7 @@ pub use memory::MemoryEngine;
 pub use message_log::{MessageLog, MessageReader};
 pub use sled_engine::SledEngine;
 pub use stores::{Files, Stores};
+pub use watermark::{Owner, WatermarkFile};
 
 #[cfg(test)]
 mod conformance;

@@ -68,6 +68,13 @@ impl MemoryEngine {
         (state.failed, state.fail_sync) = (false, false);
     }
 
+    /// A copy of what it holds now, all of it synced.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let state = State { visible: self.state.read().visible.clone(), ..State::default() };
+        Self { state: RwLock::new(state), fuse: Fuse::default() }
+    }
+
     /// Commits since the last sync.
     pub fn unsynced(&self) -> usize {
         self.state.read().unsynced.len()

@@ -22,6 +22,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -43,7 +44,7 @@ const CLEAN_EVERY_MS: u64 = 100;
 const MOST_UNSYNCED: usize = 4 << 20;
 
 /// Name of sled's data file in its directory.
-const DATA_FILE: &str = "db";
+pub(crate) const DATA_FILE: &str = "db";
 
 /// Puts the data of an open file on the disk. A trait, so that a test can see and refuse the call.
 trait DataSync: Send + Sync {
@@ -66,6 +67,8 @@ pub struct SledEngine {
     /// A sync failed: pages may be lost and a later success would not tell.
     failed: AtomicBool,
     dir: PathBuf,
+    /// The inode of the data file when it was opened.
+    inode: u64,
 }
 
 impl std::fmt::Debug for SledEngine {
@@ -89,14 +92,23 @@ impl SledEngine {
             .open(dir.join(DATA_FILE))
             .map_err(StoreError::io("open the data file for syncing"))?;
         let (unsynced, failed) = Default::default();
-        let engine = Self { db, data: Box::new(data), mode, unsynced, failed, dir: dir.to_owned() };
+        let inode = data.metadata().map_err(StoreError::io("inspect the data file"))?.ino();
+        let engine = Self { db, data: Box::new(data), mode, unsynced, failed, dir: dir.to_owned(), inode };
         sync_directories(dir)?;
         crate::format::check(&engine)?;
         Ok(engine)
     }
 
+    /// Runs an operation of sled, which panics on some damaged pages instead of returning an error.
+    fn guarded<T>(&self, operation: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+        // The node stops using the database after this error.
+        let done = std::panic::catch_unwind(AssertUnwindSafe(operation));
+        let panicked = || sled::Error::ReportableBug("a page is invalid".to_owned());
+        done.unwrap_or_else(|_| Err(panicked())).map_err(|error| from_sled(&self.dir, error))
+    }
+
     fn sync_disk(&self) -> Result<(), StoreError> {
-        self.db.flush().map_err(from_sled)?;
+        self.guarded(|| self.db.flush())?;
         if self.mode == SyncMode::Fsync {
             self.data.sync_data().map_err(StoreError::io("sync the data file"))?;
         }
@@ -160,14 +172,22 @@ fn open_error(dir: &Path, error: sled::Error) -> StoreError {
         sled::Error::Io(io) if io.to_string().starts_with("could not acquire lock") => {
             StoreError::Locked(dir.to_owned())
         }
-        other => from_sled(other),
+        other => from_sled(dir, other),
     }
 }
 
-fn from_sled(error: sled::Error) -> StoreError {
+fn from_sled(dir: &Path, error: sled::Error) -> StoreError {
+    use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
     match error {
-        sled::Error::Io(source) => StoreError::Io { action: "use the database", source },
-        other => StoreError::Damaged(other.to_string()),
+        // The other kinds mean that a file is shorter than its contents say, or that it refers to nothing.
+        sled::Error::Io(source) if !matches!(source.kind(), UnexpectedEof | InvalidData | InvalidInput | NotFound) => {
+            let source = io::Error::new(source.kind(), format!("{}: {source}", dir.display()));
+            StoreError::Io { action: "use the database", source }
+        }
+        other => StoreError::Damaged(format!(
+            "the database files in {} (db, conf or snap.*) are unreadable: {other}",
+            dir.display()
+        )),
     }
 }
 
@@ -184,7 +204,7 @@ fn sync_directories(dir: &Path) -> Result<(), StoreError> {
 
 impl Engine for SledEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.db.get(key).map_err(from_sled)?.map(|value| Bytes::copy_from_slice(&value)))
+        Ok(self.guarded(|| self.db.get(key))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn scan(
@@ -198,15 +218,13 @@ impl Engine for SledEngine {
             return Ok(Vec::new());
         }
         let pair = |found: Result<(sled::IVec, sled::IVec), sled::Error>| {
-            let (key, value) = found.map_err(from_sled)?;
+            let (key, value) = found?;
             Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
         };
         let range = self.db.range(from..to);
-        if reverse {
-            range.rev().take(limit).map(pair).collect()
-        } else {
-            range.take(limit).map(pair).collect()
-        }
+        self.guarded(|| {
+            if reverse { range.rev().take(limit).map(pair).collect() } else { range.take(limit).map(pair).collect() }
+        })
     }
 
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
@@ -218,7 +236,7 @@ impl Engine for SledEngine {
                 Write::Delete { key } => writes.remove(key),
             }
         }
-        self.db.apply_batch(writes).map_err(from_sled)?;
+        self.guarded(|| self.db.apply_batch(writes))?;
         // See the fourth rule.
         let unsynced = self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if unsynced < MOST_UNSYNCED { Ok(()) } else { self.sync() }
@@ -226,7 +244,7 @@ impl Engine for SledEngine {
 
     fn sync(&self) -> Result<(), StoreError> {
         if self.failed.load(Ordering::Acquire) {
-            return Err(StoreError::Damaged("an earlier sync failed".into()));
+            return Err(StoreError::after_failure());
         }
         self.unsynced.store(0, Ordering::Relaxed);
         self.sync_disk().inspect_err(|_| self.failed.store(true, Ordering::Release))
@@ -237,7 +255,15 @@ impl Engine for SledEngine {
     }
 
     fn size_on_disk(&self) -> Result<u64, StoreError> {
-        self.db.size_on_disk().map_err(from_sled)
+        self.db.size_on_disk().map_err(|error| from_sled(&self.dir, error))
+    }
+
+    fn verify_files(&self) -> Result<(), StoreError> {
+        let path = self.dir.join(DATA_FILE);
+        if std::fs::metadata(&path).is_ok_and(|found| found.ino() == self.inode) {
+            return Ok(());
+        }
+        Err(StoreError::Damaged(format!("{} was deleted or replaced while the node was running", path.display())))
     }
 }
 

@@ -3,21 +3,17 @@
 //! The database and the log lose different amounts in a power cut. What may rest on what: a snapshot is synced before the
 //! log gives up what it covers, and whatever is applied again from the log is written again. Start at [`Stores::open`].
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::by_size::BySize;
 use crate::format::{self, LOG_APART, QUEUES_APART};
+use crate::journal::holds_data;
 use crate::keyspace::{Format, KeySpace, LogMark, RaftSnapshot, RaftVote, behind};
-use crate::{
-    Batch, Engine, Journal, JournalConfig, SegmentDisk, SegmentFolder, SledEngine, StoreError, SyncMode,
-};
+use crate::sync_counter::SyncCounter;
+use crate::watermark::{Store, Watermark};
+use crate::{Batch, Engine, Journal, JournalConfig, SegmentDisk, StoreError, WatermarkFile};
 
-/// In the folder of the database.
-const LOG_FOLDER: &str = "log";
-const CHUNKS_FOLDER: &str = "snapshots";
-const QUEUES_FOLDER: &str = "queues";
 /// Values from this size on are worth the look whether they are there already.
 const ONE_COPY_FROM: usize = 4 << 10;
 /// As many as a snapshot frees: under steady load no file of the log grows, which would make its syncs take twice as long.
@@ -36,6 +32,8 @@ pub struct Files {
     pub chunks: Arc<dyn SegmentDisk>,
     /// Of the other messages of queues, but for the smallest.
     pub queues: Arc<dyn SegmentDisk>,
+    /// How far all of them are known to be synced. Without it, a lost end of a store looks like a power cut.
+    pub watermark: Option<WatermarkFile>,
 }
 
 impl std::fmt::Debug for Files {
@@ -65,26 +63,6 @@ impl Stores {
         Self { log: Arc::clone(&engine), state: engine }
     }
 
-    /// Opens the database in a folder, or creates it there, with its log; `mark` is to be drawn each time, and `may_move`
-    /// is asked of the database. The rest is as [`SledEngine::open`] and [`open`](Self::open) say.
-    ///
-    /// # Errors
-    /// As these.
-    pub fn open_folder(
-        folder: &Path,
-        cache_bytes: u64,
-        mode: SyncMode,
-        mark: u64,
-        may_move: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
-    ) -> Result<Self, StoreError> {
-        let database = SledEngine::open(folder, cache_bytes, mode)?;
-        let may_move = may_move(&database)?;
-        let open = |name| SegmentFolder::open(&folder.join(name)).map(Arc::new);
-        let files =
-            Files { log: open(LOG_FOLDER)?, chunks: open(CHUNKS_FOLDER)?, queues: open(QUEUES_FOLDER)? };
-        Self::open(Arc::new(database), files, JournalConfig::new(mark, mode), may_move)
-    }
-
     fn is_one(&self) -> bool {
         Arc::ptr_eq(&self.state, &self.log)
     }
@@ -95,7 +73,7 @@ impl Stores {
     /// `config.mark` is for a log that is new, and to be drawn each time.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if a part of the log is missing; when the disk refuses.
+    /// [`StoreError::Damaged`] if synced data is missing; when the disk refuses.
     pub fn open(
         state: Arc<dyn Engine>,
         files: Files,
@@ -104,9 +82,18 @@ impl Stores {
     ) -> Result<Self, StoreError> {
         let config = JournalConfig { sums_up: true, one_copy_from: Some(ONE_COPY_FROM), ..config };
         let format = format::check(state.as_ref())?;
+        let mark = (format >= LOG_APART).then(|| mark_of(state.as_ref())).transpose()?;
+        let watermark = files.watermark.as_ref().map(|file| Watermark::check(file, mark).map(Arc::new)).transpose()?;
+        let slot = |store| watermark.as_ref().map(|watermark| watermark.slot(store));
+        let counter = slot(Store::Database).map(|slot| SyncCounter::check(Arc::clone(&state), slot)).transpose()?;
         // A process that was killed may have left the name of a snapshot unsynced, by which this one deletes from the journals.
         state.sync()?;
         if format < LOG_APART {
+            // With a log in the database, the journals can only be a copy of it that was interrupted.
+            let (from, end) = log_keys();
+            if state.keys(&from, &end, 1)?.is_empty() {
+                refuse_orphaned_journals(&files)?;
+            }
             if !may_move {
                 return Ok(Self::one(state));
             }
@@ -126,17 +113,20 @@ impl Stores {
             }
             switch(state.as_ref(), config.mark)?;
         }
-        let config = JournalConfig { mark: mark_of(state.as_ref())?, ..config };
-        let log =
-            Arc::new(Journal::open(files.log, JournalConfig { spare_files: SPARE_LOG_FILES, ..config })?);
+        let config = JournalConfig { mark: mark.unwrap_or(config.mark), ..config };
+        watermark.as_ref().map_or(Ok(()), |watermark| watermark.begin(config.mark))?;
+        let of_log = JournalConfig { spare_files: SPARE_LOG_FILES, ..config };
+        let log = Arc::new(Journal::open_checked(files.log, of_log, slot(Store::Log))?);
         delete_moved(state.as_ref())?;
         if format == LOG_APART {
+            refuse_orphaned(files.queues.as_ref())?;
             Journal::create(Arc::clone(&files.queues), config)?;
             switch(state.as_ref(), config.mark)?;
         }
         let config = JournalConfig { is_synced_seldom: true, spare_files: 0, ..config };
-        let (chunks, queues) = (Journal::open(files.chunks, config)?, Journal::open(files.queues, config)?);
-        Ok(Self { state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log) }), log })
+        let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
+        let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
+        Ok(Self { state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log), counter }), log })
     }
 
     /// Bytes of both.
@@ -147,6 +137,24 @@ impl Stores {
         let log = if self.is_one() { 0 } else { self.log.size_on_disk()? };
         Ok(self.state.size_on_disk()? + log)
     }
+}
+
+/// Fails if any journal holds data. For a database that seems new: creating its journals would delete what may be the last
+/// copy.
+pub(crate) fn refuse_orphaned_journals(files: &Files) -> Result<(), StoreError> {
+    [&files.log, &files.chunks, &files.queues].into_iter().try_for_each(|disk| refuse_orphaned(disk.as_ref()))
+}
+
+fn refuse_orphaned(disk: &dyn SegmentDisk) -> Result<(), StoreError> {
+    #[cfg(feature = "sabotage")]
+    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::KeepOrphanedJournals) {
+        return Ok(());
+    }
+    if holds_data(disk)? {
+        let path = disk.path();
+        return Err(StoreError::Damaged(format!("the file db/db is missing or empty, but {path} holds data")));
+    }
+    Ok(())
 }
 
 /// From here on the journals with this mark belong to the database.
@@ -161,7 +169,7 @@ fn switch(state: &dyn Engine, mark: u64) -> Result<(), StoreError> {
 fn mark_of(state: &dyn Engine) -> Result<u64, StoreError> {
     let mark = state.get(&LogMark::key(()))?;
     let mark = mark.and_then(|mark| Some(u64::from_be_bytes(mark.as_ref().try_into().ok()?)));
-    mark.ok_or_else(|| StoreError::Damaged("it does not say which log belongs to it".to_owned()))
+    mark.ok_or_else(|| StoreError::Damaged("the file db/db does not name its journals".to_owned()))
 }
 
 /// The keys of the log in a database: votes, ids and entries.
@@ -233,7 +241,7 @@ mod tests {
 
     fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_move: bool) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
-        let files = Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone() };
+        let files = Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone(), watermark: None };
         Stores::open(Arc::<MemoryEngine>::clone(state), files, config, may_move)
     }
 
@@ -414,6 +422,6 @@ mod tests {
         let (state, _) = old(MemoryEngine::new());
         drop(open(&state, &Disks::default(), true).unwrap());
         let error = open(&state, &Disks::default(), true).unwrap_err();
-        assert!(error.to_string().contains("its log is missing"), "{error}");
+        assert!(error.to_string().contains("are missing or invalid"), "{error}");
     }
 }

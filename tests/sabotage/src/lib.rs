@@ -31,11 +31,33 @@ pub enum Rule {
     JudgeAnew,
     /// A client id belongs to the user who had it first (P11).
     OwnedByUser,
+    /// A store that ends below its watermark is damaged (P12).
+    Watermark,
+    /// A database that seems new is not created over journals that hold data (P12).
+    KeepOrphanedJournals,
+    /// A stored value counts only if it has its checksum (P12).
+    Checksum,
+    /// A node that is behind what it has reported to its peers was rolled back (P12).
+    SyncProgress,
+    /// A node of which the control group knows a later incarnation was rolled back (P12).
+    LaterIncarnation,
+    /// A node whose committed entries are contradicted stops (P12).
+    Divergence,
+    /// A message that a reader misses, and that the state still refers to, is damage (P12).
+    MissingMessage,
+    /// A leader sends no snapshot whose messages it does not have (P12).
+    SendCompleteSnapshots,
+    /// The scrub reads all stored data (P12).
+    Scrub,
+    /// A node discards its data only while its groups have a healthy majority without it (P12).
+    RebuildNeedsMajority,
+    /// A leadership transfer that does not complete is abandoned (P12).
+    AbandonTransfer,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 21] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -46,6 +68,17 @@ impl Rule {
         Self::LastPacketCounts,
         Self::JudgeAnew,
         Self::OwnedByUser,
+        Self::Watermark,
+        Self::KeepOrphanedJournals,
+        Self::Checksum,
+        Self::SyncProgress,
+        Self::LaterIncarnation,
+        Self::Divergence,
+        Self::MissingMessage,
+        Self::SendCompleteSnapshots,
+        Self::Scrub,
+        Self::RebuildNeedsMajority,
+        Self::AbandonTransfer,
     ];
 
     /// The rule with this name, as [`Debug`](std::fmt::Debug) writes it.

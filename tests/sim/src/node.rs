@@ -129,7 +129,7 @@ impl Node {
         let dial = Arc::new(self.net.dialer(self.place));
         let log =
             JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::new(self.place, SyncMode::Fsync) };
-        let files = Files { log: self.log.clone(), chunks: self.chunks.clone(), queues: self.queues.clone() };
+        let files = Files { log: self.log.clone(), chunks: self.chunks.clone(), queues: self.queues.clone(), watermark: None };
         let stores = Stores::open(self.engine.clone(), files, log, true)?;
         let started = Arc::clone(&parts);
         let gateway = zwerm_gateway::Config {
@@ -197,6 +197,7 @@ impl Node {
             lease: LeaseConfig::default(),
             lanes: LaneLimits::default(),
             unwritten: UNWRITTEN,
+            scrub: zwerm_cluster::ScrubConfig::default(),
             clock: Arc::new(clock),
         }
     }

@@ -35,6 +35,12 @@ pub struct Node {
     /// The newest feature level that its program can, as it said last; 0: 1.
     #[prost(uint32, tag = "20")]
     pub newest_level: u32,
+    /// Some of its stored data is unreadable, and it waits to be rebuilt. From feature level 4 on.
+    #[prost(bool, tag = "21")]
+    pub damaged: bool,
+    /// Its volume is below the limit of free space. From feature level 4 on.
+    #[prost(bool, tag = "22")]
+    pub full: bool,
 }
 /// One entry of the control group's log.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -144,6 +150,13 @@ pub struct Join {
     /// `up`, `incarnation` and `since_ms` are set by the machine.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
+    /// The member that it replaces still has its damaged data, and discards it only if this is applied. Ignored unless every shard
+    /// of that member has a healthy majority without it. From feature level 4 on.
+    #[prost(bool, tag = "2")]
+    pub rebuild: bool,
+    /// With `rebuild`: the ID of that member, or 0 if only its name is known. It may be up if it is `damaged`.
+    #[prost(uint64, tag = "3")]
+    pub predecessor: u64,
 }
 /// A member holds nothing new any more, and is removed when it holds nothing. Ignored if no other would stay.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1727,6 +1740,10 @@ pub enum Refusal {
     NotOwner = 26,
     /// It needs a higher feature level than the cluster has, or a node cannot the one that the cluster has.
     Level = 30,
+    /// A shard would have no healthy majority without the node.
+    NoHealthyMajority = 31,
+    /// Another node is being replaced.
+    Rebuilding = 32,
 }
 impl Refusal {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1757,6 +1774,8 @@ impl Refusal {
             Self::Holds => "REFUSAL_HOLDS",
             Self::NotOwner => "REFUSAL_NOT_OWNER",
             Self::Level => "REFUSAL_LEVEL",
+            Self::NoHealthyMajority => "REFUSAL_NO_HEALTHY_MAJORITY",
+            Self::Rebuilding => "REFUSAL_REBUILDING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1784,6 +1803,8 @@ impl Refusal {
             "REFUSAL_HOLDS" => Some(Self::Holds),
             "REFUSAL_NOT_OWNER" => Some(Self::NotOwner),
             "REFUSAL_LEVEL" => Some(Self::Level),
+            "REFUSAL_NO_HEALTHY_MAJORITY" => Some(Self::NoHealthyMajority),
+            "REFUSAL_REBUILDING" => Some(Self::Rebuilding),
             _ => None,
         }
     }

@@ -910,6 +910,21 @@ const STORAGE: &[Key<Config>] = &[
             "Memory of the database's page cache. Queues of durable sessions live on disk and are read through it, but for messages of 4 KiB and more: the system's cache has those.",
         ),
     ),
+    within(
+        0,
+        366 * 86_400,
+        &key(
+            "scrub_interval",
+            |c| &mut c.storage.scrub_interval,
+            "Seconds between two background checks of all stored data. With 0, the data is checked only at startup and by \
+             `zwerm ctl node verify`.",
+        ),
+    ),
+    within(
+        64 << 10,
+        1 << 40,
+        &key("scrub_rate", |c| &mut c.storage.scrub_rate, "Bytes per second that a check of the stored data reads."),
+    ),
 ];
 
 const LOG: &[Key<Config>] = &[

@@ -493,6 +493,10 @@ pub struct StorageConfig {
     pub sync: SyncMode,
     /// Bytes of the database's page cache.
     pub cache_size: ByteSize,
+    /// Seconds between two passes of the scrub; 0: only at startup and on request.
+    pub scrub_interval: u64,
+    /// Bytes per second that the scrub reads.
+    pub scrub_rate: ByteSize,
 }
 
 choices! {
@@ -631,7 +635,7 @@ impl Default for Config {
                 kubernetes_statefulset: None,
                 replace_after: 1_800,
                 leave_grace: 240,
-                quorum_grace: 0,
+                quorum_grace: 30,
             },
             listeners: vec![ListenerConfig::default()],
             http: HttpConfig { bind: loopback(8080), token_file: None },
@@ -639,7 +643,7 @@ impl Default for Config {
             limits: LimitsConfig::default(),
             auth: AuthConfig::default(),
             socketio: SocketIoConfig::default(),
-            storage: StorageConfig { sync: SyncMode::Fsync, cache_size: ByteSize(64 << 20) },
+            storage: StorageConfig { sync: SyncMode::Fsync, cache_size: ByteSize(64 << 20), scrub_interval: 86_400, scrub_rate: ByteSize(8 << 20) },
             log: LogConfig { level: "info".into(), format: LogFormat::Text },
         }
     }

@@ -198,6 +198,30 @@ pub struct Introduction {
     /// That of its cluster, as far as it knows; 0: not known.
     #[prost(uint32, tag = "19")]
     pub level: u32,
+    /// Some of its stored data is unreadable, and it waits to be rebuilt.
+    #[prost(bool, tag = "20")]
+    pub damaged: bool,
+    /// Its volume is below the limit of free space.
+    #[prost(bool, tag = "21")]
+    pub full: bool,
+    /// Only in the answer to a greeting.
+    #[prost(message, optional, tag = "22")]
+    pub progress: ::core::option::Option<SyncProgress>,
+}
+/// How far the logs of two nodes are synced, in frames of their journals. A node that is behind what it reported earlier was
+/// rolled back; see crates/control/src/rollback.rs. Programs before feature level 4 neither send nor read it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncProgress {
+    /// What the sender found when it started, and what it has synced since. 0: its storage format does not count.
+    #[prost(uint64, tag = "1")]
+    pub opened: u64,
+    #[prost(uint64, tag = "2")]
+    pub synced: u64,
+    /// The furthest that the sender has seen of the receiver.
+    #[prost(uint64, tag = "3")]
+    pub peer_opened: u64,
+    #[prost(uint64, tag = "4")]
+    pub peer_synced: u64,
 }
 /// What a node keeps on its volume of the cluster that it belongs to. Written to the volumes of the founders before the
 /// cluster exists, the same on all of them, and to that of a node that joins when it was accepted.
@@ -229,6 +253,11 @@ pub struct JoinRequest {
     /// Came from a member, which was asked and does not lead: it is not handed on again.
     #[prost(bool, tag = "3")]
     pub forwarded: bool,
+    /// As in zwerm.records.v1.Join. From feature level 4 on.
+    #[prost(bool, tag = "4")]
+    pub rebuild: bool,
+    #[prost(uint64, tag = "5")]
+    pub predecessor: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinReply {
@@ -262,6 +291,9 @@ pub struct RaftCall {
     /// it knows this one.
     #[prost(uint64, tag = "4")]
     pub placement: u64,
+    /// Only on the Raft stream.
+    #[prost(message, optional, tag = "5")]
+    pub progress: ::core::option::Option<SyncProgress>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftReply {
@@ -272,6 +304,9 @@ pub struct RaftReply {
     /// Not empty: the call failed and payload means nothing.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
+    /// Only on the Raft stream.
+    #[prost(message, optional, tag = "4")]
+    pub progress: ::core::option::Option<SyncProgress>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Beat {

@@ -82,6 +82,11 @@ impl LogStore {
         Ok(Self { log: Arc::new(GroupLog { group, parts, state }), disk, writer, max_read_bytes })
     }
 
+    /// The last entry that was deleted because a snapshot covers it.
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.log.state.lock().purged
+    }
+
     /// Deletes the purged records that the node had not deleted when it stopped.
     pub(crate) async fn resume_purge(&self) -> io::Result<()> {
         let Some(upto) = self.log.state.lock().purged else { return Ok(()) };

@@ -86,6 +86,11 @@ impl LocalReader {
         self.view.retired().is_cancelled()
     }
 
+    /// Whether the replica has lost messages.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.view.is_damaged()
+    }
+
     /// Up to `max` messages behind `after`; if it gives fewer, the reader is woken when it is worth to read
     /// again. False: there is a newer owner, and nothing will come any more.
     pub(super) fn read(&mut self, after: u64, max: usize, into: &mut Vec<QueuedMessage>) -> bool {
@@ -135,7 +140,7 @@ impl LocalReader {
     }
 
     /// Loads messages beside the reader and wakes it. What the view names and the disk does not have was
-    /// acknowledged since: the view is about to change, and that is waited for.
+    /// usually acknowledged since, so the next view is waited for. If it is lost instead, `audit.rs` finds that out.
     fn load(&self, numbers: impl Iterator<Item = u64>, mut applied: tokio::sync::watch::Receiver<u64>) {
         if std::mem::replace(&mut self.loaded.lock().loading, true) {
             return;
@@ -152,17 +157,14 @@ impl LocalReader {
                     has_first
                 }
                 Err(error) => {
-                    tracing::error!(
-                        error = &error as &dyn std::error::Error,
-                        "queued messages cannot be read"
-                    );
+                    tracing::error!(error = &error as &dyn std::error::Error, "failed to read queued messages");
                     tokio::time::sleep(RETRY).await;
                     true
                 }
             };
             if !has_first {
-                // The sender lives as long as the view: an end means that the node stops.
-                drop(applied.changed().await);
+                // Reading again tells the auditor that the message is still wanted.
+                drop(tokio::time::timeout(RETRY, applied.changed()).await);
             }
             loaded.lock().loading = false;
             wake();

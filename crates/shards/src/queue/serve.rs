@@ -1,7 +1,7 @@
 //! Serves a stream of another node that reads queues here: see `remote.rs`.
 //!
 //! Each request waits as a reader of its own until it has something, then it is answered once and gone. A
-//! replica that is cut off from its cluster ends the stream, so that its requests go to one that is not. Start
+//! replica that is cut off from its cluster, or has lost a message, ends the stream, so that its requests go to another one. Start
 //! at [`QueueServer::serve`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +75,7 @@ impl QueueServer {
         let cut_off = cut_off(&self.lease, group);
         tokio::pin!(cut_off);
         let shard = first.shard;
-        let retired = view.retired().clone();
+        let (retired, mut damage) = (view.retired().clone(), view.damage());
         let mut serving =
             Serving { tasks: self.tasks.clone(), shard, view, open: BTreeMap::new(), ready: Arc::default() };
         serving.take(first)?;
@@ -88,6 +88,7 @@ impl QueueServer {
                 },
                 () = serving.ready.notify.notified() => serving.answer(replies).await?,
                 () = retired.cancelled() => return Err(Status::unavailable("this replica is given up")),
+                Ok(()) = damage.changed() => return Err(Status::data_loss("this replica has lost messages")),
                 () = &mut cut_off => return Err(Status::unavailable("this replica is cut off")),
             }
         }

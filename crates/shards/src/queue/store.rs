@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::watch;
 use zwerm_machine::records::Message;
 use zwerm_raft::{DiskWork, GroupId};
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
@@ -58,12 +59,46 @@ pub struct MessageStore {
     disk: MessageReader,
     disk_work: DiskWork,
     recent: Mutex<Recent>,
+    /// The last message that a reader did not find.
+    suspect: watch::Sender<u64>,
+}
+
+/// The result of [`MessageStore::check`].
+#[derive(Debug, Default)]
+pub(crate) struct Checked {
+    /// How many of the messages were checked.
+    pub(crate) messages: usize,
+    pub(crate) bytes: usize,
+    /// Those that are neither in memory nor readable on the disk.
+    pub(crate) missed: Vec<u64>,
+    /// What is wrong with the first of those.
+    pub(crate) problem: Option<String>,
 }
 
 impl MessageStore {
     pub(crate) fn new(group: GroupId, engine: Arc<dyn Engine>, disk_work: DiskWork) -> Self {
         let disk = MessageLog::new(group.0, engine).reader();
-        Self { disk, disk_work, recent: Mutex::default() }
+        Self { disk, disk_work, recent: Mutex::default(), suspect: watch::Sender::new(0) }
+    }
+
+    /// Has the auditor find out whether a message that could not be read is lost.
+    pub(crate) fn suspect(&self, number: u64) {
+        self.suspect.send_replace(number);
+    }
+
+    /// Changes with each call of [`suspect`](Self::suspect), also with one that came before.
+    pub(crate) fn suspects(&self) -> watch::Receiver<u64> {
+        let mut suspects = self.suspect.subscribe();
+        suspects.mark_changed();
+        suspects
+    }
+
+    /// Reads messages from the disk, in order, until about `bytes` were read, and returns those that are missing.
+    pub(crate) async fn check(&self, numbers: Vec<u64>, bytes: usize) -> Checked {
+        // A message leaves memory only after it is written, so memory has to be asked first.
+        let in_memory: Vec<bool> = self.recent(&numbers).iter().map(Option::is_some).collect();
+        let disk = self.disk.clone();
+        self.disk_work.run(move || check(&disk, &numbers, &in_memory, bytes)).await.unwrap_or_default()
     }
 
     /// Notes what the replica stores and forgets, before readers see a state that names it.
@@ -129,21 +164,56 @@ impl MessageStore {
         numbers.truncate(recent.iter().take_while(|message| message.is_none()).count());
         let disk = self.disk.clone();
         let done = self.disk_work.run(move || read(&disk, &numbers, bytes)).await;
-        done.unwrap_or_else(|error| Err(StoreError::Damaged(format!("reading panicked: {error}"))))
+        let (found, missed) = done.map_err(|error| StoreError::Damaged(format!("reading panicked: {error}")))?;
+        #[cfg(feature = "sabotage")]
+        let missed = missed.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::MissingMessage));
+        missed.into_iter().for_each(|number| self.suspect(number));
+        found
     }
 }
 
-fn read(disk: &MessageReader, numbers: &[u64], bytes: usize) -> Result<Vec<(u64, Bytes)>, StoreError> {
-    let (mut found, mut read) = (Vec::new(), 0);
-    for (number, record) in numbers.iter().zip(disk.one_by_one(numbers)) {
-        let Some(record) = record? else { continue };
-        read += OVERHEAD + record.len();
-        found.push((*number, record));
+/// Messages as they are on the disk, with their numbers.
+type Records = Vec<(u64, Bytes)>;
+
+/// Returns the records, and the first message that is missing or unreadable.
+fn read(disk: &MessageReader, numbers: &[u64], bytes: usize) -> (Result<Records, StoreError>, Option<u64>) {
+    let (mut found, mut read, mut missed) = (Vec::new(), 0, None);
+    for (&number, record) in numbers.iter().zip(disk.one_by_one(numbers)) {
+        match record {
+            Ok(Some(record)) => {
+                read += OVERHEAD + record.len();
+                found.push((number, record));
+            }
+            Ok(None) => missed = missed.or(Some(number)),
+            Err(error) if found.is_empty() => return (Err(error), Some(number)),
+            // The messages before it are intact.
+            Err(_) => return (Ok(found), Some(number)),
+        }
         if read >= bytes {
             break;
         }
     }
-    Ok(found)
+    (Ok(found), missed)
+}
+
+fn check(disk: &MessageReader, numbers: &[u64], in_memory: &[bool], bytes: usize) -> Checked {
+    let mut checked = Checked::default();
+    for ((number, in_memory), record) in numbers.iter().zip(in_memory).zip(disk.one_by_one(numbers)) {
+        checked.messages += 1;
+        match record {
+            Ok(Some(record)) => checked.bytes += record.len(),
+            Ok(None) if *in_memory => {}
+            missed => {
+                checked.missed.push(*number);
+                let absent = || "it is in none of the files db/db, db/queues/* and db/log/*".to_owned();
+                checked.problem.get_or_insert_with(|| missed.err().map_or_else(absent, |error| error.to_string()));
+            }
+        }
+        if checked.bytes >= bytes {
+            break;
+        }
+    }
+    checked
 }
 
 fn decode(record: Bytes) -> Result<Message, StoreError> {

@@ -3,14 +3,19 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::StoreError;
+use crate::{Ballast, StoreError};
 
 /// A folder of files with numbers for names.
 pub trait SegmentDisk: Send + Sync + 'static {
+    /// Where it is, for error messages.
+    fn path(&self) -> String {
+        "the journal".to_owned()
+    }
+
     /// All files, in whatever order.
     ///
     /// # Errors
@@ -41,6 +46,16 @@ pub trait SegmentFile: Send + Sync {
     /// Its name.
     fn name(&self) -> u32;
 
+    /// Where it is, for error messages.
+    fn path(&self) -> String {
+        format!("{:08}.log", self.name())
+    }
+
+    /// Whether its name still leads to this file. A file that was deleted stays readable while it is open.
+    fn is_in_place(&self) -> bool {
+        true
+    }
+
     /// Its length in bytes.
     ///
     /// # Errors
@@ -69,10 +84,22 @@ pub trait SegmentFile: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
+/// Reads bytes that were written before. Failing to is damage: the file is truncated, or a sector is unreadable.
+pub(super) fn read_at(file: &dyn SegmentFile, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+    file.read(offset, into).map_err(|error| {
+        let problem = match error.kind() {
+            io::ErrorKind::UnexpectedEof => "the file is truncated".to_owned(),
+            _ => error.to_string(),
+        };
+        StoreError::Damaged(format!("{} cannot be read at offset {offset}: {problem}", file.path()))
+    })
+}
+
 /// A folder of the file system.
 #[derive(Debug)]
 pub struct SegmentFolder {
     path: PathBuf,
+    ballast: Option<Ballast>,
 }
 
 impl SegmentFolder {
@@ -85,9 +112,15 @@ impl SegmentFolder {
             std::fs::create_dir_all(path)?;
             let path = path.canonicalize()?;
             path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
-            Ok(Self { path })
+            Ok(Self { path, ballast: None })
         };
-        open().map_err(StoreError::io("open the folder of the log"))
+        open().map_err(at(path)).map_err(StoreError::io("open the folder of a journal"))
+    }
+
+    /// Releases this ballast, and tries again, when a write finds the volume full.
+    #[must_use]
+    pub fn with_ballast(self, ballast: Option<Ballast>) -> Self {
+        Self { ballast, ..self }
     }
 
     fn path_of(&self, name: u32) -> PathBuf {
@@ -95,12 +128,33 @@ impl SegmentFolder {
     }
 
     fn open_file(&self, name: u32, new: bool) -> io::Result<Arc<dyn SegmentFile>> {
-        let file = File::options().read(true).write(true).create_new(new).open(self.path_of(name))?;
-        Ok(Arc::new(Named { name, file }))
+        let (path, ballast) = (self.path_of(name), self.ballast.clone());
+        let open = || File::options().read(true).write(true).create_new(new).open(&path);
+        let file = with_room(ballast.as_ref(), open).map_err(at(&path))?;
+        Ok(Arc::new(Named { name, path, file, ballast }))
     }
 }
 
+/// Opens a file that belongs to no journal, and creates it if it is missing.
+pub(crate) fn open_file(path: &Path) -> io::Result<Arc<dyn SegmentFile>> {
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
+    Ok(Arc::new(Named { name: 0, path: path.to_owned(), file: file.map_err(at(path))?, ballast: None }))
+}
+
+/// Adds the path to an error.
+fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+fn with_room<T>(ballast: Option<&Ballast>, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    ballast.map_or_else(&operation, |ballast| ballast.retry(&operation))
+}
+
 impl SegmentDisk for SegmentFolder {
+    fn path(&self) -> String {
+        self.path.display().to_string()
+    }
+
     fn files(&self) -> io::Result<Vec<Arc<dyn SegmentFile>>> {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
@@ -128,12 +182,26 @@ impl SegmentDisk for SegmentFolder {
 
 struct Named {
     name: u32,
+    path: PathBuf,
     file: File,
+    ballast: Option<Ballast>,
 }
 
 impl SegmentFile for Named {
     fn name(&self) -> u32 {
         self.name
+    }
+
+    fn path(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    fn is_in_place(&self) -> bool {
+        match (std::fs::metadata(&self.path), self.file.metadata()) {
+            (Ok(named), Ok(open)) => named.ino() == open.ino(),
+            (Err(error), _) => error.kind() != io::ErrorKind::NotFound,
+            (Ok(_), Err(_)) => true,
+        }
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -145,7 +213,7 @@ impl SegmentFile for Named {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        with_room(self.ballast.as_ref(), || self.file.write_all_at(bytes, offset)).map_err(at(&self.path))
     }
 
     #[cfg(target_os = "linux")]
@@ -157,6 +225,6 @@ impl SegmentFile for Named {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data().map_err(at(&self.path))
     }
 }

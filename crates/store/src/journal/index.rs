@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::disk::SegmentFile;
+use super::disk::{SegmentFile, read_at};
 #[cfg(test)]
 use super::power_cuts::{Rule, is_broken};
 use crate::StoreError;
@@ -32,7 +32,7 @@ impl Place {
     /// What lies there, whether it was written or not.
     fn bytes(self, file: &dyn SegmentFile) -> Result<Vec<u8>, StoreError> {
         let mut bytes = vec![0; self.len as usize];
-        file.read(u64::from(self.offset), &mut bytes).map_err(StoreError::io("read the log"))?;
+        read_at(file, u64::from(self.offset), &mut bytes)?;
         Ok(bytes)
     }
 
@@ -42,17 +42,24 @@ impl Place {
         if is_broken(Rule::ValuesChecked) {
             return true;
         }
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Checksum) {
+            return true;
+        }
         crc32fast::hash(bytes) == self.checksum
     }
 
     /// Reads the value from the file of its segment.
     pub(super) fn read(self, file: &dyn SegmentFile) -> Result<Bytes, StoreError> {
-        let (Self { segment, offset, .. }, bytes) = (self, self.bytes(file)?);
+        let bytes = self.bytes(file)?;
         if self.is_whole(&bytes) {
             return Ok(bytes.into());
         }
         Err(StoreError::Damaged(format!(
-            "the log has other bytes than were written (segment {segment}, {offset})"
+            "{} has a checksum mismatch in the {} bytes at offset {}",
+            file.path(),
+            self.len,
+            self.offset
         )))
     }
 }

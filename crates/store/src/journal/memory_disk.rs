@@ -86,6 +86,29 @@ impl MemoryDisk {
         self.condition.lock().failing = true;
     }
 
+    /// A copy of what the files hold now, all of it synced.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let copy = Self::new();
+        for (name, file) in self.files.lock().iter() {
+            copy.replace(*name, file.content.lock().bytes.clone());
+        }
+        copy
+    }
+
+    /// The name and the bytes of each file.
+    pub fn contents(&self) -> BTreeMap<u32, Vec<u8>> {
+        self.files.lock().iter().map(|(name, file)| (*name, file.content.lock().bytes.clone())).collect()
+    }
+
+    /// Durably replaces the bytes of a file, or creates it, as a faulty disk would. Open handles see the new bytes.
+    pub fn replace(&self, name: u32, bytes: Vec<u8>) {
+        let (condition, fuse) = (Arc::clone(&self.condition), self.fuse.clone());
+        let new = || Arc::new(MemoryFile { name, content: Mutex::default(), condition, fuse });
+        let content = Content { synced_len: bytes.len(), bytes, unsynced: BTreeMap::new() };
+        *self.files.lock().entry(name).or_insert_with(new).content.lock() = content;
+    }
+
     /// Bytes that were read since the last power cut.
     pub fn bytes_read(&self) -> u64 {
         self.condition.lock().bytes_read

@@ -2,12 +2,13 @@
 //!
 //! The last frames may be missing or cut short: a power cut takes what was not synced, in any order. That is told from
 //! damage by what the frames say themselves. One that says that others before it were synced, and these are not there,
-//! proves that something was lost that was promised. Start at [`recover`].
+//! proves that something was lost that was promised. So does a journal that ends below its watermark. Nothing is written
+//! before these checks have passed. Start at [`recover`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::disk::{SegmentDisk, SegmentFile};
+use super::disk::{SegmentDisk, SegmentFile, read_at};
 use super::frame::{self, Frame, MAGIC, Stamp};
 use super::index::{Index, Key, Place};
 #[cfg(test)]
@@ -43,8 +44,7 @@ struct Found {
 
 impl Found {
     fn look(file: Arc<dyn SegmentFile>, mark: u64) -> Result<Self, StoreError> {
-        let mut start = vec![0; usize::try_from(file.size().map_err(failed)?).unwrap_or(usize::MAX).min(64)];
-        file.read(0, &mut start).map_err(failed)?;
+        let start = read_prefix(file.as_ref(), file.size().map_err(failed)?.min(64))?;
         let claimed = frame::claimed(&start).filter(|stamp| stamp.mark == mark).map(|stamp| stamp.segment);
         Ok(Self { file, claimed })
     }
@@ -55,13 +55,36 @@ fn failed(source: std::io::Error) -> StoreError {
 }
 
 fn read(file: &dyn SegmentFile) -> Result<Vec<u8>, StoreError> {
-    let mut bytes = vec![0; usize::try_from(file.size().map_err(failed)?).unwrap_or(usize::MAX)];
-    file.read(0, &mut bytes).map_err(failed)?;
+    let size = file.size().map_err(failed)?;
+    // After a failed sync, the page cache may hold frames that never reached the disk.
+    file.write_back(0..size);
+    read_prefix(file, size)
+}
+
+/// Reads the first `len` bytes of a file.
+pub(super) fn read_prefix(file: &dyn SegmentFile, len: u64) -> Result<Vec<u8>, StoreError> {
+    let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
+    read_at(file, 0, &mut bytes)?;
     Ok(bytes)
 }
 
+/// Whether anything was ever committed to the journal in a folder. A new journal is one page with frames that write nothing.
+pub(crate) fn holds_data(disk: &dyn SegmentDisk) -> Result<bool, StoreError> {
+    for file in disk.files().map_err(failed)? {
+        if file.size().map_err(failed)? > frame::PAGE as u64 {
+            return Ok(true);
+        }
+        let bytes = read(file.as_ref())?;
+        let Some(first) = frame::claimed(&bytes) else { continue };
+        if frames(&bytes, first.mark, first.segment).any(|(_, frame)| !frame.writes.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The frames of a segment and where they begin, up to the first that is not whole or does not follow.
-fn frames(bytes: &[u8], mark: u64, segment: u32) -> impl Iterator<Item = (usize, Frame<'_>)> {
+pub(super) fn frames(bytes: &[u8], mark: u64, segment: u32) -> impl Iterator<Item = (usize, Frame<'_>)> {
     let (mut at, mut before) = (0, None);
     std::iter::from_fn(move || {
         let frame = frame::decode(&bytes[at..])?;
@@ -101,12 +124,16 @@ fn content(file: &dyn SegmentFile, mark: u64, segment: u32) -> Result<Option<Con
     Ok(found)
 }
 
-/// Reads all that is there.
-pub(super) fn recover(disk: &dyn SegmentDisk, mark: u64) -> Result<Recovered, StoreError> {
+/// Reads all that is there. The frames below `synced` must be among it.
+pub(super) fn recover(disk: &dyn SegmentDisk, mark: u64, synced: u64) -> Result<Recovered, StoreError> {
     let files = disk.files().map_err(failed)?.into_iter().map(|file| Found::look(file, mark));
     let mut files = files.collect::<Result<Vec<_>, _>>()?;
     files.sort_unstable_by_key(|found| found.claimed);
-    let last = last_frame(&files, mark)?;
+    let missing = || StoreError::Damaged(format!("the files in {} are missing or invalid", disk.path()));
+    let (last, end) = last_frame(&files, mark)?.ok_or_else(missing)?;
+    if last.number + 1 < synced {
+        return Err(lost_frames(&end, last, synced));
+    }
     let (mut segments, mut contents) = (BTreeMap::new(), BTreeMap::new());
     let (mut spare, mut lost) = (Vec::new(), Vec::new());
     // Where summaries lie. From the end on: what says where one is, is itself in a later segment than that.
@@ -141,45 +168,66 @@ pub(super) fn recover(disk: &dyn SegmentDisk, mark: u64) -> Result<Recovered, St
         }
         contents.insert(segment, content);
     }
-    check_whole(&contents, last)?;
+    check_whole(disk, &contents, &segments, last)?;
     let mut index = Index::default();
     for (key, entry) in contents.values().flat_map(|content| &content.writes) {
         index.write(key, *entry);
     }
     let newest = segments.get(&last.segment).map(|segment| &segment.file);
-    newest.into_iter().chain(&spare).try_for_each(|file| check_remains(file.as_ref(), last))?;
+    newest.into_iter().chain(&spare).try_for_each(|file| check_remains(file.as_ref(), last, &end))?;
     lost.into_iter().try_for_each(|file| clear(file.as_ref()))?;
     let content = contents.remove(&last.segment).unwrap_or_else(|| Content::new(last.number));
     Ok(Recovered { index, segments, content, last, spare })
 }
 
 /// Each segment goes on where the one before it ends.
-fn check_whole(contents: &BTreeMap<u32, Content>, last: Stamp) -> Result<(), StoreError> {
+fn check_whole(
+    disk: &dyn SegmentDisk,
+    contents: &BTreeMap<u32, Content>,
+    segments: &BTreeMap<u32, Segment>,
+    last: Stamp,
+) -> Result<(), StoreError> {
     let mut due = None;
     for segment in last.oldest..=last.segment {
-        let content = contents.get(&segment).filter(|content| due.is_none_or(|due| due == content.first));
-        let missing = || StoreError::Damaged(format!("segment {segment} of the log is missing or not whole"));
-        due = Some(content.ok_or_else(missing)?.next);
+        let (Some(content), Some(Segment { file, end })) = (contents.get(&segment), segments.get(&segment)) else {
+            let path = disk.path();
+            return Err(StoreError::Damaged(format!("the file with segment {segment} in {path} is missing or invalid")));
+        };
+        let size = file.size().map_err(failed)?;
+        if size < *end {
+            return Err(StoreError::Damaged(format!("{} was truncated to {size} of {end} bytes", file.path())));
+        }
+        if due.is_some_and(|due| due != content.first) {
+            return Err(StoreError::Damaged(format!("frames are missing before {}", file.path())));
+        }
+        due = Some(content.next);
     }
     Ok(())
 }
 
-/// The last frame of all; files are in the order of their segments.
-fn last_frame(files: &[Found], mark: u64) -> Result<Stamp, StoreError> {
+/// The last frame of all, and where it ends, for error messages. The files are in the order of their segments.
+fn last_frame(files: &[Found], mark: u64) -> Result<Option<(Stamp, String)>, StoreError> {
     for Found { file, claimed } in files.iter().rev() {
         let Some(segment) = *claimed else { break };
-        if let Some((_, frame)) = frames(&read(file.as_ref())?, mark, segment).last() {
-            return Ok(frame.stamp);
+        if let Some((begins, frame)) = frames(&read(file.as_ref())?, mark, segment).last() {
+            return Ok(Some((frame.stamp, format!("offset {} of {}", begins + frame.len, file.path()))));
         }
     }
-    Err(StoreError::Damaged(
-        "its log is missing: the folders `log`, `queues` and `snapshots` belong to it".to_owned(),
+    Ok(None)
+}
+
+fn lost_frames(end: &str, last: Stamp, synced: u64) -> StoreError {
+    StoreError::Damaged(format!(
+        "the journal ends at {end} with frame {}, but frame {} was synced: that file or a later one is corrupted, \
+         truncated, deleted or rolled back",
+        last.number,
+        synced - 1
     ))
 }
 
 /// Looks for what was written and is lost. That is no damage, unless a frame says that one before it, which is not there,
 /// was synced: then the disk did not keep its word.
-fn check_remains(file: &dyn SegmentFile, last: Stamp) -> Result<(), StoreError> {
+fn check_remains(file: &dyn SegmentFile, last: Stamp, end: &str) -> Result<(), StoreError> {
     let bytes = read(file)?;
     let is_proof = |stamp: &Stamp| stamp.mark == last.mark && stamp.synced > last.number + 1;
     for at in memchr::memmem::find_iter(&bytes, &MAGIC) {
@@ -187,10 +235,7 @@ fn check_remains(file: &dyn SegmentFile, last: Stamp) -> Result<(), StoreError> 
         if let Some(stamp) = frame::claimed(remains).filter(is_proof)
             && frame::decode(remains).is_some()
         {
-            let (has, had) = (last.number, stamp.synced - 1);
-            return Err(StoreError::Damaged(format!(
-                "its log ends with frame {has}, and {had} were on the disk: it or a part of it is older than the rest"
-            )));
+            return Err(lost_frames(end, last, stamp.synced));
         }
     }
     Ok(())

@@ -16,8 +16,10 @@ use super::power_cuts::{Rule, is_broken};
 use super::recovery::{Recovered, Segment};
 use super::summary::{self, Content};
 use super::twins::Twins;
+use super::verify::Expected;
 use crate::StoreError;
 use crate::batch::Write;
+use crate::watermark::Slot;
 
 /// Segments that are not looked at for what could be moved.
 const FEW: u64 = 2;
@@ -94,6 +96,8 @@ pub(super) struct Writer {
     twins: Option<Twins>,
     /// Keys whose values are written anew, because they lie in the oldest segment.
     moving: Vec<Key>,
+    /// Where syncs are recorded.
+    watermark: Option<Slot>,
     failed: bool,
 }
 
@@ -142,8 +146,28 @@ impl Writer {
             content: config.sums_up.then_some(content),
             twins: config.one_copy_from.map(Twins::new),
             moving: Vec::new(),
+            watermark: None,
             failed: false,
         })
+    }
+
+    /// Records each sync in a watermark.
+    pub(super) fn with_watermark(self, watermark: Option<Slot>) -> Self {
+        Self { watermark, ..self }
+    }
+
+    /// The number of the next frame.
+    pub(super) fn next_frame(&self) -> u64 {
+        self.stamp.number
+    }
+
+    /// The first segment that counts, from `from` on.
+    pub(super) fn expected(&self, from: u32) -> Option<Expected> {
+        let shared = self.shared.read();
+        let (&segment, file) = shared.files.range(from..).next()?;
+        let sealed = self.sealed.get(&segment).copied();
+        let (end, is_last) = (sealed.unwrap_or(self.end), sealed.is_none());
+        Some(Expected { file: Arc::clone(file), mark: self.stamp.mark, segment, end, is_last })
     }
 
     pub(super) fn shared(&self) -> Arc<RwLock<Shared>> {
@@ -179,11 +203,7 @@ impl Writer {
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        if self.failed {
-            Err(StoreError::Damaged("an earlier write of the log failed".to_owned()))
-        } else {
-            Ok(())
-        }
+        if self.failed { Err(StoreError::after_failure()) } else { Ok(()) }
     }
 
     /// Writes a frame, and says how long it is.
@@ -329,6 +349,9 @@ impl Writer {
             self.failed = true;
             return Err(StoreError::Io { action: "sync the log", source });
         }
+        // A sync that succeeds after another has failed says nothing about the pages that were lost then.
+        self.check()?;
+        self.watermark.iter().for_each(|watermark| watermark.advance(next));
         self.stamp.synced = self.stamp.synced.max(next);
         let is_free = |said: u64| said < next;
         #[cfg(test)]

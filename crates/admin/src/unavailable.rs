@@ -1,0 +1,25 @@
+//! The HTTP port of a node that cannot start yet, such as one that waits to be rebuilt.
+//!
+//! It is alive, so that an orchestrator leaves it running, and every other request is answered with the reason.
+
+use std::io;
+
+use axum::http::StatusCode;
+use axum::routing::get;
+use axum::{Json, Router};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::Readiness;
+
+/// Answers `/healthz` with 200 and everything else with 503 and the current reason, until the future is dropped.
+///
+/// # Errors
+/// The listener is not usable.
+pub async fn serve_unavailable(listener: TcpListener, reason: watch::Receiver<String>) -> io::Result<()> {
+    let unavailable = move || {
+        let readiness = Readiness::unless(vec![reason.borrow().clone()]);
+        async move { (StatusCode::SERVICE_UNAVAILABLE, Json(readiness)) }
+    };
+    axum::serve(listener, Router::new().route("/healthz", get(async || "ok\n")).fallback(unavailable)).await
+}

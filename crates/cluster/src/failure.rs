@@ -1,0 +1,80 @@
+//! Why a node cannot go on, and how a node that cannot trust its storage asks to be rebuilt.
+
+use std::sync::Arc;
+
+use zwerm_control::{LevelError, RebuildError, RebuildRequest, request_rebuild};
+use zwerm_peers::proto::Introduction;
+use zwerm_peers::{Dial, Peers};
+use zwerm_raft::{Fault, FaultKind, NodeId};
+
+use crate::cluster::Cluster;
+use crate::config::Config;
+
+/// Why a node stops by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// Its storage has failed. The kind is never [`FaultKind::Unreadable`].
+    Storage(Fault),
+    /// The cluster has agreed to rebuild it. It must set its data aside, and start empty under this ID.
+    Rebuild(NodeId),
+    /// The cluster has a feature level that its program does not support.
+    Level(LevelError),
+    /// A Raft group has stopped for a reason that only the log shows.
+    GroupStopped,
+}
+
+impl Cluster {
+    /// Resolves when this node cannot take part any more. What it has acknowledged is safe with the other nodes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn failed(&self) -> Failure {
+        tokio::select! {
+            biased;
+            fault = self.health.wait_for(Fault::is_fatal) => Failure::Storage(fault),
+            successor = self.rebuild.admitted() => Failure::Rebuild(successor),
+            () = self.broken.cancelled() => match (self.ceiling.refusal(), self.health.fault()) {
+                (Some(error), _) => Failure::Level(error),
+                // A group could not do without what is unreadable.
+                (None, Some(fault)) if !fault.is_fatal() => Failure::Storage(Fault { kind: FaultKind::Untrusted, ..fault }),
+                (None, Some(fault)) => Failure::Storage(fault),
+                (None, None) => Failure::GroupStopped,
+            },
+        }
+    }
+}
+
+/// Asks the cluster of a damaged node, which is not running, for permission to rebuild it.
+#[derive(Debug)]
+pub struct RebuildClient {
+    peers: Peers,
+    request: RebuildRequest,
+}
+
+impl RebuildClient {
+    /// `config` is that of the successor, with its new ID. The old ID and the cluster are given if they are still known.
+    #[must_use]
+    pub fn new(config: &Config, predecessor: Option<NodeId>, cluster_id: Option<String>, dial: Arc<dyn Dial>) -> Self {
+        let successor = Introduction {
+            id: config.id,
+            name: config.name.clone(),
+            cluster_addr: config.cluster_addr.clone(),
+            mqtt_addr: config.mqtt_addr.clone(),
+            http_addr: config.http_addr.clone(),
+            oldest_level: config.levels.oldest,
+            newest_level: config.levels.newest,
+            ..Introduction::default()
+        };
+        let peers = Peers::new((config.id, config.levels.newest), Arc::default(), dial);
+        Self { peers, request: RebuildRequest { successor, predecessor, cluster_id, peers: config.peers.clone() } }
+    }
+
+    /// Asks once. Returns the ID of the cluster that has admitted the successor; only then may the old data be discarded.
+    ///
+    /// # Errors
+    /// See [`RebuildError`].
+    pub async fn ask(&self) -> Result<String, RebuildError> {
+        // Boxed, so that the callers' crates do not compile all of it again.
+        Box::pin(request_rebuild(&self.peers, &self.request)).await
+    }
+}

@@ -1,0 +1,171 @@
+//! How a node with damaged storage gets permission to discard it, and to come back empty under a new ID.
+//!
+//! The request is a join of the successor, which the control group commits only while every group of the damaged node has a
+//! healthy majority without it (`Control::join` in `zwerm-machine`). The old ID is retired in the same command. Until then
+//! the node changes nothing on its disk.
+//!
+//! * A node that only cannot read some values keeps voting and serving, and asks from inside the cluster
+//!   ([`Rebuild::run`]). Stopping it first would turn latent damage, which is typically found while another node is being
+//!   rebuilt from it, into a lost quorum.
+//! * A node that cannot trust its storage does not start its groups, and asks from outside ([`request_rebuild`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use zwerm_machine::Control;
+use zwerm_machine::level::STORAGE_FAULTS;
+use zwerm_peers::Peers;
+use zwerm_peers::proto::{Introduction, JoinRequest};
+use zwerm_raft::{Health, NodeId};
+
+use crate::admission::Admission;
+use crate::card::Card;
+use crate::here::Here;
+use crate::joining::VERSION;
+
+/// The interval between two requests.
+const RETRY: Duration = Duration::from_millis(500);
+/// The refusals after which a rebuild is not expected soon. The first ones only wait for the control group to hear of the damage.
+const EARLY_REFUSALS: u32 = 6;
+
+/// Why a node that could not be rebuilt is still waiting.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RebuildError {
+    /// There is nobody to ask.
+    #[error("this node has no peers that it could be rebuilt from")]
+    NoPeers,
+    /// Asking again may help.
+    #[error("{0}")]
+    NotYet(String),
+}
+
+fn level_too_low(level: u32) -> String {
+    format!(
+        "automatic rebuilds need feature level {STORAGE_FAULTS}, and the cluster is at level {level}; finish the upgrade, or \
+         move this node's data directory away while all other nodes are up"
+    )
+}
+
+/// A damaged node that is not running, and the node that it wants to become.
+#[derive(Debug, Clone)]
+pub struct RebuildRequest {
+    /// The new ID, with the name, the addresses and the levels of the node.
+    pub successor: Introduction,
+    /// The old ID, if it can still be read.
+    pub predecessor: Option<NodeId>,
+    /// The cluster of the node, if that can still be read.
+    pub cluster_id: Option<String>,
+    /// The addresses of the nodes to ask.
+    pub peers: Vec<String>,
+}
+
+/// Asks the peers once whether a node that is not running may be rebuilt. Returns the ID of the cluster that has admitted the
+/// successor.
+///
+/// # Errors
+/// See [`RebuildError`].
+pub async fn request_rebuild(peers: &Peers, request: &RebuildRequest) -> Result<String, RebuildError> {
+    let RebuildRequest { successor, predecessor, cluster_id, peers: addresses } = request;
+    let others: Vec<&String> = addresses.iter().filter(|address| **address != successor.cluster_addr).collect();
+    if others.is_empty() {
+        return Err(RebuildError::NoPeers);
+    }
+    // It must not be taken for an empty node that is ready to form a cluster, so it gives no ID.
+    let greeting = Introduction { name: successor.name.clone(), ..Introduction::default() };
+    let mut answers: futures::stream::FuturesUnordered<_> =
+        others.into_iter().map(|address| peers.hello(address, greeting.clone())).collect();
+    let mut reason = "no other node of its cluster answers; start the other nodes".to_owned();
+    while let Some(answer) = futures::StreamExt::next(&mut answers).await {
+        let is_ours = |member: &Introduction| {
+            !member.cluster_id.is_empty() && cluster_id.as_ref().is_none_or(|own| *own == member.cluster_id)
+        };
+        let Some(member) = answer.ok().filter(is_ours) else { continue };
+        if member.level < STORAGE_FAULTS {
+            reason = level_too_low(member.level);
+            continue;
+        }
+        peers.learn(member.id, member.incarnation, &member.cluster_addr);
+        match peers.join(member.id, join_request(successor.clone(), predecessor.unwrap_or_default())).await {
+            Ok(reply) if reply.formation.is_some() => return Ok(member.cluster_id),
+            Ok(reply) => reason = reply.refused,
+            Err(error) => reason = format!("node {} did not answer: {error}", member.name),
+        }
+    }
+    Err(RebuildError::NotYet(reason))
+}
+
+fn join_request(successor: Introduction, predecessor: NodeId) -> JoinRequest {
+    JoinRequest { node: Some(successor), version: VERSION, forwarded: false, rebuild: true, predecessor }
+}
+
+/// The rebuild of this node while it is running.
+#[derive(Debug)]
+pub struct Rebuild {
+    here: Here,
+    card: Arc<Card>,
+    admission: Arc<Admission>,
+    health: Health,
+    blocked: Mutex<Option<String>>,
+}
+
+impl Rebuild {
+    /// Acts on the faults that are reported to `health`.
+    #[must_use]
+    pub fn new(here: Here, card: Arc<Card>, admission: Arc<Admission>, health: Health) -> Self {
+        Self { here, card, admission, health, blocked: Mutex::default() }
+    }
+
+    /// Why the cluster keeps refusing to rebuild this node, if it does.
+    #[must_use]
+    pub fn blocked(&self) -> Option<String> {
+        self.blocked.lock().clone()
+    }
+
+    /// Waits for unreadable data, and then asks for a rebuild until it is granted.
+    pub async fn run(&self) {
+        self.health.wait_for(|fault| !fault.is_fatal()).await;
+        self.here.own.set_damaged();
+        tracing::warn!("this node gives up leadership, reads from other replicas, and asks the cluster to rebuild it");
+        let id = rand::random::<NodeId>().max(1);
+        for refusals in 0_u32.. {
+            let Err(reason) = self.ask(id).await else { return };
+            if refusals >= EARLY_REFUSALS && self.blocked.lock().replace(reason.clone()).as_ref() != Some(&reason) {
+                tracing::error!(reason, "this node cannot be rebuilt yet; it keeps its data, serves on and asks again");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn ask(&self, id: NodeId) -> Result<(), String> {
+        let own = self.card.introduction();
+        if own.level < STORAGE_FAULTS {
+            return Err(level_too_low(own.level));
+        }
+        let successor = Introduction { id, incarnation: 0, draining: false, damaged: false, ..own };
+        let reply = self.admission.join(join_request(successor, self.here.own.id)).await;
+        reply.formation.map(drop).ok_or(reply.refused)
+    }
+
+    /// Waits until the control group has admitted a successor for this node, and returns its ID. This goes by the replicated
+    /// state, so it also holds if the answer was lost or the node has restarted since it asked.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn admitted(&self) -> NodeId {
+        let mut changes = self.here.control.arranged();
+        loop {
+            if let Some(successor) = admitted_successor(&self.here.control.state(), self.here.own.id) {
+                return successor;
+            }
+            // The sender is part of `self`, so the channel stays open.
+            changes.changed().await.unwrap_or_default();
+        }
+    }
+}
+
+/// The ID that a damaged node is to continue under.
+pub(crate) fn admitted_successor(control: &Control, id: NodeId) -> Option<NodeId> {
+    let successor = control.successor_of(id).filter(|successor| successor.incarnation == 0)?;
+    control.node(id).is_some_and(|node| node.damaged).then_some(successor.id)
+}

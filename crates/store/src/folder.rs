@@ -1,0 +1,91 @@
+//! Opens the stores in a directory of the file system.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::journal::open_file;
+use crate::sled_engine::DATA_FILE;
+use crate::stores::refuse_orphaned_journals;
+use crate::{
+    Ballast, Engine, Files, JournalConfig, Owner, SegmentFolder, SledEngine, StoreError, Stores, SyncMode,
+    WatermarkFile,
+};
+
+/// The folder of the database in a node's data directory.
+pub const DATABASE_FOLDER: &str = "db";
+/// The watermark in a node's data directory. It is outside the database, so that it notices when all of that is lost.
+pub const WATERMARK_FILE: &str = "watermark";
+
+/// The journals in the folder of the database.
+const LOG_FOLDER: &str = "log";
+const CHUNKS_FOLDER: &str = "snapshots";
+const QUEUES_FOLDER: &str = "queues";
+
+/// How a node opens the stores in its data directory.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeStorage {
+    /// The node that is starting.
+    pub owner: Owner,
+    /// The size of the database's page cache.
+    pub cache_bytes: u64,
+    /// The settings of the journals. The mark is used for new ones, and must be random.
+    pub journals: JournalConfig,
+}
+
+impl Stores {
+    /// Opens the database in a folder, or creates it there, without a watermark. `mark` must be random, and `may_move` is
+    /// asked of the database. See [`SledEngine::open`] and [`open`](Self::open).
+    ///
+    /// # Errors
+    /// As these.
+    pub fn open_folder(
+        folder: &Path,
+        cache_bytes: u64,
+        mode: SyncMode,
+        mark: u64,
+        may_move: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
+    ) -> Result<Self, StoreError> {
+        open_with(folder, cache_bytes, JournalConfig::new(mark, mode), journals(folder, None)?, may_move)
+    }
+
+    /// Opens the stores of a node and checks them against its watermark. Writes that find the volume full release the
+    /// [`Ballast`].
+    ///
+    /// # Errors
+    /// As [`open_folder`](Self::open_folder). [`StoreError::Damaged`] also if synced data is missing.
+    pub fn open_node(
+        data_dir: &Path,
+        NodeStorage { owner, cache_bytes, journals: config }: NodeStorage,
+        may_move: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
+    ) -> Result<Self, StoreError> {
+        let folder = data_dir.join(DATABASE_FOLDER);
+        let file = open_file(&data_dir.join(WATERMARK_FILE)).map_err(StoreError::io("open the watermark"))?;
+        let watermark = Some(WatermarkFile { file, owner });
+        let files = Files { watermark, ..journals(&folder, Some(&Ballast::of(data_dir)))? };
+        open_with(&folder, cache_bytes, config, files, may_move)
+    }
+}
+
+fn journals(folder: &Path, ballast: Option<&Ballast>) -> Result<Files, StoreError> {
+    let open = |name| {
+        SegmentFolder::open(&folder.join(name)).map(|journal| Arc::new(journal.with_ballast(ballast.cloned())))
+    };
+    let (log, chunks, queues) = (open(LOG_FOLDER)?, open(CHUNKS_FOLDER)?, open(QUEUES_FOLDER)?);
+    Ok(Files { log, chunks, queues, watermark: None })
+}
+
+fn open_with(
+    folder: &Path,
+    cache_bytes: u64,
+    config: JournalConfig,
+    files: Files,
+    may_move: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
+) -> Result<Stores, StoreError> {
+    // sled would create a new database in place of the missing one.
+    if !folder.join(DATA_FILE).exists() {
+        refuse_orphaned_journals(&files)?;
+    }
+    let database = SledEngine::open(folder, cache_bytes, config.mode)?;
+    let may_move = may_move(&database)?;
+    Stores::open(Arc::new(database), files, config, may_move)
+}
