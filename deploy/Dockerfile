@@ -1,7 +1,7 @@
 # The zwerm image: built with BuildKit from the repository's top folder by
-#   docker build -f deploy/Dockerfile -t zwerm:0.1.0 .
+#   docker build -f deploy/Dockerfile -t zwerm:0.3.0 .
 # and for two kinds of processors by
-#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.1.0 --push .
+#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.3.0 --push .
 # Build and run use the same Debian release, so the C library fits.
 
 # The compiler runs as what it is, also where it compiles for another processor.

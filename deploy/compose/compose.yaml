@@ -4,7 +4,7 @@
 # MQTT on 1883, 1884, 1885; health, metrics and status on 8080, 8081, 8082.
 
 x-node: &node
-  image: zwerm:0.1.0
+  image: zwerm:0.3.0
   build:
     context: ../..
     dockerfile: deploy/Dockerfile
