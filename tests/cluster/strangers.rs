@@ -77,7 +77,7 @@ impl Target {
             ("Hello", peers.hello(&self.address, Introduction::default()).await.map(drop)),
             ("Form", peers.form(node, Formation::default()).await.map(drop)),
             ("Join", peers.join(node, JoinRequest::default()).await.map(drop)),
-            ("Raft", peers.raft(node, (0, 0), Vec::new().into()).await.map(drop)),
+            ("Raft", peers.raft(node, Default::default()).await.map(drop)),
             ("Lease", peers.lease(node, stream()).await.map(drop)),
             ("Propose", peers.propose(node, ProposeRequest::default(), DEADLINE).await.map(drop)),
             ("Batches", peers.propose_batch(node, (1, Vec::new().into()), DEADLINE).await.map(drop)),

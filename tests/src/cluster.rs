@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{Certificates, DEADLINE, Node, PortBlock};
+use crate::{Certificates, DEADLINE, Node, PortBlock, send_signal};
 
 /// Lines of each node's log that a failed test shows.
 const TAIL: usize = 40;
@@ -127,17 +128,33 @@ impl Cluster {
     /// # Errors
     /// When one does not, or has.
     pub async fn finish(mut self) -> Result<()> {
-        for number in 1..=self.nodes.len() {
-            let node = self.node_mut(number);
-            if node.is_started() {
-                let status = node.terminate(DEADLINE).await?;
-                ensure!(status.success(), "node {number} ended with {status} after SIGTERM");
-            }
+        self.terminate_all().await?;
+        for (node, number) in self.nodes.iter().zip(1..) {
             let log = std::fs::read_to_string(node.log_path()).context("reading the log")?;
             let panic = log.lines().find(|line| line.contains("panicked at"));
             ensure!(panic.is_none(), "node {number}: {}", panic.unwrap_or_default());
         }
         self.finished = true;
+        Ok(())
+    }
+
+    /// The same for a test in which nodes have recovered from panics.
+    ///
+    /// # Errors
+    /// When a node does not stop with exit code 0.
+    pub async fn finish_despite_panics(mut self) -> Result<()> {
+        self.terminate_all().await?;
+        self.finished = true;
+        Ok(())
+    }
+
+    /// Signals all nodes before it waits for any, so that none waits for the others to regain their quorum.
+    async fn terminate_all(&mut self) -> Result<()> {
+        self.nodes.iter().filter_map(Node::pid).try_for_each(|pid| send_signal(pid, Signal::TERM))?;
+        for (node, number) in self.nodes.iter_mut().zip(1..).filter(|(node, _)| node.is_started()) {
+            let status = node.ended(2 * DEADLINE).await?;
+            ensure!(status.success(), "node {number} ended with {status} after SIGTERM");
+        }
         Ok(())
     }
 }

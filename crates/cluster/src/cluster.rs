@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{
-    AccessError, Ceiling, ChangeAccess, ControlView, Forming, Groups, Here, Lease, LeaveError,
-    Ledger, Membership, Rebuild, ReplicasError, RouteClient, Tasks, can_take_over, change_access, hand_over,
+    AccessError, Ceiling, ChangeAccess, ControlView, Forming, Groups, Here, Lease, LeaveError, Ledger,
+    Membership, Rebuild, ReplicasError, RouteClient, Tasks, can_take_over, change_access, hand_over,
     set_replicas, spared, take_out, until_next,
 };
 use zwerm_lanes::{Doubts, Inbound, InboundState, Lanes};

@@ -54,7 +54,12 @@ pub struct RebuildClient {
 impl RebuildClient {
     /// `config` is that of the successor, with its new ID. The old ID and the cluster are given if they are still known.
     #[must_use]
-    pub fn new(config: &Config, predecessor: Option<NodeId>, cluster_id: Option<String>, dial: Arc<dyn Dial>) -> Self {
+    pub fn new(
+        config: &Config,
+        predecessor: Option<NodeId>,
+        cluster_id: Option<String>,
+        dial: Arc<dyn Dial>,
+    ) -> Self {
         let successor = Introduction {
             id: config.id,
             name: config.name.clone(),
@@ -66,7 +71,10 @@ impl RebuildClient {
             ..Introduction::default()
         };
         let peers = Peers::new((config.id, config.levels.newest), Arc::default(), dial);
-        Self { peers, request: RebuildRequest { successor, predecessor, cluster_id, peers: config.peers.clone() } }
+        Self {
+            peers,
+            request: RebuildRequest { successor, predecessor, cluster_id, peers: config.peers.clone() },
+        }
     }
 
     /// Asks once. Returns the ID of the cluster that has admitted the successor; only then may the old data be discarded.

@@ -26,8 +26,9 @@ pub use scrub::{Scrub, ScrubConfig, ScrubProgress};
 pub use status::{ClusterStatus, Formed};
 
 pub use zwerm_control::{
-    AccessError, ChangeAccess, ControlView, Here, Lease, LeaseConfig, LeaveError, LevelError,
-    LevelTooLow, RebuildError, ReplicasError, RouteClient, RoutePermit, Routed, Tasks, WallClock, load as load_formation, log_may_move,
+    AccessError, ChangeAccess, ControlView, Here, Lease, LeaseConfig, LeaveError, LevelError, LevelTooLow,
+    RebuildError, ReplicasError, RouteClient, RoutePermit, Routed, Tasks, WallClock, load as load_formation,
+    log_may_move,
 };
 pub use zwerm_lanes::{self as forward, Lanes, receipt};
 pub use zwerm_machine::Access;

@@ -114,14 +114,17 @@ impl Scrub {
             if self.config.interval.is_zero() {
                 self.requested.notified().await;
             } else {
-                tokio::time::timeout(self.config.interval, self.requested.notified()).await.unwrap_or_default();
+                tokio::time::timeout(self.config.interval, self.requested.notified())
+                    .await
+                    .unwrap_or_default();
             }
         }
     }
 
     fn are_replicas_open(&self) -> bool {
         let control = self.here.control.state();
-        let mut own = control.placement().iter().filter(|placement| placement.voters.contains(&self.here.own.id));
+        let mut own =
+            control.placement().iter().filter(|placement| placement.voters.contains(&self.here.own.id));
         control.is_formed() && own.all(|placement| self.replicas.get(placement.shard).is_some())
     }
 
@@ -130,7 +133,13 @@ impl Scrub {
         let messages_total = replicas.values().map(|view| view.state().named_messages()).sum();
         {
             let mut progress = self.progress.lock();
-            *progress = ScrubProgress { started: progress.started + 1, bytes: 0, messages: 0, messages_total, ..*progress };
+            *progress = ScrubProgress {
+                started: progress.started + 1,
+                bytes: 0,
+                messages: 0,
+                messages_total,
+                ..*progress
+            };
         }
         #[cfg(feature = "sabotage")]
         let skips = zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Scrub);
@@ -183,7 +192,10 @@ impl Scrub {
             while !self.auditor.confirm(shard, view, &page.missed).await {
                 attempts += 1;
                 if attempts == CONFIRM_ATTEMPTS {
-                    tracing::warn!(shard, "the scrub skips a shard that has no leader, or whose replica lags here");
+                    tracing::warn!(
+                        shard,
+                        "the scrub skips a shard that has no leader, or whose replica lags here"
+                    );
                     return;
                 }
             }

@@ -86,7 +86,12 @@ impl Peer for Service {
         let progress = Some(rollbacks.progress_for(request.get_ref().id));
         let removed = admission.was_removed(request.get_ref());
         forming.meet(request.into_inner());
-        Ok(Response::new(Introduction { removed, progress, known: forming.members_met(), ..card.introduction() }))
+        Ok(Response::new(Introduction {
+            removed,
+            progress,
+            known: forming.members_met(),
+            ..card.introduction()
+        }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
@@ -160,7 +165,10 @@ impl Peer for Service {
             let groups = Arc::clone(&groups);
             async move {
                 let reply = groups.propose(ProposeRequest { group, command: payload, barrier: false }).await;
-                reply_to(id, reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string()))
+                reply_to(
+                    id,
+                    reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string()),
+                )
             }
         }))
     }

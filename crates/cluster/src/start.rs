@@ -10,8 +10,9 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{
     Addresses, Admission, Barrier, Card, Ceiling, Clock, ControlReplica, ControlView, Forming, Granted,
     Groups, Heartbeat, Here, Known, Lease, Ledger, Membership, Opening, Overseer, Publisher, RaftCalls,
-    Rebuild, Reports, RollbackDetector, RouteClient, Settled, Tasks, Volume, Wanted, await_departure, check, keep_level, load,
-    rise_again, run_barrier, tend_members, until_next, yield_while_damaged, yield_while_draining,
+    Rebuild, Reports, RollbackDetector, RouteClient, Settled, Tasks, Volume, Wanted, await_departure, check,
+    keep_level, load, rise_again, run_barrier, tend_members, until_next, yield_while_damaged,
+    yield_while_draining,
 };
 use zwerm_lanes::{Doubts, Inbound, InboundState, Lanes, Settling};
 use zwerm_machine::Control;
@@ -159,7 +160,11 @@ struct Clients {
 }
 
 impl Ground {
-    async fn lay(config: &Config, (stores, health): (Stores, Health), dial: Arc<dyn Dial>) -> Result<Self, StartError> {
+    async fn lay(
+        config: &Config,
+        (stores, health): (Stores, Health),
+        dial: Arc<dyn Dial>,
+    ) -> Result<Self, StartError> {
         let own = Arc::new(Own::new(config.id, config.name.clone(), config.start));
         let clock = Arc::new(Clock::new(Arc::clone(&config.clock)));
         let here = Here { own, control: Arc::<ControlView>::default(), clock };
@@ -168,7 +173,8 @@ impl Ground {
         let first_heartbeat = until_next(config.raft.heartbeat, (config.clock)());
         let raft = RaftConfig { first_heartbeat, health: health.clone(), ..config.raft.clone() };
         let rollbacks = Arc::new(RollbackDetector::new(Arc::clone(&stores.log), health.clone()));
-        let network = Arc::new(RaftCalls::new(peers.clone(), Arc::clone(&here.control), Arc::clone(&rollbacks)));
+        let network =
+            Arc::new(RaftCalls::new(peers.clone(), Arc::clone(&here.control), Arc::clone(&rollbacks)));
         let host = Host::start(config.id, raft, stores.clone(), network).await?;
         let (disk_work, unwritten) = (config.raft.disk_work.clone(), config.unwritten);
         let volume = Volume { engine: stores.state, disk_work, unwritten };
@@ -216,8 +222,14 @@ impl Ground {
         let others = (peers.clone(), Arc::clone(&self.rollbacks));
         let forming = Arc::new(Forming::new(here.clone(), member, others, ceiling.clone(), wanted));
         let (member, led) = (Arc::clone(membership), Arc::clone(groups));
-        let admission = Arc::new(Admission::new(here.clone(), member, led, peers.clone(), Arc::clone(&forming)));
-        let rebuild = Arc::new(Rebuild::new(here.clone(), Arc::clone(&card), Arc::clone(&admission), self.health.clone()));
+        let admission =
+            Arc::new(Admission::new(here.clone(), member, led, peers.clone(), Arc::clone(&forming)));
+        let rebuild = Arc::new(Rebuild::new(
+            here.clone(),
+            Arc::clone(&card),
+            Arc::clone(&admission),
+            self.health.clone(),
+        ));
         let (led, reported) = (Arc::clone(groups), Arc::clone(reports));
         let overseer =
             Arc::new(Overseer::new(here.clone(), Arc::clone(membership), led, reported, config.lease));
@@ -387,7 +399,8 @@ impl Ground {
         let batches = Batches::new(own(), asked(), lines(), Arc::clone(takeovers), tasks.clone());
         let opening = Opening::new(own(), Arc::clone(groups), tasks.clone(), broken.clone());
         let timing = (config.raft.heartbeat, config.lease.interval);
-        let duties = Duties::new(here.clone(), (asked(), Arc::clone(&clients.auditor)), outbox, tasks.clone(), timing);
+        let duties =
+            Duties::new(here.clone(), (asked(), Arc::clone(&clients.auditor)), outbox, tasks.clone(), timing);
         let ceiling = members.ceiling.clone();
         let opener = Opener::new(opening.clone(), volume.clone(), ceiling, lines(), duties);
         let disk = (Arc::clone(groups), volume.clone());

@@ -124,11 +124,14 @@ impl ClusterStatus {
             reasons.push("this node is verifying its storage".to_owned());
         }
         // A damaged node that cannot be rebuilt serves on: the cluster needs it.
-        if let Some(fault) = self.fault.as_ref().filter(|fault| fault.is_fatal() || self.rebuild_blocked.is_none()) {
+        if let Some(fault) =
+            self.fault.as_ref().filter(|fault| fault.is_fatal() || self.rebuild_blocked.is_none())
+        {
             reasons.push(format!("this node has a storage fault: {}", fault.cause));
         }
         if self.is_catching_up {
-            reasons.push("this node is still receiving its replicas; do not stop another node yet".to_owned());
+            reasons
+                .push("this node is still receiving its replicas; do not stop another node yet".to_owned());
         }
         let unavailable = self.margins.standing_still;
         if unavailable > self.shards / 2 {

@@ -60,7 +60,9 @@ impl Admission {
     /// Answers a node that asks to become a member; hands it on to the leader of the control group, once.
     pub async fn join(&self, request: JoinRequest) -> JoinReply {
         let JoinRequest { version, forwarded, rebuild, predecessor, .. } = request;
-        let Some(node) = request.node.clone() else { return refused("the request does not say for whom it is") };
+        let Some(node) = request.node.clone() else {
+            return refused("the request does not say for whom it is");
+        };
         let Some(formation) = self.membership.formation() else {
             return later("this node has no cluster yet");
         };
@@ -149,7 +151,9 @@ impl Admission {
             Refusal::Removed => {
                 refused("a node with this id was removed; start it with an empty data directory")
             }
-            Refusal::NodeUp => later(format!("a node named {name:?} is still up, and has not reported any damage")),
+            Refusal::NodeUp => {
+                later(format!("a node named {name:?} is still up, and has not reported any damage"))
+            }
             Refusal::NoHealthyMajority => later(NO_MAJORITY),
             Refusal::Rebuilding => later("another node is being rebuilt"),
             Refusal::Level => later("the feature level of the cluster is rising"),

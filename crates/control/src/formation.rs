@@ -106,7 +106,20 @@ impl Forming {
     ) -> Self {
         let (met, forming, foreign) = (Acquaintances::default(), Mutex::default(), Mutex::default());
         let (departed, greeted) = (CancellationToken::new(), CancellationToken::new());
-        Self { here, card, membership, peers, ceiling, wanted, met, forming, foreign, departed, rollbacks, greeted }
+        Self {
+            here,
+            card,
+            membership,
+            peers,
+            ceiling,
+            wanted,
+            met,
+            forming,
+            foreign,
+            departed,
+            rollbacks,
+            greeted,
+        }
     }
 
     /// Waits until the peers have had their chance to say that this node was rolled back, which must come before its first vote.

@@ -54,7 +54,8 @@ pub async fn yield_while_damaged(here: &Here, groups: &Groups, health: &Health) 
     for round in 1_u32.. {
         let transfers = groups.open().into_iter().map(|group| {
             let is_copying = group.id() != CONTROL && !group.watch().borrow().learners.is_empty();
-            let heir = if is_copying && round.is_multiple_of(DAMAGED_TURN) { Heir::Fit } else { Heir::Healthy };
+            let heir =
+                if is_copying && round.is_multiple_of(DAMAGED_TURN) { Heir::Fit } else { Heir::Healthy };
             transfer(&here.control, group, heir)
         });
         futures::future::join_all(transfers).await;

@@ -93,7 +93,8 @@ pub async fn await_departure(here: &Here, groups: &Groups) -> bool {
         let control = here.control.state();
         let own = here.own.id;
         // A node that is rebuilt leaves too, but its process goes on.
-        let leaves = control.node(own).is_some_and(|node| node.leaving) && admitted_successor(&control, own).is_none();
+        let leaves =
+            control.node(own).is_some_and(|node| node.leaving) && admitted_successor(&control, own).is_none();
         let holds = control.holds(own) || status.borrow_and_update().voters.contains(&own);
         if control.is_removed(own) || (leaves && !holds) {
             tracing::info!("this node holds nothing any more and is no member of its cluster: it ends");

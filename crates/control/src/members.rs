@@ -244,7 +244,7 @@ mod tests {
     }
 
     fn join(control: &mut Control, id: NodeId) {
-        apply(control, Command::Join(Join { node: Some(node(id)) }));
+        apply(control, Command::Join(Join { node: Some(node(id)), ..Join::default() }));
         apply(control, Command::NodeUp(NodeUp { node: Some(node(id)) }));
     }
 
@@ -349,7 +349,7 @@ mod tests {
         apply(&mut control, Command::SetReplicas(SetReplicas { replicas: 5 }));
         settle(&mut control);
         let both = Node { newest_level: 2, ..node(6) };
-        apply(&mut control, Command::Join(Join { node: Some(both.clone()) }));
+        apply(&mut control, Command::Join(Join { node: Some(both.clone()), ..Join::default() }));
         apply(&mut control, Command::NodeUp(NodeUp { node: Some(both) }));
         settle(&mut control);
         assert!(is_balanced(&control));

@@ -146,13 +146,15 @@ impl Overseer {
         }
         // Who is no member, or is taken for dead for ever, has nothing to report.
         let control = self.here.control.state();
-        let known = control.node(id).filter(|_| !control.is_given_up(id)).cloned()?;
+        // A node that is about to be rebuilt keeps its lease while it drains.
+        let is_retired = control.is_given_up(id);
+        let known = control.node(id).filter(|node| !is_retired || node.up).cloned()?;
         if said(introduction.newest_level) < control.level() {
             return None;
         }
         let fresh = Node { up: true, leaving: known.leaving, ..node_of(&introduction) };
         let is_current = Node { since_ms: 0, ..known.clone() } == fresh;
-        if !is_current {
+        if !is_current && !is_retired {
             // An incarnation that was declared down stays down: the node will rise as a newer one.
             if known.incarnation == incarnation && !known.up {
                 return None;

@@ -48,7 +48,8 @@ impl Network for RaftCalls {
     ) -> BoxFuture<'_, Result<Bytes, NetworkError>> {
         let placement = version_of(&self.control.state(), group);
         Box::pin(async move {
-            let untrusted = || NetworkError::Unreachable("the storage of one of the two nodes is not trusted".to_owned());
+            let untrusted =
+                || NetworkError::Unreachable("the storage of one of the two nodes is not trusted".to_owned());
             if !self.rollbacks.is_trusted() {
                 return Err(untrusted());
             }

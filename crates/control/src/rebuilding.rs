@@ -67,7 +67,8 @@ pub struct RebuildRequest {
 /// See [`RebuildError`].
 pub async fn request_rebuild(peers: &Peers, request: &RebuildRequest) -> Result<String, RebuildError> {
     let RebuildRequest { successor, predecessor, cluster_id, peers: addresses } = request;
-    let others: Vec<&String> = addresses.iter().filter(|address| **address != successor.cluster_addr).collect();
+    let others: Vec<&String> =
+        addresses.iter().filter(|address| **address != successor.cluster_addr).collect();
     if others.is_empty() {
         return Err(RebuildError::NoPeers);
     }
@@ -126,12 +127,19 @@ impl Rebuild {
     pub async fn run(&self) {
         self.health.wait_for(|fault| !fault.is_fatal()).await;
         self.here.own.set_damaged();
-        tracing::warn!("this node gives up leadership, reads from other replicas, and asks the cluster to rebuild it");
+        tracing::warn!(
+            "this node gives up leadership, reads from other replicas, and asks the cluster to rebuild it"
+        );
         let id = rand::random::<NodeId>().max(1);
         for refusals in 0_u32.. {
             let Err(reason) = self.ask(id).await else { return };
-            if refusals >= EARLY_REFUSALS && self.blocked.lock().replace(reason.clone()).as_ref() != Some(&reason) {
-                tracing::error!(reason, "this node cannot be rebuilt yet; it keeps its data, serves on and asks again");
+            if refusals >= EARLY_REFUSALS
+                && self.blocked.lock().replace(reason.clone()).as_ref() != Some(&reason)
+            {
+                tracing::error!(
+                    reason,
+                    "this node cannot be rebuilt yet; it keeps its data, serves on and asks again"
+                );
             }
             tokio::time::sleep(RETRY).await;
         }

@@ -16,5 +16,7 @@ pub fn shards_short_of(control: &Control, own: NodeId) -> usize {
     let members = control.nodes().filter(|node| !node.leaving && (node.up || control.holds(node.id))).count();
     let wanted = members.min(usize::try_from(control.replicas()).unwrap_or(usize::MAX));
     let elsewhere = control.placement().iter().filter(|placement| !placement.voters.contains(&own));
-    elsewhere.filter(|placement| placement.voters.iter().filter(|id| !control.is_given_up(**id)).count() < wanted).count()
+    elsewhere
+        .filter(|placement| placement.voters.iter().filter(|id| !control.is_given_up(**id)).count() < wanted)
+        .count()
 }

@@ -44,7 +44,12 @@ impl RollbackDetector {
     #[must_use]
     pub fn progress_for(&self, peer: NodeId) -> SyncProgress {
         let (own, seen) = (self.log.position(), self.seen.lock().get(&peer).copied().unwrap_or_default());
-        SyncProgress { opened: own.opened, synced: own.synced, peer_opened: seen.opened, peer_synced: seen.synced }
+        SyncProgress {
+            opened: own.opened,
+            synced: own.synced,
+            peer_opened: seen.opened,
+            peer_synced: seen.synced,
+        }
     }
 
     /// Whether this node may take part in Raft at all.
@@ -63,7 +68,8 @@ impl RollbackDetector {
         let Some(SyncProgress { opened, synced, peer_opened, peer_synced }) = progress else {
             return self.is_trusted();
         };
-        let (own, reported) = (self.log.position(), SyncPosition { opened: peer_opened, synced: peer_synced });
+        let (own, reported) =
+            (self.log.position(), SyncPosition { opened: peer_opened, synced: peer_synced });
         let reached = if reported.opened == own.opened { own.synced } else { own.opened };
         if own.opened > 0 && reached < reported.synced {
             let cause = format!(

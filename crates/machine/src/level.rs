@@ -168,7 +168,9 @@ impl ControlCommand {
             Command::SetReplicas(_) => REPLICAS,
             Command::SetAccess(_) => ACCESS,
             Command::Join(join) if join.rebuild => STORAGE_FAULTS,
-            Command::NodeUp(up) if up.node.as_ref().is_some_and(|node| node.damaged || node.full) => STORAGE_FAULTS,
+            Command::NodeUp(up) if up.node.as_ref().is_some_and(|node| node.damaged || node.full) => {
+                STORAGE_FAULTS
+            }
             Command::NodeUp(_)
             | Command::NodeDown(_)
             | Command::Routes(_)

@@ -63,7 +63,9 @@ impl Control {
     /// than shrink.
     #[must_use]
     pub fn awaits_successor(&self) -> bool {
-        self.nodes().filter_map(|node| self.successor_of(node.id)).any(|successor| !successor.up && !successor.leaving)
+        self.nodes()
+            .filter_map(|node| self.successor_of(node.id))
+            .any(|successor| !successor.up && !successor.leaving)
     }
 }
 
@@ -114,7 +116,11 @@ mod tests {
         ] {
             let mut control = cluster(size, down, damaged);
             let before = control.digest();
-            assert_eq!(rebuild(&mut control, 1), expected, "{size} nodes, down {down:?}, damaged {damaged:?}");
+            assert_eq!(
+                rebuild(&mut control, 1),
+                expected,
+                "{size} nodes, down {down:?}, damaged {damaged:?}"
+            );
             assert_eq!(control.is_given_up(1), expected.is_ok());
             assert_eq!(control.digest() == before, expected.is_err());
         }

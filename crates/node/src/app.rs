@@ -65,7 +65,10 @@ pub struct Failed {
 
 impl Failed {
     fn of(cluster: &Cluster, failure: Failure, cluster_id: String) -> Self {
-        let cause = cluster.health.fault().map_or_else(|| "damage found before a restart".to_owned(), |fault| fault.cause);
+        let cause = cluster
+            .health
+            .fault()
+            .map_or_else(|| "damage found before a restart".to_owned(), |fault| fault.cause);
         let control = cluster.control.state();
         let others = control.nodes().filter(|node| node.name != cluster.own.name);
         Self { failure, cause, cluster_id, peers: others.map(|node| node.cluster_addr.clone()).collect() }

@@ -56,7 +56,10 @@ impl Damage {
             return None;
         }
         let parsed = fs::read_to_string(&path).ok().and_then(|text| toml::from_str(&text).ok());
-        Some(parsed.unwrap_or_else(|| Self { cause: format!("{} is unreadable", path.display()), ..Self::default() }))
+        Some(parsed.unwrap_or_else(|| Self {
+            cause: format!("{} is unreadable", path.display()),
+            ..Self::default()
+        }))
     }
 
     /// Writes the record durably.
@@ -105,7 +108,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Damage::read(dir.path()), None);
         let successor = Some(Successor::new(7, "c".into()));
-        let damage = Damage { cause: "a \"file\"".into(), diverged: false, peers: vec!["a:1".into()], successor };
+        let damage =
+            Damage { cause: "a \"file\"".into(), diverged: false, peers: vec!["a:1".into()], successor };
         damage.write(dir.path()).unwrap();
         assert_eq!(Damage::read(dir.path()), Some(damage));
         fs::write(dir.path().join(RECORD_FILE), [0xff]).unwrap();

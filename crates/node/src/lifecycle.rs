@@ -73,7 +73,11 @@ fn pending_damage(dir: &Path) -> anyhow::Result<Option<Damage>> {
     Ok(None)
 }
 
-async fn start(config: &Config, rebuilt: Option<&Damage>, shutdown: &CancellationToken) -> anyhow::Result<Option<Failed>> {
+async fn start(
+    config: &Config,
+    rebuilt: Option<&Damage>,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<Option<Failed>> {
     let mut config = config.clone();
     if let Some(Damage { successor: Some(successor), peers, cause, .. }) = rebuilt {
         become_successor(&config.node.data_dir, successor, cause)?;
@@ -132,7 +136,11 @@ async fn after_failure(dir: &Path, failed: Failed, shutdown: &CancellationToken)
         Failure::GroupStopped => bail!("a Raft group of this node has stopped; the log above says why"),
     }
     damage.write(dir).with_context(|| {
-        format!("storage is damaged ({}), and {} cannot be written; replace the disk", damage.cause, dir.display())
+        format!(
+            "storage is damaged ({}), and {} cannot be written; replace the disk",
+            damage.cause,
+            dir.display()
+        )
     })?;
     Ok(Next::Restart)
 }
@@ -165,5 +173,6 @@ fn damage_in(error: &anyhow::Error) -> Option<String> {
 pub(crate) fn restart(program: &Path) -> anyhow::Error {
     let mut arguments = std::env::args_os();
     let error = Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
-    anyhow::Error::new(error).context(format!("failed to restart {} after a storage fault; start it again", program.display()))
+    anyhow::Error::new(error)
+        .context(format!("failed to restart {} after a storage fault; start it again", program.display()))
 }

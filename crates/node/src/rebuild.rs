@@ -63,7 +63,9 @@ async fn keep_asking(client: &RebuildClient, cause: &str, shown: &watch::Sender<
             Err(RebuildError::NoPeers) => return None,
             Err(RebuildError::NotYet(reason)) => reason,
         };
-        let state = format!("storage is damaged: {cause}; this node keeps its data and waits to be rebuilt: {reason}");
+        let state = format!(
+            "storage is damaged: {cause}; this node keeps its data and waits to be rebuilt: {reason}"
+        );
         if shown.send_replace(state.clone()) != state {
             tracing::error!("{state}");
         }
@@ -72,7 +74,8 @@ async fn keep_asking(client: &RebuildClient, cause: &str, shown: &watch::Sender<
 }
 
 async fn answer_probes(config: &Config, reasons: watch::Receiver<String>) -> std::convert::Infallible {
-    let served = async { zwerm_admin::serve_unavailable(TcpListener::bind(config.http.bind).await?, reasons).await };
+    let served =
+        async { zwerm_admin::serve_unavailable(TcpListener::bind(config.http.bind).await?, reasons).await };
     if let Err(error) = served.await {
         tracing::warn!(%error, "failed to serve http.bind while waiting to be rebuilt");
     }

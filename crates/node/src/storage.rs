@@ -16,7 +16,11 @@ const CACHE_PART: u64 = 4;
 ///
 /// # Errors
 /// The chain contains [`StoreError::Damaged`] if the node must not take part with this data.
-pub(crate) async fn open(config: &Config, identity: &Identity, memory: Option<u64>) -> anyhow::Result<Stores> {
+pub(crate) async fn open(
+    config: &Config,
+    identity: &Identity,
+    memory: Option<u64>,
+) -> anyhow::Result<Stores> {
     let configured = config.storage.cache_size.0;
     let storage = NodeStorage {
         owner: Owner { node: identity.id, start: identity.incarnation },
@@ -41,5 +45,7 @@ fn check_cluster(stores: &Stores, expected: Option<&str>) -> Result<(), StoreErr
         Some(formation) => format!("belongs to cluster {}", formation.cluster_id),
         None => "is missing or empty".to_owned(),
     };
-    Err(StoreError::Damaged(format!("node.toml says that this node is in cluster {expected}, but its database {found}")))
+    Err(StoreError::Damaged(format!(
+        "node.toml says that this node is in cluster {expected}, but its database {found}"
+    )))
 }

@@ -30,8 +30,8 @@ use crate::proto::peer_client::PeerClient;
 use crate::proto::{
     BackupReply, BackupRequest, Beat, DeliverReply, DeliverRequest, FormReply, Formation, ForwardAck,
     ForwardBatch, Grant, Introduction, JoinReply, JoinRequest, KickReply, KickRequest, ProposeReply,
-    ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest,
-    SettleReply, SettleRequest,
+    ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch,
+    RetainedRequest, SettleReply, SettleRequest,
 };
 use crate::raft_link::{RaftLink, Rpc};
 use crate::severable::Severable;

@@ -38,7 +38,11 @@ mod tests {
             (7, 4, 10, true),
             (7, 4, 12, true),
         ] {
-            assert_eq!(contradicts(id(5, 10), leader(sender), id(term, index)), expected, "{sender} {term} {index}");
+            assert_eq!(
+                contradicts(id(5, 10), leader(sender), id(term, index)),
+                expected,
+                "{sender} {term} {index}"
+            );
         }
     }
 }

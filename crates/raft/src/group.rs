@@ -19,7 +19,9 @@ use tokio::time::Instant;
 use crate::consensus::{Command, Raft, Types};
 use crate::serve::Server;
 use crate::transfer::Transfer;
-use crate::{Config, GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, status, transfer_time};
+use crate::{
+    Config, GroupStatus, HandleError, MembersError, NodeId, ProposeError, Role, status, transfer_time,
+};
 
 /// Which Raft group: 0 is control, 1 + n is shard n.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -99,7 +99,8 @@ impl Health {
         match error {
             StoreError::Damaged(cause) => self.report(FaultKind::Untrusted, cause),
             StoreError::Io { action, source } => {
-                let kind = if error.is_out_of_space() { FaultKind::OutOfSpace } else { FaultKind::WriteFailed };
+                let kind =
+                    if error.is_out_of_space() { FaultKind::OutOfSpace } else { FaultKind::WriteFailed };
                 self.report(kind, format!("failed to {action}: {source}"));
             }
             _ => {}
@@ -123,7 +124,13 @@ impl Engine for Observed {
         self.engine.get(key).inspect_err(|error| self.health.read_failed(error))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize, reverse: bool) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        reverse: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.engine.scan(from, to, limit, reverse).inspect_err(|error| self.health.read_failed(error))
     }
 

@@ -230,7 +230,9 @@ impl Host {
             let log = LogStore::open((id.0, parts), logs, writer, cache, request)?;
             if let Some(purged) = log.purged().filter(|purged| !snapshots.reaches(*purged)) {
                 let index = purged.index;
-                let problem = format!("the log of group {id} begins after entry {index}, but no snapshot covers that entry");
+                let problem = format!(
+                    "the log of group {id} begins after entry {index}, but no snapshot covers that entry"
+                );
                 return Err(StoreError::Damaged(problem));
             }
             Ok((log, snapshots))

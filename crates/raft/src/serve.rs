@@ -78,7 +78,12 @@ struct Incoming {
 
 impl Server {
     /// Serves a group.
-    pub(crate) fn new(raft: Raft, group: GroupId, config: &Config, records: Option<records::Incoming>) -> Self {
+    pub(crate) fn new(
+        raft: Raft,
+        group: GroupId,
+        config: &Config,
+        records: Option<records::Incoming>,
+    ) -> Self {
         let arriving = tokio::sync::Mutex::new(Arriving { snapshot: None, records });
         let (health, timeout) = (config.health.clone(), config.snapshot_chunk_timeout);
         Self { raft, group, health, timeout, beat: Beat::new(), arriving }
@@ -138,7 +143,12 @@ impl Server {
         let Some(id) = ids.find(|id| contradicts(committed, vote.leader_id, *id)) else { return Ok(()) };
         let cause = format!(
             "group {} has committed entry {} of term {} on this node, but its leader {:016x} has entry {} of term {}",
-            self.group, committed.index, committed.leader_id.term, vote.leader_id.node_id, id.index, id.leader_id.term
+            self.group,
+            committed.index,
+            committed.leader_id.term,
+            vote.leader_id.node_id,
+            id.index,
+            id.leader_id.term
         );
         self.health.report(FaultKind::Diverged, cause);
         Err(HandleError::Closed)

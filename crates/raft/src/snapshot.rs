@@ -54,8 +54,12 @@ impl SnapshotStore {
         for chunk in 0..*chunks {
             let key = RaftSnapshotChunk::key(ChunkKey { group: self.group, snapshot: *number, chunk });
             let value = self.engine.get(&key)?;
-            let value =
-                value.ok_or_else(|| StoreError::Damaged(format!("chunk {chunk} of the snapshot of group {} is missing", self.group)))?;
+            let value = value.ok_or_else(|| {
+                StoreError::Damaged(format!(
+                    "chunk {chunk} of the snapshot of group {} is missing",
+                    self.group
+                ))
+            })?;
             data.extend_from_slice(&value);
         }
         if data.len() as u64 != *bytes {

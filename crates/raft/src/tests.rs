@@ -7,6 +7,7 @@ mod pulse;
 mod records;
 mod seeded;
 mod toll;
+pub(crate) mod transfers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

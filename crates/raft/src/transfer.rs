@@ -39,18 +39,23 @@ impl Transfer {
 
     /// Abandons the transfer if it is overdue. The pulse calls this, so it does not depend on who asked for the transfer.
     pub(crate) async fn abandon_if_overdue(&self, raft: &Raft) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AbandonTransfer) {
+        #[cfg(test)]
+        if crate::tests::transfers::NEVER_ABANDONED.get() {
             return;
         }
-        let Some((vote, _)) = self.begun.lock().filter(|(_, since)| since.elapsed() >= self.timeout) else { return };
+        let Some((vote, _)) = self.begun.lock().filter(|(_, since)| since.elapsed() >= self.timeout) else {
+            return;
+        };
         let still_leads = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.state == ServerState::Leader && metrics.vote == vote
         };
         if still_leads {
-            tracing::warn!(term = vote.leader_id.term, "a leadership transfer timed out; holding a new election");
+            tracing::warn!(
+                term = vote.leader_id.term,
+                "a leadership transfer timed out; holding a new election"
+            );
             step_down(raft, vote).await;
         }
         self.begun.lock().take_if(|(known, _)| *known == vote);

@@ -37,7 +37,12 @@ pub async fn audit_page(view: &ShardView, from: u64) -> Option<AuditPage> {
     let numbers: Vec<u64> = view.state().message_numbers(from).take(PAGE).collect();
     let checked = view.messages().check(numbers.clone(), PAGE_BYTES).await;
     let last = numbers.get(checked.messages.checked_sub(1)?)?;
-    Some(AuditPage { next: last + 1, messages: checked.messages as u64, bytes: checked.bytes as u64, missed: checked.missed })
+    Some(AuditPage {
+        next: last + 1,
+        messages: checked.messages as u64,
+        bytes: checked.bytes as u64,
+        missed: checked.missed,
+    })
 }
 
 /// Whether a replica has every message from one number on. A leader asks this before it sends them to another node.
@@ -115,7 +120,8 @@ impl Auditor {
     fn report(&self, shard: u32, view: &ShardView, cause: &str) {
         let control = self.here.control.state();
         // Without another replica to read from, its clients would wait forever.
-        let is_only_copy = control.placement_of(shard).is_some_and(|placement| placement.voters == [self.here.own.id]);
+        let is_only_copy =
+            control.placement_of(shard).is_some_and(|placement| placement.voters == [self.here.own.id]);
         self.health.report(if is_only_copy { FaultKind::Untrusted } else { FaultKind::Unreadable }, cause);
         view.report_damage();
     }

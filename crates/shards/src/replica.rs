@@ -338,7 +338,8 @@ impl Machine for ShardReplica {
         let next = move || MessageLog::key_from(group, view.state().next_message());
         let view = Arc::clone(&self.view);
         let is_complete: Completeness = Arc::new(move |from| {
-            let (view, from) = (Arc::clone(&view), ShardMessage::parse_prefix(from).map_or(0, |key| key.number));
+            let (view, from) =
+                (Arc::clone(&view), ShardMessage::parse_prefix(from).map_or(0, |key| key.number));
             Box::pin(async move { is_complete(&view, from).await })
         });
         Some(Records { keys: MessageLog::keys(group), next: Arc::new(next), is_complete })

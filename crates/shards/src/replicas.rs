@@ -41,7 +41,8 @@ impl Replicas {
     pub(crate) fn readable(&self, shard: u32) -> Option<Arc<ShardView>> {
         let control = self.here.control.state();
         let (own, voters) = (self.here.own.id, &control.placement_of(shard)?.voters);
-        let has_other = || voters.iter().any(|id| *id != own && control.node(*id).is_some_and(|node| node.up));
+        let has_other =
+            || voters.iter().any(|id| *id != own && control.node(*id).is_some_and(|node| node.up));
         let view = self.get(shard).filter(|_| voters.contains(&own) && self.groups.is_running(shard))?;
         (!view.is_damaged() || !has_other()).then_some(view)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::journal::open_file;
 use crate::sled_engine::DATA_FILE;
+use crate::sled_guard::SledGuard;
 use crate::stores::refuse_orphaned_journals;
 use crate::{
     Ballast, Engine, Files, JournalConfig, Owner, SegmentFolder, SledEngine, StoreError, Stores, SyncMode,
@@ -62,13 +63,19 @@ impl Stores {
         let file = open_file(&data_dir.join(WATERMARK_FILE)).map_err(StoreError::io("open the watermark"))?;
         let watermark = Some(WatermarkFile { file, owner });
         let files = Files { watermark, ..journals(&folder, Some(&Ballast::of(data_dir)))? };
-        open_with(&folder, cache_bytes, config, files, may_move)
+        let guard = SledGuard::take(&folder);
+        let opened = open_with(&folder, cache_bytes, config, files, may_move);
+        if let (Some(guard), Err(StoreError::Damaged(_))) = (guard, &opened) {
+            guard.restore();
+        }
+        opened
     }
 }
 
 fn journals(folder: &Path, ballast: Option<&Ballast>) -> Result<Files, StoreError> {
     let open = |name| {
-        SegmentFolder::open(&folder.join(name)).map(|journal| Arc::new(journal.with_ballast(ballast.cloned())))
+        SegmentFolder::open(&folder.join(name))
+            .map(|journal| Arc::new(journal.with_ballast(ballast.cloned())))
     };
     let (log, chunks, queues) = (open(LOG_FOLDER)?, open(CHUNKS_FOLDER)?, open(QUEUES_FOLDER)?);
     Ok(Files { log, chunks, queues, watermark: None })

@@ -23,6 +23,7 @@ pub mod keyspace;
 mod memory;
 mod message_log;
 mod sled_engine;
+mod sled_guard;
 mod stores;
 mod sync_counter;
 mod watermark;

@@ -180,7 +180,9 @@ fn from_sled(dir: &Path, error: sled::Error) -> StoreError {
     use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
     match error {
         // The other kinds mean that a file is shorter than its contents say, or that it refers to nothing.
-        sled::Error::Io(source) if !matches!(source.kind(), UnexpectedEof | InvalidData | InvalidInput | NotFound) => {
+        sled::Error::Io(source)
+            if !matches!(source.kind(), UnexpectedEof | InvalidData | InvalidInput | NotFound) =>
+        {
             let source = io::Error::new(source.kind(), format!("{}: {source}", dir.display()));
             StoreError::Io { action: "use the database", source }
         }
@@ -223,7 +225,11 @@ impl Engine for SledEngine {
         };
         let range = self.db.range(from..to);
         self.guarded(|| {
-            if reverse { range.rev().take(limit).map(pair).collect() } else { range.take(limit).map(pair).collect() }
+            if reverse {
+                range.rev().take(limit).map(pair).collect()
+            } else {
+                range.take(limit).map(pair).collect()
+            }
         })
     }
 
@@ -263,7 +269,10 @@ impl Engine for SledEngine {
         if std::fs::metadata(&path).is_ok_and(|found| found.ino() == self.inode) {
             return Ok(());
         }
-        Err(StoreError::Damaged(format!("{} was deleted or replaced while the node was running", path.display())))
+        Err(StoreError::Damaged(format!(
+            "{} was deleted or replaced while the node was running",
+            path.display()
+        )))
     }
 }
 

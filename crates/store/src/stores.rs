@@ -83,9 +83,11 @@ impl Stores {
         let config = JournalConfig { sums_up: true, one_copy_from: Some(ONE_COPY_FROM), ..config };
         let format = format::check(state.as_ref())?;
         let mark = (format >= LOG_APART).then(|| mark_of(state.as_ref())).transpose()?;
-        let watermark = files.watermark.as_ref().map(|file| Watermark::check(file, mark).map(Arc::new)).transpose()?;
+        let watermark =
+            files.watermark.as_ref().map(|file| Watermark::check(file, mark).map(Arc::new)).transpose()?;
         let slot = |store| watermark.as_ref().map(|watermark| watermark.slot(store));
-        let counter = slot(Store::Database).map(|slot| SyncCounter::check(Arc::clone(&state), slot)).transpose()?;
+        let counter =
+            slot(Store::Database).map(|slot| SyncCounter::check(Arc::clone(&state), slot)).transpose()?;
         // A process that was killed may have left the name of a snapshot unsynced, by which this one deletes from the journals.
         state.sync()?;
         if format < LOG_APART {
@@ -126,7 +128,10 @@ impl Stores {
         let config = JournalConfig { is_synced_seldom: true, spare_files: 0, ..config };
         let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
         let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
-        Ok(Self { state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log), counter }), log })
+        Ok(Self {
+            state: Arc::new(BySize { small: state, chunks, queues, log: Arc::clone(&log), counter }),
+            log,
+        })
     }
 
     /// Bytes of both.
@@ -152,7 +157,9 @@ fn refuse_orphaned(disk: &dyn SegmentDisk) -> Result<(), StoreError> {
     }
     if holds_data(disk)? {
         let path = disk.path();
-        return Err(StoreError::Damaged(format!("the file db/db is missing or empty, but {path} holds data")));
+        return Err(StoreError::Damaged(format!(
+            "the file db/db is missing or empty, but {path} holds data"
+        )));
     }
     Ok(())
 }
@@ -241,7 +248,8 @@ mod tests {
 
     fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_move: bool) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
-        let files = Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone(), watermark: None };
+        let files =
+            Files { log: disk.0.clone(), chunks: disk.1.clone(), queues: disk.2.clone(), watermark: None };
         Stores::open(Arc::<MemoryEngine>::clone(state), files, config, may_move)
     }
 

@@ -35,8 +35,6 @@ pub enum Rule {
     Watermark,
     /// A database that seems new is not created over journals that hold data (P12).
     KeepOrphanedJournals,
-    /// A stored value counts only if it has its checksum (P12).
-    Checksum,
     /// A node that is behind what it has reported to its peers was rolled back (P12).
     SyncProgress,
     /// A node of which the control group knows a later incarnation was rolled back (P12).
@@ -51,13 +49,11 @@ pub enum Rule {
     Scrub,
     /// A node discards its data only while its groups have a healthy majority without it (P12).
     RebuildNeedsMajority,
-    /// A leadership transfer that does not complete is abandoned (P12).
-    AbandonTransfer,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 19] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -70,7 +66,6 @@ impl Rule {
         Self::OwnedByUser,
         Self::Watermark,
         Self::KeepOrphanedJournals,
-        Self::Checksum,
         Self::SyncProgress,
         Self::LaterIncarnation,
         Self::Divergence,
@@ -78,7 +73,6 @@ impl Rule {
         Self::SendCompleteSnapshots,
         Self::Scrub,
         Self::RebuildNeedsMajority,
-        Self::AbandonTransfer,
     ];
 
     /// The rule with this name, as [`Debug`](std::fmt::Debug) writes it.

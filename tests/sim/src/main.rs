@@ -9,20 +9,24 @@ mod entropy;
 mod nemesis;
 mod net;
 mod node;
+mod process;
 mod record;
 mod ruler;
 mod seeds;
+mod storage_faults;
+mod volume;
 mod workload;
 mod world;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
+use nemesis::Emphasis;
 use seeds::Course;
 use workload::Sessions;
-use world::{Outcome, Wanted};
+use world::{Outcome, Scenario, Wanted};
 
 /// Events shown of a client before what broke the promise.
 const CONTEXT: usize = 12;
@@ -64,6 +68,12 @@ struct Arguments {
     /// Every other fault is a power cut, of one node or of all; without it half the seeds have none.
     #[arg(long)]
     power_cuts: bool,
+    /// Every other fault is a damaged, rolled-back or full disk.
+    #[arg(long, conflicts_with = "power_cuts")]
+    storage_faults: bool,
+    /// Plays one scripted storage fault instead of random faults.
+    #[arg(long, conflicts_with_all = ["power_cuts", "storage_faults", "transient"])]
+    scenario: Option<Scenario>,
     /// Breaks a rule of the broker.
     #[arg(long = "break", value_name = "RULE")]
     broken: Option<String>,
@@ -76,7 +86,10 @@ impl Arguments {
         let broken = self.broken.as_ref().map(|rule| format!("--break={rule}"));
         let polite = self.polite.then(|| "--polite".to_owned());
         let power_cuts = self.power_cuts.then(|| "--power-cuts".to_owned());
-        transient.into_iter().chain(polite).chain(power_cuts).chain(broken).collect()
+        let storage_faults = self.storage_faults.then(|| "--storage-faults".to_owned());
+        let scenario = self.scenario.and_then(|scenario| scenario.to_possible_value());
+        let scenario = scenario.map(|scenario| format!("--scenario={}", scenario.get_name()));
+        [transient, polite, power_cuts, storage_faults, scenario, broken].into_iter().flatten().collect()
     }
 }
 
@@ -120,7 +133,11 @@ fn main() -> anyhow::Result<ExitCode> {
         is_shown: arguments.trace,
         sessions,
         is_polite: arguments.polite,
-        cuts_power: arguments.power_cuts,
+        emphasis: arguments
+            .power_cuts
+            .then_some(Emphasis::PowerCuts)
+            .or(arguments.storage_faults.then_some(Emphasis::StorageFaults)),
+        scenario: arguments.scenario,
     })?;
     let passed = outcome.report.verdicts.is_empty() && outcome.troubles.is_empty();
     let shown = if arguments.trace { usize::MAX } else { SHOWN };

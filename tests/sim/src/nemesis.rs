@@ -10,6 +10,7 @@ use crate::dice::Dice;
 use crate::net::{Net, Place};
 use crate::node::Node;
 use crate::record::Record;
+use crate::storage_faults::StorageFault;
 
 /// Between two faults.
 const PAUSE_MS: std::ops::Range<u64> = 200..3_000;
@@ -34,6 +35,12 @@ enum Kind {
     Stop,
     Jump,
     CutClient,
+    /// See `storage_faults.rs`.
+    Storage,
+    /// The disks of some or all nodes fall below the limit of free space.
+    LowSpace,
+    /// Something else takes all the space on the disks of some or all nodes.
+    NoSpace,
 }
 
 const KINDS: [Kind; 12] = [
@@ -53,6 +60,16 @@ const KINDS: [Kind; 12] = [
 
 const POWER_CUTS: [Kind; 4] = [Kind::Crash, Kind::Crash, Kind::Crash, Kind::CrashAll];
 
+const STORAGE_FAULTS: [Kind; 6] =
+    [Kind::Storage, Kind::Storage, Kind::Storage, Kind::Storage, Kind::LowSpace, Kind::NoSpace];
+
+/// The faults that alternate with those of the theme.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Emphasis {
+    PowerCuts,
+    StorageFaults,
+}
+
 /// What mends a fault.
 #[derive(Debug, Clone, Copy)]
 enum Remedy {
@@ -61,14 +78,15 @@ enum Remedy {
     Heal(Place, Place),
     Hasten(Place, Place),
     Continue(Place),
+    FreeSpace(Place),
 }
 
 /// Breaks things.
 pub(crate) struct Nemesis {
     dice: Dice,
     theme: Vec<Kind>,
-    /// Every other fault is a power cut, whatever the theme.
-    cuts_power: bool,
+    emphasis: Option<Emphasis>,
+    storage: Option<StorageFault>,
     faults: u64,
     next_ms: u64,
     remedies: Vec<(u64, Remedy)>,
@@ -95,7 +113,7 @@ pub(crate) struct Reach<'a> {
 
 impl Nemesis {
     /// It does nothing until it is told to [`begin`](Self::begin).
-    pub(crate) fn new(mut dice: Dice, cuts_power: bool) -> Self {
+    pub(crate) fn new(mut dice: Dice, emphasis: Option<Emphasis>) -> Self {
         let share = dice.within(20..70);
         let theme = KINDS.into_iter().filter(|kind| {
             let share = if *kind == Kind::CrashAll { share / 4 } else { share };
@@ -105,7 +123,8 @@ impl Nemesis {
         Self {
             dice,
             theme,
-            cuts_power,
+            emphasis,
+            storage: None,
             faults: 0,
             next_ms: u64::MAX,
             remedies: Vec::new(),
@@ -141,16 +160,66 @@ impl Nemesis {
     /// Mends what is due and breaks what is due.
     pub(crate) fn tick(&mut self, now_ms: u64, reach: &mut Reach<'_>) -> anyhow::Result<()> {
         self.mend(now_ms, reach)?;
+        self.advance_storage_fault(now_ms, reach)?;
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.dice.within(PAUSE_MS);
-            let kinds =
-                if self.cuts_power && self.faults.is_multiple_of(2) { &POWER_CUTS[..] } else { &self.theme };
+            let kinds = match self.emphasis.filter(|_| self.faults.is_multiple_of(2)) {
+                Some(Emphasis::PowerCuts) => &POWER_CUTS[..],
+                Some(Emphasis::StorageFaults) => &STORAGE_FAULTS,
+                None => &self.theme,
+            };
             self.faults += 1;
             if let Some(kind) = self.dice.pick(kinds) {
                 self.break_something(kind, now_ms, reach);
             }
         }
         Ok(())
+    }
+
+    /// Records that something is broken now.
+    pub(crate) fn disturb(&mut self, now_ms: u64) {
+        (self.broken_until_ms, self.disturbed_ms) = (now_ms, Some(now_ms));
+    }
+
+    /// Whether a node has yet to recover from a storage fault.
+    pub(crate) fn has_storage_fault(&self) -> bool {
+        self.storage.is_some()
+    }
+
+    fn advance_storage_fault(&mut self, now_ms: u64, reach: &mut Reach<'_>) -> anyhow::Result<()> {
+        let Some(fault) = &mut self.storage else { return Ok(()) };
+        let place = fault.place;
+        let Some(node) = reach.nodes.iter_mut().find(|node| node.place == place) else { return Ok(()) };
+        if fault.advance(node, now_ms, reach.record)? {
+            self.storage = None;
+            self.impaired.remove(&place);
+        }
+        self.disturb(now_ms);
+        Ok(())
+    }
+
+    /// Damages one node of a cluster that has no other trouble, so that a majority of each group is intact and remembers it.
+    fn begin_storage_fault(&mut self, place: Place, now_ms: u64, reach: &mut Reach<'_>) {
+        let is_short_of_space =
+            self.remedies.iter().any(|(_, remedy)| matches!(remedy, Remedy::FreeSpace(_)));
+        if !self.impaired.is_empty() || is_short_of_space || !reach.nodes.iter().all(Node::is_verified) {
+            return;
+        }
+        let Some(node) = reach.nodes.iter_mut().find(|node| node.place == place) else { return };
+        self.impaired.insert(place);
+        self.storage = Some(StorageFault::begin(node, now_ms, self.dice.fork(), reach.record));
+    }
+
+    fn take_space(&mut self, kind: Kind, one: Place, until_ms: u64, reach: &mut Reach<'_>) {
+        let all = self.dice.percent(60);
+        for node in reach.nodes.iter_mut().filter(|node| all || node.place == one) {
+            if kind == Kind::NoSpace {
+                node.volume.fill(true)
+            } else {
+                node.set_full(true)
+            }
+            self.remedies.push((until_ms, Remedy::FreeSpace(node.place)));
+        }
     }
 
     /// Mends everything, and breaks no more.
@@ -181,6 +250,12 @@ impl Nemesis {
                 Remedy::Join(place) => {
                     self.impaired.remove(&place);
                     others(reach, place).for_each(|other| reach.net.heal(place, other));
+                }
+                Remedy::FreeSpace(place) => {
+                    for node in reach.nodes.iter_mut().filter(|node| node.place == place) {
+                        node.volume.fill(false);
+                        node.set_full(false);
+                    }
                 }
                 Remedy::Heal(one, other) => reach.net.heal(one, other),
                 Remedy::Hasten(one, other) => {
@@ -214,6 +289,10 @@ impl Nemesis {
                 self.impaired.insert(one);
                 self.impair(kind, one, until_ms, reach);
             }
+            Kind::Storage => return self.begin_storage_fault(one, now_ms, reach),
+            // A rollback cannot be detected if all nodes that know better restart meanwhile.
+            Kind::CrashAll | Kind::NoSpace if self.storage.is_some() => return,
+            Kind::LowSpace | Kind::NoSpace => self.take_space(kind, one, until_ms, reach),
             Kind::CrashAll => {
                 for place in whole {
                     self.impaired.insert(place);

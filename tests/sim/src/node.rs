@@ -15,15 +15,19 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use zwerm_broker::{Broker, Unstarted};
 use zwerm_cluster::forward::LaneLimits;
-use zwerm_cluster::{AccessError, ChangeAccess, Cluster, LeaseConfig, RaftConfig};
-use zwerm_gateway::{Connections, Peer, SocketIo, SocketIoConfig};
+use zwerm_cluster::{
+    AccessError, ChangeAccess, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig, ScrubConfig,
+};
+use zwerm_gateway::{Peer, SocketIoConfig};
 use zwerm_raft::DiskWork;
-use zwerm_store::{Files, JournalConfig, MemoryDisk, MemoryEngine, Stores, SyncMode};
+use zwerm_store::{StoreError, Stores};
 
 use crate::dice::Dice;
 use crate::net::{End, Net, Place};
+use crate::process::{Parts, Process};
+use crate::record::Record;
+use crate::volume::Volume;
 
 /// The time of day when a simulation begins, in milliseconds since 1970: far from every zero.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -37,8 +41,8 @@ const SNAPSHOT_ENTRIES: u64 = 400;
 const SNAPSHOT_BYTES: u64 = 256 << 10;
 /// Bytes whose messages are not on the disk yet, of each shard: more than one entry, less than a run has.
 const UNWRITTEN: usize = 10_000;
-/// Bytes of a file of the log: so few that there are some.
-const SEGMENT_BYTES: u64 = 64 << 10;
+/// How long a node that has failed stays down before it is started again, as by systemd.
+const RESTART_MS: u64 = 300;
 
 /// Seconds that a web client may be away: less than some are.
 pub(crate) const RECOVERY_S: u32 = 4;
@@ -53,12 +57,17 @@ pub(crate) struct Node {
     pub(crate) place: Place,
     size: u64,
     net: Net,
-    /// Its disk: the database, and the files of its log, of snapshots and of queues.
-    engine: Arc<MemoryEngine>,
-    log: Arc<MemoryDisk>,
-    chunks: Arc<MemoryDisk>,
-    queues: Arc<MemoryDisk>,
-    starts: u64,
+    pub(crate) volume: Volume,
+    /// Whether a storage fault was injected. Without one, the node must not report any damage.
+    pub(crate) may_be_damaged: bool,
+    /// How often it has discarded its volume.
+    pub(crate) rebuilds: u32,
+    /// The fault for which it has stopped and stays down.
+    pub(crate) stopped_by: Option<FaultKind>,
+    /// When it is started again after it has failed, and the random numbers for that.
+    restart: Option<(u64, Dice)>,
+    /// Whether its disk is below the limit of free space.
+    is_full: bool,
     /// Web clients come.
     has_browsers: bool,
     /// Milliseconds since the run began: the true time, which the node's clock may miss.
@@ -72,16 +81,8 @@ struct Life {
     runtime: Runtime,
     began: Instant,
     began_ms: u64,
-    parts: Arc<Mutex<Option<Parts>>>,
-}
-
-/// What a started node consists of.
-#[derive(Clone)]
-pub(crate) struct Parts {
-    pub(crate) cluster: Cluster,
-    connections: Connections,
-    /// For web clients, if there are some.
-    socketio: Option<SocketIo>,
+    process: Arc<Process>,
+    dice: Dice,
 }
 
 impl Node {
@@ -91,11 +92,12 @@ impl Node {
             place,
             size,
             net: net.clone(),
-            engine: Arc::default(),
-            log: Arc::default(),
-            chunks: Arc::default(),
-            queues: Arc::default(),
-            starts: 0,
+            volume: Volume::new(place),
+            may_be_damaged: false,
+            rebuilds: 0,
+            stopped_by: None,
+            restart: None,
+            is_full: false,
             has_browsers,
             now_ms: Arc::default(),
             skew_ms: Arc::default(),
@@ -105,7 +107,7 @@ impl Node {
 
     /// What it consists of, once it has started.
     pub(crate) fn parts(&self) -> Option<Parts> {
-        self.life.as_ref()?.parts.lock().clone()
+        self.life.as_ref()?.process.parts.lock().clone()
     }
 
     /// Moves its clock, to or fro.
@@ -113,26 +115,137 @@ impl Node {
         self.skew_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Starts it from its disk.
+    /// Starts it from its disk. With a damaged one it waits to be rebuilt, and with a full one it tries again later.
     ///
     /// # Errors
-    /// The runtime cannot be made.
+    /// The runtime cannot be made, or the node finds damage although none was done.
     pub(crate) fn start(&mut self, now_ms: u64, mut dice: Dice) -> anyhow::Result<()> {
-        self.starts += 1;
+        self.restart = None;
         self.now_ms.store(now_ms, Ordering::Relaxed);
+        let opened = self.volume.open();
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
-        let parts: Arc<Mutex<Option<Parts>>> = Arc::default();
         let began = runtime.block_on(async { Instant::now() });
-        let config = self.config(&mut dice);
-        let incoming = self.net.listen(self.place);
+        let (config, process) = (self.config(&mut dice), Arc::<Process>::default());
         let dial = Arc::new(self.net.dialer(self.place));
-        let log =
-            JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::new(self.place, SyncMode::Fsync) };
-        let files = Files { log: self.log.clone(), chunks: self.chunks.clone(), queues: self.queues.clone(), watermark: None };
-        let stores = Stores::open(self.engine.clone(), files, log, true)?;
-        let started = Arc::clone(&parts);
-        let gateway = zwerm_gateway::Config {
+        match opened {
+            Ok(stores) => {
+                let network = (dial as _, self.net.listen(self.place));
+                let serving = Arc::clone(&process).serve((config, self.gateway_config()), stores, network);
+                runtime.spawn(async move {
+                    if let Err(error) = serving.await {
+                        tracing::error!(error = format!("{error:#}"), "a node did not start");
+                    }
+                });
+            }
+            Err(StoreError::Damaged(cause)) => {
+                self.expect_damage(&cause)?;
+                let successor = zwerm_cluster::Config { id: dice.number(), ..config };
+                runtime.spawn(Arc::clone(&process).await_rebuild(successor, self.volume.owner.node, dial));
+            }
+            Err(_) => {
+                self.restart = Some((now_ms + RESTART_MS, dice));
+                return Ok(());
+            }
+        }
+        self.life = Some(Life { runtime, began, began_ms: now_ms, process, dice });
+        Ok(())
+    }
+
+    fn expect_damage(&self, cause: &str) -> anyhow::Result<()> {
+        anyhow::ensure!(self.may_be_damaged, "P12 FalseAlarm: node {} reports damage: {cause}", self.place);
+        Ok(())
+    }
+
+    /// Does what the node's program and its supervisor do after a failure. Returns whether the node is in trouble.
+    ///
+    /// # Errors
+    /// The node has failed although nothing was done to its storage.
+    pub(crate) fn supervise(&mut self, now_ms: u64, record: &mut Record) -> anyhow::Result<bool> {
+        if let Some((_, dice)) = self.restart.take_if(|(due_ms, _)| *due_ms <= now_ms) {
+            self.start(now_ms, dice)?;
+        }
+        let Some(life) = &mut self.life else { return Ok(self.restart.is_some()) };
+        if let Some(parts) = life.process.parts.lock().as_ref() {
+            parts.cluster.own.set_full(self.is_full);
+        }
+        let Some(failure) = life.process.failure.lock().take() else { return Ok(false) };
+        let mut dice = life.dice.fork();
+        record.fault(now_ms, format!("{} stops: {failure:?}", self.place));
+        self.kill();
+        match failure {
+            Failure::Rebuild(id) => {
+                self.expect_damage("it is rebuilt")?;
+                self.replace_volume(id);
+                self.rebuilds += 1;
+            }
+            Failure::Storage(fault) if fault.kind == FaultKind::OutOfSpace => {}
+            // What the failed sync should have written is lost.
+            Failure::Storage(fault) if fault.kind == FaultKind::WriteFailed => {
+                self.volume.cut_power(&mut dice)
+            }
+            Failure::Storage(fault) if fault.kind == FaultKind::Diverged => {
+                self.stopped_by = Some(fault.kind);
+                return Ok(true);
+            }
+            Failure::Storage(fault) => {
+                self.expect_damage(&fault.cause)?;
+                self.volume.damage = Some(fault.cause);
+            }
+            other => anyhow::bail!("node {} has failed: {other:?}", self.place),
+        }
+        self.restart = Some((now_ms + RESTART_MS, dice));
+        Ok(true)
+    }
+
+    /// Gives a stopped node an empty volume and a new ID.
+    pub(crate) fn replace_volume(&mut self, id: u64) {
+        self.volume = Volume::new(id);
+    }
+
+    /// Takes its disk below the limit of free space, or above it again.
+    pub(crate) fn set_full(&mut self, full: bool) {
+        self.is_full = full;
+    }
+
+    /// Its stores, while it runs.
+    pub(crate) fn stores(&self) -> Option<Stores> {
+        self.parts().map(|parts| parts.stores)
+    }
+
+    /// One of its Raft groups, while it runs.
+    pub(crate) fn group(&self, id: GroupId) -> Option<GroupStatus> {
+        let _inside = self.life.as_ref()?.runtime.enter();
+        self.parts()?.cluster.status().groups.into_iter().find(|group| group.id == id)
+    }
+
+    /// Whether it is ready, and has scrubbed its storage without finding anything.
+    pub(crate) fn is_verified(&self) -> bool {
+        let is_clean = |parts: Parts| {
+            parts.cluster.scrub.progress().completed > 0 && parts.cluster.health.fault().is_none()
+        };
+        self.parts().is_some_and(is_clean) && self.not_ready().is_empty()
+    }
+
+    /// Starts a pass of the scrub.
+    pub(crate) fn scrub(&self) {
+        if let Some(parts) = self.parts() {
+            parts.cluster.scrub.request();
+        }
+    }
+
+    /// Reads a queued message, as for a client.
+    pub(crate) fn read(&self, shard: u32, number: u64) {
+        let (Some(life), Some(view)) =
+            (&self.life, self.parts().and_then(|parts| parts.cluster.replicas.get(shard)))
+        else {
+            return;
+        };
+        life.runtime.spawn(async move { view.messages().load_records(vec![number], 1).await });
+    }
+
+    fn gateway_config(&self) -> zwerm_gateway::Config {
+        zwerm_gateway::Config {
             socketio: self.has_browsers.then(|| SocketIoConfig {
                 recovery: RECOVERY_S,
                 ping_interval: PING,
@@ -140,27 +253,7 @@ impl Node {
                 ..SocketIoConfig::default()
             }),
             ..zwerm_gateway::Config::default()
-        };
-        let starting = async move {
-            let unstarted = Unstarted::new(broker_config());
-            let (cluster, outbox) = Cluster::start(config, stores, dial, incoming, unstarted.door()).await?;
-            let broker = Broker::start(unstarted, cluster.clone(), outbox);
-            let connections = Connections::new(gateway, broker);
-            let socketio = SocketIo::new(&connections, CancellationToken::new());
-            *started.lock() =
-                Some(Parts { cluster, connections: connections.clone(), socketio: socketio.clone() });
-            if let Some(socketio) = socketio {
-                socketio.run(connections, CancellationToken::new()).await;
-            }
-            anyhow::Ok(())
-        };
-        runtime.spawn(async move {
-            if let Err(error) = starting.await {
-                tracing::error!(error = format!("{error:#}"), "a node did not start");
-            }
-        });
-        self.life = Some(Life { runtime, began, began_ms: now_ms, parts });
-        Ok(())
+        }
     }
 
     fn config(&self, dice: &mut Dice) -> zwerm_cluster::Config {
@@ -172,14 +265,19 @@ impl Node {
         let syncs = Mutex::new(dice.fork());
         let sync = move || Duration::from_micros(syncs.lock().within(SYNC_US));
         zwerm_cluster::Config {
-            id: self.place,
+            id: self.volume.owner.node,
             name: format!("n{}", self.place),
-            start: self.starts,
+            start: self.volume.owner.start,
             cluster_addr: self.place.to_string(),
             mqtt_addr: String::new(),
             http_addr: String::new(),
             peers: (1..=self.size).map(|place| place.to_string()).collect(),
-            bootstrap_expect: usize::try_from(self.size).unwrap_or_default(),
+            // Only the founders, whose IDs are their places, may form a cluster.
+            bootstrap_expect: if self.volume.owner.node == self.place {
+                usize::try_from(self.size).unwrap_or_default()
+            } else {
+                0
+            },
             shards: SHARDS,
             replicas: 3,
             replace_after: REPLACE_AFTER,
@@ -197,7 +295,7 @@ impl Node {
             lease: LeaseConfig::default(),
             lanes: LaneLimits::default(),
             unwritten: UNWRITTEN,
-            scrub: zwerm_cluster::ScrubConfig::default(),
+            scrub: ScrubConfig::default(),
             clock: Arc::new(clock),
         }
     }
@@ -218,14 +316,14 @@ impl Node {
     /// Ends it as a power cut does: its tasks and connections are gone, and so is what its disk did not sync, but
     /// for what it happened to have written.
     pub(crate) fn crash(&mut self, mut dice: Dice) {
+        self.kill();
+        self.volume.cut_power(&mut dice);
+    }
+
+    /// Ends it as SIGKILL does: its disk keeps everything.
+    pub(crate) fn kill(&mut self) {
         self.net.reset_all(self.place);
-        self.life = None;
-        let unsynced = u64::try_from(self.engine.unsynced()).unwrap_or_default();
-        let kept = dice.within(0..unsynced + 1);
-        self.engine.crash_keeping(usize::try_from(kept).unwrap_or_default());
-        for files in [&self.log, &self.chunks, &self.queues] {
-            files.crash(|| dice.within(0..2) == 1);
-        }
+        (self.life, self.restart) = (None, None);
     }
 
     /// Takes a connection of a web client. False: nobody listens.
@@ -302,8 +400,4 @@ pub(crate) enum Group {
 
 fn nearby() -> Peer {
     Peer::from(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
-}
-
-fn broker_config() -> zwerm_broker::Config {
-    zwerm_broker::Config::default()
 }

@@ -18,6 +18,7 @@ const FIRST_GUARDED: Place = 4_000;
 const THIEF: Place = 5_000;
 const FIRST_OF_WEB: Place = 6_000;
 const FIRST_BROWSER: Place = 7_000;
+const FIRST_OF_BACKLOG: Place = 8_000;
 const TOPICS: [&str; 4] = ["t/0", "t/1", "t/2", "t/3"];
 const RETAINED_TOPICS: [&str; 3] = ["r/0", "r/1", "r/2"];
 const ALL_QOS: [QoS; 4] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::AtLeastOnce];
@@ -66,6 +67,25 @@ pub(crate) fn clients(dice: Dice, sessions: Sessions) -> Vec<Client> {
     if cast.dice.percent(60) {
         cast.rivals();
     }
+    cast.clients
+}
+
+/// A publisher, and a persistent session that is mostly offline, so that the disks hold its messages. It is away for `away_ms`.
+pub(crate) fn backlog(seed: u64, away_ms: (u64, u64)) -> Vec<Client> {
+    let dice = Dice::new(seed.rotate_left(16)).fork();
+    let mut cast = Cast { dice, sessions: Sessions::Mixed, first: FIRST_OF_BACKLOG, clients: Vec::new() };
+    let publishing = Publishing {
+        topics: vec!["b/0"],
+        qos: SAFE_QOS.to_vec(),
+        every_ms: (10, 40),
+        retain_percent: 0,
+        delete_percent: 0,
+    };
+    let plan = Plan { publishing: Some(publishing), ..cast.plan() };
+    cast.add("feed", plan);
+    let (wishes, habit) = (vec![cast.wish("b/#")], Habit::Leaves { every_ms: (700, 1_200), away_ms });
+    let plan = Plan { protocol: Protocol::V5, clean: false, expiry_s: 3_600, wishes, habit, ..cast.plan() };
+    cast.add("away", plan);
     cast.clients
 }
 

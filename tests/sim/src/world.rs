@@ -4,15 +4,19 @@
 //! asked. At the end everything is mended, all clients come to rest, and the replicas must be equal.
 //! Start at [`run`].
 
+mod scenarios;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use zwerm_oracle::{Report, Rules, check};
 
+pub(crate) use self::scenarios::Scenario;
 use crate::client::{Around, Browser, Client, Thief, Visitor, without_strangers};
 use crate::dice::Dice;
 use crate::entropy;
-use crate::nemesis::{Nemesis, Reach};
+use crate::nemesis::{Emphasis, Nemesis, Reach};
 use crate::net::{End, Net, Place};
 use crate::node::{Group, Node};
 use crate::record::Record;
@@ -40,6 +44,10 @@ const HASTY_MS: u64 = 2_500;
 /// How long what was on its way to a client may still come.
 const UNDER_WAY_MS: u64 = 200;
 
+/// How long the persistent session with a backlog is offline: with random storage faults, and for all of a scenario.
+const AWAY_MS: (u64, u64) = (2_000, 12_000);
+const SCENARIO_AWAY_MS: (u64, u64) = (50_000, 50_001);
+
 /// What is wanted of a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
@@ -48,8 +56,10 @@ pub(crate) struct Wanted {
     pub(crate) sessions: Sessions,
     /// All clients wait for their answers.
     pub(crate) is_polite: bool,
-    /// Every other fault is a power cut.
-    pub(crate) cuts_power: bool,
+    /// What every other fault is.
+    pub(crate) emphasis: Option<Emphasis>,
+    /// Played instead of random faults.
+    pub(crate) scenario: Option<Scenario>,
 }
 
 /// What became of a run.
@@ -152,20 +162,24 @@ fn simulate(wanted: Wanted) -> anyhow::Result<Outcome> {
     let mut world = World::new(wanted)?;
     let mut troubles = Vec::new();
     if world.until(FORMING_MS, World::is_ready)? {
-        world.work()?;
-        troubles.extend(world.settle()?);
+        // A run that cannot go on has failed, and its history is worth showing.
+        troubles.extend(world.run(wanted.scenario).unwrap_or_else(|error| vec![format!("{error:#}")]));
     } else {
         let reasons: Vec<_> = world.nodes.iter().map(|node| (node.place, node.not_ready())).collect();
         troubles.push(format!("the cluster did not form: {reasons:?}"));
     }
-    Ok(world.judge(troubles))
+    let mut outcome = world.judge(troubles);
+    if wanted.scenario.is_some_and(|scenario| !scenario.is_survivable()) {
+        outcome.report.verdicts.clear();
+    }
+    Ok(outcome)
 }
 
 impl World {
     fn new(wanted: Wanted) -> anyhow::Result<Self> {
         let mut dice = Dice::new(wanted.seed);
         let net = Net::new(dice.fork());
-        let size = if dice.percent(70) { 3 } else { 5 };
+        let size = if dice.percent(70) || wanted.scenario.is_some() { 3 } else { 5 };
         let slowest_ms = dice.within(1..8);
         net.set_delay(0, slowest_ms);
         let web = if wanted.is_polite { Web::default() } else { workload::web(wanted.seed, wanted.sessions) };
@@ -184,6 +198,11 @@ impl World {
         let visitors = hasty.visitors;
         clients.extend(ruled.clients);
         clients.extend(web.clients);
+        if wanted.scenario.is_some() {
+            clients.extend(workload::backlog(wanted.seed, SCENARIO_AWAY_MS));
+        } else if wanted.emphasis == Some(Emphasis::StorageFaults) && wanted.sessions == Sessions::Mixed {
+            clients.extend(workload::backlog(wanted.seed, AWAY_MS));
+        }
         let places = clients
             .iter()
             .map(Client::place)
@@ -191,7 +210,7 @@ impl World {
             .chain(ruled.thief.iter().map(Thief::place))
             .chain(web.browsers.iter().map(Browser::place))
             .collect();
-        let nemesis = Nemesis::new(dice.fork(), wanted.cuts_power);
+        let nemesis = Nemesis::new(dice.fork(), wanted.emphasis);
         let record = Record::new(wanted.is_shown);
         Ok(Self {
             dice,
@@ -219,10 +238,13 @@ impl World {
         let mut reach =
             Reach { nodes: &mut self.nodes, clients: &self.places, net: &self.net, record: &mut self.record };
         self.nemesis.tick(now_ms, &mut reach)?;
-        for node in &self.nodes {
+        for node in &mut self.nodes {
             if !self.nemesis.is_stopped(node.place) {
                 let slept = self.nemesis.was_continued(node.place);
                 node.run_to(now_ms, slept);
+                if node.supervise(now_ms, &mut self.record)? {
+                    self.nemesis.disturb(now_ms);
+                }
             }
         }
         if with_clients {
@@ -260,7 +282,7 @@ impl World {
     }
 
     fn is_ready(&self) -> bool {
-        self.nodes.iter().all(|node| node.not_ready().is_empty())
+        !self.nemesis.has_storage_fault() && self.nodes.iter().all(|node| node.not_ready().is_empty())
     }
 
     /// Whether no client waits for anything.
@@ -269,6 +291,24 @@ impl World {
             && self.visitors.iter().all(Visitor::is_settled)
             && self.browsers.iter().all(Browser::is_settled)
             && self.ruler.iter().all(Ruler::is_settled)
+    }
+
+    /// Injects the faults and lets everything settle. Returns what is wrong besides the verdicts of the oracle.
+    fn run(&mut self, scenario: Option<Scenario>) -> anyhow::Result<Vec<String>> {
+        match scenario {
+            None => self.work()?,
+            Some(scenario) => {
+                self.play(scenario).context("P12")?;
+                if !scenario.is_survivable() {
+                    return Ok(Vec::new());
+                }
+            }
+        }
+        let unsettled = self.settle()?;
+        let unrepaired = self.nodes.iter().filter_map(|node| {
+            node.volume.verify().err().map(|error| format!("P12 Unrepaired: node {}: {error}", node.place))
+        });
+        Ok(unsettled.into_iter().chain(unrepaired).collect())
     }
 
     fn work(&mut self) -> anyhow::Result<()> {
@@ -378,12 +418,13 @@ impl World {
             clock_slack: Duration::from_millis(500 + 2 * self.nemesis.jumped_ms),
         };
         let report = check(&self.record.history, &rules);
+        let rebuilds: u32 = self.nodes.iter().map(|node| node.rebuilds).sum();
         Outcome {
             hash: self.record.hash(),
             simulated: Duration::from_millis(self.now_ms),
             report,
             troubles,
-            theme: format!("{} nodes, {}", self.nodes.len(), self.nemesis.theme()),
+            theme: format!("{} nodes, {rebuilds} rebuilds, {}", self.nodes.len(), self.nemesis.theme()),
             record: self.record,
         }
     }

@@ -46,7 +46,7 @@ impl Engine for Disk {
             key.first() == Some(&ShardMessage::PREFIX)
         };
         if self.fails.load(Ordering::SeqCst) && batch.clone().into_writes().iter().any(is_message) {
-            return Err(StoreError::Damaged("told to fail".to_owned()));
+            return Err(StoreError::Io { action: "write", source: std::io::Error::other("told to fail") });
         }
         self.engine.commit(batch)
     }

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use zwerm_cluster::forward::LaneLimits;
 use zwerm_cluster::level::{Level, Levels};
 use zwerm_cluster::{
-    Cluster, Config, LeaseConfig, Local, MemoryNet, NodeId, OutboxMessage, RaftConfig, StartError,
+    Cluster, Config, LeaseConfig, Local, MemoryNet, NodeId, OutboxMessage, RaftConfig, ScrubConfig,
+    StartError,
 };
 
 use zwerm_store::Stores;
@@ -70,6 +71,7 @@ pub fn config(node: NodeId, start: u64, nodes: u64) -> Config {
         lease: LEASE,
         lanes: LaneLimits::default(),
         unwritten: 0,
+        scrub: ScrubConfig::default(),
         clock: Arc::new(now_ms),
     }
 }

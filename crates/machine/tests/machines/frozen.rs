@@ -75,7 +75,7 @@ fn the_bytes_of_every_control_command_are_frozen() {
         ("routes", Controls::Routes(plain)),
         ("routes_qos0", Controls::Routes(only_qos0(routes(1, 8, false, &[("a", 1)])))),
         ("shard_routes", Controls::ShardRoutes(shard_routes(5, 6, 7, true, SHARD_ROUTES))),
-        ("join", Controls::Join(Join { node: Some(node(4, 2)) })),
+        ("join", Controls::Join(Join { node: Some(node(4, 2)), ..Join::default() })),
         ("leave", Controls::Leave(Leave { id: 4, dead: true })),
         ("removed", Controls::Removed(Removed { id: 4 })),
         ("move", Controls::Move(Move { shard: 1, base: 2, next: vec![4, 1, 2] })),
@@ -333,11 +333,11 @@ fn the_bytes_of_a_control_snapshot_with_shards_are_frozen_and_give_the_state_bac
 fn the_bytes_of_a_control_snapshot_with_members_that_come_and_go_are_frozen_and_give_the_state_back() {
     let mut control = control();
     for command in [
-        Controls::Join(Join { node: Some(node(7, 1)) }),
+        Controls::Join(Join { node: Some(node(7, 1)), ..Join::default() }),
         Controls::Leave(Leave { id: 7, dead: true }),
         Controls::Removed(Removed { id: 7 }),
-        Controls::Join(Join { node: Some(node(8, 1)) }),
-        Controls::Join(Join { node: Some(Node { name: "node-8".into(), ..node(9, 1) }) }),
+        Controls::Join(Join { node: Some(node(8, 1)), ..Join::default() }),
+        Controls::Join(Join { node: Some(Node { name: "node-8".into(), ..node(9, 1) }), ..Join::default() }),
         Controls::Leave(Leave { id: 2, dead: false }),
         Controls::Move(Move { shard: 0, base: 0, next: vec![1, 2] }),
         Controls::Moved(Moved { shard: 0, base: 1 }),

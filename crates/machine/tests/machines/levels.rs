@@ -91,7 +91,7 @@ fn who_is_removed_as_dead_holds_nothing_back_and_who_leaves_does() {
 #[test]
 fn who_cannot_the_level_is_no_member_and_never_up() {
     let mut control = formed([2, 2, 2]);
-    let join = |level| Command::Join(Join { node: Some(can(level, node(7, 1))) });
+    let join = |level| Command::Join(Join { node: Some(can(level, node(7, 1))), ..Join::default() });
     let next = control.next_level(2).unwrap();
     apply(&mut control, Command::RaiseLevel(next)).unwrap();
     for (command, refused) in [
@@ -106,7 +106,7 @@ fn who_cannot_the_level_is_no_member_and_never_up() {
     }
     // At level 1 everybody may: such programs do not know of levels.
     let mut control = formed([2, 0, 2]);
-    apply(&mut control, Command::Join(Join { node: Some(node(7, 1)) })).unwrap();
+    apply(&mut control, Command::Join(Join { node: Some(node(7, 1)), ..Join::default() })).unwrap();
     apply(&mut control, up(node(2, 2))).unwrap();
 }
 
@@ -175,7 +175,7 @@ fn as_read_before(command: &Command) -> Command {
     let without = |node: &Option<Node>| node.clone().map(|node| can(0, node));
     match command {
         Command::NodeUp(up) => Command::NodeUp(NodeUp { node: without(&up.node) }),
-        Command::Join(join) => Command::Join(Join { node: without(&join.node) }),
+        Command::Join(join) => Command::Join(Join { node: without(&join.node), ..Join::default() }),
         Command::Form(form) => {
             let nodes = form.nodes.iter().map(|node| can(0, node.clone())).collect();
             Command::Form(Form { nodes, ..form.clone() })
@@ -197,7 +197,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         (1u64..6, 1u64..5, 0u32..4).prop_map(|(id, incarnation, level)| can(level, node(id, incarnation)));
     prop_oneof![
         6 => node.clone().prop_map(|node| Step::Happens(up(node))),
-        2 => node.prop_map(|node| Step::Happens(Command::Join(Join { node: Some(node) }))),
+        2 => node.prop_map(|node| Step::Happens(Command::Join(Join { node: Some(node), ..Join::default() }))),
         2 => (1u64..6, 1u64..5).prop_map(|(id, incarnation)| {
             Step::Happens(Command::NodeDown(NodeDown { id, incarnation }))
         }),

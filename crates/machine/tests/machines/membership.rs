@@ -27,12 +27,12 @@ fn down(id: u64, incarnation: u64) -> Command {
 }
 
 fn join(id: u64) -> Command {
-    Command::Join(Join { node: Some(node(id, 7)) })
+    Command::Join(Join { node: Some(node(id, 7)), ..Join::default() })
 }
 
 /// An empty node under the name of another.
 fn replace(id: u64, old: u64) -> Command {
-    Command::Join(Join { node: Some(Node { name: format!("node-{old}"), ..node(id, 7) }) })
+    Command::Join(Join { node: Some(Node { name: format!("node-{old}"), ..node(id, 7) }), ..Join::default() })
 }
 
 fn leave(id: u64) -> Command {
@@ -72,8 +72,14 @@ fn a_node_that_joins_is_a_member_and_down_until_it_reports() {
     assert_eq!(apply(&mut control, up(4, 7)), Ok(()));
     assert_eq!(apply(&mut control, join(4)), Ok(()), "asked again, late");
     assert!(control.node(4).unwrap().up);
-    assert_eq!(apply(&mut control, Command::Join(Join { node: None })), Err(Refusal::Invalid));
-    assert_eq!(apply(&mut control, Command::Join(Join { node: Some(node(0, 7)) })), Err(Refusal::Invalid));
+    assert_eq!(
+        apply(&mut control, Command::Join(Join { node: None, ..Join::default() })),
+        Err(Refusal::Invalid)
+    );
+    assert_eq!(
+        apply(&mut control, Command::Join(Join { node: Some(node(0, 7)), ..Join::default() })),
+        Err(Refusal::Invalid)
+    );
     assert_eq!(apply(&mut Control::new(), join(4)), Err(Refusal::NotFormed));
 }
 

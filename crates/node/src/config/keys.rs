@@ -923,7 +923,11 @@ const STORAGE: &[Key<Config>] = &[
     within(
         64 << 10,
         1 << 40,
-        &key("scrub_rate", |c| &mut c.storage.scrub_rate, "Bytes per second that a check of the stored data reads."),
+        &key(
+            "scrub_rate",
+            |c| &mut c.storage.scrub_rate,
+            "Bytes per second that a check of the stored data reads.",
+        ),
     ),
 ];
 

@@ -643,7 +643,12 @@ impl Default for Config {
             limits: LimitsConfig::default(),
             auth: AuthConfig::default(),
             socketio: SocketIoConfig::default(),
-            storage: StorageConfig { sync: SyncMode::Fsync, cache_size: ByteSize(64 << 20), scrub_interval: 86_400, scrub_rate: ByteSize(8 << 20) },
+            storage: StorageConfig {
+                sync: SyncMode::Fsync,
+                cache_size: ByteSize(64 << 20),
+                scrub_interval: 86_400,
+                scrub_rate: ByteSize(8 << 20),
+            },
             log: LogConfig { level: "info".into(), format: LogFormat::Text },
         }
     }

@@ -140,7 +140,11 @@ impl Machine for Archive {
     fn records(&self) -> Option<Records> {
         let (group, next) = (self.group, Arc::clone(&self.next));
         let next = move || MessageLog::key_from(group, next.load(Ordering::Acquire));
-        Some(Records { keys: MessageLog::keys(self.group), next: Arc::new(next) })
+        Some(Records {
+            keys: MessageLog::keys(self.group),
+            next: Arc::new(next),
+            is_complete: Arc::new(|_| Box::pin(async { true })),
+        })
     }
 
     fn names(&self) -> Names {

@@ -103,7 +103,12 @@ impl Disk {
         let config = JournalConfig { segment_bytes: 64 << 10, ..JournalConfig::new(7, SyncMode::Fsync) };
         match self {
             Self::Memory(state, [log, chunks, queues]) => {
-                let files = Files { log: log.clone(), chunks: chunks.clone(), queues: queues.clone(), watermark: None };
+                let files = Files {
+                    log: log.clone(),
+                    chunks: chunks.clone(),
+                    queues: queues.clone(),
+                    watermark: None,
+                };
                 Stores::open(state.clone(), files, config, true)
             }
             Self::Sled(dir) => Stores::open_folder(dir.path(), 8 << 20, SyncMode::Fsync, 7, |_| Ok(true)),

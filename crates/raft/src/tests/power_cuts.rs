@@ -204,13 +204,13 @@ async fn an_answer_before_the_sync_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "snapshot chunk 0 is missing")]
+#[should_panic(expected = "chunk 0 of the snapshot of group 0 is missing")]
 async fn a_snapshot_that_is_named_before_it_is_synced_is_found() {
     alone(Loss::Files, Some(RaftSnapshotChunk::PREFIX)).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "but purged up to")]
+#[should_panic(expected = "but no snapshot covers that entry")]
 async fn a_purge_before_the_snapshot_is_synced_is_found() {
     alone(Loss::Database, Some(RaftSnapshot::PREFIX)).await;
 }

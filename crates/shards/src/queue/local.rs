@@ -157,7 +157,10 @@ impl LocalReader {
                     has_first
                 }
                 Err(error) => {
-                    tracing::error!(error = &error as &dyn std::error::Error, "failed to read queued messages");
+                    tracing::error!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to read queued messages"
+                    );
                     tokio::time::sleep(RETRY).await;
                     true
                 }

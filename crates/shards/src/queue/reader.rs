@@ -95,7 +95,8 @@ impl QueueReader {
 
     /// The replica that was read here is given up or damaged, or there is one here now.
     fn has_moved(&self) -> bool {
-        let is_readable_here = || self.shard.is_some_and(|shard| self.queues.replicas.readable(shard).is_some());
+        let is_readable_here =
+            || self.shard.is_some_and(|shard| self.queues.replicas.readable(shard).is_some());
         match &self.source {
             Source::Here(reader) => reader.is_retired() || (reader.is_damaged() && !is_readable_here()),
             Source::There(_) => is_readable_here(),

@@ -164,7 +164,8 @@ impl MessageStore {
         numbers.truncate(recent.iter().take_while(|message| message.is_none()).count());
         let disk = self.disk.clone();
         let done = self.disk_work.run(move || read(&disk, &numbers, bytes)).await;
-        let (found, missed) = done.map_err(|error| StoreError::Damaged(format!("reading panicked: {error}")))?;
+        let (found, missed) =
+            done.map_err(|error| StoreError::Damaged(format!("reading panicked: {error}")))?;
         #[cfg(feature = "sabotage")]
         let missed = missed.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::MissingMessage));
         missed.into_iter().for_each(|number| self.suspect(number));
@@ -206,7 +207,9 @@ fn check(disk: &MessageReader, numbers: &[u64], in_memory: &[bool], bytes: usize
             missed => {
                 checked.missed.push(*number);
                 let absent = || "it is in none of the files db/db, db/queues/* and db/log/*".to_owned();
-                checked.problem.get_or_insert_with(|| missed.err().map_or_else(absent, |error| error.to_string()));
+                checked
+                    .problem
+                    .get_or_insert_with(|| missed.err().map_or_else(absent, |error| error.to_string()));
             }
         }
         if checked.bytes >= bytes {

@@ -42,10 +42,6 @@ impl Place {
         if is_broken(Rule::ValuesChecked) {
             return true;
         }
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Checksum) {
-            return true;
-        }
         crc32fast::hash(bytes) == self.checksum
     }
 

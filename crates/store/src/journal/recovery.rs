@@ -189,13 +189,19 @@ fn check_whole(
 ) -> Result<(), StoreError> {
     let mut due = None;
     for segment in last.oldest..=last.segment {
-        let (Some(content), Some(Segment { file, end })) = (contents.get(&segment), segments.get(&segment)) else {
+        let (Some(content), Some(Segment { file, end })) = (contents.get(&segment), segments.get(&segment))
+        else {
             let path = disk.path();
-            return Err(StoreError::Damaged(format!("the file with segment {segment} in {path} is missing or invalid")));
+            return Err(StoreError::Damaged(format!(
+                "the file with segment {segment} in {path} is missing or invalid"
+            )));
         };
         let size = file.size().map_err(failed)?;
         if size < *end {
-            return Err(StoreError::Damaged(format!("{} was truncated to {size} of {end} bytes", file.path())));
+            return Err(StoreError::Damaged(format!(
+                "{} was truncated to {size} of {end} bytes",
+                file.path()
+            )));
         }
         if due.is_some_and(|due| due != content.first) {
             return Err(StoreError::Damaged(format!("frames are missing before {}", file.path())));

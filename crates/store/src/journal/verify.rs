@@ -44,6 +44,10 @@ impl Expected {
             return Ok(());
         }
         let intact = frames(&bytes, *mark, *segment).last().map_or(0, |(begins, frame)| begins + frame.len);
-        if (intact as u64) < *end { damaged(format!("has an invalid frame at offset {intact}")) } else { Ok(()) }
+        if (intact as u64) < *end {
+            damaged(format!("has an invalid frame at offset {intact}"))
+        } else {
+            Ok(())
+        }
     }
 }
