@@ -151,24 +151,48 @@ async fn replacing_every_node_with_an_empty_one_loses_nothing() -> Result<()> {
     cluster.finish().await
 }
 
+/// A cluster with one shard, and a queue that is too large to be in memory.
+async fn with_backlog(more: &[&str]) -> Result<(Cluster, Traffic, Subscriber)> {
+    let settings = [&["cluster.shards=1", "cluster.snapshot_entries=100"], more].concat();
+    let (cluster, traffic) = (Cluster::start_with(3, &settings).await?, Traffic::default());
+    let subscriber = Subscriber::subscribe(cluster.mqtt(1), "away").await?;
+    traffic.burst(cluster.mqtt(1), 12_000).await?;
+    Ok((cluster, traffic, subscriber))
+}
+
+/// Flips bits in several of the older queued messages of a running node.
+fn damage_queue(node: &Node, offset: u64) -> Result<()> {
+    let file = largest(node, "queues")?;
+    (0..8).try_for_each(|step| files::flip(&file, offset + step * 1_000))
+}
+
 #[tokio::test]
-async fn latent_damage_on_two_nodes_is_read_around_and_repaired_one_node_at_a_time() -> Result<()> {
-    let settings = ["cluster.shards=1", "cluster.snapshot_entries=20"];
-    let (mut cluster, traffic) = (Cluster::start_with(3, &settings).await?, Traffic::default());
-    let mut subscriber = Subscriber::subscribe(cluster.mqtt(1), "away").await?;
-    traffic.burst(cluster.mqtt(1), 45_000).await?;
-    let mut ids = Vec::new();
-    for (number, at) in [(1, 1 << 20), (2, 3 << 20)] {
-        ids.push(id_of(cluster.node(number)).await);
-        // A full segment, which a running node reads only when a client or the scrub needs it.
-        let file = largest(cluster.node(number), "queues")?;
-        (0..8).try_for_each(|step| files::flip(&file, at + step * 1_000))?;
-    }
+async fn a_client_is_served_from_another_replica_while_its_node_cannot_be_rebuilt() -> Result<()> {
+    let (mut cluster, traffic, mut subscriber) = with_backlog(&[]).await?;
+    let id = id_of(cluster.node(1)).await;
+    cluster.node_mut(3).terminate(DEADLINE).await?;
+    damage_queue(cluster.node(1), 1 << 20)?;
+    // One connection to one node.
+    subscriber.drain(&[cluster.mqtt(1)], &traffic).await?;
+    traffic.burst(cluster.mqtt(1), 100).await?;
+    ensure!(id_of(cluster.node(1)).await == id && !cluster.node(1).data_dir().join("damaged").exists());
+    cluster.node_mut(3).start()?;
+    rebuilt(cluster.node_mut(1), id.as_ref()).await?;
     subscriber.drain(&beginning_at(&cluster, 1), &traffic).await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn the_scrub_finds_damage_on_two_nodes_and_they_are_rebuilt_one_at_a_time() -> Result<()> {
+    let (mut cluster, traffic, mut subscriber) = with_backlog(&["storage.scrub_interval=1"]).await?;
+    let ids = [id_of(cluster.node(1)).await, id_of(cluster.node(2)).await];
+    damage_queue(cluster.node(1), 1 << 20)?;
+    damage_queue(cluster.node(2), 2 << 20)?;
     for (number, id) in (1..).zip(&ids) {
         rebuilt(cluster.node_mut(number), id.as_ref()).await?;
         ensure!(cluster.node(number).data_dir().join("damaged/db/db").exists(), "the damaged data is kept");
     }
+    subscriber.drain(&beginning_at(&cluster, 1), &traffic).await?;
     cluster.finish().await
 }
 

@@ -169,18 +169,19 @@ def cut_off(stage):
         until("the machine is back", lambda: not known())
 
 
-@scene("a claim is deleted")
+@scene("every claim is deleted in turn")
 def claim_deleted(stage):
-    """The pod comes back empty, under its old name."""
+    """Each pod comes back empty, under its old name. The next claim goes as soon as the pod is ready."""
     with stage.load():
-        before, claim = stage.main.pod(1), "data-zwerm-1"
-        old = objects("pvc", "--namespace", stage.main.namespace, claim)["spec"]["volumeName"]
-        stage.main.kubectl("delete", "pvc", claim, "--wait=false")
-        stage.main.kubectl("delete", "pod", "zwerm-1")
-        stage.main.replaced(1, before)
-        stage.main.settled()
-        if objects("pvc", "--namespace", stage.main.namespace, claim)["spec"]["volumeName"] == old:
-            raise AssertionError("the pod has its old volume")
+        for ordinal in range(3):
+            before, claim = stage.main.pod(ordinal), f"data-zwerm-{ordinal}"
+            old = objects("pvc", "--namespace", stage.main.namespace, claim)["spec"]["volumeName"]
+            stage.main.kubectl("delete", "pvc", claim, "--wait=false")
+            stage.main.kubectl("delete", "pod", f"zwerm-{ordinal}")
+            stage.main.replaced(ordinal, before)
+            until("the new pod is ready", lambda: condition(stage.main.pod(ordinal), "Ready") == "True")
+            if objects("pvc", "--namespace", stage.main.namespace, claim)["spec"]["volumeName"] == old:
+                raise AssertionError("the pod has its old volume")
 
 
 @scene("scaled to 0 and back")

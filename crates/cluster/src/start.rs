@@ -54,7 +54,7 @@ impl Cluster {
             check(config.levels, said(formation.level))?;
         }
         let health = Health::default();
-        let stores = Stores { state: health.observe(stores.state), log: health.observe(stores.log) };
+        let stores = health.observe(stores);
         let ground = Ground::lay(&config, (stores.clone(), health), dial).await?;
         if let Some(formation) = known {
             ground.membership.adopt(formation);

@@ -144,9 +144,8 @@ impl Overseer {
         if !group.is_leader() {
             return None;
         }
-        // Who is no member, or is taken for dead for ever, has nothing to report.
         let control = self.here.control.state();
-        // A node that is about to be rebuilt keeps its lease while it drains.
+        // A retired node never comes up again, but one that is about to be rebuilt keeps its lease while it drains.
         let is_retired = control.is_given_up(id);
         let known = control.node(id).filter(|node| !is_retired || node.up).cloned()?;
         if said(introduction.newest_level) < control.level() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use zwerm_store::{Batch, Engine, StoreError, SyncMode, SyncPosition};
+use zwerm_store::{Batch, Engine, StoreError, Stores, SyncMode, SyncPosition};
 
 /// The kinds of storage fault, in order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,16 +107,19 @@ impl Health {
         }
     }
 
-    /// Wraps an engine so that its errors are recorded here.
+    /// Wraps the stores so that their errors are recorded here.
     #[must_use]
-    pub fn observe(&self, engine: Arc<dyn Engine>) -> Arc<dyn Engine> {
-        Arc::new(Observed { engine, health: self.clone() })
+    pub fn observe(&self, Stores { state, log }: Stores) -> Stores {
+        let observed = |engine, is_log| Arc::new(Observed { engine, health: self.clone(), is_log });
+        Stores { state: observed(state, false), log: observed(log, true) }
     }
 }
 
 struct Observed {
     engine: Arc<dyn Engine>,
     health: Health,
+    /// Whether it holds the votes and the logs.
+    is_log: bool,
 }
 
 impl Engine for Observed {
@@ -163,8 +166,9 @@ impl Engine for Observed {
     }
 
     fn verify_files(&self) -> Result<(), StoreError> {
-        // What is written to such files would not survive a restart.
-        self.engine.verify_files().inspect_err(|error| self.health.store_failed(error))
+        // What a damaged log acknowledges from now on would not survive a restart.
+        let report = if self.is_log { Health::store_failed } else { Health::read_failed };
+        self.engine.verify_files().inspect_err(|error| report(&self.health, error))
     }
 }
 
@@ -190,7 +194,7 @@ mod tests {
     #[test]
     fn a_full_disk_and_a_failed_sync_are_not_damage() {
         let (health, memory) = (Health::default(), Arc::new(MemoryEngine::new()));
-        let engine = health.observe(memory.clone());
+        let engine = health.observe(Stores::one(memory.clone())).log;
         memory.fail_next_sync();
         assert!(engine.sync().is_err());
         assert_eq!(health.fault().unwrap().kind, FaultKind::WriteFailed);

@@ -149,9 +149,9 @@ fn read(file: &dyn SegmentFile) -> Option<Record> {
 
 fn check_same_node(found: &Record, owner: Owner, mark: Option<u64>) -> Result<(), StoreError> {
     let problem = if mark.is_none() {
-        "the database is empty, although this node has stored data before".to_owned()
+        "the file db/db is missing or empty, although this node has stored data before".to_owned()
     } else if mark != Some(found.mark) {
-        "the database is not the one that this node used before".to_owned()
+        "the file db/db is not the one that this node used before".to_owned()
     } else if found.owner.start >= owner.start {
         format!(
             "node.toml was rolled back: this is start {}, but the database was already used in start {}",

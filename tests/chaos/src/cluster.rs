@@ -107,6 +107,8 @@ impl Cluster {
             Kind::Restart => drop(self.node(node)?.terminate().await?),
             Kind::DiskFull => drop(self.disk.as_ref().context("no disk is small")?.fill().await?),
             Kind::Wipe => self.node(node)?.wipe().await?,
+            Kind::Corrupt => return Ok(vec![self.node(node)?.corrupt().await?]),
+            Kind::RollBack => self.node(node)?.take_snapshot().await?,
             Kind::Join => {
                 for node in fault.nodes() {
                     self.node(node)?.start()?;
@@ -162,7 +164,9 @@ impl Cluster {
         for (side, node) in self.members() {
             let answer = get(node.http(), "/readyz").await?;
             if fault.spares(side) {
-                ensure!(answer.status == 200, "node {side} of the majority is not ready: {}", answer.body);
+                // With three replicas on five nodes, most shards may happen to have two of them in the minority.
+                let is_as_expected = answer.status == 200 || answer.body.contains("shards have no quorum");
+                ensure!(is_as_expected, "node {side} of the majority is not ready: {}", answer.body);
                 continue;
             }
             let reasons = answer.body.trim().replace('\n', "; ");
@@ -198,7 +202,8 @@ impl Cluster {
     /// When it cannot be healed.
     pub(crate) async fn heal(&mut self, fault: &Fault) -> Result<()> {
         match fault.kind {
-            Kind::Kill | Kind::Restart | Kind::Wipe => self.node(fault.node)?.start(),
+            Kind::Kill | Kind::Restart | Kind::Wipe | Kind::Corrupt => self.node(fault.node)?.start(),
+            Kind::RollBack => self.node(fault.node)?.restore_snapshot().await,
             Kind::Pause => self.node(fault.node)?.signal(Signal::CONT),
             Kind::DiskFull => self.disk.as_ref().context("no disk is small")?.free(),
             Kind::Join | Kind::Leave => Ok(()),

@@ -38,6 +38,10 @@ pub(crate) enum Kind {
     Vanish,
     /// Its disk is full.
     DiskFull,
+    /// `kill -9`, and a bit flips in its log before it is started again.
+    Corrupt,
+    /// It is restored from a snapshot of its volume that was taken when the fault began.
+    RollBack,
     /// A new node joins the cluster. Planned only, as all that follow.
     #[value(skip)]
     Join,
@@ -66,6 +70,8 @@ impl Kind {
             Self::CutOneWay => "link of two nodes cut one way",
             Self::Vanish => "cut off from nodes and clients",
             Self::DiskFull => "disk full",
+            Self::Corrupt => "kill -9, log corrupted, restart",
+            Self::RollBack => "volume rolled back",
             Self::Join => "joins",
             Self::Leave => "leaves",
             Self::Wipe => "kill -9, disk wiped, restart",
@@ -177,7 +183,7 @@ mod tests {
 
     #[test]
     fn every_kind_comes_once_before_any_comes_again() {
-        for round in faults(1, 40).chunks(Kind::value_variants().len()) {
+        for round in faults(1, 4 * Kind::value_variants().len()).chunks(Kind::value_variants().len()) {
             let kinds: BTreeSet<Kind> = round.iter().map(|fault| fault.kind).collect();
             assert_eq!(kinds.len(), Kind::value_variants().len());
         }

@@ -11,6 +11,7 @@
 
 mod client;
 mod cluster;
+mod damage;
 mod disk;
 mod fault;
 mod library;

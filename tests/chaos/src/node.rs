@@ -13,6 +13,7 @@ use tokio::process::Child;
 use tokio::time::{Instant, timeout};
 use zwerm_tests::{Signal, get, send_signal};
 
+use crate::damage;
 use crate::network::{CLIENTS, Network, Side};
 use crate::plan::Shape;
 
@@ -149,6 +150,35 @@ impl Node {
     pub(crate) async fn wipe(&mut self) -> Result<()> {
         self.kill().await?;
         fs::remove_dir_all(kept(&self.dir)).context("deleting what a node kept")
+    }
+
+    /// `kill -9`, and corrupts its log. Returns what was done.
+    ///
+    /// # Errors
+    /// When the system refuses.
+    pub(crate) async fn corrupt(&mut self) -> Result<String> {
+        self.kill().await?;
+        damage::corrupt_log(&kept(&self.dir))
+    }
+
+    /// Copies its data directory while it is frozen, as a snapshot of its volume would.
+    ///
+    /// # Errors
+    /// When it does not run, or the copy fails.
+    pub(crate) async fn take_snapshot(&self) -> Result<()> {
+        self.signal(Signal::STOP)?;
+        let copied = damage::replace(&self.dir.join("snapshot"), &kept(&self.dir)).await;
+        self.signal(Signal::CONT).and(copied)
+    }
+
+    /// `kill -9`, and starts it from the last snapshot.
+    ///
+    /// # Errors
+    /// When the copy or the start fails.
+    pub(crate) async fn restore_snapshot(&mut self) -> Result<()> {
+        self.kill().await?;
+        damage::replace(&kept(&self.dir), &self.dir.join("snapshot")).await?;
+        self.start()
     }
 
     /// Tells it to leave the cluster, and waits until its process has ended; how long that took.

@@ -45,6 +45,16 @@ async fn no_promise_is_broken_by_a_minute_of_faults() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn no_promise_is_broken_by_corrupted_rolled_back_and_full_disks() -> Result<()> {
+    let faults = ["--only", "corrupt", "--only", "roll-back", "--only", "disk-full"];
+    let schedule = ["--seed", "1", "--seconds", "40", "--every", "12", "--faults", "3"];
+    if let Some(result) = run(&[&faults[..], &schedule].concat()).await? {
+        ensure!(number(&result, "/total/times") >= 3, "too few faults to prove anything");
+    }
+    Ok(())
+}
+
 /// One node becomes three and five, a node is stopped, two of five are cut off, a disk is lost, and five become three.
 /// After each of these every shard is where it belongs, and leaders are spread evenly.
 #[tokio::test]

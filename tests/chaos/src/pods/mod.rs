@@ -71,7 +71,21 @@ async fn scenarios(set: &mut StatefulSet, dir: &Path, random: &mut StdRng) -> Re
     for (pod, how) in [(0, End::Lost), (1, End::Deleted), (2, End::Lost)] {
         one_under_load(set, random, pod, how).await?;
     }
+    every_claim_in_turn(set, random).await?;
     scaling::scale(set, random).await
+}
+
+/// Each pod in turn comes back with an empty volume, and the next one goes as soon as all are ready.
+async fn every_claim_in_turn(set: &mut StatefulSet, random: &mut StdRng) -> Result<()> {
+    let backlog = Backlog::lay("claims", &set.brokers()).await?;
+    for pod in all() {
+        set.end(&[pod], End::Deleted).await?;
+        std::fs::remove_dir_all(set.pod(pod)?.data()).context("deleting a claim")?;
+        set.rollout(&arrivals(&[pod], random)).await?;
+        let took = set.ready().await?;
+        println!("{} with an empty volume: ready after {:.1} s", pod_name(pod), took.as_secs_f64());
+    }
+    backlog.take(&set.brokers()).await
 }
 
 /// All pods start, their names resolve late and in any order: one cluster is formed.
