@@ -19,7 +19,7 @@ pub(crate) const IDENTITY_FILE: &str = "node.toml";
 /// Begins the first line of [`IDENTITY_FILE`], which has the checksum of the rest. It is a comment, so that earlier versions
 /// can read the file; what they write has none.
 const CHECKSUM: &str = "# checksum ";
-const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 /// Names the running process, for people and for `zwerm up`.
 pub const PID_FILE: &str = "zwerm.pid";
 /// Where `zwerm up` keeps the plan of its cluster; such a directory is no node's.
