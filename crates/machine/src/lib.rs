@@ -45,6 +45,7 @@ pub use effects::Effects;
 pub use entry::Entry;
 pub use membership::is_held_by;
 pub use outbox::{OutboxEntry, Picked, Place, Target};
+pub use reseed::DroppedMessages;
 pub use retain::RetainedEntry;
 pub use routes::{Routes, ShardRoute};
 pub use session::{Options, Queued, Session};

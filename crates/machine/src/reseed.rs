@@ -3,11 +3,14 @@
 //! Knows no archive. What the nodes of the old cluster owned is not ended here: they count as removed, and the leaders of
 //! the shards end it as they do for any node that is gone. Start at [`Control::reseed`].
 
+mod repair;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use zwerm_wire::TopicFilter;
 
+pub use self::repair::DroppedMessages;
 use crate::entry::Entry;
 use crate::limits::MAX_ROUTES;
 use crate::records::control_command::Command;
