@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{ctl, import, passwd, pubsub, restore, serve, status, up};
+use crate::{ctl, import, passwd, pubsub, recover, restore, serve, status, up};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -38,6 +38,8 @@ enum Command {
     Ctl(ctl::Arguments),
     /// Write the data directory of the first node of a new cluster from a backup
     Restore(restore::Arguments),
+    /// Write a backup from the data directories of stopped nodes, even damaged ones
+    Recover(recover::Arguments),
     /// Come from another broker with configuration, users, rules and sessions
     Import(import::Arguments),
     /// Publish messages (flags as in mosquitto_pub)
@@ -85,6 +87,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Serve(arguments) => serve::run(&arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Recover(arguments) => recover::run(&arguments),
         Command::Import(arguments) => blocking(Builder::new_current_thread(), import::run(arguments)),
         Command::Passwd(arguments) => passwd::run(&arguments),
         Command::Bench(arguments) => zwerm_bench::run(&arguments),

@@ -12,9 +12,9 @@ use zwerm_machine::records::shard_reply::Reply;
 use zwerm_machine::records::{Deliver, Message, Node, Refusal, ShardCommand};
 use zwerm_machine::{Control, Shard};
 
-use super::PAGE_BYTES;
-use super::format::{EncodedMessages, Writer};
-use super::proto::{GroupEnd, Head, Messages, Numbered};
+use super::format::Writer;
+use super::group::write_group;
+use super::proto::{Head, Numbered};
 
 /// The states of a cluster that is yet to begin.
 #[derive(Debug)]
@@ -113,39 +113,16 @@ impl Draft {
         let mut writer = Writer::default();
         out.write_all(&writer.begin())?;
         out.write_all(&writer.head(&head))?;
-        write_group(0, &control.encode_snapshot(), Vec::new(), &mut writer, out)?;
+        write_group(0, &control.encode_snapshot(), [], &mut writer, out)?;
         for (group, Drafted { state, messages, .. }) in (1..).zip(self.shards) {
+            let encode = |(number, message): (u64, Message)| {
+                Ok(Numbered { number, message: message.encode_to_vec().into() })
+            };
+            let messages = messages.into_iter().map(encode);
             write_group(group, &state.encode_snapshot(), messages, &mut writer, out)?;
         }
         out.write_all(&writer.end())
     }
-}
-
-fn write_group(
-    group: u32,
-    state: &[u8],
-    messages: Vec<(u64, Message)>,
-    writer: &mut Writer,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    out.write_all(&writer.group(group))?;
-    for part in state.chunks(PAGE_BYTES) {
-        out.write_all(&writer.state(part))?;
-    }
-    let end = GroupEnd { group, messages: messages.len() as u64 };
-    let (mut page, mut bytes) = (Messages::default(), 0);
-    let mut messages = messages.into_iter().peekable();
-    while let Some((number, message)) = messages.next() {
-        let message = message.encode_to_vec();
-        bytes += message.len();
-        page.messages.push(Numbered { number, message: message.into() });
-        if bytes >= PAGE_BYTES || messages.peek().is_none() {
-            let full = EncodedMessages(std::mem::take(&mut page).encode_to_vec().into());
-            out.write_all(&writer.messages(&full))?;
-            bytes = 0;
-        }
-    }
-    out.write_all(&writer.group_end(end))
 }
 
 #[cfg(test)]

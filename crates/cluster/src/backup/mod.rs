@@ -4,7 +4,7 @@
 //! ([`serve`]); then it reads these states and what they name, shard by shard, and writes the archive ([`archive`]) to
 //! whoever asked. [`restore()`] writes the volume of one node from it, without a cluster. Start at
 //! [`Cluster::backup`](crate::Cluster::backup), [`inspect`] and [`restore()`]. A [`Draft`] makes an archive of what another
-//! broker kept.
+//! broker kept, and [`recover`] makes one from the data directories of stopped nodes.
 //!
 //! # Why all shards hold still
 //!
@@ -32,6 +32,7 @@ mod archive;
 mod draft;
 mod format;
 mod gather;
+mod group;
 pub mod recover;
 mod restore;
 mod serve;

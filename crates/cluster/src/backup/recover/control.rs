@@ -1,0 +1,39 @@
+//! Recovers the state of the control group, or substitutes one if the original is lost.
+
+use zwerm_control::CONTROL;
+use zwerm_machine::Control;
+use zwerm_machine::records::Node;
+use zwerm_raft::salvage::highest_group;
+
+use super::error::RecoverError;
+use super::replay::replay_newest;
+use super::report::GroupReport;
+use super::sources::Stores;
+use crate::backup::Draft;
+
+/// Stands for the ID of a cluster or the name of a node that is lost.
+const UNKNOWN: &str = "unknown";
+
+/// Returns the state of a formed cluster, with all users, roles and bans that could be recovered.
+pub(super) fn recover(stores: &Stores, now_ms: u64) -> Result<(Control, GroupReport), RecoverError> {
+    let (mut history, mut report) = stores.history(CONTROL)?;
+    let replayed: Control = replay_newest(&mut history, &mut report)?;
+    if replayed.is_formed() {
+        return Ok((replayed, report));
+    }
+    if report.gaps.is_empty() {
+        // The copy ends before the cluster was formed, which is as good as no copy.
+        report.source = None;
+    }
+    let mut highest = 0;
+    for engine in &stores.engines {
+        highest = highest.max(highest_group(engine.as_ref())?.map_or(0, |group| group.0));
+    }
+    // Shard n is group n + 1, so the highest group equals the number of shards.
+    let shards = stores.shards.unwrap_or(highest);
+    let node = Node { id: Draft::NODE, name: UNKNOWN.to_owned(), ..Node::default() };
+    let cluster_id = stores.cluster_id.as_deref().unwrap_or(UNKNOWN);
+    let mut control = Control::reseed(cluster_id, shards, node, now_ms).ok_or(RecoverError::NoData)?;
+    control.adopt_access(&replayed);
+    Ok((control, report))
+}
