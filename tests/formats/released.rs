@@ -2,17 +2,17 @@
 //!
 //! All of it is in `released/`, with the programs that know more than this: `write.py` made it with the release,
 //! `kept.py` describes and checks the data directories of three nodes and a backup, `surface.py` what programs rely on.
-//! Start at [`the_data_of_a_release_opens_whole`].
+//! `kept_0_2.py` adds the data of the features of 0.2.0. Every [`Release`] gets the same checks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
-use zwerm_tests::{Certificates, Cluster, DEADLINE, Node, Program, python, until, zwerm_binary};
+use zwerm_tests::{Certificates, Cluster, DEADLINE, Node, Program, Transport, python, until, zwerm_binary};
 
 fn files() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/released")
@@ -24,24 +24,47 @@ async fn run(command: &mut Command) -> Result<Vec<u8>> {
     Ok(done.stdout)
 }
 
+fn text(path: &Path) -> Result<&str> {
+    path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
+}
+
+/// The files of a release in `released/`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Release {
+    archive: &'static str,
+    surface: &'static str,
+}
+
+/// Commit 95a1594, with storage format 1.
+const V0_1_0: Release = Release { archive: "kept.tar.gz", surface: "surface.tsv" };
+/// Commit 7815b46, with storage format 3.
+const V0_2_0: Release = Release { archive: "kept-0.2.0.tar.gz", surface: "surface-0.2.0.tsv" };
+
 /// What the release wrote.
-struct Kept(TempDir);
+struct Kept {
+    release: Release,
+    dir: TempDir,
+    certificates: Certificates,
+}
 
 impl Kept {
-    async fn unpack() -> Result<Self> {
+    async fn unpack(release: Release) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let archive = files().join("kept.tar.gz");
+        let archive = files().join(release.archive);
         run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path())).await?;
-        Ok(Self(dir))
+        Ok(Self { release, certificates: Certificates::make(dir.path())?, dir })
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Nodes that know its users; not started.
     fn cluster(&self, nodes: u16) -> Result<Cluster> {
-        Cluster::configure(nodes, &[&format!("auth.users_file={}", self.path("users").display())])
+        let cluster =
+            Cluster::configure(nodes, &[&format!("auth.users_file={}", self.path("users").display())])?;
+        cluster.node(1).listen_at_all(&self.certificates)?;
+        Ok(cluster)
     }
 }
 
@@ -58,7 +81,11 @@ fn http(node: &Node) -> String {
 }
 
 /// Each kept thing is whole, and the cluster can what is new.
-async fn check_kept(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
+async fn check_kept(kept: &Kept, cluster: &Cluster, arguments: &[&str]) -> Result<()> {
+    if kept.release != V0_1_0 {
+        let web = cluster.node(1).address(Transport::Ws).to_string();
+        check(cluster, "kept_0_2.py", &["--web", &web, "--folder", text(kept.dir.path())?]).await?;
+    }
     check(cluster, "kept.py", arguments).await?;
     // A message that is due in a century can only be seen in a backup.
     let dir = tempfile::tempdir()?;
@@ -88,17 +115,60 @@ async fn opened(kept: &Kept) -> Result<Cluster> {
     Ok(cluster)
 }
 
-#[tokio::test]
-async fn the_data_of_a_release_opens_whole() -> Result<()> {
-    let kept = Kept::unpack().await?;
+async fn check_data_directories(release: Release) -> Result<()> {
+    let kept = Kept::unpack(release).await?;
     let cluster = opened(&kept).await?;
-    check_kept(&cluster, &[]).await?;
+    check_kept(&kept, &cluster, &[]).await?;
+    cluster.finish().await
+}
+
+/// Restores a backup in the unpacked archive on one node, and checks the result.
+async fn check_backup(kept: &Kept, backup: &str) -> Result<()> {
+    let mut cluster = kept.cluster(1)?;
+    let mut restore = Command::new(zwerm_binary()?);
+    restore.arg("restore").arg(kept.path(backup)).arg("--data-dir").arg(cluster.node(1).data_dir());
+    run(&mut restore).await.context("restoring")?;
+    cluster.run().await?;
+    check_kept(kept, &cluster, &["--restored"]).await?;
+    cluster.finish().await
+}
+
+/// Recovers a backup from the data directories, and checks it like the one that the release wrote.
+async fn check_recovery(release: Release) -> Result<()> {
+    let kept = Kept::unpack(release).await?;
+    let mut recover = Command::new(zwerm_binary()?);
+    recover.args(["recover", "node-1", "node-2", "node-3", "--json", "--out", "recovered"]);
+    let report: Value = serde_json::from_slice(&run(recover.current_dir(kept.dir.path())).await?)?;
+    let is_undamaged = (0..3).all(|node| report["directories"][node]["damage"] == json!([]));
+    ensure!(report["known_loss"] == false && is_undamaged, "{report:#}");
+    check_backup(&kept, "recovered").await
+}
+
+async fn check_surface(release: Release) -> Result<()> {
+    let kept = Kept::unpack(release).await?;
+    fs::write(kept.path("token"), "0123456789abcdef\n")?;
+    let cluster = Cluster::start_with(3, &["mqtt.sys_interval=1"]).await?;
+    let http = cluster.nodes().iter().map(http).collect::<Vec<_>>().join(",");
+    let (surface, zwerm) = (files().join(release.surface), zwerm_binary()?);
+    let (folder, surface, zwerm) = (text(kept.dir.path())?, text(&surface)?, text(&zwerm)?);
+    check(&cluster, "surface.py", &["--http", &http, "--folder", folder, "--surface", surface, zwerm])
+        .await?;
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn the_data_of_a_release_is_whole_when_its_log_has_moved() -> Result<()> {
-    let kept = Kept::unpack().await?;
+async fn the_data_of_0_1_0_opens_whole() -> Result<()> {
+    check_data_directories(V0_1_0).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_2_0_opens_whole() -> Result<()> {
+    check_data_directories(V0_2_0).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_1_0_is_whole_when_its_log_has_moved() -> Result<()> {
+    let kept = Kept::unpack(V0_1_0).await?;
     let mut cluster = opened(&kept).await?;
     for number in 1..=3 {
         let log = cluster.node(number).data_dir().join("db/log");
@@ -111,35 +181,36 @@ async fn the_data_of_a_release_is_whole_when_its_log_has_moved() -> Result<()> {
             cluster.all_ready().await?;
         }
     }
-    check_kept(&cluster, &[]).await?;
+    check_kept(&kept, &cluster, &[]).await?;
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn the_backup_of_a_release_is_restored_whole() -> Result<()> {
-    let kept = Kept::unpack().await?;
-    let mut cluster = kept.cluster(1)?;
-    let mut restore = Command::new(zwerm_binary()?);
-    restore
-        .arg("restore")
-        .arg(kept.path("cluster.zwermbak"))
-        .arg("--data-dir")
-        .arg(cluster.node(1).data_dir());
-    run(&mut restore).await.context("restoring")?;
-    cluster.run().await?;
-    check_kept(&cluster, &["--restored"]).await?;
-    cluster.finish().await
+async fn the_backup_of_0_1_0_is_restored_whole() -> Result<()> {
+    check_backup(&Kept::unpack(V0_1_0).await?, "cluster.zwermbak").await
 }
 
 #[tokio::test]
-async fn programs_written_against_a_release_work_with_this() -> Result<()> {
-    let kept = Kept::unpack().await?;
-    Certificates::make(kept.0.path())?;
-    fs::write(kept.path("token"), "0123456789abcdef\n")?;
-    let cluster = Cluster::start_with(3, &["mqtt.sys_interval=1"]).await?;
-    let http: Vec<String> = cluster.nodes().iter().map(http).collect();
-    let (folder, zwerm) = (kept.0.path().to_str(), zwerm_binary()?);
-    let (folder, zwerm) = (folder.context("a path")?, zwerm.to_str().context("a path")?);
-    check(&cluster, "surface.py", &["--http", &http.join(","), "--folder", folder, zwerm]).await?;
-    cluster.finish().await
+async fn the_data_of_0_1_0_is_recovered_whole() -> Result<()> {
+    check_recovery(V0_1_0).await
+}
+
+#[tokio::test]
+async fn programs_written_against_0_1_0_work_with_this() -> Result<()> {
+    check_surface(V0_1_0).await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_2_0_is_restored_whole() -> Result<()> {
+    check_backup(&Kept::unpack(V0_2_0).await?, "cluster.zwermbak").await
+}
+
+#[tokio::test]
+async fn the_data_of_0_2_0_is_recovered_whole() -> Result<()> {
+    check_recovery(V0_2_0).await
+}
+
+#[tokio::test]
+async fn programs_written_against_0_2_0_work_with_this() -> Result<()> {
+    check_surface(V0_2_0).await
 }

@@ -1,6 +1,6 @@
-"""Holds a zwerm to all that programs written against a release may rely on: surface.tsv, which write.py makes.
+"""Holds a zwerm to all that programs written against a release may rely on: a surface*.tsv, which write.py makes.
 
-Usage: surface.py --endpoints HOST:PORT,... --http URL,... --folder DIR PROGRAM
+Usage: surface.py --endpoints HOST:PORT,... --http URL,... --folder DIR --surface FILE PROGRAM
 The nodes are three of PROGRAM that only this uses, with mqtt.sys_interval=1. DIR has the files server.pem, server.key,
 ca.pem, token and users. Prints a JSON line per check. What is new is not looked at. A line of surface.tsv is a kind and
 what it is about:
@@ -8,6 +8,7 @@ what it is about:
 exit CODE   arguments that end so, where HOST and PORT stand for a node; with `--help` at the end they are understood,
             and nothing is done
 setting     a key, and values that it takes from a flag, the environment and the file
+together    keys and values that are checked as a group, because they exclude other keys
 http        a request, and the status of its answer
 json        what a command with --json, or a request, answers: a field and its type
 openapi     a method, route and status that is described
@@ -34,8 +35,6 @@ sys.path.append(os.path.join(os.path.dirname(__file__), "../../clients"))
 from packets import DEADLINE, Client, Unexpected  # noqa: E402
 from report import Report, parse_endpoints  # noqa: E402
 
-SURFACE = Path(__file__).with_name("surface.tsv")
-
 
 def run(program, arguments, **environment):
     """Exit code, output and what was said about it."""
@@ -48,7 +47,8 @@ def run(program, arguments, **environment):
 # --- command lines
 
 # Where the help does not say what a flag may be given, one of these is understood.
-TRIED = ["1", "x", "20000", "127.0.0.1:1", "http://127.0.0.1:1", "mqtt.max_qos=1", "PUBLISH content-type x"]
+TRIED = ["1", "x", "20000", "127.0.0.1:1", "http://127.0.0.1:1", "mqtt.max_qos=1", "PUBLISH content-type x", "1h",
+         "127.0.0.1", "mqtt://127.0.0.1:1", "mqtt://127.0.0.1:1/a"]
 # Exit codes: 0 when it is done, 1 when it failed, 2 when the command line makes no sense.
 CODES = """
 --version
@@ -132,15 +132,42 @@ GIVEN = {
     "cluster.kubernetes_statefulset": ["zwerm"], "mqtt.response_information": ["answers"],
     "mqtt.server_reference": ["a:1 b:2"], "auth.users_file": ["users"], "log.level": ["debug", "info,openraft=error"],
     "listener.kind": ["wss"], "listener.path": ["/mqtt"], "listener.cert": ["server.pem"],
-    "listener.key": ["server.key"], "listener.client_ca": ["ca.pem"],
+    "listener.key": ["server.key"], "listener.client_ca": ["ca.pem"], "listener.name": ["public"],
+    "listener.users_file": ["users"], "auth.policy_file": ["policy.toml"], "socketio.share": ["typing = others"],
+    "socketio.namespaces": ["/,/chat"], "socketio.origins": ["https://example.org"], "socketio.client": ["token"],
+    "socketio.ping_interval": ["0.05", "600"], "socketio.ping_timeout": ["0.05", "600"],
 }
+# These keys exclude others or depend on them, so each group is set separately.
+TOGETHER = [
+    {"cluster.secret_file": "secret", "cluster.plain": "accept"},
+    {"cluster.plain": "true"},
+    {"cluster.cert": "server.pem", "cluster.key": "server.key", "cluster.ca": "ca.pem",
+     "cluster.peer_names": "localhost"},
+    {"listener.bind": "unix:/run/zwerm.sock", "listener.socket_mode": "0660", "listener.socket_group": "0"},
+    {"auth.jwt.secret_file": "secret", "auth.jwt.audience": "zwerm", "auth.jwt.issuer": "issuer",
+     "auth.jwt.user": "name", "auth.jwt.roles": "roles", "auth.jwt.role_prefix": "mqtt-", "auth.jwt.rules": "acl"},
+    {"auth.jwt.keys": "https://127.0.0.1:1/keys", "auth.jwt.ca": "ca.pem", "auth.jwt.audience": "zwerm"},
+    {"auth.http.url": "https://127.0.0.1:1/login", "auth.http.timeout": "10", "auth.http.cache": "0",
+     "auth.http.token_file": "token", "auth.http.ca": "ca.pem"},
+]
+
+
+def write_setting_files():
+    """Writes the files that the settings name and that the caller does not supply."""
+    Path("secret").write_text("0123456789abcdef" * 4)
+    Path("policy.toml").write_text("")
+
+
+def set_flags(settings):
+    """Returns the flags that set these keys."""
+    return [word for item in settings.items() for word in ("--set", "=".join(item))]
 
 
 def documented(program):
     """Keys and values from what becomes docs/configuration.md."""
     section = None
     for line in run(program, ["serve", "--print-config-docs"])[1].splitlines():
-        if heading := re.match(r"## `\[+(\w+)\]+`", line):
+        if heading := re.match(r"## `\[+([\w.]+)\]+`", line):
             section = heading.group(1)
         elif row := re.match(r"\| `(\w+)` \| (.*?) \| (.*?) \| ", line):
             name, default, takes = f"{section}.{row.group(1)}", row.group(2), row.group(3)
@@ -156,7 +183,13 @@ def effective(program, arguments, **environment):
         raise Unexpected(error)
     read = tomllib.loads(said)
     read["listener"] = read["listener"][0]
-    return {f"{section}.{key}": value for section, keys in read.items() for key, value in keys.items()}
+    return dict(flattened(read))
+
+
+def flattened(table, prefix=""):
+    """Yields the values of nested tables with their dotted keys."""
+    for key, value in table.items():
+        yield from flattened(value, f"{prefix}{key}.") if isinstance(value, dict) else [(prefix + key, value)]
 
 
 def in_all_ways(program, settings):
@@ -166,10 +199,10 @@ def in_all_ways(program, settings):
     yield effective(program, [word for key, value in plain.items() for word in ("--set", f"{key}={value}")])
     yield effective(program, [], **{f"ZWERM_{key.upper().replace('.', '__')}": value for key, value in plain.items()})
     text = ""
-    for section in dict.fromkeys(key.split(".")[0] for key in settings):
+    for section in dict.fromkeys(key.rpartition(".")[0] for key in settings):
         text += "[[listener]]\n" if section == "listener" else f"[{section}]\n"
-        text += "".join(f"{key.split('.')[1]} = {json.dumps(value)}\n" for key, value in settings.items()
-                        if key.startswith(f"{section}."))
+        text += "".join(f"{key.rpartition('.')[2]} = {json.dumps(value)}\n" for key, value in settings.items()
+                        if key.rpartition(".")[0] == section)
     Path("zwerm.toml").write_text(text)
     yield effective(program, ["--config", "zwerm.toml"])
 
@@ -180,9 +213,9 @@ def rounds(settings):
         yield {key: values[turn % len(values)] for key, values in settings.items()}
 
 
-def wrong_settings(program, settings):
+def wrong_settings(program, settings, together):
     """Values that are not in effect when they are given in one of the ways."""
-    for wanted in rounds(settings):
+    for wanted in [*rounds(settings), *together]:
         for way, found in zip(("flags", "environment", "file"), in_all_ways(program, wanted)):
             for key, value in wanted.items():
                 if found.get(key) != value:
@@ -209,7 +242,7 @@ def fields(value, at=""):
 # Requests that change something, with all that may be in them.
 POSTED = [("/api/v1/node/drain", {"for_good": False, "force": True}), ("/api/v1/node/undrain", None),
           ("/api/v1/node/remove", {"node": "nobody"}), ("/api/v1/cluster/replicas", {"replicas": 3}),
-          ("/api/v1/cluster/backup", None)]
+          ("/api/v1/cluster/backup", None), ("/api/v1/socketio/do", {"fetch": True})]
 
 
 def requested(url, body=None, method="GET"):
@@ -229,7 +262,10 @@ def answers_to_commands(program, endpoint, http):
     Path("today").unlink(missing_ok=True)
     shutil.rmtree("restored", ignore_errors=True)
     asked = ["status", "ctl node list", "ctl cluster replicas", "ctl cluster replicas 3", "ctl node drain node-3",
-             "ctl node undrain node-3", "ctl backup today"]
+             "ctl node undrain node-3", "ctl backup today", "ctl role allow plant all home/#", "ctl role list",
+             "ctl role show plant", "ctl user add pump --no-password --role plant", "ctl user list",
+             "ctl user show pump", "ctl acl test pump publish home/1", "ctl ban add --client-id x --for 1h --reason y",
+             "ctl ban list", "ctl audit", "ctl refusals"]
     alone = ["ctl backup verify today", "restore today --data-dir restored",
              f"bench --endpoint {at} pub-sub --qos 1 --messages 100"]
     for command in asked + alone:
@@ -243,7 +279,8 @@ def answers_to_commands(program, endpoint, http):
 
 def answers_to_requests(http):
     """Statuses, what is in JSON, and metrics. All are asked, for only who leads a shard tells of it."""
-    gets = itertools.product(["GET"], ["/healthz", "/readyz", "/api/v1/status"], [None], http)
+    paths = ["/healthz", "/readyz", "/api/v1/status", "/api/v1/access", "/api/v1/access/audit", "/api/v1/access/refusals"]
+    gets = itertools.product(["GET"], paths, [None], http)
     posts = (("POST", path, body, http[-1]) for path, body in POSTED)
     for method, path, body, at in itertools.chain(gets, posts):
         status, said = requested(at + path, body, method)
@@ -294,14 +331,18 @@ def missing_topics(endpoint, wanted):
 
 # --- the file
 
-def write(program, endpoint, http):
-    """Makes surface.tsv, in a folder with those files."""
+def write(program, endpoint, http, file):
+    """Makes the file, in a folder with those files."""
+    write_setting_files()
     lines = [(f"exit {ends(program, arguments, endpoint)[0]}", arguments) for arguments in CODES]
     lines += [("exit 0", arguments) for arguments in dict.fromkeys(commands(program))]
-    settings = dict(documented(program))
+    separate = {key for group in TOGETHER for key in group} - {"listener.bind"}
+    settings = {key: values for key, values in documented(program) if key not in separate}
+    for group in TOGETHER:
+        found = effective(program, set_flags(group))
+        lines.append(("together", json.dumps({key: found[key] for key in group})))
     # as the program writes them: sizes have several forms
-    in_effect = [effective(program, [word for item in chosen.items() for word in ("--set", "=".join(item))])
-                 for chosen in rounds(settings)]
+    in_effect = [effective(program, set_flags(chosen)) for chosen in rounds(settings)]
     for key, values in settings.items():
         lines.append(("setting", "\t".join([key, *(json.dumps(found[key]) for found in in_effect[:len(values)])])))
     said = answers(program, endpoint, http)
@@ -311,7 +352,7 @@ def write(program, endpoint, http):
     client.subscribe("$SYS/broker/#", 0)
     topics = {client.next().topic for _ in range(500)}  # each of them several times
     lines += [("topic", topic.removeprefix("$SYS/broker/")) for topic in sorted(topics)]
-    SURFACE.write_text("".join(f"{kind}\t{what}\n" for kind, what in lines))
+    file.write_text("".join(f"{kind}\t{what}\n" for kind, what in lines))
 
 
 def main():
@@ -320,10 +361,12 @@ def main():
     parser.add_argument("--endpoints", required=True, type=parse_endpoints)
     parser.add_argument("--http", required=True, type=lambda text: text.split(","))
     parser.add_argument("--folder", required=True)
+    parser.add_argument("--surface", required=True, type=Path)
     arguments = parser.parse_args()
     program, endpoint = arguments.program, arguments.endpoints[0]
+    lines = [line.split("\t") for line in arguments.surface.read_text().splitlines()]
     os.chdir(arguments.folder)
-    lines = [line.split("\t") for line in SURFACE.read_text().splitlines()]
+    write_setting_files()
 
     def of(*kinds):
         return [line for line in lines if line[0].split()[0] in kinds]
@@ -331,7 +374,7 @@ def main():
     settings = {key: [*map(json.loads, values)] for _, key, *values in of("setting")}
     checks = {
         "commands": lambda: wrong_commands(program, of("exit"), endpoint),
-        "settings": lambda: wrong_settings(program, settings),
+        "settings": lambda: wrong_settings(program, settings, [json.loads(group) for _, group in of("together")]),
         "answers": lambda: missing_answers(of("http", "json", "openapi", "metric"),
                                            answers(program, endpoint, arguments.http)),
         "topics": lambda: missing_topics(endpoint, [topic for _, topic in of("topic")]),

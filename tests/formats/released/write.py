@@ -1,9 +1,12 @@
-"""Has a released zwerm write what the tests beside this hold today's to: kept.tar.gz and surface.tsv.
+"""Has a released zwerm write what the tests beside this hold today's to: kept-VERSION.tar.gz and surface-VERSION.tsv.
 
-Usage: ../../.tools/venv/bin/python write.py PROGRAM    (needs the commands `faketime` and `openssl`)
+Usage: ../../.tools/venv/bin/python write.py PROGRAM VERSION    (needs the commands `faketime` and `openssl`)
 PROGRAM is the `zwerm` of the release. Three nodes of it run on loopback addresses that no test uses, with clocks that
 say that it is kept.WRITTEN, are given what kept.py says, make the backup and are killed. Three others are asked what
 surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM ./tests/run released
+
+kept.tar.gz and surface.tsv are from version 0.1.0 (commit 95a1594). The files of 0.2.0 are from commit 7815b46, and also
+contain the data of kept_0_2.py. This program needs a release that has all features of 0.2.0.
 """
 
 import contextlib
@@ -18,6 +21,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import kept_0_2
 import surface
 from kept import KEPT, USER, WRITTEN, Nodes
 
@@ -58,13 +62,16 @@ def has_snapshot(address):
 
 
 @contextlib.contextmanager
-def running(program, folder, *settings, environment=None):
+def running(program, folder, *settings, environment=None, web=False):
     """Three nodes that are ready; killed at the end."""
     processes = []
     try:
         for number, address in enumerate(ADDRESSES, 1):
+            listeners = folder / f"node-{number}.toml"
+            listeners.write_text(f'[[listener]]\nbind = "{address}:1883"\n'
+                                 + web * f'[[listener]]\nkind = "ws"\nbind = "{address}:8083"\n')
             arguments = ["--name", f"node-{number}", "--data-dir", folder / f"node-{number}", "--bootstrap-expect", "3",
-                         "--listen", f"{address}:1883", "--http", f"{address}:8080",
+                         "--config", listeners, "--http", f"{address}:8080",
                          "--cluster-listen", f"{address}:7100"]
             arguments += [argument for peer in ADDRESSES for argument in ("--peer", f"{peer}:7100")]
             arguments += [argument for setting in settings for argument in ("--set", setting)]
@@ -86,40 +93,44 @@ def back_up(program, file):
     return json.loads(subprocess.check_output([program, *arguments]))
 
 
-def write_kept(program, folder):
-    """Makes kept.tar.gz."""
+def write_kept(program, folder, version):
+    """Makes kept-VERSION.tar.gz."""
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
-    with running(program, folder, f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", environment=clocks()):
+    with running(program, folder, f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", environment=clocks(), web=True):
         nodes = Nodes([(address, 1883) for address in ADDRESSES])
         for kept in KEPT.values():
             kept.put(nodes)
+        kept_0_2.put_large_messages(nodes)
+        kept_0_2.put_access(program, f"http://{ADDRESSES[0]}:8080")
         for address in ADDRESSES:
             until(f"a snapshot at {address}", lambda address=address: has_snapshot(address))
+        kept_0_2.put_socket(nodes, f"{ADDRESSES[1]}:8083", folder)
         # what shards have to publish is in the queues
         until("an empty outbox", lambda: back_up(program, folder / "cluster.zwermbak")["outbox"] == 0)
-    with tarfile.open(Path(__file__).with_name("kept.tar.gz"), "w:gz") as archive:
-        for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users"]:
+    with tarfile.open(Path(__file__).with_name(f"kept-{version}.tar.gz"), "w:gz") as archive:
+        for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE]:
             archive.add(folder / name, name)
 
 
-def write_surface(program, folder):
-    """Makes surface.tsv."""
+def write_surface(program, folder, version):
+    """Makes surface-VERSION.tsv."""
+    file = Path(__file__).resolve().with_name(f"surface-{version}.tsv")
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
     (folder / "token").write_text("0123456789abcdef\n")
     subprocess.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost",
                     "-keyout", folder / "server.key", "-out", folder / "server.pem"], check=True, capture_output=True)
     (folder / "ca.pem").write_bytes((folder / "server.pem").read_bytes())
     with running(program, folder, "mqtt.sys_interval=1"), contextlib.chdir(folder):
-        surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES])
+        surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES], file)
 
 
-def main(program):
+def main(program, version):
     for write in (write_kept, write_surface):
         with tempfile.TemporaryDirectory() as folder:
-            write(program, Path(folder))
+            write(program, Path(folder), version)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
+    if len(sys.argv) != 3:
         sys.exit(__doc__)
-    main(os.path.abspath(sys.argv[1]))
+    main(os.path.abspath(sys.argv[1]), sys.argv[2])
