@@ -1,8 +1,17 @@
 //! A cluster is taken from one feature level to the next, node by node under load, and one node tries to go back.
 //!
 //! `cluster.max_level` makes of this program the one before: it can no more than that program could.
+//!
+//! One test starts from the real program of release 0.2.0 instead. It is ignored by default because that program takes
+//! minutes to build. To run it:
+//!
+//! ```text
+//! git worktree add ../zwerm-0.2.0 7815b46 && (cd ../zwerm-0.2.0 && cargo build --bin zwerm)
+//! cargo build --workspace --bins
+//! ZWERM_RELEASE_BIN=$PWD/../zwerm-0.2.0/target/debug/zwerm cargo test --workspace --test cluster upgrade -- --ignored
+//! ```
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use zwerm_machine::level::NEWEST;
 use zwerm_tests::{Client, Cluster, DEADLINE, Options, get, until};
@@ -100,5 +109,46 @@ async fn a_rolling_upgrade_under_load_loses_nothing_and_brings_the_new_level() -
     drop(Client::connect(Options::new(cluster.mqtt(3), "back", version(1))).await?);
     load.goes_on().await?;
     println!("rolling upgrade: {}", load.end().await?);
+    cluster.finish().await
+}
+
+/// Whether a node runs the current program, judging by the version that it reports for itself.
+async fn runs_current_version(cluster: &Cluster, node: usize) -> Result<bool> {
+    let status = cluster.node(node).status().await?;
+    let version = status["version"].as_str().with_context(|| format!("no version in {status}"))?;
+    Ok(version == env!("CARGO_PKG_VERSION"))
+}
+
+#[tokio::test]
+#[ignore = "needs the program of release 0.2.0 in ZWERM_RELEASE_BIN"]
+async fn a_cluster_of_the_last_release_is_upgraded_under_load_without_loss() -> Result<()> {
+    let release =
+        std::env::var("ZWERM_RELEASE_BIN").context("ZWERM_RELEASE_BIN must name the released zwerm")?;
+    // Frequent snapshots make the two versions send snapshots to each other as well as log entries.
+    let mut cluster = Cluster::configure(3, &["cluster.shards=4", "cluster.snapshot_entries=100"])?;
+    for number in 1..=3 {
+        // A launcher receives the current program as its first argument. This one runs the release in its place.
+        cluster.node_mut(number).started_by(&["sh", "-c", r#"shift; exec "$0" "$@""#, &release]);
+    }
+    cluster.run().await?;
+    let load = Load::begin((1..=3).map(|node| cluster.mqtt(node)).collect()).await;
+    ctl_json(&cluster, 1, &["user", "add", "anna", "--no-password"]).await?;
+    for number in 1..=3 {
+        ensure!(!runs_current_version(&cluster, number).await?, "{release} is not an older release");
+        load.goes_on().await?;
+        let status = cluster.node_mut(number).terminate(2 * DEADLINE).await?;
+        ensure!(status.success(), "node {number} exited with {status}");
+        load.goes_on().await?;
+        cluster.node_mut(number).started_by(&[]);
+        cluster.node_mut(number).start()?;
+        cluster.all_ready().await?;
+        ensure!(runs_current_version(&cluster, number).await?, "node {number} was not upgraded");
+    }
+    for number in 1..=3 {
+        levels(&cluster, number, NEWEST, &[]).await?;
+    }
+    load.goes_on().await?;
+    println!("upgrade from the release: {}", load.end().await?);
+    ctl_json(&cluster, 3, &["user", "show", "anna"]).await?;
     cluster.finish().await
 }
