@@ -161,6 +161,10 @@ impl Engine for Observed {
         self.engine.size_on_disk()
     }
 
+    fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
+        self.engine.reclaim(slack, room).inspect_err(|error| self.health.store_failed(error))
+    }
+
     fn position(&self) -> SyncPosition {
         self.engine.position()
     }

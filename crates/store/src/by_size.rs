@@ -23,7 +23,7 @@ use crate::sync_counter::SyncCounter;
 use crate::{Batch, Engine, Journal, StoreError, SyncMode};
 
 /// Values from this size on are large. A journal has some 70 bytes of memory for each.
-const LARGE: usize = 512;
+pub(crate) const LARGE: usize = 512;
 
 /// One of the journals. Where two have a key the later one counts, and any counts before the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,11 +50,11 @@ impl Home {
     }
 
     /// Where a value belongs; `None`: in the database.
-    fn of_value(key: &[u8], value: &[u8]) -> Option<Self> {
+    fn of_value(key: &[u8], value: &[u8], large: usize) -> Option<Self> {
         if is_piece(key, value) {
             Some(Self::Log)
         } else {
-            Self::of_key(key).next().filter(|_| value.len() >= LARGE)
+            Self::of_key(key).next().filter(|_| value.len() >= large)
         }
     }
 }
@@ -72,6 +72,8 @@ pub(crate) struct BySize {
     pub(crate) log: Arc<Journal>,
     /// Syncs the database, if the node has a watermark.
     pub(crate) counter: Option<SyncCounter>,
+    /// The size from which a value goes to a journal.
+    pub(crate) large: usize,
 }
 
 impl BySize {
@@ -94,7 +96,7 @@ impl BySize {
             let homes =
                 Home::of_key(key).filter(|&home| was_put[home as usize] || self.journal(home).contains(key));
             if let Write::Put { value, .. } = &write {
-                match homes.chain(Home::of_value(key, value)).max() {
+                match homes.chain(Home::of_value(key, value, self.large)).max() {
                     Some(home) => {
                         put.entry(key.clone()).or_default()[home as usize] = true;
                         large[home as usize].push(write);
@@ -211,6 +213,11 @@ impl Engine for BySize {
         Ok(self.small.size_on_disk()? + self.chunks.size_on_disk()? + self.queues.size_on_disk()?)
     }
 
+    fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
+        // The log is an engine of its own, and is compacted as such.
+        Ok(self.chunks.reclaim(slack, room)? | self.queues.reclaim(slack, room)?)
+    }
+
     fn verify_files(&self) -> Result<(), StoreError> {
         // The log verifies its own.
         self.small.verify_files()?;
@@ -229,7 +236,14 @@ mod tests {
         let config = JournalConfig { segment_bytes: 100_000, ..JournalConfig::new(1, SyncMode::Fsync) };
         let journal = || Journal::create(Arc::new(MemoryDisk::new()), config).unwrap();
         let small = Arc::new(MemoryEngine::new());
-        BySize { small, chunks: journal(), queues: journal(), log: Arc::new(journal()), counter: None }
+        BySize {
+            small,
+            chunks: journal(),
+            queues: journal(),
+            log: Arc::new(journal()),
+            counter: None,
+            large: LARGE,
+        }
     }
 
     fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {

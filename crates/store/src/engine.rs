@@ -64,6 +64,15 @@ pub trait Engine: Send + Sync + 'static {
     /// When the file system cannot be asked.
     fn size_on_disk(&self) -> Result<u64, StoreError>;
 
+    /// Does a bounded step of compaction, if that would free more than `slack` bytes of a file set. The step temporarily takes
+    /// at most `room` bytes. Returns whether it did something, in which case another call may do more.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    fn reclaim(&self, _slack: u64, _room: u64) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
     /// How far the engine has come. It is zero for an engine that does not count its commits.
     fn position(&self) -> SyncPosition {
         SyncPosition::default()

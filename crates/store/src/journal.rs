@@ -64,6 +64,8 @@ pub struct JournalConfig {
     /// Megabytes come between two syncs. Then the disk is asked to take them meanwhile, so that the sync at the end of a segment
     /// keeps nobody waiting, and frames are not padded.
     pub is_synced_seldom: bool,
+    /// Messages and chunks of snapshots of at least this size go to the journals, and smaller ones to the database.
+    pub journaled_from: usize,
 }
 
 impl JournalConfig {
@@ -78,6 +80,7 @@ impl JournalConfig {
             sums_up: false,
             one_copy_from: None,
             is_synced_seldom: false,
+            journaled_from: crate::by_size::LARGE,
         }
     }
 }
@@ -196,6 +199,10 @@ impl Engine for Journal {
 
     fn size_on_disk(&self) -> Result<u64, StoreError> {
         self.writer.lock().size().map_err(StoreError::io("ask for the size of the log"))
+    }
+
+    fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
+        self.writer.lock().reclaim(slack, room)
     }
 
     fn position(&self) -> SyncPosition {

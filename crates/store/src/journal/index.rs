@@ -1,5 +1,6 @@
 //! Where the value of each key lies, and how much of each segment is still wanted. Start at [`Index::write`].
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -191,10 +192,18 @@ impl Index {
         self.live.values().map(|live| live.bytes).sum()
     }
 
-    /// The keys whose values lie in a segment.
+    /// The number of keys.
+    pub(super) fn keys(&self) -> u64 {
+        self.places.len() as u64
+    }
+
+    /// The keys whose values lie in a segment, by descending offset. Keys that share a value are adjacent, so they still share it
+    /// after they were moved.
     pub(super) fn keys_in(&self, segment: u32) -> Vec<Key> {
         let inside = self.places.iter().filter(|(_, place)| place.segment == segment);
-        inside.map(|(key, _)| key.clone()).collect()
+        let mut inside: Vec<_> = inside.collect();
+        inside.sort_by_key(|(_, place)| Reverse(place.offset));
+        inside.into_iter().map(|(key, _)| key.clone()).collect()
     }
 }
 

@@ -36,6 +36,20 @@ const WRITTEN_BACK: u64 = 1 << 20;
 /// Bytes by which a file grows that takes small frames.
 const ZEROS_AHEAD: u64 = 64 << 10;
 
+/// The bytes that one step of [`Writer::reclaim`] moves at most. Commits wait meanwhile.
+const RECLAIM_STEP: u64 = 1 << 20;
+/// The bytes that a key takes in a frame, beyond its own length and that of its value.
+const KEY_OVERHEAD: u64 = 20;
+/// Frame headers and padding take at most this fraction of a freshly compacted log.
+const PADDING_PART: u64 = 256;
+
+/// Why a writer accepts no more commits.
+#[derive(Debug, Clone, Copy)]
+enum Failure {
+    OutOfSpace,
+    Other,
+}
+
 /// What readers see.
 #[derive(Default)]
 pub(super) struct Shared {
@@ -98,7 +112,7 @@ pub(super) struct Writer {
     moving: Vec<Key>,
     /// Where syncs are recorded.
     watermark: Option<Slot>,
-    failed: bool,
+    failed: Option<Failure>,
 }
 
 impl Writer {
@@ -147,7 +161,7 @@ impl Writer {
             twins: config.one_copy_from.map(Twins::new),
             moving: Vec::new(),
             watermark: None,
-            failed: false,
+            failed: None,
         })
     }
 
@@ -199,11 +213,59 @@ impl Writer {
         self.check()?;
         let done = self.append(writes).and_then(|len| self.keep_short(len.max(MOVED_AT_ONCE)));
         // What the disk has of it is not known.
-        done.inspect_err(|_| self.failed = true)
+        done.inspect_err(|error| self.fail(error))
+    }
+
+    /// Compacts without waiting for commits, and tolerates far less garbage than they do. See [`Engine::reclaim`].
+    ///
+    /// Segments are freed oldest first, so garbage behind live values is reached only by moving all of those.
+    ///
+    /// [`Engine::reclaim`]: crate::Engine::reclaim
+    pub(super) fn reclaim(&mut self, slack: u64, room: u64) -> Result<bool, StoreError> {
+        self.check()?;
+        let to_move = self.shared.read().index.live_in(self.stamp.oldest);
+        if self.sealed.is_empty() || self.garbage() <= slack + self.segment_bytes || to_move >= room {
+            return Ok(false);
+        }
+        self.reclaim_step().map(|()| true).inspect_err(|error| self.fail(error))
+    }
+
+    fn reclaim_step(&mut self) -> Result<(), StoreError> {
+        if self.moving.is_empty() {
+            self.moving = self.shared.read().index.keys_in(self.stamp.oldest);
+        }
+        self.move_some(RECLAIM_STEP.min(self.segment_bytes / 2) as usize)?;
+        if !self.drop_dead()? {
+            return Ok(());
+        }
+        // A file is deleted once a frame that no longer counts it is on the disk.
+        if self.retired.iter().any(|(said, _)| *said >= self.stamp.number) {
+            self.append(&[])?;
+        }
+        self.sync()
+    }
+
+    /// Estimates the bytes that moving every value would free.
+    fn garbage(&self) -> u64 {
+        let shared = self.shared.read();
+        let live = shared.index.live();
+        let needed = live + live / PADDING_PART + shared.index.keys() * KEY_OVERHEAD;
+        (self.sealed.values().sum::<u64>() + self.end).saturating_sub(needed)
+    }
+
+    fn fail(&mut self, error: &StoreError) {
+        self.failed.get_or_insert(if error.is_out_of_space() { Failure::OutOfSpace } else { Failure::Other });
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        if self.failed { Err(StoreError::after_failure()) } else { Ok(()) }
+        match self.failed {
+            None => Ok(()),
+            // A node restarts after running out of space but exits after other failures, so every caller must see the cause.
+            Some(Failure::OutOfSpace) => {
+                Err(StoreError::io("write the log")(io::ErrorKind::StorageFull.into()))
+            }
+            Some(Failure::Other) => Err(StoreError::after_failure()),
+        }
     }
 
     /// Writes a frame, and says how long it is.
@@ -346,8 +408,9 @@ impl Writer {
     /// The frames below `next` are on the disk, or the disk has refused.
     pub(super) fn synced(&mut self, next: u64, synced: io::Result<()>) -> Result<(), StoreError> {
         if let Err(source) = synced {
-            self.failed = true;
-            return Err(StoreError::Io { action: "sync the log", source });
+            let error = StoreError::Io { action: "sync the log", source };
+            self.fail(&error);
+            return Err(error);
         }
         // A sync that succeeds after another has failed says nothing about the pages that were lost then.
         self.check()?;
@@ -447,5 +510,54 @@ impl Writer {
         let shared = self.shared.read();
         let files = shared.files.values().chain(&self.spare).chain(self.retired.iter().map(|(_, file)| file));
         files.map(|file| file.size()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Batch, Engine, Journal, MemoryDisk, SyncMode};
+
+    fn config() -> JournalConfig {
+        let config = JournalConfig::new(7, SyncMode::Fsync);
+        JournalConfig { segment_bytes: 64 << 10, spare_files: 0, sums_up: true, ..config }
+    }
+
+    fn put(journal: &Journal, key: u16) -> Result<(), StoreError> {
+        let mut batch = Batch::new();
+        batch.put(key.to_be_bytes(), vec![key as u8; 2_000]);
+        journal.commit(batch)
+    }
+
+    #[test]
+    fn reclaiming_frees_garbage_between_live_values_and_then_stops() {
+        let disk = Arc::new(MemoryDisk::default());
+        let journal = Journal::create(disk.clone(), config()).unwrap();
+        (0..1_000).for_each(|key| put(&journal, key).unwrap());
+        // Commits tolerate a third of garbage, so they leave this quarter alone.
+        let mut batch = Batch::new();
+        (0..1_000_u16).step_by(4).for_each(|key| batch.delete(key.to_be_bytes()));
+        journal.commit(batch).unwrap();
+        assert!(disk.bytes() > 2_000_000);
+        assert!(!journal.reclaim(0, 1_000).unwrap(), "there is no room to move a segment");
+        let steps = (0..1_000).take_while(|_| journal.reclaim(0, u64::MAX).unwrap()).count();
+        assert!(steps < 200 && disk.bytes() < 1_750_000, "{} bytes after {steps} steps", disk.bytes());
+        drop(journal);
+        disk.crash(|| false);
+        let journal = Journal::open(disk, config()).unwrap();
+        for key in 0..1_000_u16 {
+            let expected = (key % 4 != 0).then(|| Bytes::from(vec![key as u8; 2_000]));
+            assert_eq!(journal.get(&key.to_be_bytes()).unwrap(), expected, "key {key}");
+        }
+    }
+
+    #[test]
+    fn commits_after_running_out_of_space_report_that_cause() {
+        let disk = Arc::new(MemoryDisk::default());
+        let journal = Journal::create(disk.clone(), config()).unwrap();
+        disk.fill(true);
+        assert!((0..100).any(|key| put(&journal, key).is_err()));
+        disk.fill(false);
+        assert!(put(&journal, 0).unwrap_err().is_out_of_space());
     }
 }
