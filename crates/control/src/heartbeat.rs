@@ -164,6 +164,8 @@ struct BeatClock<'a> {
     heart: &'a Heartbeat,
     interval: tokio::time::Interval,
     applied: watch::Receiver<u64>,
+    /// A small volume can fill between two regular beats.
+    full: watch::Receiver<bool>,
     sequence: u64,
 }
 
@@ -175,7 +177,7 @@ impl<'a> BeatClock<'a> {
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut applied = heart.here.control.applied();
         applied.mark_changed();
-        Self { heart, interval, applied, sequence: 0 }
+        Self { heart, interval, applied, full: heart.here.own.watch_full(), sequence: 0 }
     }
 
     /// The next beat. Cancel safe.
@@ -184,6 +186,7 @@ impl<'a> BeatClock<'a> {
             _ = self.interval.tick() => {}
             // The sender lives as long as `heart`.
             changed = self.applied.changed() => drop(changed),
+            changed = self.full.changed() => drop(changed),
         }
         self.sequence += 1;
         let applied = *self.applied.borrow_and_update();

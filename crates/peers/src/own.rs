@@ -30,7 +30,7 @@ pub struct Own {
     /// It is to end, and keeps what it has until then.
     ending: AtomicBool,
     damaged: AtomicBool,
-    full: AtomicBool,
+    full: watch::Sender<bool>,
 }
 
 impl Own {
@@ -79,12 +79,18 @@ impl Own {
     /// Whether this node's volume is below the limit of free space.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+        *self.full.borrow()
     }
 
-    /// Reports with the next heartbeat whether this node's volume is below the limit of free space.
+    /// Reports at once whether this node's volume is below the limit of free space.
     pub fn set_full(&self, full: bool) {
-        self.full.store(full, Ordering::Relaxed);
+        self.full.send_if_modified(|known| std::mem::replace(known, full) != full);
+    }
+
+    /// Follows [`is_full`](Self::is_full).
+    #[must_use]
+    pub fn watch_full(&self) -> watch::Receiver<bool> {
+        self.full.subscribe()
     }
 
     /// Resolves while this node drains. Cancel safe.
