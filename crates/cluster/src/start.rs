@@ -12,7 +12,7 @@ use zwerm_control::{
     Groups, Heartbeat, Here, Known, Lease, Ledger, Membership, Opening, Overseer, Publisher, RaftCalls,
     Rebuild, Reports, RollbackDetector, RouteClient, Settled, Tasks, Volume, Wanted, await_departure, check,
     keep_level, load, rise_again, run_barrier, tend_members, until_next, yield_while_damaged,
-    yield_while_draining,
+    yield_while_draining, yield_while_full,
 };
 use zwerm_lanes::{Doubts, Inbound, InboundState, Lanes, Settling};
 use zwerm_machine::Control;
@@ -325,6 +325,8 @@ impl Ground {
         tasks.spawn(async move { yield_while_draining(&draining, &led).await });
         let (damaged, led, health) = (here.clone(), Arc::clone(groups), self.health.clone());
         tasks.spawn(async move { yield_while_damaged(&damaged, &led, &health).await });
+        let (full, led) = (here.clone(), Arc::clone(groups));
+        tasks.spawn(async move { yield_while_full(&full, &led).await });
         let rebuild = Arc::clone(&members.rebuild);
         tasks.spawn(async move { rebuild.run().await });
     }

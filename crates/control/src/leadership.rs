@@ -16,6 +16,9 @@ use crate::view::{ControlView, can_take_over};
 const RETRY: Duration = Duration::from_millis(200);
 /// The rounds of [`RETRY`] for which a damaged leader tries to fill a new replica before another damaged node does.
 const DAMAGED_TURN: u32 = 25;
+/// How long a node is full before it yields, and the interval between its attempts. Equal volumes fill at almost the same moment,
+/// and a change of the control group's leader just then would delay the news.
+const FULL_PATIENCE: Duration = Duration::from_secs(2);
 /// How long stopping waits for the rest of the cluster to take note.
 const FAREWELL: Duration = Duration::from_secs(2);
 /// Who has answered no longer ago than this can lead. One that has just died is up for a while yet in the replicated
@@ -63,6 +66,27 @@ pub async fn yield_while_damaged(here: &Here, groups: &Groups, health: &Health) 
     }
 }
 
+/// A node whose volume is full leads no group that can continue without it, because it may soon have to drop out.
+pub async fn yield_while_full(here: &Here, groups: &Groups) {
+    let mut full = here.own.watch_full();
+    while full.wait_for(|full| *full).await.is_ok() {
+        tokio::time::sleep(FULL_PATIENCE).await;
+        let control = here.control.state();
+        // Below feature level 4 nobody is known to be full, and full nodes would hand the groups around for ever.
+        if !control.node(here.own.id).is_some_and(|node| node.full) {
+            continue;
+        }
+        let groups =
+            groups.open().into_iter().filter(|group| has_majority_with_space(&control, &group.status()));
+        futures::future::join_all(groups.map(|group| transfer(&here.control, group, Heir::WithSpace))).await;
+    }
+}
+
+fn has_majority_with_space(control: &Control, status: &GroupStatus) -> bool {
+    let has_space = |id: &&NodeId| control.node(**id).is_some_and(|node| node.up && !node.full);
+    status.voters.iter().filter(has_space).count() > status.voters.len() / 2
+}
+
 /// Who may lead in the place of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Heir {
@@ -72,6 +96,8 @@ enum Heir {
     Fit,
     /// Only those of them whose storage has no known damage.
     Healthy,
+    /// Only those of them whose volume is not full.
+    WithSpace,
 }
 
 /// The voter to lead next: one that stays and was heard just now, and of these who is furthest takes over soonest.
@@ -83,15 +109,17 @@ fn successor(
 ) -> Option<NodeId> {
     let is_fit = |node: NodeId| control.node(node).is_some_and(can_take_over) && is_heard(node);
     let is_healthy = |node: NodeId| is_fit(node) && control.node(node).is_some_and(|node| !node.damaged);
+    let has_space = |node: NodeId| is_healthy(node) && control.node(node).is_some_and(|node| !node.full);
     let qualifies = |node: NodeId| match heir {
         Heir::Any => true,
         Heir::Fit => is_fit(node),
         Heir::Healthy => is_healthy(node),
+        Heir::WithSpace => has_space(node),
     };
     let others = status.matched.iter().filter(|(node, _)| Some(**node) != status.leader);
     let (_, node) = others
         .filter(|(node, _)| status.voters.contains(node) && qualifies(**node))
-        .map(|(node, matched)| ((is_healthy(*node), is_fit(*node), *matched), *node))
+        .map(|(node, matched)| ((has_space(*node), is_healthy(*node), is_fit(*node), *matched), *node))
         .max_by_key(|(rank, _)| *rank)?;
     Some(node)
 }

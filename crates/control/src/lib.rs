@@ -50,7 +50,7 @@ pub use formation::{Forming, Wanted};
 pub use groups::{CONTROL, Groups, Unproposed, control_request, group_of, shard_of_group};
 pub use heartbeat::{Granted, Heartbeat};
 pub use here::Here;
-pub use leadership::{hand_over, yield_while_damaged, yield_while_draining};
+pub use leadership::{hand_over, yield_while_damaged, yield_while_draining, yield_while_full};
 pub use lease::{Lease, LeaseConfig};
 pub use leaving::{LeaveError, await_departure, take_out};
 pub use ledger::Ledger;
