@@ -58,6 +58,8 @@ pub struct Counters {
     pub refused_will: Counter,
     /// Topics and messages that a subscription matched and its client may not read.
     pub withheld: Counter,
+    /// Messages that were rejected because a shard was out of disk space.
+    pub rejected_no_space: Counter,
     /// Messages with no match anywhere.
     pub unmatched: Counter,
     /// Messages that other nodes forwarded here.

@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 mod error;
 mod failure;
+mod queue_cleanup;
 mod relays;
 mod scrub;
 mod service;
@@ -21,6 +22,7 @@ pub use cluster::{Cluster, Local, Parts};
 pub use config::{Config, RaftConfig};
 pub use error::StartError;
 pub use failure::{Failure, RebuildClient};
+pub use queue_cleanup::{Deleted, QueueSize};
 pub use relays::{Relayed, Relays};
 pub use scrub::{Scrub, ScrubConfig, ScrubProgress};
 pub use status::{ClusterStatus, Formed};
@@ -45,5 +47,5 @@ pub use zwerm_peers::{
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
 pub use zwerm_shards::{
     CaughtUp, Connections, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage, Queues, RetainedMessages,
-    ShardCounters, ShardError, ShardView, Succession,
+    ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict, Succession,
 };

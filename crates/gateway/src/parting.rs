@@ -131,7 +131,11 @@ impl<L: Link> Driver<L> {
 
 /// Waits until all that a client sent has taken effect.
 pub(crate) async fn settled(attachment: &mut Attachment, answers: &mut Option<Box<Answers>>) {
-    while !attachment.is_settled() || answers.is_some() {
+    loop {
+        attachment.abandon_space_wait();
+        if attachment.is_settled() && answers.is_none() {
+            return;
+        }
         tokio::select! {
             () = attachment.wait() => {}
             _ = next_answer(answers), if answers.is_some() => {}

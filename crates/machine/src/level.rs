@@ -48,7 +48,7 @@ pub const BROUGHT: &[(Level, &str)] = &[
     (
         4,
         "storage faults: `Node.damaged`, `Node.full`; rebuilding a damaged node: `Join.rebuild`; detecting rollbacks: \
-         `SyncProgress`",
+         `SyncProgress`; trimming queues on a full disk: `Trim`",
     ),
 ];
 
@@ -206,6 +206,7 @@ impl ShardBatch {
             {
                 Some(IMPLIED_ROUTES)
             }
+            shard_command::Command::Trim(_) => Some(STORAGE_FAULTS),
             _ => Some(1),
         };
         self.commands.iter().try_fold(1, |most, command| Some(needs(command)?.max(most)))

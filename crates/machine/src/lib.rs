@@ -38,6 +38,7 @@ mod sessions;
 mod shard;
 mod shard_snapshot;
 mod snapshot;
+mod trim;
 
 pub use access::Access;
 pub use control::{Control, Published};

@@ -58,6 +58,9 @@ pub const MAX_DROPPED: usize = 1024;
 /// Messages of ended sessions that one command lets go; the next tick goes on.
 pub const MAX_BURIED: usize = 10_000;
 
+/// Messages that one `Trim` command drops.
+pub const MAX_TRIMMED: u64 = 10_000;
+
 /// Members of a shared subscription that are compared for one message.
 pub const MAX_COMPARED: usize = 64;
 

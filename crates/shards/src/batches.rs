@@ -57,6 +57,8 @@ impl Batches {
             client
         };
         self.shards.open((0..shards).map(line).collect());
+        let shards = Arc::clone(&self.shards);
+        self.tasks.spawn(async move { shards.follow_space().await });
     }
 
     /// Serves one shard's line until the node stops.

@@ -5,20 +5,23 @@
 //! ([`Receipt::refusal`](zwerm_lanes::receipt::Receipt::refusal)), when the shard ignored the command or this node
 //! stops. Start at [`Shards::claim`].
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use zwerm_control::{Here, Membership};
 use zwerm_lanes::receipt::Ticket;
-use zwerm_machine::level::{LAST_WORDS, Level, REPLACED, RETAINED_APART};
+use zwerm_machine::level::{LAST_WORDS, Level, REPLACED, RETAINED_APART, STORAGE_FAULTS};
+use zwerm_machine::limits::MAX_TRIMMED;
 use zwerm_machine::records::{
     Acknowledge, Claim, Claimed, Complete, Delay, Deliver, EndReplay, Enqueue, Pick, Receive, Release,
-    Retain, Subscribe, Subscribed, Unsubscribe, Unsubscribed, shard_command::Command,
+    Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed, shard_command::Command,
 };
 use zwerm_routing::Destination;
 use zwerm_store::PART;
 use zwerm_wire::TopicFilter;
 
 use crate::line::{AWAITED, PUBLISHED, Room, ShardClient, ShardCounters, ShardError};
+use crate::space_limit::SpaceLimit;
 
 /// The ways to all shards.
 #[derive(Debug)]
@@ -29,19 +32,63 @@ pub struct Shards {
     lines: OnceLock<Vec<ShardClient>>,
     /// What the lines in front of all shards did.
     pub counters: Arc<ShardCounters>,
+    /// The shards that are out of disk space.
+    pub space: SpaceLimit,
+    /// The bytes of messages that may wait in all lines together.
+    message_bytes: AtomicUsize,
 }
 
 impl Shards {
     /// To none yet.
     #[must_use]
     pub fn new(here: Here, membership: Arc<Membership>) -> Self {
-        Self { here, membership, lines: OnceLock::new(), counters: Arc::default() }
+        let (lines, counters, space) = Default::default();
+        Self { here, membership, lines, counters, space, message_bytes: AtomicUsize::new(usize::MAX) }
     }
 
     /// Makes the ways to all shards known, in their order.
     pub(crate) fn open(&self, lines: Vec<ShardClient>) {
         // Set here and nowhere else, once.
         drop(self.lines.set(lines));
+        self.share_message_bytes();
+    }
+
+    /// Bounds the bytes of messages that wait for all shards together. They are stored even if the volume reaches its limit
+    /// meanwhile, so they must fit into its reserve.
+    pub fn limit_message_bytes(&self, bytes: usize) {
+        self.message_bytes.store(bytes, Ordering::SeqCst);
+        self.share_message_bytes();
+    }
+
+    fn share_message_bytes(&self) {
+        let Some(lines) = self.lines.get() else { return };
+        let share = self.message_bytes.load(Ordering::SeqCst) / lines.len().max(1);
+        lines.iter().for_each(|line| line.limit_message_bytes(share));
+    }
+
+    /// Keeps [`space`](Self::space) up to date until the node stops.
+    pub(crate) async fn follow_space(&self) {
+        self.space.follow(&self.here).await;
+    }
+
+    /// Drops the oldest messages of a client's queue until at most `keep_bytes` remain, and returns how many it dropped.
+    ///
+    /// # Errors
+    /// [`ShardError::Refused`] if the session has ended, and [`ShardError::Unavailable`] below feature level 4.
+    pub async fn trim(&self, client_id: &str, keep_bytes: u64) -> Result<u64, ShardError> {
+        if self.level() < STORAGE_FAULTS {
+            return Err(ShardError::Unavailable);
+        }
+        let mut total = 0;
+        loop {
+            let dropped =
+                self.client_of(client_id)?.trim(Trim { client_id: client_id.to_owned(), keep_bytes }).await?;
+            self.counters.trimmed.fetch_add(dropped, Ordering::Relaxed);
+            total += dropped;
+            if dropped < MAX_TRIMMED {
+                return Ok(total);
+            }
+        }
     }
 
     /// The way to a shard; `None` before this node belongs to a cluster.

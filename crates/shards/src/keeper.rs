@@ -83,7 +83,7 @@ async fn make_way(here: &Here, shard: u32, group: &Group, since: Instant) {
     };
     let first = placement.voters.first().copied();
     let Some(successor) = first.filter(|node| *node != here.own.id) else { return };
-    let is_fit = control.node(successor).is_some_and(|node| node.up && !node.damaged);
+    let is_fit = control.node(successor).is_some_and(|node| node.up && !node.damaged && !node.full);
     let has_caught_up = {
         let status = group.watch();
         let status = status.borrow();

@@ -23,6 +23,7 @@ mod replica;
 mod replicas;
 mod retained;
 mod shard_routes;
+mod space_limit;
 mod takeover;
 
 pub use audit::{AuditPage, Auditor, audit_page};
@@ -42,4 +43,5 @@ pub use replica::ShardView;
 pub use replicas::Replicas;
 pub use retained::{LocalRetained, Retained, RetainedMessages};
 pub use shard_routes::RoutedShards;
+pub use space_limit::{SpaceLimit, SpaceVerdict};
 pub use takeover::{Connections, Succession, Takeovers};

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 use zwerm_lanes::receipt::{Peal, Ticket};
 use zwerm_machine::records::{
     Claim, Claimed, EndReplay, Exclude, Held, Holder, Holds, Refusal, Release, ShardReply, Subscribe,
-    Subscribed, Unsubscribe, Unsubscribed, Vacate, shard_command::Command, shard_reply::Reply,
+    Subscribed, Trim, Unsubscribe, Unsubscribed, Vacate, shard_command::Command, shard_reply::Reply,
 };
 
 /// How much may wait in front of one shard. The command that reaches a bound is still taken whole.
@@ -22,13 +22,15 @@ use zwerm_machine::records::{
 pub(crate) struct Room {
     commands: usize,
     bytes: usize,
+    /// Whether [`ShardClient::limit_message_bytes`] lowers the bound.
+    is_for_messages: bool,
 }
 
 /// For messages. Policy when full: [`ShardError::Busy`], and the publisher waits.
-pub(crate) const PUBLISHED: Room = Room { commands: 2_048, bytes: 8 << 20 };
+pub(crate) const PUBLISHED: Room = Room { commands: 2_048, bytes: 8 << 20, is_for_messages: true };
 /// For what somebody waits for, or what makes room in the shard itself. Policy when full: the caller waits, or
 /// [`ShardError::Busy`] if it cannot.
-pub(crate) const AWAITED: Room = Room { commands: 4_096, bytes: 16 << 20 };
+pub(crate) const AWAITED: Room = Room { commands: 4_096, bytes: 16 << 20, is_for_messages: false };
 
 /// A shard command that was not done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -59,6 +61,8 @@ pub struct ShardCounters {
     pub busy: AtomicU64,
     /// Messages that gave way, or were not taken, because a durable session's queue was full.
     pub dropped_full: AtomicU64,
+    /// Messages that this node had dropped from the largest queues to free disk space.
+    pub trimmed: AtomicU64,
 }
 
 /// Who is to be told what became of a command.
@@ -120,11 +124,15 @@ struct Waiting {
     jobs: VecDeque<Job>,
     bytes: usize,
     closed: bool,
+    /// A lower bound than that of [`PUBLISHED`], on a small volume.
+    message_bytes: Option<usize>,
 }
 
 impl Waiting {
     fn fits(&self, room: Room) -> bool {
-        self.jobs.len() < room.commands && self.bytes < room.bytes
+        let is_over_limit =
+            room.is_for_messages && self.message_bytes.is_some_and(|limit| self.bytes >= limit);
+        self.jobs.len() < room.commands && self.bytes < room.bytes && !is_over_limit
     }
 }
 
@@ -163,6 +171,11 @@ impl ShardClient {
     pub(crate) fn new(counters: Arc<ShardCounters>) -> (Self, ShardQueue) {
         let line = Arc::new(Line { counters, ..Line::default() });
         (Self(Arc::clone(&line)), ShardQueue(line))
+    }
+
+    /// Accepts no messages while this many bytes wait. An empty line always accepts one.
+    pub(crate) fn limit_message_bytes(&self, bytes: usize) {
+        self.0.waiting.lock().message_bytes = Some(bytes.max(1));
     }
 
     fn try_push(&self, job: Job, room: Room) -> Result<(), NotTaken> {
@@ -268,6 +281,14 @@ impl ShardClient {
         }
     }
 
+    /// Drops some of the oldest messages of a queue, and returns how many.
+    pub(crate) async fn trim(&self, trim: Trim) -> Result<u64, ShardError> {
+        match self.ask(Command::Trim(trim)).await? {
+            Reply::Trimmed(trimmed) => Ok(trimmed.messages),
+            _ => Err(ShardError::Unavailable),
+        }
+    }
+
     /// Any other command, for the leader's own duties.
     ///
     /// # Errors
@@ -296,7 +317,7 @@ impl ShardClient {
         }
         // Made without the lock: others that do the same now may exceed the room by one command each.
         let answer = ticket().map_or(Answer::Nobody, |ticket| Answer::Done(Done(Some(ticket))));
-        let unbounded = Room { commands: usize::MAX, bytes: usize::MAX };
+        let unbounded = Room { commands: usize::MAX, bytes: usize::MAX, is_for_messages: false };
         self.try_push(Job::new(command(), answer), unbounded).map_err(|_| ShardError::Unavailable)
     }
 

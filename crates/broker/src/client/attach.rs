@@ -27,7 +27,8 @@ use crate::config::{Config, QueueFull, SessionQueue};
 use crate::delivery::Mailbox;
 use crate::durable::{Durable, packet_id_of};
 use crate::error::AttachError;
-use crate::message::{is_from_sockets, reserved};
+use crate::message::{is_from_sockets, is_socket, reserved};
+use crate::publish::WhenFull;
 
 /// A client that is attached.
 #[derive(Debug)]
@@ -135,7 +136,7 @@ impl Claims {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         let owned = Owned { key, epoch: claimed.epoch, incarnation, mailbox };
         let ownership = Ownership::new(Arc::clone(host), owned, !is_durable);
-        let attachment = Attachment::new(ownership, durable);
+        let attachment = Attachment::new(ownership, durable, when_full(connect));
         let attached = Attached {
             session_present: claimed.session_present,
             in_turn,
@@ -293,6 +294,15 @@ impl Claims {
             self.host.cluster.takeovers.end((previous.node, previous.incarnation), client_id, claimed.epoch)
         };
         previous.map(take_over).into()
+    }
+}
+
+/// Only MQTT 5 can reject a message. Socket.IO connects as MQTT 5, but most of its events have no callback to report that to.
+fn when_full(connect: &Connect) -> WhenFull {
+    if connect.protocol == Protocol::V5 && !is_socket(&connect.client_id) {
+        WhenFull::Reject
+    } else {
+        WhenFull::Wait
     }
 }
 

@@ -21,7 +21,7 @@ use crate::access::{Identity, Rights};
 use crate::delivery::Delivery;
 use crate::durable::{Durable, Stage};
 use crate::message::{Delayed, Message, is_socket};
-use crate::publish::{Change, Pipeline};
+use crate::publish::{Change, Pipeline, WhenFull};
 use crate::subscribe::Subscribing;
 
 /// Whether the broker takes more of this publisher.
@@ -57,6 +57,7 @@ pub struct Attachment {
     durable: Option<Box<Durable>>,
     /// Places for retained replays that run. `None`: it has not subscribed.
     replays: Option<Arc<Semaphore>>,
+    when_full: WhenFull,
 }
 
 fn serves(lease: &Lease, incarnation: u64) -> bool {
@@ -64,8 +65,8 @@ fn serves(lease: &Lease, incarnation: u64) -> bool {
 }
 
 impl Attachment {
-    pub(super) fn new(ownership: Ownership, durable: Option<Box<Durable>>) -> Self {
-        Self { ownership, pipeline: None, permission: None, durable, replays: None }
+    pub(super) fn new(ownership: Ownership, durable: Option<Box<Durable>>, when_full: WhenFull) -> Self {
+        Self { ownership, pipeline: None, permission: None, durable, replays: None, when_full }
     }
 
     /// The client's id, also if the server chose it.
@@ -136,7 +137,7 @@ impl Attachment {
         }
         match (&mut self.durable, qos, token) {
             (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
-                durable.receive(packet_id, Arc::new(message));
+                durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.host.local, self.when_full);
             }
             (_, QoS::AtMostOnce, _) => self.pipeline().admit(message, None),
             (_, _, token) => self.pipeline().admit(message, token),
@@ -159,7 +160,9 @@ impl Attachment {
     fn refuse(&mut self, token: Option<PacketId>, qos: QoS, reason: ReasonCode) -> Admission {
         self.ownership.host.local.counters.refused.add(1);
         match (&mut self.durable, qos, token) {
-            (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => durable.refuse(packet_id, reason),
+            (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
+                durable.receive(packet_id, Err(reason), &self.ownership.host.local, self.when_full);
+            }
             (_, _, token) => self.pipeline().refuse(reason, token),
         }
         self.admission()
@@ -178,7 +181,7 @@ impl Attachment {
         self.pipeline.get_or_insert_with(|| {
             let (local, cluster) = (Arc::clone(&host.local), host.cluster.clone());
             let pipeline = Pipeline::new(local, cluster, mailbox.bell().clone(), Some(*incarnation));
-            Box::new(pipeline.of_connection(*epoch))
+            Box::new(pipeline.of_connection(*epoch, self.when_full))
         })
     }
 
@@ -226,6 +229,7 @@ impl Attachment {
         }
         let serves = self.durable.is_some() && self.serves();
         let Some(durable) = self.durable.as_mut().filter(|_| serves) else { return };
+        durable.check_space(&self.ownership.host.local);
         while let Some((packet_id, reason)) = durable.next_accepted() {
             take(packet_id, reason);
         }
@@ -272,6 +276,14 @@ impl Attachment {
         is_routed && self.durable.as_mut().is_none_or(|durable| durable.is_settled())
     }
 
+    /// Drops the messages that wait for disk space, because the connection is over and the wait may be long. They were not
+    /// acknowledged, so the client sends them again.
+    pub fn abandon_space_wait(&mut self) {
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.abandon_space_wait();
+        }
+    }
+
     /// Waits until there may be something to do: deliveries, acknowledgements, a kick, or room after
     /// [`Admission::Busy`].
     ///
@@ -280,7 +292,9 @@ impl Attachment {
     pub async fn wait(&self) {
         debug_assert!(self.pipeline.as_ref().is_none_or(|pipeline| pipeline.has_handed_out()));
         let is_stopped = self.pipeline.as_ref().is_some_and(|pipeline| pipeline.is_stopped());
-        if is_stopped || self.durable.as_ref().is_some_and(|durable| durable.is_blocked()) {
+        if is_stopped
+            || self.durable.as_ref().is_some_and(|durable| durable.is_blocked() || durable.waits_for_space())
+        {
             // Boxed: an idle connection is as large as all that it may ever wait for.
             Box::pin(self.wait_for_room()).await;
         } else {

@@ -8,6 +8,7 @@
 mod acknowledgements;
 mod inbound;
 mod owner;
+mod space_wait;
 mod under_way;
 mod withheld;
 
@@ -23,10 +24,12 @@ use zwerm_wire::{PacketId, ReasonCode, TopicName};
 use self::acknowledgements::Acknowledgements;
 use self::inbound::Inbound;
 use self::owner::Owner;
+use self::space_wait::{Arrival, SpaceWait};
 use self::under_way::UnderWay;
 pub(crate) use self::under_way::packet_id_of;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, LocalSessions};
 use crate::message::Message;
+use crate::publish::WhenFull;
 
 /// How far the client is with a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +52,8 @@ pub(crate) struct Durable {
     under_way: UnderWay,
     acknowledgements: Acknowledgements,
     inbound: Inbound,
+    /// QoS 2 messages that wait for disk space, if there are any.
+    space_wait: Option<Box<SpaceWait>>,
     batch: Vec<QueuedMessage>,
     /// The next message waits for its identifier.
     crowded: bool,
@@ -79,6 +84,7 @@ impl Durable {
             under_way,
             acknowledgements: Acknowledgements::default(),
             inbound: Inbound::default(),
+            space_wait: None,
             batch: Vec::new(),
             crowded: false,
         }
@@ -167,16 +173,37 @@ impl Durable {
         self.acknowledgements.next_received()
     }
 
-    /// A QoS 2 message from the client.
-    pub(crate) fn receive(&mut self, packet_id: PacketId, message: Arc<Message>) {
-        self.inbound.receive(packet_id, message);
+    /// Takes a QoS 2 message from the client, or the reason why nobody gets it.
+    pub(crate) fn receive(
+        &mut self,
+        packet_id: PacketId,
+        arrival: Arrival,
+        local: &LocalSessions,
+        when_full: WhenFull,
+    ) {
+        if self.space_wait.is_some() || self.owner.cluster.shards.space.is_reached() {
+            let new = || Box::new(SpaceWait::new(when_full == WhenFull::Reject));
+            self.space_wait.get_or_insert_with(new).push(packet_id, arrival);
+            return self.check_space(local);
+        }
+        match arrival {
+            Ok(message) => self.inbound.receive(packet_id, message),
+            Err(reason) => self.inbound.refuse(packet_id, reason),
+        }
         self.inbound.flush(&self.owner);
     }
 
-    /// A QoS 2 message from the client that nobody gets.
-    pub(crate) fn refuse(&mut self, packet_id: PacketId, reason: ReasonCode) {
-        self.inbound.refuse(packet_id, reason);
+    /// Passes on the messages that no longer have to wait for disk space.
+    pub(crate) fn check_space(&mut self, local: &LocalSessions) {
+        let Some(waiting) = &mut self.space_wait else { return };
+        waiting.admit(&self.owner, local, &mut self.inbound);
+        self.space_wait.take_if(|waiting| waiting.is_empty());
         self.inbound.flush(&self.owner);
+    }
+
+    /// Whether a message waits for disk space; see [`has_room`](Self::has_room).
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.space_wait.is_some()
     }
 
     /// Its PUBREL.
@@ -199,7 +226,7 @@ impl Durable {
 
     /// More QoS 2 messages should not come now.
     pub(crate) fn is_busy(&self) -> bool {
-        self.inbound.is_blocked()
+        self.inbound.is_blocked() || self.space_wait.as_ref().is_some_and(|waiting| waiting.is_at_bound())
     }
 
     /// The shard was handed everything.
@@ -218,6 +245,8 @@ impl Durable {
     pub(crate) async fn has_room(&self) {
         if self.is_blocked() {
             self.owner.cluster.shards.wait_shard(self.owner.shard).await;
+        } else if let Some(waiting) = &self.space_wait {
+            waiting.wait(&self.owner).await;
         } else {
             std::future::pending().await
         }

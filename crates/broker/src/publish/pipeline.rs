@@ -28,6 +28,7 @@ use super::destinations::{add_group, plain_nodes, plain_shards};
 use super::elsewhere::{Elsewhere, Full};
 use super::picks::{Already, Picks, is_among, origin_of};
 use super::runs::Runs;
+use super::space_check::{Denied, MAX_WAITING_BYTES, SpaceWait, WhenFull, full_destination};
 use super::stage::{Routed, Stage, Stalled};
 use super::storing::Storing;
 use super::turn::{Change, Changing, Turn};
@@ -77,6 +78,9 @@ pub(crate) struct Pipeline<T> {
     runs: Runs,
     /// What stops the pipeline.
     full: Option<Full>,
+    when_full: WhenFull,
+    /// Set while a message waits for disk space.
+    space_wait: Option<SpaceWait>,
     /// A message was not published, and its publisher sends it again: so is all that came behind it, or it would
     /// overtake (P9). Nothing more is acknowledged.
     is_over: bool,
@@ -108,13 +112,15 @@ impl<T> Pipeline<T> {
             bundle: None,
             runs: Runs::default(),
             full: None,
+            when_full: WhenFull::Store,
+            space_wait: None,
             is_over: false,
         }
     }
 
-    /// Of the connection with this epoch.
-    pub(crate) fn of_connection(self, epoch: u64) -> Self {
-        Self { epoch, ..self }
+    /// Of the connection with this epoch. Its messages are subject to the limit of free disk space.
+    pub(crate) fn of_connection(self, epoch: u64, when_full: WhenFull) -> Self {
+        Self { epoch, when_full, ..self }
     }
 
     /// Takes a message; a token is given back by [`take_accepted`](Self::take_accepted). Clients of this node get it with
@@ -122,7 +128,7 @@ impl<T> Pipeline<T> {
     pub(crate) fn admit<M: Borrow<Message> + Into<Arc<Message>>>(&mut self, message: M, token: Option<T>) {
         let known: &Message = message.borrow();
         let weight = known.weight();
-        if !self.is_free() || known.retain() || Delayed::is_of(known.topic()) {
+        if !self.is_free() || self.checks_space() || known.retain() || Delayed::is_of(known.topic()) {
             let stage = Stage::of(message.into());
             return self.push(Pending { token, stage, only: None, picks: Picks::default(), weight });
         }
@@ -144,6 +150,52 @@ impl<T> Pipeline<T> {
     /// The next message can be routed as it comes.
     fn is_free(&self) -> bool {
         !self.is_over && self.full.is_none() && self.routed == self.pending.len() && self.routes()
+    }
+
+    fn checks_space(&self) -> bool {
+        self.cluster.shards.space.is_reached() && self.when_full != WhenFull::Store
+    }
+
+    /// Rejects the entry at this index if it needs a full shard. Returns false if it has to wait for space instead.
+    ///
+    /// Only entries that have had no effect yet are checked, so a message that was stored as retained is always routed.
+    fn check_space(&mut self, index: usize) -> bool {
+        let Self { cluster, resolver, local, pending, .. } = self;
+        let Some(pending) = pending.get_mut(index) else { return true };
+        let message = match &pending.stage {
+            Stage::ToStore(message) | Stage::ToRoute(message) => message,
+            Stage::ToDelay(delay) => &delay.0,
+            _ => return true,
+        };
+        let shard = full_destination(cluster, resolver, &local.subscriptions, message);
+        let is_acknowledged = pending.token.is_some();
+        match shard.and_then(|shard| self.when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
+            None => {}
+            Some(Denied::Rejected) => {
+                local.counters.rejected_no_space.add(1);
+                pending.stage = Stage::done(ReasonCode::QuotaExceeded);
+            }
+            Some(Denied::Waits(wait)) => {
+                self.space_wait = Some(wait);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Drops the next message if it waits for disk space, and everything behind it. None of them was acknowledged.
+    pub(crate) fn abandon_space_wait(&mut self) {
+        self.advance();
+        let is_next = self.space_wait.is_some() && !self.check_space(self.routed);
+        if is_next {
+            self.drop_unrouted();
+            self.space_wait = None;
+        }
+    }
+
+    fn drop_unrouted(&mut self) {
+        self.bytes -= self.pending.drain(self.routed..).map(|dropped| dropped.weight).sum::<usize>();
+        self.is_over = true;
     }
 
     /// Takes a message of a shard's outbox: for all that want it, or for one member of each of these shared
@@ -204,7 +256,9 @@ impl<T> Pipeline<T> {
 
     /// More should not be admitted now; see [`has_room`](Self::has_room).
     pub(crate) fn is_busy(&self) -> bool {
-        self.full.is_some() || self.pending.len() >= DEPTH
+        self.full.is_some()
+            || self.pending.len() >= DEPTH
+            || (self.space_wait.is_some() && self.bytes >= MAX_WAITING_BYTES)
     }
 
     /// Bytes that wait, if some do because a client of this node is too slow.
@@ -214,15 +268,16 @@ impl<T> Pipeline<T> {
 
     /// A lane or shard stops it; see [`has_room`](Self::has_room).
     pub(crate) fn is_stopped(&self) -> bool {
-        self.full.is_some()
+        self.full.is_some() || self.space_wait.is_some()
     }
 
     /// Waits until the lane or shard that stops the pipeline may have room; for ever if none does. All else
     /// that makes room rings the bell. Cancel safe; follow with [`advance`](Self::advance).
     pub(crate) async fn has_room(&self) {
-        match &self.full {
-            Some(full) => full.has_room(&self.cluster).await,
-            None => std::future::pending().await,
+        match (&self.full, self.space_wait) {
+            (Some(full), _) => full.has_room(&self.cluster).await,
+            (None, Some(wait)) => self.cluster.shards.space.wait(wait.shard, wait.can_reject).await,
+            (None, None) => std::future::pending().await,
         }
     }
 
@@ -250,7 +305,7 @@ impl<T> Pipeline<T> {
 
     /// The same, but what clients of this node get stays in the bundle.
     fn move_on(&mut self) {
-        self.full = None;
+        (self.full, self.space_wait) = (None, None);
         let routing = self.cluster.lease.routing();
         if self.incarnation.is_some_and(|own| routing.is_some_and(|routing| routing != own)) {
             // A newer incarnation routes. What is never acknowledged is sent again, in order, and elsewhere.
@@ -366,6 +421,7 @@ impl<T> Pipeline<T> {
 
     /// Hands retained and delayed messages to their shards, as soon as they come and in order.
     fn store(&mut self) {
+        let end = if self.checks_space() { self.check_unrouted() } else { self.pending.len() };
         let (node, incarnation) = (self.cluster.own.id, self.incarnation.unwrap_or_default());
         let storing = Storing {
             cluster: &self.cluster,
@@ -373,7 +429,7 @@ impl<T> Pipeline<T> {
             bell: &self.bell,
             through: Through { node, incarnation, epoch: self.epoch },
         };
-        for pending in self.pending.iter_mut().skip(self.routed) {
+        for pending in self.pending.iter_mut().take(end).skip(self.routed) {
             match &mut pending.stage {
                 // The subscription is to find what was retained before it.
                 Stage::Changing(changing) if !changing.is_over() => return,
@@ -388,6 +444,13 @@ impl<T> Pipeline<T> {
         }
     }
 
+    /// Checks the entries that are not routed yet, and returns the index of the first one that cannot go on. Nothing behind it is
+    /// stored, or it would overtake.
+    fn check_unrouted(&mut self) -> usize {
+        let end = self.pending.len();
+        (self.routed..end).find(|index| !self.check_space(*index)).unwrap_or(end)
+    }
+
     /// Routes the entry at the cursor; false when it has to wait.
     fn route_next(&mut self) -> bool {
         let Some(pending) = self.pending.get_mut(self.routed) else { return false };
@@ -400,7 +463,7 @@ impl<T> Pipeline<T> {
             self.store();
             return true;
         }
-        if !self.routes() {
+        if !self.routes() || (self.checks_space() && !self.check_space(self.routed)) {
             return false;
         }
         let Some(pending) = self.pending.get_mut(self.routed) else { return false };
@@ -438,8 +501,7 @@ impl<T> Pipeline<T> {
         };
         let Some(pending) = self.pending.get_mut(self.routed) else { return false };
         if matches!(stage, Stage::Void) {
-            self.bytes -= self.pending.drain(self.routed..).map(|dropped| dropped.weight).sum::<usize>();
-            self.is_over = true;
+            self.drop_unrouted();
             return false;
         }
         let routed = stage.is_routed();

@@ -33,6 +33,10 @@ const AHEAD: usize = 2;
 /// Filters of one SUBSCRIBE that are read at a time.
 const READS: usize = 4;
 
+/// The bytes that one replay may copy into the queue of a full shard before it waits for space. Most clients subscribe whenever
+/// they connect, and must not be stalled by a few retained values.
+const BYTES_WHILE_FULL: usize = 64 << 10;
+
 /// Where retained messages are: in the shards, and what this node says of itself.
 #[derive(Debug)]
 pub(crate) struct Retained {
@@ -116,23 +120,31 @@ struct DurableReplay {
     epoch: u64,
     bell: Bell,
     receipt: Receipt,
+    /// The bytes that were queued while the shard was full.
+    bytes_while_full: usize,
 }
 
 impl DurableReplay {
     fn new(epoch: u64) -> Self {
         let bell = Bell::new();
-        Self { epoch, receipt: Receipt::new(bell.clone()), bell }
+        Self { epoch, receipt: Receipt::new(bell.clone()), bell, bytes_while_full: 0 }
     }
 
     /// Hands a message to the session's shard when that has room. False: the node stops.
     async fn queue(
-        &self,
+        &mut self,
         cluster: &Cluster,
         subscriber: &Subscriber,
         record: &records::Message,
         qos: QoS,
     ) -> bool {
         let Some(shard) = cluster.shard_of(&subscriber.client_id) else { return false };
+        if cluster.shards.space.is_full(shard) {
+            self.bytes_while_full += record.topic.len() + record.payload.len();
+            if self.bytes_while_full > BYTES_WHILE_FULL {
+                cluster.shards.space.wait(shard, false).await;
+            }
+        }
         loop {
             let deliver = || Deliver {
                 client_id: subscriber.client_id.to_string(),
@@ -257,7 +269,7 @@ impl Replay {
             for record in batch {
                 let Some(delivery) = self.delivery(retained, &record) else { continue };
                 retained.counters.replayed.add(1);
-                let queued = match &self.durable {
+                let queued = match &mut self.durable {
                     Some(durable) if !self.subscriber.takes(delivery.qos) => {
                         durable.queue(&retained.cluster, &self.subscriber, &record, delivery.qos).await
                     }

@@ -481,7 +481,7 @@ pub struct ShardCommand {
     pub at_ms: u64,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -546,6 +546,9 @@ pub mod shard_command {
         /// Who of shared subscriptions an outbox entry goes to.
         #[prost(message, tag = "20")]
         Pick(super::Pick),
+        /// From level 4: drops the oldest messages of a queue to free disk space.
+        #[prost(message, tag = "21")]
+        Trim(super::Trim),
     }
 }
 /// One entry of a shard group's log. Numbered, it is applied once: a repeat of a producer's last batch gets the
@@ -1106,6 +1109,23 @@ pub struct Retained {
     #[prost(uint64, tag = "3")]
     pub version: u64,
 }
+/// Drops the oldest messages of a queue. One command drops a bounded number, so it is repeated until it drops none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Trim {
+    /// The client whose queue it is.
+    #[prost(string, tag = "1")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The bytes of topics and payloads that may remain.
+    #[prost(uint64, tag = "2")]
+    pub keep_bytes: u64,
+}
+/// Answer to `Trim`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Trimmed {
+    /// The number of messages that were dropped.
+    #[prost(uint64, tag = "1")]
+    pub messages: u64,
+}
 /// Time passes: due wills fire; expired sessions and retained messages go.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Tick {}
@@ -1161,7 +1181,7 @@ pub struct PickedNode {
 /// What became of a shard command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
-    #[prost(oneof = "shard_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "shard_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub reply: ::core::option::Option<shard_reply::Reply>,
 }
 /// Nested message and enum types in `ShardReply`.
@@ -1195,6 +1215,9 @@ pub mod shard_reply {
         /// Answer to `Holds`.
         #[prost(message, tag = "9")]
         Held(super::Held),
+        /// Answer to `Trim`.
+        #[prost(message, tag = "10")]
+        Trimmed(super::Trimmed),
     }
 }
 /// A record of a control snapshot: one head, then nodes by id, then routes by node and filter.

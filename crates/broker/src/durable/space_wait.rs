@@ -1,0 +1,83 @@
+//! QoS 2 messages of a persistent session that arrive while some shard is out of disk space.
+//!
+//! After PUBREC such a message is stored whatever happens, so its destinations are checked before that. Messages wait here in
+//! order, apart from PUBREL packets, which must keep flowing. Start at [`SpaceWait::admit`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use zwerm_cluster::SpaceVerdict;
+use zwerm_wire::{PacketId, ReasonCode};
+
+use super::inbound::Inbound;
+use super::owner::Owner;
+use crate::delivery::LocalSessions;
+use crate::message::Message;
+use crate::publish::{MAX_WAITING_BYTES, full_destination};
+
+/// A message, or the reason for which it was already refused.
+pub(crate) type Arrival = Result<Arc<Message>, ReasonCode>;
+
+/// The messages of one connection that wait. When they reach [`MAX_WAITING_BYTES`], the connection is no longer read.
+#[derive(Debug)]
+pub(super) struct SpaceWait {
+    arrivals: VecDeque<(PacketId, Arrival)>,
+    bytes: usize,
+    /// The shard that the first message waits for.
+    shard: u32,
+    can_reject: bool,
+}
+
+fn weight(arrival: &Arrival) -> usize {
+    arrival.as_ref().map_or(0, |message| message.weight())
+}
+
+impl SpaceWait {
+    pub(super) fn new(can_reject: bool) -> Self {
+        Self { arrivals: VecDeque::new(), bytes: 0, shard: 0, can_reject }
+    }
+
+    pub(super) fn push(&mut self, packet_id: PacketId, arrival: Arrival) {
+        self.bytes += weight(&arrival);
+        self.arrivals.push_back((packet_id, arrival));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.arrivals.is_empty()
+    }
+
+    pub(super) fn is_at_bound(&self) -> bool {
+        self.bytes >= MAX_WAITING_BYTES
+    }
+
+    /// Passes messages on, or rejects them, up to the first one that has to wait.
+    pub(super) fn admit(&mut self, owner: &Owner, local: &LocalSessions, inbound: &mut Inbound) {
+        let (cluster, space) = (&owner.cluster, &owner.cluster.shards.space);
+        let mut resolver = local.resolver(Some(cluster.clone()));
+        while let Some((packet_id, arrival)) = self.arrivals.pop_front() {
+            let full = arrival.as_ref().ok().and_then(|message| {
+                let own = Some(owner.shard).filter(|shard| space.is_full(*shard));
+                own.or_else(|| full_destination(cluster, &mut resolver, &local.subscriptions, message))
+            });
+            let verdict = full.map_or(SpaceVerdict::Accept, |shard| space.verdict(shard, self.can_reject));
+            if let (Some(shard), SpaceVerdict::Wait) = (full, verdict) {
+                self.shard = shard;
+                return self.arrivals.push_front((packet_id, arrival));
+            }
+            self.bytes -= weight(&arrival);
+            match arrival {
+                Ok(_) if verdict == SpaceVerdict::Reject => {
+                    local.counters.rejected_no_space.add(1);
+                    inbound.refuse(packet_id, ReasonCode::QuotaExceeded);
+                }
+                Ok(message) => inbound.receive(packet_id, message),
+                Err(reason) => inbound.refuse(packet_id, reason),
+            }
+        }
+    }
+
+    /// Waits until the first message may be admitted or rejected. Cancel safe.
+    pub(super) async fn wait(&self, owner: &Owner) {
+        owner.cluster.shards.space.wait(self.shard, self.can_reject).await;
+    }
+}

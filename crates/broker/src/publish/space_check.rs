@@ -1,0 +1,93 @@
+//! Decides whether a client's message would add data to a shard that is out of disk space.
+//!
+//! The check covers every destination, and comes before the message goes to any of them. A rejected message has therefore reached
+//! nobody, and publishing it again cannot duplicate it. Start at [`full_destination`].
+
+use zwerm_cluster::{Cluster, SpaceVerdict};
+use zwerm_routing::Destination;
+use zwerm_wire::QoS;
+
+use crate::delivery::{Resolver, Subscriptions};
+use crate::message::{Delayed, Message};
+
+/// The bytes of one publisher that may wait for disk space before its connection is no longer read. Until then its
+/// acknowledgements are read, so a client that publishes can still drain the queue that fills the disk.
+pub(crate) const MAX_WAITING_BYTES: usize = 1 << 20;
+
+/// What happens to the messages of a publisher when they need a full shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// They are stored anyway, because they were accepted earlier. This applies to outboxes.
+    Store,
+    /// They wait, because the protocol has no negative acknowledgement.
+    Wait,
+    /// They are rejected with Quota exceeded (0x97).
+    Reject,
+}
+
+/// A message that is not admitted now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Denied {
+    Rejected,
+    Waits(SpaceWait),
+}
+
+/// What a message waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SpaceWait {
+    pub(super) shard: u32,
+    pub(super) can_reject: bool,
+}
+
+impl WhenFull {
+    /// Decides on a message that needs this shard. `is_acknowledged` says whether its publisher gets an answer.
+    pub(super) fn deny(
+        self,
+        cluster: &Cluster,
+        shard: u32,
+        qos: QoS,
+        is_acknowledged: bool,
+    ) -> Option<Denied> {
+        let can_reject = self == Self::Reject && is_acknowledged;
+        match cluster.shards.space.verdict(shard, can_reject) {
+            SpaceVerdict::Accept => None,
+            // QoS 0 promises nothing, and must not hold up the live messages behind it.
+            SpaceVerdict::Wait if qos != QoS::AtMostOnce => {
+                Some(Denied::Waits(SpaceWait { shard, can_reject }))
+            }
+            SpaceVerdict::Wait | SpaceVerdict::Reject => Some(Denied::Rejected),
+        }
+    }
+}
+
+/// Returns a full shard that would store the message, if there is one.
+pub(crate) fn full_destination(
+    cluster: &Cluster,
+    resolver: &mut Resolver,
+    subscriptions: &Subscriptions,
+    message: &Message,
+) -> Option<u32> {
+    let is_full = |shard: &u32| cluster.shards.space.is_full(*shard);
+    if let Some(Ok(delayed)) = Delayed::of(message.topic()) {
+        return cluster.shard_of(&delayed.topic).filter(is_full);
+    }
+    if message.retain() {
+        // Deleting a retained message frees space.
+        if message.payload().is_empty() {
+            return None;
+        }
+        if let Some(shard) = cluster.shard_of(message.topic()).filter(is_full) {
+            return Some(shard);
+        }
+    }
+    if message.qos() == QoS::AtMostOnce {
+        return None;
+    }
+    let targets = resolver.resolve(message.topic(), subscriptions);
+    let members = targets.groups.iter().flat_map(|group| &group.elsewhere);
+    let shared = members.filter_map(|(destination, _)| match destination {
+        Destination::Shard(shard) => Some(*shard),
+        Destination::Node(_) => None,
+    });
+    targets.shards.iter().copied().chain(shared).find(is_full)
+}

@@ -1,0 +1,181 @@
+//! Tracks which shards accept no new data because their replicas are out of disk space.
+//!
+//! The node that receives a message decides, before the message goes anywhere. The shards themselves refuse nothing, so whatever
+//! was admitted or acknowledged earlier is still stored, in the reserve below the limit. Start at [`SpaceLimit::verdict`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::watch;
+use zwerm_control::Here;
+use zwerm_machine::Control;
+use zwerm_machine::level::STORAGE_FAULTS;
+use zwerm_raft::NodeId;
+
+/// What happens to an operation that would add data to a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpaceVerdict {
+    /// The shard has space.
+    Accept,
+    /// The operation waits; see [`SpaceLimit::wait`].
+    Wait,
+    /// The operation is rejected.
+    Reject,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    full: BTreeSet<u32>,
+    is_trimming: bool,
+}
+
+impl State {
+    fn verdict(&self, shard: u32, can_reject: bool) -> SpaceVerdict {
+        if !self.full.contains(&shard) {
+            SpaceVerdict::Accept
+        } else if can_reject && !self.is_trimming {
+            SpaceVerdict::Reject
+        } else {
+            SpaceVerdict::Wait
+        }
+    }
+}
+
+/// The shards that are at the limit of free space, as this node knows.
+#[derive(Debug, Default)]
+pub struct SpaceLimit {
+    /// Whether any shard is full. This is all that the publish path reads otherwise.
+    is_reached: AtomicBool,
+    state: watch::Sender<State>,
+}
+
+impl SpaceLimit {
+    /// Whether any shard is full.
+    #[inline]
+    #[must_use]
+    pub fn is_reached(&self) -> bool {
+        self.is_reached.load(Ordering::Relaxed)
+    }
+
+    /// Whether this shard is full.
+    #[must_use]
+    pub fn is_full(&self, shard: u32) -> bool {
+        self.is_reached() && self.state.borrow().full.contains(&shard)
+    }
+
+    /// The number of shards that are full.
+    #[must_use]
+    pub fn full_shards(&self) -> usize {
+        self.state.borrow().full.len()
+    }
+
+    /// Decides on an operation that adds data to a shard. `can_reject` says whether its client can be told of a rejection.
+    #[must_use]
+    pub fn verdict(&self, shard: u32, can_reject: bool) -> SpaceVerdict {
+        self.state.borrow().verdict(shard, can_reject)
+    }
+
+    /// Waits until the [`verdict`](Self::verdict) is no longer [`SpaceVerdict::Wait`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn wait(&self, shard: u32, can_reject: bool) {
+        let mut state = self.state.subscribe();
+        // The sender is `self`, so the channel stays open.
+        drop(state.wait_for(|state| state.verdict(shard, can_reject) != SpaceVerdict::Wait).await);
+    }
+
+    /// Says whether trimming queues is expected to make space. While it is, operations wait instead of being rejected.
+    pub fn set_trimming(&self, is_trimming: bool) {
+        self.state
+            .send_if_modified(|state| std::mem::replace(&mut state.is_trimming, is_trimming) != is_trimming);
+    }
+
+    /// Follows the flags of this node and of the others until the node stops.
+    pub(crate) async fn follow(&self, here: &Here) {
+        let (mut own, mut arranged) = (here.own.watch_full(), here.control.arranged());
+        loop {
+            let is_full = *own.borrow_and_update();
+            self.set_full(full_shards(&here.control.state(), here.own.id, is_full));
+            // Both senders live as long as `here`.
+            tokio::select! {
+                changed = own.changed() => drop(changed),
+                changed = arranged.changed() => drop(changed),
+            }
+        }
+    }
+
+    fn set_full(&self, full: BTreeSet<u32>) {
+        self.is_reached.store(!full.is_empty(), Ordering::Relaxed);
+        self.state.send_if_modified(|state| {
+            let is_changed = state.full != full;
+            state.full = full;
+            is_changed
+        });
+    }
+}
+
+/// The shards that cannot form a majority without a full replica. The flag of this node is newer than its replicated copy.
+fn full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u32> {
+    // Below this level the others do not report, and their volumes are assumed to be like this one.
+    let is_reported = control.level() >= STORAGE_FAULTS;
+    let replica = |id: &NodeId| match control.node(*id) {
+        _ if *id == own || !is_reported => Replica { is_up: true, is_full: is_own_full },
+        node => {
+            Replica { is_up: node.is_some_and(|node| node.up), is_full: node.is_some_and(|node| node.full) }
+        }
+    };
+    let placements = control.placement().iter();
+    let full = placements.filter(|placement| lacks_space(placement.voters.iter().map(replica)));
+    full.map(|placement| placement.shard).collect()
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Replica {
+    is_up: bool,
+    is_full: bool,
+}
+
+fn lacks_space(replicas: impl Iterator<Item = Replica> + Clone) -> bool {
+    let with_space = replicas.clone().filter(|replica| replica.is_up && !replica.is_full).count();
+    replicas.clone().any(|replica| replica.is_full) && with_space <= replicas.count() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_shard_is_full_when_every_majority_needs_a_full_replica() {
+        // Each letter is a replica: it has space, is full, or is down.
+        let cases = [
+            ("s", false),
+            ("f", true),
+            ("ssf", false),
+            ("sff", true),
+            ("sfd", true),
+            ("sdd", false),
+            ("sssff", false),
+        ];
+        for (replicas, expected) in cases {
+            let replica = |letter| Replica { is_up: letter != 'd', is_full: letter == 'f' };
+            assert_eq!(lacks_space(replicas.chars().map(replica)), expected, "{replicas}");
+        }
+    }
+
+    #[test]
+    fn operations_wait_if_they_cannot_be_rejected_or_trimming_will_make_space() {
+        let limit = SpaceLimit::default();
+        limit.set_full([1].into());
+        let verdicts = || [limit.verdict(0, true), limit.verdict(1, true), limit.verdict(1, false)];
+        assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Reject, SpaceVerdict::Wait]);
+        limit.set_trimming(true);
+        assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Wait, SpaceVerdict::Wait]);
+        let mut waiting = Box::pin(limit.wait(1, false));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        limit.set_full(BTreeSet::new());
+        assert!(waiting.now_or_never().is_some() && !limit.is_reached());
+    }
+}
