@@ -37,6 +37,12 @@ pub trait NodeControl: Send + Sync + 'static {
 
     /// Takes a backup of the whole cluster; the archive comes after the answer.
     fn backup(&self) -> Changed<'_, Archive>;
+
+    /// Starts a pass of the scrub on this node, and does not wait for it.
+    fn verify(&self) -> Changed<'_, Verifying>;
+
+    /// Deletes the session of a client with its queue, and disconnects the client.
+    fn delete_client(&self, request: DeleteClientRequest) -> Changed<'_, DeletedClient>;
 }
 
 /// Why a change was not made.
@@ -85,6 +91,32 @@ pub struct Replicas {
 pub struct Leaving {
     /// Which.
     pub node: NodeId,
+}
+
+/// The answer of `POST /api/v1/node/verify`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verifying {
+    /// The node that verifies its storage. It has another ID after a rebuild.
+    pub node: NodeId,
+    /// The number of the pass, to be compared with [`Scrub::completed`](crate::Scrub::completed).
+    pub pass: u64,
+}
+
+/// The body of `POST /api/v1/client/delete`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteClientRequest {
+    /// The client whose session is deleted.
+    pub client_id: String,
+}
+
+/// The answer of `POST /api/v1/client/delete`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedClient {
+    /// The client whose session was deleted.
+    pub client_id: String,
+    /// Whether it was connected, and has been disconnected.
+    pub was_connected: bool,
 }
 
 /// How far draining is.

@@ -14,6 +14,7 @@ mod routes;
 mod server;
 mod sockets;
 mod status;
+mod storage;
 mod unavailable;
 mod view;
 
@@ -24,8 +25,8 @@ pub use access::{
 };
 pub use ban::{BanRow, BannedName, NewBan};
 pub use control::{
-    Archive, Changed, ControlError, Drain, DrainRequest, DrainState, Leaving, NodeControl, RemoveRequest,
-    Replicas,
+    Archive, Changed, ControlError, DeleteClientRequest, DeletedClient, Drain, DrainRequest, DrainState,
+    Leaving, NodeControl, RemoveRequest, Replicas, Verifying,
 };
 pub use exposition::{Buckets, Exposition};
 pub use guard::{Guard, TokenError, read_token};
@@ -36,5 +37,6 @@ pub use status::{
     GroupRow, GroupState, Lag, Levels, NodeId, NodeRow, NodeState, NodeStatus, Rates, Readiness, Sessions,
     Shards, Status, Storage, ThisNode, Totals, VoterRole,
 };
+pub use storage::{QueueRow, Rebuilt, Scrub, Space, SpaceState, StorageDamage};
 pub use unavailable::serve_unavailable;
 pub use view::NodeView;

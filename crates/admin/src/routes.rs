@@ -34,7 +34,7 @@ pub(crate) struct Shared {
 }
 
 /// Every path that this port answers, for the 404.
-const PATHS: [&str; 17] = [
+const PATHS: [&str; 19] = [
     "/healthz",
     "/readyz",
     "/metrics",
@@ -43,6 +43,8 @@ const PATHS: [&str; 17] = [
     "/api/v1/node/undrain",
     "/api/v1/node/leave",
     "/api/v1/node/remove",
+    "/api/v1/node/verify",
+    "/api/v1/client/delete",
     "/api/v1/cluster/replicas",
     "/api/v1/cluster/backup",
     "/api/v1/socketio/do",
@@ -73,6 +75,8 @@ pub(crate) fn router(shared: Shared) -> Router {
         .route("/api/v1/node/undrain", post(undrain))
         .route("/api/v1/node/leave", post(leave))
         .route("/api/v1/node/remove", post(remove))
+        .route("/api/v1/node/verify", post(verify))
+        .route("/api/v1/client/delete", post(delete_client))
         .route("/api/v1/cluster/replicas", post(set_replicas))
         .route("/api/v1/cluster/backup", post(backup))
         .route("/api/v1/socketio/do", post(ask_sockets))
@@ -150,7 +154,8 @@ async fn not_found(uri: Uri) -> Response {
 
 /// What a path takes besides OPTIONS, which none does.
 async fn method_not_allowed(uri: Uri) -> Response {
-    let changes = ["/api/v1/node/", "/api/v1/cluster/", "/api/v1/socketio/", "/api/v1/access/"];
+    let changes =
+        ["/api/v1/node/", "/api/v1/client/", "/api/v1/cluster/", "/api/v1/socketio/", "/api/v1/access/"];
     let is_shown = ["/refusals", "/audit"].iter().any(|shown| uri.path().ends_with(shown));
     let is_change = changes.iter().any(|changes| uri.path().starts_with(changes)) && !is_shown;
     let methods: &[&str] = if is_change { &["POST"] } else { &["GET", "HEAD"] };
@@ -239,6 +244,17 @@ async fn leave(State(shared): State<Shared>) -> Response {
 async fn remove(State(shared): State<Shared>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
         Ok(request) => answer(shared.node.control.remove(request)).await,
+        Err(error) => not_understood(&error),
+    }
+}
+
+async fn verify(State(shared): State<Shared>) -> Response {
+    answer(shared.node.control.verify()).await
+}
+
+async fn delete_client(State(shared): State<Shared>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(request) => answer(shared.node.control.delete_client(request)).await,
         Err(error) => not_understood(&error),
     }
 }

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::Drain;
+use crate::{Drain, Rebuilt, Scrub, Space, StorageDamage};
 
 /// A node's random 64-bit id. In JSON 16 hexadecimal digits: such a number does not survive JavaScript.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -181,6 +181,12 @@ pub struct NodeRow {
     /// It gives up what it holds, and is no member then.
     #[serde(default)]
     pub leaving: bool,
+    /// It has found damage in its storage, and waits to be rebuilt.
+    #[serde(default)]
+    pub damaged: bool,
+    /// Its volume is below the limit of free space.
+    #[serde(default)]
+    pub full: bool,
     /// The newest feature level that its program can, as it said last; 0: not said.
     #[serde(default)]
     pub newest_level: u32,
@@ -310,4 +316,19 @@ pub struct Storage {
     pub survives_power_loss: bool,
     /// Bytes on disk, `None` when they could not be counted.
     pub size_bytes: Option<u64>,
+    /// The free space, or `None` if it is unknown. Older nodes report neither this nor the following fields.
+    #[serde(default)]
+    pub space: Option<Space>,
+    /// The damage that the node has found, if any.
+    #[serde(default)]
+    pub damage: Option<StorageDamage>,
+    /// The rebuild with which this process began, if any.
+    #[serde(default)]
+    pub rebuilt: Option<Rebuilt>,
+    /// Whether this new node is still receiving its replicas.
+    #[serde(default)]
+    pub catching_up: bool,
+    /// The progress of the scrub.
+    #[serde(default)]
+    pub scrub: Scrub,
 }

@@ -42,6 +42,8 @@ impl NodeView for Scripted {
                 incarnation: 3,
                 draining: true,
                 leaving: false,
+                damaged: true,
+                full: true,
                 newest_level: 2,
                 since_ms: 1,
                 cluster_addr: "127.0.0.1:7100".into(),
@@ -68,7 +70,22 @@ impl NodeView for Scripted {
             }],
             sessions: Sessions { connected: 2, subscriptions: 3, routes: 4 },
             totals: self.totals(),
-            storage: Storage { sync: "fsync".into(), survives_power_loss: true, size_bytes: Some(4096) },
+            storage: Storage {
+                sync: "fsync".into(),
+                survives_power_loss: true,
+                size_bytes: Some(4096),
+                space: Some(Space {
+                    largest_queues: vec![QueueRow { client_id: "away".into(), messages: 2, bytes: 300 }],
+                    ..Space::default()
+                }),
+                damage: Some(StorageDamage { cause: "a checksum mismatch".into(), rebuild_blocked: None }),
+                rebuilt: Some(Rebuilt {
+                    cause: "a truncated file".into(),
+                    damaged_copy: Some("data/damaged".into()),
+                }),
+                catching_up: false,
+                scrub: Scrub::default(),
+            },
             problems: Vec::new(),
         }
     }
@@ -108,6 +125,14 @@ impl NodeControl for Scripted {
             let (state, for_good) = (DrainState::Draining, request.for_good);
             Ok(Drain { state, for_good, clients_left: 2, groups_led: 1 })
         })
+    }
+
+    fn verify(&self) -> Changed<'_, Verifying> {
+        Box::pin(async { Ok(Verifying { node: NodeId(1), pass: 2 }) })
+    }
+
+    fn delete_client(&self, request: DeleteClientRequest) -> Changed<'_, DeletedClient> {
+        Box::pin(async { Ok(DeletedClient { client_id: request.client_id, was_connected: false }) })
     }
 
     fn undrain(&self) -> Changed<'_, Drain> {
@@ -387,6 +412,17 @@ async fn the_openapi_document_is_true_of_every_path() {
             let value = serde_json::from_str(&body).unwrap();
             conforms(&document, &answer[kind]["schema"], &value, path);
         }
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn deleting_a_client_and_verifying_are_guarded_like_other_changes() {
+    let node = running().await;
+    let body = r#"{"client_id":"away"}"#;
+    for path in ["/api/v1/client/delete", "/api/v1/node/verify"] {
+        assert_eq!(node.post(path, &[], body).await.0, StatusCode::OK);
+        assert_eq!(node.post(path, &[("origin", "http://elsewhere")], body).await.0, StatusCode::FORBIDDEN);
     }
     node.stop().await;
 }

@@ -26,6 +26,8 @@ use crate::peer_security::PeerSecurity;
 use crate::policy_file::{PolicyFile, apply};
 use crate::shutdown::Hangups;
 use crate::sockets::WebClients;
+use crate::space::{Monitor, Sizing};
+use crate::storage_view::StorageView;
 use crate::token_keys::Fetching;
 use crate::view::View;
 use crate::{departure, memory, parts, storage, sys};
@@ -48,6 +50,7 @@ pub struct App {
     cluster: Cluster,
     broker: Broker,
     stores: Stores,
+    space: Monitor,
     /// Bytes of memory that it may take, if that is known.
     memory: Option<u64>,
 }
@@ -111,8 +114,9 @@ impl App {
         let memory = memory::limit(config.limits.memory.0);
         let stores = storage::open(&config, &identity, memory).await?;
         let unstarted = Unstarted::new(parts::broker(&config));
+        let sizing = Sizing::of(&config.node.data_dir);
         let (cluster, outbox) = Cluster::start(
-            parts::cluster(&config, (identity.id, identity.incarnation)),
+            sizing.cluster(parts::cluster(&config, (identity.id, identity.incarnation))),
             stores.clone(),
             security.dial(),
             security.incoming(peers),
@@ -120,8 +124,22 @@ impl App {
         )
         .await
         .context("this node cannot take part in its cluster")?;
+        cluster.shards.limit_message_bytes(sizing.message_bytes());
+        let space = Monitor::start(&config, cluster.clone(), stores.clone());
         let broker = Broker::start(unstarted, cluster.clone(), outbox);
-        Ok(Self { config, gateway, guard, peers: security, identity, http, cluster, broker, stores, memory })
+        Ok(Self {
+            config,
+            gateway,
+            guard,
+            peers: security,
+            identity,
+            http,
+            cluster,
+            broker,
+            stores,
+            space,
+            memory,
+        })
     }
 
     /// Serves clients until `shutdown` is cancelled and everything has ended.
@@ -129,14 +147,25 @@ impl App {
     /// # Errors
     /// When a client port is taken or HTTP fails.
     pub async fn run(self, shutdown: CancellationToken, hangups: Hangups) -> anyhow::Result<Option<Failed>> {
-        let Self { config, gateway, guard, peers, mut identity, http, cluster, broker, stores, memory } =
-            self;
+        let Self {
+            config,
+            gateway,
+            guard,
+            peers,
+            mut identity,
+            http,
+            cluster,
+            broker,
+            stores,
+            space,
+            memory,
+        } = self;
         // Between being told to end and ending the node drains: everything runs on.
         let stop = CancellationToken::new();
         let keys = Fetching::of(&config.auth.jwt, gateway.tokens.as_ref());
         let gateway = Gateway::start(gateway, broker.clone(), &stop)?;
         let drainer = Arc::new(Drainer::new(broker.clone(), gateway.doors(), config.node.drain_rate));
-        let storage = (config.storage.sync, stores);
+        let storage = StorageView::new(&config, stores, cluster.clone(), space.readings());
         let lives = (Arc::clone(&drainer), shutdown.clone());
         let policy = PolicyFile::of(&config.auth, &identity).map(|file| (file, cluster.clone()));
         let reading = read_again(&gateway, &peers, policy, keys, hangups, &stop);
@@ -192,6 +221,7 @@ impl App {
         for ended in [told, measuring].into_iter().flatten() {
             ended.await?;
         }
+        space.stop().await?;
         broker.stop().await;
         cluster.stop().await;
         last.cancel();

@@ -12,12 +12,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::{
-    Archive, Changed, ControlError, Drain, DrainRequest, DrainState, Leaving, NodeControl, NodeId,
-    RemoveRequest, Replicas,
+    Archive, Changed, ControlError, DeleteClientRequest, DeletedClient, Drain, DrainRequest, DrainState,
+    Leaving, NodeControl, NodeId, RemoveRequest, Replicas, Verifying,
 };
 use zwerm_broker::Broker;
 use zwerm_cluster::{Backup, BackupError, LeaveError, ReplicasError};
 use zwerm_gateway::{Doors, TokenBucket};
+use zwerm_machine::limits::MAX_CLIENT_ID;
 use zwerm_wire::ReasonCode;
 
 /// How long clients wait for the leaderships to be gone: who reconnects elsewhere should not need this node.
@@ -28,6 +29,9 @@ const ROUND: Duration = Duration::from_millis(50);
 const REPORT: Duration = Duration::from_secs(5);
 /// At the end of the process so much of the time goes to telling clients, in tenths; the rest to their going.
 const TELLING_TENTHS: u32 = 7;
+
+/// How long a request waits for a session to be deleted.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How it is to be drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -249,6 +253,36 @@ impl NodeControl for Drainer {
         Box::pin(async move {
             let set = self.broker.cluster().set_replicas(request.replicas).await;
             set.map(|()| request).map_err(|error| not_set(&error))
+        })
+    }
+
+    fn verify(&self) -> Changed<'_, Verifying> {
+        let cluster = self.broker.cluster();
+        Box::pin(async move { Ok(Verifying { node: NodeId(cluster.own.id), pass: cluster.scrub.request() }) })
+    }
+
+    fn delete_client(
+        &self,
+        DeleteClientRequest { client_id }: DeleteClientRequest,
+    ) -> Changed<'_, DeletedClient> {
+        Box::pin(async move {
+            if !(1..=MAX_CLIENT_ID).contains(&client_id.len()) {
+                return Err(ControlError::Invalid(format!(
+                    "invalid client ID: it must have 1 to {MAX_CLIENT_ID} bytes"
+                )));
+            }
+            match timeout(DELETE_TIMEOUT, self.broker.cluster().delete_session(&client_id)).await {
+                Ok(Ok(Some(deleted))) => Ok(DeletedClient { client_id, was_connected: deleted.was_connected }),
+                Ok(Ok(None)) => Err(ControlError::Refused(format!(
+                    "unknown client {client_id:?}: it is not connected and has no session; check the ID, which is case-sensitive"
+                ))),
+                Ok(Err(error)) => {
+                    Err(ControlError::Unavailable(format!("failed to delete the session: {error}; try another node")))
+                }
+                Err(_) => Err(ControlError::Unavailable(
+                    "timed out waiting for the client's shard, which may still delete the session; check `zwerm status`".to_owned(),
+                )),
+            }
         })
     }
 

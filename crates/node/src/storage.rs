@@ -8,6 +8,7 @@ use zwerm_store::{JournalConfig, NodeStorage, Owner, StoreError, Stores};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::parts;
+use crate::space::Sizing;
 
 /// The database's page cache takes at most this fraction of the memory.
 const CACHE_PART: u64 = 4;
@@ -25,7 +26,8 @@ pub(crate) async fn open(
     let storage = NodeStorage {
         owner: Owner { node: identity.id, start: identity.incarnation },
         cache_bytes: memory.map_or(configured, |all| configured.min(all / CACHE_PART)),
-        journals: JournalConfig::new(rand::random(), parts::sync_mode(config)),
+        journals: Sizing::of(&config.node.data_dir)
+            .journals(JournalConfig::new(rand::random(), parts::sync_mode(config))),
     };
     let (dir, levels) = (config.node.data_dir.clone(), Levels::up_to(config.cluster.max_level));
     let expected = identity.cluster_id().filter(|_| !identity.is_rejoining()).map(str::to_owned);

@@ -10,19 +10,18 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::{
     DrainState, Exposition, GroupRow, GroupState, Lag, Levels, NodeId, NodeRow, NodeState, NodeStatus,
-    NodeView, Readiness, Sessions, Shards, Storage, ThisNode, Totals, VoterRole,
+    NodeView, Readiness, Sessions, Shards, ThisNode, Totals, VoterRole,
 };
 use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Formed, GroupId, GroupStatus, Role};
 use zwerm_gateway::{Counters, Files, Headroom, SocketIoCounters};
 use zwerm_machine::Shard;
-use zwerm_store::Stores;
 
-use crate::config::SyncMode;
 use crate::drain::Drainer;
 use crate::identity::Identity;
 use crate::peer_security::PeerSecurity;
 use crate::process;
+use crate::storage_view::{self, StorageView};
 
 const CONTROL: GroupId = GroupId(0);
 
@@ -39,8 +38,7 @@ pub(crate) struct View {
     files: Files,
     headroom: Arc<Headroom>,
     peers: PeerSecurity,
-    sync: SyncMode,
-    stores: Stores,
+    storage: StorageView,
     drainer: Arc<Drainer>,
     stopping: CancellationToken,
 }
@@ -51,26 +49,12 @@ impl View {
         broker: Broker,
         (gateway, files, headroom): (Arc<Counters>, Files, Arc<Headroom>),
         peers: PeerSecurity,
-        (sync, stores): (SyncMode, Stores),
+        storage: StorageView,
         (drainer, stopping): (Arc<Drainer>, CancellationToken),
     ) -> Self {
         let (id, name) = (identity.id, identity.name.clone());
         let (started, began) = (Instant::now(), SystemTime::now());
-        Self {
-            id,
-            name,
-            started,
-            broker,
-            began,
-            gateway,
-            files,
-            headroom,
-            peers,
-            sync,
-            stores,
-            drainer,
-            stopping,
-        }
+        Self { id, name, started, broker, began, gateway, files, headroom, peers, storage, drainer, stopping }
     }
 
     fn not_ready(&self, cluster: &ClusterStatus) -> Vec<String> {
@@ -136,6 +120,8 @@ fn nodes(cluster: &ClusterStatus) -> Vec<NodeRow> {
         incarnation: node.incarnation,
         draining: node.draining,
         leaving: node.leaving,
+        damaged: node.damaged,
+        full: node.full,
         newest_level: node.can(),
         since_ms: node.since_ms,
         cluster_addr: node.cluster_addr.clone(),
@@ -148,6 +134,9 @@ fn nodes(cluster: &ClusterStatus) -> Vec<NodeRow> {
 impl NodeView for View {
     fn status(&self) -> NodeStatus {
         let cluster = self.broker.cluster().status();
+        let storage = self.storage.status(&cluster);
+        let problems =
+            storage_view::problems(&storage).chain(self.files.unusable()).chain(self.peers.problems());
         NodeStatus {
             cluster_id: match &cluster.formed {
                 Formed::Yes { cluster_id } => Some(cluster_id.clone()),
@@ -182,12 +171,8 @@ impl NodeView for View {
                 routes: cluster.routes as u64,
             },
             totals: self.totals(),
-            storage: Storage {
-                sync: self.sync.as_str().to_owned(),
-                survives_power_loss: self.sync == SyncMode::Fsync,
-                size_bytes: self.stores.size_on_disk().ok(),
-            },
-            problems: self.files.unusable().into_iter().chain(self.peers.problems()).collect(),
+            storage,
+            problems: problems.collect(),
         }
     }
 
@@ -201,7 +186,8 @@ impl NodeView for View {
             + gateway.messages_dropped_expired_total.get()
             + gateway.messages_dropped_unencodable_total.get();
         let lanes = self.broker.cluster().lanes.counters().dropped_full.load(Ordering::Relaxed);
-        let queues = self.broker.cluster().shards.counters.dropped_full.load(Ordering::Relaxed);
+        let shards = &self.broker.cluster().shards.counters;
+        let queues = shards.dropped_full.load(Ordering::Relaxed) + shards.trimmed.load(Ordering::Relaxed);
         Totals {
             connects: broker.attached.get(),
             messages_in: gateway.messages_received_total.get(),
@@ -245,14 +231,7 @@ impl NodeView for View {
         cluster_metrics(&cluster, out);
         self.session_metrics(&cluster, out);
         self.memory_metrics(out);
-        if let Ok(bytes) = self.stores.size_on_disk() {
-            out.gauge("store_size_bytes", "the database on disk", bytes as f64);
-        }
-        out.gauges(
-            "store_sync_info",
-            "how commits become durable; os is the weaker mode, which a failure of the machine makes forget",
-            [([("mode", self.sync.as_str())], 1.0)],
-        );
+        self.storage.metrics(&cluster, out);
     }
 }
 
@@ -378,6 +357,8 @@ impl View {
             ([("what", "deliver")], broker.withheld.get()),
         ];
         out.counters("refused", "what rules refused to clients", refused);
+        let no_space = broker.rejected_no_space.get();
+        out.counter("messages_rejected_no_space", "messages rejected for lack of disk space", no_space);
         out.counter("messages_unmatched", "messages that nobody wanted", broker.unmatched.get());
         out.counter("messages_forwarded_in", "messages from other nodes", broker.forwarded_in.get());
         out.counter("messages_retained", "retained messages stored or deleted", broker.retained.get());
@@ -402,6 +383,7 @@ impl View {
             ([("reason", "session_ended")], broker.dropped_with_session.get()),
             ([("reason", "lane_full")], lanes),
             ([("reason", "session_queue_full")], shards.dropped_full.load(Ordering::Relaxed)),
+            ([("reason", "trimmed")], shards.trimmed.load(Ordering::Relaxed)),
             ([("reason", "expired")], expired),
             ([("reason", "too_large")], gateway.messages_dropped_too_large_total.get()),
             ([("reason", "unencodable")], gateway.messages_dropped_unencodable_total.get()),

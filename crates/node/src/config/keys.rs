@@ -929,6 +929,32 @@ const STORAGE: &[Key<Config>] = &[
             "Bytes per second that a check of the stored data reads.",
         ),
     ),
+    key(
+        "warn_free",
+        |c| &mut c.storage.warn_free,
+        "Free space on the volume below which the log and `zwerm status` warn and name the largest queues. `auto` is 20% of the \
+         volume and at most 10 GiB. It is always at least 1.5 times `min_free`.",
+    ),
+    key(
+        "min_free",
+        |c| &mut c.storage.min_free,
+        "Free space on the volume below which this node is full; see [disk-space.md](disk-space.md). `auto` is 10% of the volume \
+         and at most 1 GiB. It is always at least the reserve that the node needs to keep running: 16 MiB plus an eighth of the \
+         volume, up to 256 MiB.",
+    ),
+    key(
+        "ballast",
+        |c| &mut c.storage.ballast,
+        "Size of the file `ballast` in the data directory, which the node deletes to keep running when something else fills the \
+         volume. `auto` is a sixteenth of the volume and at most 64 MiB. With 0 there is no such file.",
+    ),
+    key(
+        "when_full",
+        |c| &mut c.storage.when_full,
+        "What happens when most replicas of a shard are full. `reject`: messages that would be stored are rejected (MQTT 5) or \
+         wait (MQTT 3.x). `trim_largest_queues`: the oldest messages of the largest queues are dropped, although they were \
+         acknowledged. Use the same value on all nodes.",
+    ),
 ];
 
 const LOG: &[Key<Config>] = &[

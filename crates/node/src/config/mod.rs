@@ -25,7 +25,7 @@ pub use zwerm_gateway::Bind;
 pub use error::{ConfigError, Origin};
 pub use load::{Override, Sources};
 pub use show::reference;
-pub use value::{ByteSize, FileMode, PlainPeers, Seconds};
+pub use value::{ByteSize, FileMode, PlainPeers, Seconds, SpaceAmount};
 
 /// What a node was told, checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -497,6 +497,24 @@ pub struct StorageConfig {
     pub scrub_interval: u64,
     /// Bytes per second that the scrub reads.
     pub scrub_rate: ByteSize,
+    /// The free space below which the node warns.
+    pub warn_free: SpaceAmount,
+    /// The free space below which the node counts as full.
+    pub min_free: SpaceAmount,
+    /// The size of the ballast file.
+    pub ballast: SpaceAmount,
+    /// What happens at the limit.
+    pub when_full: WhenFull,
+}
+
+choices! {
+    /// What happens when a shard is out of disk space.
+    WhenFull {
+        /// Operations that add stored data are rejected.
+        Reject = "reject",
+        /// The oldest messages of the largest queues are dropped.
+        TrimLargestQueues = "trim_largest_queues",
+    }
 }
 
 choices! {
@@ -648,6 +666,10 @@ impl Default for Config {
                 cache_size: ByteSize(64 << 20),
                 scrub_interval: 86_400,
                 scrub_rate: ByteSize(8 << 20),
+                warn_free: SpaceAmount::Auto,
+                min_free: SpaceAmount::Auto,
+                ballast: SpaceAmount::Auto,
+                when_full: WhenFull::Reject,
             },
             log: LogConfig { level: "info".into(), format: LogFormat::Text },
         }

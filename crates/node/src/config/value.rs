@@ -467,6 +467,63 @@ impl Setting for ByteSize {
     }
 }
 
+/// An amount of disk space: `"auto"`, a percentage of the volume such as `"10%"`, or a size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpaceAmount {
+    /// The amount is derived from the size of the volume.
+    Auto,
+    /// A percentage of the volume, below 100.
+    Percent(u8),
+    /// A fixed size.
+    Bytes(ByteSize),
+}
+
+impl SpaceAmount {
+    const WANTED: &str =
+        "\"auto\", a percentage of the volume from \"0%\" to \"99%\", or a size such as \"2GiB\"";
+
+    /// The bytes that it stands for on a volume of this size, or `None` for [`Auto`](Self::Auto).
+    #[must_use]
+    pub fn of(self, total: u64) -> Option<u64> {
+        match self {
+            Self::Auto => None,
+            Self::Percent(percent) => Some(total / 100 * u64::from(percent)),
+            Self::Bytes(size) => Some(size.0),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        match text.trim().strip_suffix('%') {
+            Some(percent) => percent.trim().parse().ok().filter(|percent| *percent < 100).map(Self::Percent),
+            None if text.trim() == "auto" => Some(Self::Auto),
+            None => ByteSize::parse(text).map(Self::Bytes),
+        }
+    }
+}
+
+impl Setting for SpaceAmount {
+    fn assign(&mut self, value: &Value, _: Limits) -> Result<(), String> {
+        let amount = match value {
+            Value::Integer(number) => u64::try_from(*number).ok().map(|bytes| Self::Bytes(ByteSize(bytes))),
+            _ => Self::parse(value.text(Self::WANTED)?),
+        };
+        *self = amount.ok_or_else(|| value.wanted(Self::WANTED))?;
+        Ok(())
+    }
+
+    fn shown(&self) -> Option<toml::Value> {
+        Some(match self {
+            Self::Auto => "auto".into(),
+            Self::Percent(percent) => format!("{percent}%").into(),
+            Self::Bytes(size) => size.to_string().into(),
+        })
+    }
+
+    fn accepts(&self, _: Limits) -> String {
+        Self::WANTED.to_owned()
+    }
+}
+
 /// Declares an enum whose variants have one name each in the configuration, and its [`Setting`].
 macro_rules! choices {
     (

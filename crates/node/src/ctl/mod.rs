@@ -1,6 +1,6 @@
 //! `zwerm ctl`: administration over the HTTP ports of nodes.
 //!
-//! Here: what can be typed, which node is meant and how it is asked. What is asked of nodes is in `node`, what of the whole
+//! Here: what can be typed, which node is meant and how it is asked. What is asked of nodes is in `node` and `verify`, what of a client in `client`, what of the whole
 //! cluster in `cluster` and `backup`, and who may do what in `user`, `role`, `ban`, `policy`, `acl`,
 //! `audit` and `refusals`. Start at [`run`].
 
@@ -8,6 +8,7 @@ mod acl;
 mod audit;
 mod backup;
 mod ban;
+mod client;
 mod cluster;
 mod node;
 mod policy;
@@ -15,6 +16,7 @@ mod refusals;
 mod rights;
 mod role;
 mod user;
+mod verify;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,6 +43,8 @@ Examples:
   zwerm ctl node undrain node-2                  let clients in again
   zwerm ctl node leave node-2                    the cluster shrinks by node-2
   zwerm ctl node remove node-3                   node-3 is dead for ever
+  zwerm ctl node verify node-2                   check all data that node-2 stores
+  zwerm ctl client delete pump-7                 delete the session of pump-7 with its queue
   zwerm ctl cluster replicas 5                   each shard on five nodes: any two may fail
   zwerm ctl backup cluster.zwermbak              everything that the cluster keeps, in one file
   zwerm ctl user add anna --role plant           anna may log in at every node
@@ -72,6 +76,9 @@ enum Subject {
     /// What holds for the whole cluster
     #[command(subcommand, after_help = EXAMPLES)]
     Cluster(cluster::Command),
+    /// Clients and their sessions
+    #[command(subcommand, after_help = client::EXAMPLES)]
+    Client(client::Command),
     /// Take a backup of the whole cluster, or check one
     Backup(backup::Arguments),
     /// Who can log in, and with which roles
@@ -103,6 +110,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     match arguments.subject {
         Subject::Node(command) => node::run(command).await,
         Subject::Cluster(command) => cluster::run(command).await,
+        Subject::Client(command) => client::run(command).await,
         Subject::Backup(arguments) => backup::run(arguments).await,
         Subject::User(command) => user::run(command).await,
         Subject::Role(command) => role::run(command).await,

@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use zwerm_admin::{Drain, DrainRequest, DrainState, Leaving, NodeId, RemoveRequest};
 
-use super::{Chosen, Target};
+use super::{Chosen, Target, verify};
 use crate::status::report::{NodeReport, Report};
 use crate::status::table::{Table, features, role, state};
 use crate::status::{self, print, print_json};
@@ -81,6 +81,9 @@ pub(super) enum Command {
     /// Have the others replace a node that is dead for ever
     #[command(after_help = REMOVE)]
     Remove(RemoveArguments),
+    /// Check all data that a node stores for damage
+    #[command(after_help = verify::EXAMPLES)]
+    Verify(verify::Arguments),
 }
 
 /// How long to wait for what a node was told to do.
@@ -155,6 +158,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
             let now: Drain = node.change("/api/v1/node/undrain", &json!({})).await?;
             tell(&target, &node, &now)
         }
+        Command::Verify(arguments) => verify::run(arguments).await,
         Command::Leave(arguments) => leave(arguments).await,
         Command::Remove(RemoveArguments { name, target }) => {
             let (asked, node) = target.choose_dead(&name).await?;

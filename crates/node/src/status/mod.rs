@@ -12,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use futures::future::join_all;
-use zwerm_admin::{NodeRow, Status};
+use zwerm_admin::{NodeRow, Readiness, Status};
 
 use crate::http::{self, HttpAddress};
+use crate::telemetry::one_line;
 use report::Report;
 
 const EXAMPLES: &str = "\
@@ -98,10 +99,23 @@ async fn ask_other(node: &NodeRow) -> Result<Status, String> {
     ask(&address, OTHERS_WITHIN).await.map_err(|error| format!("{error:#}"))
 }
 
+/// The answer of a node that cannot start yet, such as one that waits to be rebuilt.
+#[derive(Debug, thiserror::Error)]
+#[error("the node at {address} has not started: {reason}")]
+pub(crate) struct NotStarted {
+    address: String,
+    pub(crate) reason: String,
+}
+
 /// What one node says of itself and the cluster.
 pub(crate) async fn ask(address: &HttpAddress, within: Duration) -> anyhow::Result<Status> {
     let (code, body) = http::get(address, "/api/v1/status", within).await?;
     if !code.is_success() {
+        if let Ok(Readiness { reasons, .. }) = serde_json::from_slice(&body) {
+            return Err(
+                NotStarted { address: address.to_string(), reason: one_line(&reasons.join(", ")) }.into()
+            );
+        }
         bail!("{address} answered {code}: it is no node of zwerm, or of another version");
     }
     serde_json::from_slice(&body)

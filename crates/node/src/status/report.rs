@@ -146,6 +146,8 @@ pub(crate) mod tests {
             incarnation: 1,
             draining: false,
             leaving: false,
+            damaged: false,
+            full: false,
             newest_level: if id == 3 { 1 } else { 2 },
             since_ms: 0,
             cluster_addr: format!("127.0.0.1:{}", 7099 + id),
@@ -184,6 +186,8 @@ pub(crate) mod tests {
                     sync: if id == 1 { "fsync".into() } else { "os".into() },
                     survives_power_loss: id == 1,
                     size_bytes: Some(1_500_000),
+                    space: Some(Space { free_bytes: 80_000_000_000, ..Space::default() }),
+                    ..Storage::default()
                 },
                 problems: if id == 2 { vec!["a changed file cannot be used".into()] } else { Vec::new() },
             },
@@ -225,6 +229,16 @@ pub(crate) mod tests {
             nodes,
             [("node-1", true, None), ("node-2", true, None), ("node-3", false, Some("did not answer"))]
         );
+    }
+
+    #[test]
+    fn the_status_of_an_older_node_is_read_without_the_newer_storage_fields() {
+        let mut json = serde_json::to_value(status(1)).unwrap();
+        let storage = json["storage"].as_object_mut().unwrap();
+        storage.retain(|name, _| ["sync", "survives_power_loss", "size_bytes"].contains(&name.as_str()));
+        json["nodes"][0].as_object_mut().unwrap().retain(|name, _| name != "damaged" && name != "full");
+        let read: Status = serde_json::from_value(json).unwrap();
+        assert_eq!((read.known.storage.space, read.known.nodes), (None, status(1).known.nodes));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use zwerm_admin::{DrainState, GroupRow, Levels, NodeState, Shards, VoterRole};
+use zwerm_admin::{DrainState, GroupRow, Levels, NodeState, Rebuilt, Shards, SpaceState, VoterRole};
 
 use super::report::{NodeReport, Report};
 
@@ -29,6 +29,17 @@ pub(crate) fn draw(report: &Report) -> String {
             line(&mut page, &format!("{} has a PROBLEM: {problem}", node.name));
         }
         let storage = node.status.as_ref().map(|status| &status.known.storage);
+        if let Some(Rebuilt { cause, damaged_copy }) = storage.and_then(|storage| storage.rebuilt.as_ref()) {
+            let copy = damaged_copy.as_ref().map(|copy| format!("; the damaged data is kept in {copy}"));
+            line(
+                &mut page,
+                &format!(
+                    "{} was rebuilt after storage damage: {cause}{}",
+                    node.name,
+                    copy.unwrap_or_default()
+                ),
+            );
+        }
         if let Some(storage) = storage.filter(|storage| !storage.survives_power_loss) {
             line(
                 &mut page,
@@ -114,6 +125,25 @@ pub(crate) fn state(node: &NodeReport) -> &'static str {
     }
 }
 
+/// The state of a node's storage. For a node that does not answer, it is what the cluster last heard.
+fn storage_state(node: &NodeReport) -> &'static str {
+    let Some(storage) = node.status.as_ref().map(|status| &status.known.storage) else {
+        return match &node.member {
+            Some(member) if member.damaged => "damaged",
+            Some(member) if member.full => "full",
+            _ => UNKNOWN,
+        };
+    };
+    match storage.space.as_ref().map(|space| space.state) {
+        _ if storage.damage.is_some() => "damaged",
+        Some(SpaceState::Full) => "full",
+        _ if storage.catching_up => "catching up",
+        Some(SpaceState::Low) => "low",
+        Some(SpaceState::Ok) => "ok",
+        None => UNKNOWN,
+    }
+}
+
 /// In the control group.
 pub(crate) fn role(node: &NodeReport) -> &'static str {
     node.member.as_ref().map_or("-", |member| match member.role {
@@ -137,6 +167,8 @@ fn nodes(report: &Report) -> String {
         ">CONN/S",
         ">DROPPED",
         ">DISK",
+        ">FREE",
+        "<STORAGE",
         "<SYNC",
         ">UPTIME",
         "<MQTT",
@@ -160,6 +192,10 @@ fn nodes(report: &Report) -> String {
             told(&|status| rate(status.rates.connects)),
             told(&|status| status.known.totals.messages_dropped.to_string()),
             told(&|status| status.known.storage.size_bytes.map_or(UNKNOWN.to_owned(), size)),
+            told(&|status| {
+                status.known.storage.space.as_ref().map_or(UNKNOWN.to_owned(), |space| size(space.free_bytes))
+            }),
+            storage_state(node).to_owned(),
             told(&|status| status.known.storage.sync.clone()),
             told(&|status| uptime(status.known.node.uptime_s)),
             node.member.as_ref().map_or_else(|| "-".to_owned(), |member| member.mqtt_addr.clone()),
@@ -234,7 +270,7 @@ fn rate(per_second: f64) -> String {
     if (0.05..9.95).contains(&per_second) { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
 
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let bytes = bytes as f64;
     let units = ["B", "kB", "MB", "GB", "TB"];
     let step = units.iter().enumerate().take_while(|(step, _)| bytes >= 1000_f64.powi(*step as i32)).last();
@@ -310,10 +346,10 @@ cluster 5f2c: 2 of 3 nodes up, 30 clients connected, 12 routes, 10 retained mess
 feature level 1 (2 when node-3 can more), 3 replicas of each shard
 5 of 16 shards stand still when one more node fails
 
-NODE    STATE  CONTROL  CLIENTS  SUBS  MSG IN/S  MSG OUT/S  KIN/S  KOUT/S  CONN/S  DROPPED    DISK  SYNC   UPTIME  MQTT            ID
-node-1  up     leader        10    20      1234          0      0       0       0        0  1.5 MB  fsync   1h01m  127.0.0.1:1883  0000000000000001
-node-2  up     voter         20    20      1234          0      0       0       0        0  1.5 MB  os      1h01m  127.0.0.1:1884  0000000000000002
-node-3  down   voter          ?     ?         ?          ?      ?       ?       ?        ?       ?  ?           ?  127.0.0.1:1885  0000000000000003
+NODE    STATE  CONTROL  CLIENTS  SUBS  MSG IN/S  MSG OUT/S  KIN/S  KOUT/S  CONN/S  DROPPED    DISK     FREE  STORAGE  SYNC   UPTIME  MQTT            ID
+node-1  up     leader        10    20      1234          0      0       0       0        0  1.5 MB  80.0 GB  ok       fsync   1h01m  127.0.0.1:1883  0000000000000001
+node-2  up     voter         20    20      1234          0      0       0       0        0  1.5 MB  80.0 GB  ok       os      1h01m  127.0.0.1:1884  0000000000000002
+node-3  down   voter          ?     ?         ?          ?      ?       ?       ?        ?       ?        ?  ?        ?           ?  127.0.0.1:1885  0000000000000003
 node-2 has a PROBLEM: a changed file cannot be used
 node-2 is WEAKER: storage.sync = \"os\", so what it acknowledged is lost if its machine fails
 node-3 is unreachable: did not answer

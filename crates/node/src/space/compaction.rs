@@ -1,0 +1,47 @@
+//! Compacts the stores when the volume is almost full.
+//!
+//! The journals normally tolerate a third of garbage, and compact only while they are written to. Near the limit, that would keep
+//! an idle node full after a queue was deleted, and let acknowledgements and reconnects use up the reserve.
+
+use zwerm_cluster::Health;
+use zwerm_store::Stores;
+
+use super::levels::Levels;
+
+/// The garbage that each journal may keep, as a fraction of the limit.
+const SLACK_PART: u64 = 16;
+/// A step of the journals moves at least this many bytes, unless it finishes a segment.
+const MIN_STEP_BYTES: u64 = 128 << 10;
+
+/// The compaction of a node's stores.
+#[derive(Debug)]
+pub(super) struct Compaction {
+    stores: Stores,
+    /// Once begun, compaction goes on although there is space again. This bounds it, because new garbage may keep coming.
+    steps_left: u64,
+}
+
+impl Compaction {
+    /// Errors of the stores are reported to `health`.
+    pub(super) fn new(stores: Stores, health: &Health) -> Self {
+        Self { stores: health.observe(stores), steps_left: 0 }
+    }
+
+    /// Does one step if compaction is due, and returns whether it did. It blocks for the disk.
+    pub(super) fn step(&mut self, levels: Levels, free: u64) -> bool {
+        let is_due = free < levels.resume().saturating_add(levels.limit / 8);
+        if !is_due && self.steps_left == 0 {
+            return false;
+        }
+        let engines = [&self.stores.log, &self.stores.state];
+        // After an error the node restarts or stops.
+        let [log, state] =
+            engines.map(|engine| engine.reclaim(levels.limit / SLACK_PART, free / 2).unwrap_or(false));
+        self.steps_left = match self.steps_left {
+            _ if !log && !state => 0,
+            0 => self.stores.size_on_disk().unwrap_or(0) / MIN_STEP_BYTES,
+            left => left - 1,
+        };
+        log || state
+    }
+}

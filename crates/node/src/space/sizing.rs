@@ -1,0 +1,76 @@
+//! Scales logs and buffers down for a small volume. From 6 GiB on, everything has its usual size.
+
+use std::path::Path;
+
+use zwerm_store::JournalConfig;
+
+use super::volume::Volume;
+
+/// The smallest segment of a journal.
+const MIN_SEGMENT_BYTES: u64 = 256 << 10;
+/// Below this size, the database gets no messages. It frees space in segments of 8 MiB, and only at the end of its file.
+const SMALL_FOR_DATABASE: u64 = 512 << 20;
+/// The volume's bytes for each log entry between two snapshots of a group. An entry takes about 250 bytes, in each of 17 groups.
+const BYTES_PER_LOG_ENTRY: u64 = 48 << 10;
+/// The fewest entries between two snapshots that scaling leads to.
+const MIN_LOG_ENTRIES: u64 = 500;
+
+/// The sizes that suit a volume.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sizing {
+    total: u64,
+}
+
+impl Sizing {
+    /// The sizes for the volume that contains `dir`. A volume of unknown size counts as large.
+    pub(crate) fn of(dir: &Path) -> Self {
+        Self { total: Volume::of(dir).map_or(u64::MAX, |volume| volume.total) }
+    }
+
+    /// Scales the journals.
+    pub(crate) fn journals(self, config: JournalConfig) -> JournalConfig {
+        let segment_bytes = 1 << (self.total / 128).max(MIN_SEGMENT_BYTES).ilog2();
+        let journaled_from = if self.total < SMALL_FOR_DATABASE { 1 } else { config.journaled_from };
+        JournalConfig { segment_bytes: config.segment_bytes.min(segment_bytes), journaled_from, ..config }
+    }
+
+    /// Scales the Raft logs, and the messages that are applied but not written yet.
+    pub(crate) fn cluster(self, mut config: zwerm_cluster::Config) -> zwerm_cluster::Config {
+        let raft = &mut config.raft;
+        raft.snapshot_after_bytes = raft.snapshot_after_bytes.min(self.total / 32);
+        raft.keep_bytes = raft.keep_bytes.min(self.total / 64);
+        let entries = (self.total / BYTES_PER_LOG_ENTRY).max(MIN_LOG_ENTRIES);
+        raft.snapshot_after_entries = raft.snapshot_after_entries.min(entries);
+        raft.keep_entries = raft.keep_entries.min(entries / 10);
+        config.unwritten = config.unwritten.min(self.part(1_024));
+        config
+    }
+
+    /// The bytes of admitted messages that may wait for all shards together.
+    pub(crate) fn message_bytes(self) -> usize {
+        self.part(48)
+    }
+
+    fn part(self, divisor: u64) -> usize {
+        usize::try_from(self.total / divisor).unwrap_or(usize::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zwerm_store::SyncMode;
+
+    use super::*;
+
+    #[test]
+    fn journals_shrink_on_small_volumes_only() {
+        let usual = JournalConfig::new(1, SyncMode::Fsync);
+        let scaled = |total| {
+            let config = Sizing { total }.journals(usual);
+            (config.segment_bytes, config.journaled_from)
+        };
+        assert_eq!(scaled(96 << 20), (512 << 10, 1));
+        assert_eq!(scaled(1 << 30), (8 << 20, usual.journaled_from));
+        assert_eq!(scaled(u64::MAX), (usual.segment_bytes, usual.journaled_from));
+    }
+}
