@@ -32,9 +32,6 @@ use crate::token_keys::Fetching;
 use crate::view::View;
 use crate::{departure, memory, parts, storage, sys};
 
-/// How long a node that is about to be rebuilt takes to send its clients elsewhere. Its lease is no longer renewed.
-const REBUILD_DRAIN: Duration = Duration::from_secs(1);
-
 /// How often files are looked at that other nodes have to have the same of.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
@@ -179,6 +176,7 @@ impl App {
         let (draining, until) = (Arc::clone(&drainer), stop.clone());
         let draining = tokio::spawn(async move { draining.run(until).await });
         let measuring = memory.map(|all| memory::watch(gateway.headroom(), all, stop.clone()));
+        let grace = Duration::from_secs(config.node.shutdown_grace);
         let (mut left, mut failed) = (false, None);
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
             identity.set_cluster_id(&cluster_id)?;
@@ -197,7 +195,7 @@ impl App {
                     let request = zwerm_admin::DrainRequest { for_good: true, force: true };
                     drop(drainer.drain(request).await);
                 }
-                drainer.finish(Duration::from_secs(config.node.shutdown_grace)).await;
+                drainer.finish(grace).await;
             };
             tokio::select! {
                 failure = cluster.failed() => {
@@ -207,7 +205,7 @@ impl App {
             }
         }
         match failed {
-            Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(REBUILD_DRAIN).await,
+            Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(grace).await,
             // Nothing that this node could still say to its clients would be kept: they go to others.
             Some(_) => return Ok(failed),
             None => {}

@@ -438,7 +438,8 @@ mod tests {
         peers.learn(2, 1, "node:7100");
         let call = |bytes| {
             let peers = peers.clone();
-            tokio::spawn(async move { peers.raft(2, (0, 0), vec![0_u8; bytes].into()).await })
+            let call = RaftCall { payload: vec![0_u8; bytes].into(), ..RaftCall::default() };
+            tokio::spawn(async move { peers.raft(2, call).await })
         };
         let mut open = Vec::new();
         for bytes in [LARGE + 1, 100] {

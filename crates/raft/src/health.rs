@@ -122,6 +122,16 @@ struct Observed {
     is_log: bool,
 }
 
+impl Observed {
+    /// Records the outcome of an operation that may have compacted.
+    fn written<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+        if let Some(cause) = self.engine.compaction_damage() {
+            self.health.report(FaultKind::Unreadable, cause);
+        }
+        outcome.inspect_err(|error| self.health.store_failed(error))
+    }
+}
+
 impl Engine for Observed {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.engine.get(key).inspect_err(|error| self.health.read_failed(error))
@@ -142,7 +152,7 @@ impl Engine for Observed {
     }
 
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        self.engine.commit(batch).inspect_err(|error| self.health.store_failed(error))
+        self.written(self.engine.commit(batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -162,7 +172,11 @@ impl Engine for Observed {
     }
 
     fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
-        self.engine.reclaim(slack, room).inspect_err(|error| self.health.store_failed(error))
+        self.written(self.engine.reclaim(slack, room))
+    }
+
+    fn compaction_damage(&self) -> Option<String> {
+        self.engine.compaction_damage()
     }
 
     fn position(&self) -> SyncPosition {

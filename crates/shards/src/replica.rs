@@ -18,7 +18,7 @@ use zwerm_raft::{Completeness, GroupId, Machine, Names, Records};
 use zwerm_store::keyspace::{KeySpace, Pinned, ShardMessage, behind};
 use zwerm_store::{Batch, Engine, MessageLog, PART, Parts, StoreError};
 
-use crate::audit::is_complete;
+use crate::completeness::is_complete;
 use crate::lent::Lent;
 use crate::pin::Pin;
 use crate::queue::{Interests, MessageStore, OVERHEAD};

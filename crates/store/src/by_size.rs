@@ -218,6 +218,10 @@ impl Engine for BySize {
         Ok(self.chunks.reclaim(slack, room)? | self.queues.reclaim(slack, room)?)
     }
 
+    fn compaction_damage(&self) -> Option<String> {
+        self.chunks.compaction_damage().or_else(|| self.queues.compaction_damage())
+    }
+
     fn verify_files(&self) -> Result<(), StoreError> {
         // The log verifies its own.
         self.small.verify_files()?;

@@ -73,6 +73,11 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Describes a value that compaction could not read. Commits still succeed, but the files grow until it is gone.
+    fn compaction_damage(&self) -> Option<String> {
+        None
+    }
+
     /// How far the engine has come. It is zero for an engine that does not count its commits.
     fn position(&self) -> SyncPosition {
         SyncPosition::default()

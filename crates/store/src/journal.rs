@@ -205,6 +205,10 @@ impl Engine for Journal {
         self.writer.lock().reclaim(slack, room)
     }
 
+    fn compaction_damage(&self) -> Option<String> {
+        self.shared.read().compaction_damage()
+    }
+
     fn position(&self) -> SyncPosition {
         SyncPosition { opened: self.opened, synced: self.synced.load(Ordering::Acquire) }
     }

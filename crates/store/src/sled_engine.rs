@@ -43,6 +43,9 @@ const CLEAN_EVERY_MS: u64 = 100;
 /// Bytes committed without a sync, at most; see the fourth rule.
 const MOST_UNSYNCED: usize = 4 << 20;
 
+/// The error number of an I/O error on every Unix.
+const EIO: i32 = 5;
+
 /// Name of sled's data file in its directory.
 pub(crate) const DATA_FILE: &str = "db";
 
@@ -105,6 +108,11 @@ impl SledEngine {
         let done = std::panic::catch_unwind(AssertUnwindSafe(operation));
         let panicked = || sled::Error::ReportableBug("a page is invalid".to_owned());
         done.unwrap_or_else(|_| Err(panicked())).map_err(|error| from_sled(&self.dir, error))
+    }
+
+    /// Runs a read, for which an unreadable sector is damage.
+    fn read<T>(&self, operation: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+        self.guarded(|| operation().map_err(unreadable_as_damage))
     }
 
     fn sync_disk(&self) -> Result<(), StoreError> {
@@ -172,7 +180,17 @@ fn open_error(dir: &Path, error: sled::Error) -> StoreError {
         sled::Error::Io(io) if io.to_string().starts_with("could not acquire lock") => {
             StoreError::Locked(dir.to_owned())
         }
-        other => from_sled(dir, other),
+        other => from_sled(dir, unreadable_as_damage(other)),
+    }
+}
+
+/// Marks the error that a disk returns for an unreadable sector, so that it counts as damage.
+fn unreadable_as_damage(error: sled::Error) -> sled::Error {
+    match error {
+        sled::Error::Io(source) if source.raw_os_error() == Some(EIO) => {
+            sled::Error::Io(io::Error::new(io::ErrorKind::InvalidData, source))
+        }
+        other => other,
     }
 }
 
@@ -206,7 +224,7 @@ fn sync_directories(dir: &Path) -> Result<(), StoreError> {
 
 impl Engine for SledEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.guarded(|| self.db.get(key))?.map(|value| Bytes::copy_from_slice(&value)))
+        Ok(self.read(|| self.db.get(key))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn scan(
@@ -224,7 +242,7 @@ impl Engine for SledEngine {
             Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
         };
         let range = self.db.range(from..to);
-        self.guarded(|| {
+        self.read(|| {
             if reverse {
                 range.rev().take(limit).map(pair).collect()
             } else {

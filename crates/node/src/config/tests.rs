@@ -180,6 +180,12 @@ client = "/srv/socket.io.min.js"
 [storage]
 sync = "os"
 cache_size = "256MiB"
+scrub_interval = 3600
+scrub_rate = "1MiB"
+warn_free = "30%"
+min_free = "2GiB"
+ballast = "0%"
+when_full = "trim_largest_queues"
 [log]
 level = "info,zwerm_raft=debug"
 format = "json"
@@ -346,7 +352,16 @@ fn every_key() -> Config {
         limits: every_limit(),
         auth: every_key_of_auth(),
         socketio: every_key_of_socketio(),
-        storage: StorageConfig { sync: SyncMode::Os, cache_size: ByteSize(256 << 20) },
+        storage: StorageConfig {
+            sync: SyncMode::Os,
+            cache_size: ByteSize(256 << 20),
+            scrub_interval: 3600,
+            scrub_rate: ByteSize(1 << 20),
+            warn_free: SpaceAmount::Percent(30),
+            min_free: SpaceAmount::Bytes(ByteSize(2 << 30)),
+            ballast: SpaceAmount::Percent(0),
+            when_full: WhenFull::TrimLargestQueues,
+        },
         log: LogConfig { level: "info,zwerm_raft=debug".into(), format: LogFormat::Json },
     }
 }

@@ -55,6 +55,8 @@ enum Failure {
 pub(super) struct Shared {
     index: Index,
     files: BTreeMap<u32, Arc<dyn SegmentFile>>,
+    /// The key whose value compaction could not read, and why. Compaction waits until that value is replaced or deleted.
+    unmovable: Option<(Key, String)>,
 }
 
 /// A value that was found. While this lives nobody writes over it.
@@ -76,6 +78,11 @@ impl Shared {
 
     pub(super) fn find(&self, key: &[u8]) -> Option<Value> {
         self.value(self.index.get(key)?)
+    }
+
+    /// Describes the damage that keeps compaction from freeing the oldest segment.
+    pub(super) fn compaction_damage(&self) -> Option<String> {
+        self.unmovable.as_ref().map(|(_, cause)| cause.clone())
     }
 
     pub(super) fn scan(&self, from: &[u8], to: &[u8], limit: usize, reverse: bool) -> Vec<(Key, Value)> {
@@ -145,7 +152,7 @@ impl Writer {
         let retired = spare.into_iter().map(|file| (last.number, file)).collect();
         Ok(Self {
             disk,
-            shared: Arc::new(RwLock::new(Shared { index, files })),
+            shared: Arc::new(RwLock::new(Shared { index, files, unmovable: None })),
             segment_bytes: config.segment_bytes,
             spare_files: config.spare_files,
             is_synced_seldom: config.is_synced_seldom,
@@ -224,7 +231,8 @@ impl Writer {
     pub(super) fn reclaim(&mut self, slack: u64, room: u64) -> Result<bool, StoreError> {
         self.check()?;
         let to_move = self.shared.read().index.live_in(self.stamp.oldest);
-        if self.sealed.is_empty() || self.garbage() <= slack + self.segment_bytes || to_move >= room {
+        let is_worthwhile = !self.sealed.is_empty() && self.garbage() > slack + self.segment_bytes;
+        if !is_worthwhile || to_move >= room || self.is_blocked() {
             return Ok(false);
         }
         self.reclaim_step().map(|()| true).inspect_err(|error| self.fail(error))
@@ -470,6 +478,9 @@ impl Writer {
     /// Writes some values of the oldest segment anew, if a third of the log is not wanted any more, or next to nothing of that
     /// segment: a few votes must not keep files from being written over.
     fn move_some(&mut self, bytes: usize) -> Result<(), StoreError> {
+        if self.is_blocked() {
+            return Ok(());
+        }
         if self.moving.is_empty() {
             self.moving = self.to_move();
         }
@@ -480,12 +491,26 @@ impl Writer {
             let value = self.shared.read().find(&key);
             // It may have been written or deleted since.
             if let Some(value) = value.filter(|value| value.place.segment == self.stamp.oldest) {
-                let value = value.read()?;
+                let value = match value.read() {
+                    // Failing the commit would turn one unreadable value into a node that cannot write.
+                    Err(StoreError::Damaged(cause)) => {
+                        self.shared.write().unmovable = Some((key, cause));
+                        break;
+                    }
+                    read => read?,
+                };
                 found += value.len();
                 writes.push(Write::Put { key: key.to_vec(), value });
             }
         }
         if writes.is_empty() { Ok(()) } else { self.append(&writes).map(drop) }
+    }
+
+    /// Whether an unreadable value still lies in the oldest segment.
+    fn is_blocked(&self) -> bool {
+        let shared = self.shared.read();
+        let Some((key, _)) = &shared.unmovable else { return false };
+        shared.index.get(key).is_some_and(|place| place.segment == self.stamp.oldest)
     }
 
     /// Nobody may sync for long: when much was deleted, its room is given back now.
@@ -549,6 +574,26 @@ mod tests {
             let expected = (key % 4 != 0).then(|| Bytes::from(vec![key as u8; 2_000]));
             assert_eq!(journal.get(&key.to_be_bytes()).unwrap(), expected, "key {key}");
         }
+    }
+
+    #[test]
+    fn an_unreadable_value_blocks_compaction_and_is_reported_but_fails_no_commit() {
+        let disk = Arc::new(MemoryDisk::default());
+        let journal = Journal::create(disk.clone(), config()).unwrap();
+        (0..100).for_each(|key| put(&journal, key).unwrap());
+        let (name, mut bytes) = disk.contents().pop_first().unwrap();
+        let at = bytes.windows(2_000).position(|value| value == [7; 2_000]).unwrap();
+        bytes[at + 1_000] ^= 1;
+        disk.replace(name, bytes);
+        let overwrite = || (0..2_000).for_each(|round| put(&journal, 50 + round % 50).unwrap());
+        overwrite();
+        assert!(journal.compaction_damage().unwrap().contains("checksum mismatch"));
+        assert!(!journal.reclaim(0, u64::MAX).unwrap());
+        assert!(matches!(journal.get(&7_u16.to_be_bytes()), Err(StoreError::Damaged(_))));
+        assert!(disk.bytes() > 4_000_000);
+        put(&journal, 7).unwrap();
+        overwrite();
+        assert!(disk.bytes() < 1_000_000, "compaction resumes once the value is replaced: {}", disk.bytes());
     }
 
     #[test]

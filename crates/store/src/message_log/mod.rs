@@ -134,7 +134,8 @@ impl MessageLog {
                 if let Some(run) = self.begun.take() {
                     shrink(&mut batch, (self.group, self.parts), &run, named);
                 }
-                let Some((first, value)) = run::beginning(engine, self.group, number)? else { continue };
+                let found = if_readable(run::beginning(engine, self.group, number))?;
+                let Some((first, value)) = found else { continue };
                 if !run::goes_on(&value) {
                     self.begun = Some(Run::parse(first, value)?).filter(holds);
                 } else if first == number {
@@ -160,7 +161,7 @@ impl MessageLog {
             let left = run.left(&named);
             if !left.messages.is_empty() {
                 left.put(&mut batch, group);
-            } else if let Some(value) = engine.get(&Self::key_from(self.group, run.first))? {
+            } else if let Some(value) = if_readable(engine.get(&Self::key_from(self.group, run.first)))? {
                 // It was here before a restart, or was copied.
                 run::delete(engine, &mut batch, (self.group, run.first), &value)?;
             }
@@ -184,6 +185,15 @@ impl MessageLog {
     /// [`StoreError::Damaged`] if it is none.
     pub fn numbers(key: &[u8], value: &[u8]) -> Result<Vec<u64>, StoreError> {
         run::numbers(key, value)
+    }
+}
+
+/// Leaves an unreadable record where it is instead of freeing it. The engine's observer has recorded the damage, and the replica
+/// must keep applying entries until its node is rebuilt.
+fn if_readable<T>(read: Result<Option<T>, StoreError>) -> Result<Option<T>, StoreError> {
+    match read {
+        Err(StoreError::Damaged(_)) => Ok(None),
+        read => read,
     }
 }
 

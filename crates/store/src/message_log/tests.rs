@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::MemoryEngine;
+use crate::{Journal, JournalConfig, MemoryDisk, MemoryEngine, SyncMode};
 
 fn log() -> (MessageLog, Arc<MemoryEngine>) {
     let engine = Arc::new(MemoryEngine::new());
@@ -156,6 +156,23 @@ fn bytes_that_are_no_run_are_damage_and_never_a_panic() {
     batch.put(key.to_vec(), &[2, 0, 0, 0, 0][..]);
     engine.commit(batch).unwrap();
     assert!(log.reader().read(&[1]).is_err(), "a version of a later release is not guessed at");
+}
+
+#[test]
+fn forgetting_an_unreadable_message_keeps_its_record_and_frees_the_others() {
+    let disk = Arc::new(MemoryDisk::default());
+    let journal = Journal::create(disk.clone(), JournalConfig::new(7, SyncMode::Fsync)).unwrap();
+    let mut log = MessageLog::new(1, Arc::new(journal));
+    (1..=3).for_each(|number| log.store([(number, Bytes::from(vec![number as u8; 500]))]));
+    log.commit(|_| true).unwrap();
+    let (name, mut bytes) = disk.contents().pop_first().unwrap();
+    let at = bytes.windows(500).position(|value| value == [3; 500]).unwrap();
+    bytes[at] ^= 1;
+    disk.replace(name, bytes);
+    [1, 3].into_iter().for_each(|number| log.forget(number));
+    log.commit(|number| number == 2).unwrap();
+    assert_eq!(log.reader().read(&[1, 2]).unwrap(), [None, Some(Bytes::from(vec![2; 500]))]);
+    assert!(matches!(log.reader().read(&[3]), Err(StoreError::Damaged(_))));
 }
 
 #[test]

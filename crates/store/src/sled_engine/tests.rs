@@ -286,3 +286,13 @@ fn a_killed_process_loses_nothing_that_was_synced_and_no_half_batch_is_seen() {
         }
     }
 }
+
+#[test]
+fn an_io_error_is_damage_when_reading_but_not_when_writing() {
+    let error = |number| sled::Error::Io(io::Error::from_raw_os_error(number));
+    let dir = Path::new("db");
+    assert!(matches!(open_error(dir, error(EIO)), StoreError::Damaged(_)));
+    assert!(matches!(from_sled(dir, error(EIO)), StoreError::Io { .. }));
+    let permission_denied = 13;
+    assert!(matches!(open_error(dir, error(permission_denied)), StoreError::Io { .. }));
+}
