@@ -289,7 +289,7 @@ def scaled_without_rights(stage):
 
 @scene("a volume is full", own=True)
 def full(stage):
-    """The node ends by itself; when there is room again it comes back."""
+    """The node reports it and the others keep acknowledging; it recovers when there is space again."""
     release = Release("full", values={"persistence": {"storageClass": "small"}})
     release.install()
     disk = pathlib.Path(cluster("disk", release.machine(1)).strip())
@@ -298,7 +298,7 @@ def full(stage):
         try:
             with open(ballast, "wb", buffering=0) as file:
                 fill(file)
-                until("the pod suffers", lambda: condition(release.pod(1), "Ready") == "False")
+                until("the pod reports it", lambda: "the volume is full" in release.kubectl("logs", "zwerm-1"))
                 load.goes_on()
         finally:
             ballast.unlink()

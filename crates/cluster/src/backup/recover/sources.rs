@@ -22,7 +22,7 @@ pub struct Source {
     pub directory: PathBuf,
     /// The directory of the store inside it.
     pub database: PathBuf,
-    /// The cluster ID in the node's identity file. That file has no checksum, so the ID is used only if the store has none.
+    /// The cluster ID in the node's identity file. That file may lack a checksum, so the ID is used only if the store has none.
     pub cluster_id: Option<String>,
 }
 
