@@ -250,7 +250,10 @@ impl Writer {
         if self.retired.iter().any(|(said, _)| *said >= self.stamp.number) {
             self.append(&[])?;
         }
-        self.sync()
+        self.sync()?;
+        // A reused file keeps its length however little is written to it, which would waste more space than moving frees.
+        let deleted = self.spare.drain(..).try_for_each(|file| self.disk.remove(file.name()));
+        deleted.map_err(StoreError::io("delete a file of the log"))
     }
 
     /// Estimates the bytes that moving every value would free.
@@ -545,7 +548,7 @@ mod tests {
 
     fn config() -> JournalConfig {
         let config = JournalConfig::new(7, SyncMode::Fsync);
-        JournalConfig { segment_bytes: 64 << 10, spare_files: 0, sums_up: true, ..config }
+        JournalConfig { segment_bytes: 64 << 10, spare_files: 4, sums_up: true, ..config }
     }
 
     fn put(journal: &Journal, key: u16) -> Result<(), StoreError> {
