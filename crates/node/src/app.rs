@@ -32,6 +32,10 @@ use crate::token_keys::Fetching;
 use crate::view::View;
 use crate::{departure, memory, parts, storage, sys};
 
+/// How long a failed node without peers keeps answering HTTP requests. It is about to exit, and `zwerm ctl node verify` could not
+/// learn the cause anywhere else.
+const LAST_STATUS: Duration = Duration::from_millis(500);
+
 /// How often files are looked at that other nodes have to have the same of.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
@@ -206,6 +210,11 @@ impl App {
         }
         match failed {
             Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(grace).await,
+            Some(Failed { failure: Failure::Storage(_), ref peers, .. }) if peers.is_empty() => {
+                stop.cancel();
+                tokio::time::sleep(LAST_STATUS).await;
+                return Ok(failed);
+            }
             // Nothing that this node could still say to its clients would be kept: they go to others.
             Some(_) => return Ok(failed),
             None => {}

@@ -946,7 +946,7 @@ const STORAGE: &[Key<Config>] = &[
         "ballast",
         |c| &mut c.storage.ballast,
         "Size of the file `ballast` in the data directory, which the node deletes to keep running when something else fills the \
-         volume. `auto` is a sixteenth of the volume and at most 64 MiB. With 0 there is no such file.",
+         volume. `auto` is a sixteenth of the volume, from 12 to 64 MiB. With 0 there is no such file.",
     ),
     key(
         "when_full",

@@ -6,6 +6,8 @@ use crate::config::StorageConfig;
 
 const MAX_DEFAULT_WARNING: u64 = 10 << 30;
 const MAX_DEFAULT_LIMIT: u64 = 1 << 30;
+/// The ballast must suffice for a start, at which the database fills its current segment of 8 MiB with zeros.
+const MIN_DEFAULT_BALLAST: u64 = 12 << 20;
 const MAX_DEFAULT_BALLAST: u64 = 64 << 20;
 /// The database rotates through segments of 8 MiB, and may grow by two of them without storing anything new.
 const DATABASE_RESERVE: u64 = 16 << 20;
@@ -29,7 +31,8 @@ impl Levels {
         let limit =
             config.min_free.of(total).unwrap_or((total / 10).min(MAX_DEFAULT_LIMIT)).clamp(reserve, total);
         let warning = config.warn_free.of(total).unwrap_or((total / 5).min(MAX_DEFAULT_WARNING));
-        let ballast = config.ballast.of(total).unwrap_or((total / 16).min(MAX_DEFAULT_BALLAST));
+        let default_ballast = (total / 16).clamp(MIN_DEFAULT_BALLAST, MAX_DEFAULT_BALLAST).min(total / 6);
+        let ballast = config.ballast.of(total).unwrap_or(default_ballast);
         Self { warning: warning.clamp(limit.saturating_add(limit / 2).min(total), total), limit, ballast }
     }
 
@@ -68,7 +71,7 @@ mod tests {
             let Levels { warning, limit, ballast } = Levels::new(&Config::default().storage, mib * MIB);
             [warning, limit, ballast].map(|bytes| bytes / MIB)
         };
-        assert_eq!(levels(96), [42, 28, 6]);
+        assert_eq!(levels(96), [42, 28, 12]);
         assert_eq!(levels(5_000), [1_000, 500, 64]);
         assert_eq!(levels(1_000_000), [10_240, 1_024, 64]);
     }

@@ -149,7 +149,8 @@ impl Watched {
             let can_trim = self.can_trim();
             self.cluster.shards.space.set_trimming(can_trim);
             if compaction.step(levels, reading.free) {
-                pause = STEP_PAUSE;
+                // Once the reserve shrinks, compaction must outrun the garbage that clients keep producing.
+                pause = if reading.free < levels.limit { Duration::ZERO } else { STEP_PAUSE };
             } else if can_trim && self.trim(levels) {
                 pause = TRIM_PAUSE;
             } else {
