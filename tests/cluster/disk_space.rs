@@ -33,6 +33,16 @@ fn space(status: &Value, field: &str) -> u64 {
     status["storage"]["space"][field].as_u64().unwrap_or(0)
 }
 
+/// The messages in all queues of a node.
+fn queued(status: &Value) -> u64 {
+    status["groups"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|group| group["queued_messages"].as_u64())
+        .sum()
+}
+
 async fn wait_for(
     cluster: &Cluster,
     node: usize,
@@ -170,7 +180,7 @@ async fn full_volumes_stop_nothing_else(nodes: u16, load: (usize, usize)) -> Res
     let Some((mut cluster, volumes)) = start(nodes, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
     // Tiny messages would take minutes to fill and drain a whole volume.
-    let taken = if load.0 < 1_000 { 35 } else { 0 };
+    let taken = if load.0 < 1_000 { 22 } else { 0 };
     (1..=nodes.into()).try_for_each(|node| volumes.occupy(node, taken))?;
     let accepted = fill(&cluster, &volumes, &["away"], load).await?;
     expect_only_stored_data_to_be_rejected(&cluster).await?;
@@ -196,7 +206,7 @@ async fn full_volumes_stop_nothing_else(nodes: u16, load: (usize, usize)) -> Res
     old.acknowledgement().await?;
     ensure!(away.until_fence("waited").await?.is_empty(), "a rejected message was queued");
     wait_until_writable(&cluster).await?;
-    wait_for_all(&cluster, "free space", |status| space(status, "free_bytes") > (72 - taken as u64) << 20)
+    wait_for_all(&cluster, "free space", |status| space(status, "free_bytes") > (56 - taken as u64) << 20)
         .await?;
     for node in cluster.nodes() {
         let log = node.log_tail(usize::MAX);
@@ -347,7 +357,7 @@ async fn the_ballast_keeps_a_node_running_when_another_program_fills_the_volume(
         cluster.all_ready().await?;
         expect_only_stored_data_to_be_rejected(&cluster).await?;
         volumes.vacate(1)?;
-        wait_for(&cluster, 1, "a new ballast", |status| space(status, "ballast_bytes") == 6 << 20).await?;
+        wait_for(&cluster, 1, "a new ballast", |status| space(status, "ballast_bytes") == 12 << 20).await?;
         wait_until_writable(&cluster).await?;
     }
     expect_messages(&mut resume(&cluster, "away").await?, accepted, 1_500).await?;
@@ -359,25 +369,17 @@ async fn one_full_node_gives_up_leadership_drops_out_and_catches_up() -> Result<
     let Some((mut cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
     let before = wait_for(&cluster, 3, "leadership", |status| status["drain"]["groups_led"] != 0).await?;
-    volumes.occupy(3, 75)?;
+    volumes.occupy(3, 65)?;
     wait_for(&cluster, 3, "the end of leadership", |status| status["drain"]["groups_led"] == 0).await?;
-    let accepted = flood(&cluster, &["away"], (60_000, 20), 500).await?;
-    ensure!(accepted.len() == 500, "one full node stopped the cluster");
+    let accepted = flood(&cluster, &["away"], (60_000, 20), 700).await?;
+    ensure!(accepted.len() == 700, "one full node stopped the cluster");
     let has_dropped_out =
         async || cluster.node(3).log_tail(usize::MAX).contains("this node keeps trying").then_some(());
     until("node 3 to drop out", DEADLINE, has_dropped_out).await?;
 
     volumes.vacate(3)?;
     cluster.all_ready().await?;
-    let queued = |status: &Value| -> u64 {
-        status["groups"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|group| group["queued_messages"].as_u64())
-            .sum()
-    };
-    let after = wait_for(&cluster, 3, "catching up", |status| queued(status) == 500).await?;
+    let after = wait_for(&cluster, 3, "catching up", |status| queued(status) == 700).await?;
     ensure!(after["node"]["id"] == before["node"]["id"], "a full volume was taken for damage");
     let mut away = Client::connect(Options::new(cluster.mqtt(3), "away", Version::V311).durable()).await?;
     expect_messages(&mut away, accepted, 60_000).await?;
@@ -396,6 +398,7 @@ async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_
     let Some((cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
     flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "node-2"]).await?;
     ensure!(code == Some(0) && output.contains("the data is intact"), "{output}");
     ensure!(metric(&cluster, 2, "zwerm_scrub_passes_total").await? == 2.0);
@@ -417,10 +420,13 @@ async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_
 }
 
 #[tokio::test]
-async fn the_status_of_a_single_damaged_node_says_why_it_is_not_rebuilt() -> Result<()> {
-    let Some((cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+async fn the_status_says_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
+    let Some((mut cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
     flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
+    cluster.node_mut(3).kill().await?;
+    wait_for(&cluster, 1, "the loss of node 3", |status| status["shards"]["one_failure_away"] != 0).await?;
     damage_queues(&volumes, 1)?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify"]).await?;
     ensure!(code == Some(1) && output.contains("storage is damaged: "), "{output}");
@@ -432,5 +438,20 @@ async fn the_status_of_a_single_damaged_node_says_why_it_is_not_rebuilt() -> Res
         "{status}"
     );
     ensure!(metric(&cluster, 1, "zwerm_storage_damaged").await? == 1.0);
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn verify_names_the_damage_of_a_single_node_before_it_exits() -> Result<()> {
+    let Some((mut cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+    go_offline(&cluster, "away").await?;
+    flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    damage_queues(&volumes, 1)?;
+    let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "--json"]).await?;
+    ensure!(
+        code == Some(1) && output.contains(r#""intact": false"#) && output.contains("db/queues"),
+        "{output}"
+    );
+    cluster.node_mut(1).kill().await?;
     cluster.finish().await
 }
