@@ -180,36 +180,16 @@ impl App {
         let (draining, until) = (Arc::clone(&drainer), stop.clone());
         let draining = tokio::spawn(async move { draining.run(until).await });
         let measuring = memory.map(|all| memory::watch(gateway.headroom(), all, stop.clone()));
-        let grace = Duration::from_secs(config.node.shutdown_grace);
         let (mut left, mut failed) = (false, None);
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
             identity.set_cluster_id(&cluster_id)?;
             if identity.is_rejoining() {
                 Damage::clear(&config.node.data_dir).context("failed to delete the damage record")?;
             }
-            // A disk that fails while the node drains ends the draining.
-            let drained = async {
-                left = tokio::select! {
-                    () = shutdown.cancelled() => departure::depart(&config, &cluster).await,
-                    () = cluster.left() => true,
-                };
-                if left {
-                    shutdown.cancel();
-                    // Nobody comes back to this node; whether there is another one matters no more.
-                    let request = zwerm_admin::DrainRequest { for_good: true, force: true };
-                    drop(drainer.drain(request).await);
-                }
-                drainer.finish(grace).await;
-            };
-            tokio::select! {
-                failure = cluster.failed() => {
-                    failed = Some(Failed::of(&cluster, failure, cluster_id));
-                }
-                () = drained => {}
-            }
+            (left, failed) = serve(&config, &cluster, &drainer, &shutdown, cluster_id).await;
         }
         match failed {
-            Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(grace).await,
+            Some(Failed { failure: Failure::Rebuild(_), .. }) => drainer.finish(grace(&config)).await,
             Some(Failed { failure: Failure::Storage(_), ref peers, .. }) if peers.is_empty() => {
                 stop.cancel();
                 tokio::time::sleep(LAST_STATUS).await;
@@ -239,6 +219,40 @@ impl App {
         }
         Ok(failed)
     }
+}
+
+/// Waits until the node has drained or has failed. Returns whether it has left its cluster, and the failure.
+async fn serve(
+    config: &Config,
+    cluster: &Cluster,
+    drainer: &Drainer,
+    shutdown: &CancellationToken,
+    cluster_id: String,
+) -> (bool, Option<Failed>) {
+    let mut left = false;
+    let drained = async {
+        left = tokio::select! {
+            () = shutdown.cancelled() => departure::depart(config, cluster).await,
+            () = cluster.left() => true,
+        };
+        if left {
+            shutdown.cancel();
+            // No client returns to this node, so it drains even if there is no other node.
+            let request = zwerm_admin::DrainRequest { for_good: true, force: true };
+            drop(drainer.drain(request).await);
+        }
+        drainer.finish(grace(config)).await;
+    };
+    // A disk that fails while the node drains ends the draining.
+    let failed = tokio::select! {
+        failure = cluster.failed() => Some(Failed::of(cluster, failure, cluster_id)),
+        () = drained => None,
+    };
+    (left, failed)
+}
+
+fn grace(config: &Config) -> Duration {
+    Duration::from_secs(config.node.shutdown_grace)
 }
 
 /// What the HTTP port shows and changes.

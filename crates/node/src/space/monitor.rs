@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -57,7 +57,7 @@ pub(crate) struct Monitor {
     readings: watch::Receiver<Option<Reading>>,
     threads: [JoinHandle<()>; 2],
     /// Dropping these ends a round of trimming and the pauses of the threads.
-    stop: (DropGuard, [Sender<()>; 2]),
+    stop: (DropGuard, [SyncSender<()>; 2]),
 }
 
 impl Monitor {
@@ -78,7 +78,7 @@ impl Monitor {
             tracing::warn!(%error, "failed to measure the volume of the data directory; storage.min_free has no effect");
         }
         let measured = Arc::clone(&watched);
-        let [(first, measuring), (second, making_room)] = [mpsc::channel(), mpsc::channel()];
+        let [(first, measuring), (second, making_room)] = [mpsc::sync_channel(0), mpsc::sync_channel(0)];
         let threads = [
             spawn_blocking(move || measured.keep_measuring(&measuring)),
             spawn_blocking(move || watched.keep_making_room(compaction, &making_room)),
