@@ -80,10 +80,10 @@ impl Config {
             // The whole transfer; the chunks have a time limit of their own.
             install_snapshot_timeout: millis(self.snapshot_chunk_timeout.saturating_mul(60)),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
-            max_in_snapshot_log_to_keep: self.keep_entries,
+            // Only `Weight::purge_upto` decides what is purged. openraft's own policy would move a pending purge backward.
+            max_in_snapshot_log_to_keep: u64::MAX,
             // A follower that lags is served from the log as long as the log has what it lacks.
             replication_lag_threshold: self.snapshot_after_entries.saturating_add(self.keep_entries),
-            purge_batch_size: (self.keep_entries / 4).max(1),
             // Requests are limited in bytes by the log reader.
             max_payload_entries: 4_096,
             // A returning or cut-off node must not depose a healthy leader.

@@ -123,7 +123,7 @@ impl Reporter {
             if self.weight.is_snapshot_due() {
                 self.begin_snapshot().await;
             }
-            let too_old = self.weight.too_old(replicated).min(snapshot);
+            let too_old = self.weight.purge_upto(replicated, snapshot, purged);
             if too_old > asked.max(purged) {
                 asked = too_old;
                 self.purge(too_old).await;

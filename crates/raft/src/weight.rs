@@ -29,6 +29,8 @@ pub(crate) struct Weight {
     most: u64,
     /// Bytes of entries that are kept behind a snapshot.
     kept: u64,
+    /// Entries that are kept behind a snapshot, at most.
+    kept_entries: u64,
     /// Bytes that are worth a look.
     step: u64,
     total: Total,
@@ -59,7 +61,8 @@ impl Weight {
     /// Of one of the groups that make a total.
     pub(crate) fn new(config: &Config, total: Total) -> Self {
         let (most, kept) = (config.snapshot_after_bytes, config.keep_bytes);
-        Self { most, kept, step: (kept / MARKS).max(1), total, applied: Mutex::default() }
+        let (kept_entries, step) = (config.keep_entries, (kept / MARKS).max(1));
+        Self { most, kept, kept_entries, step, total, applied: Mutex::default() }
     }
 
     /// An entry was applied.
@@ -108,9 +111,17 @@ impl Weight {
         unsnapshotted >= self.most || (is_worth && total >= since + self.most / 2)
     }
 
+    /// The last entry to purge, by bytes or by the number of entries, given the last entries of the snapshot and of the previous
+    /// purge. A purge by number waits until it frees a quarter of the entries that are kept.
+    pub(crate) fn purge_upto(&self, replicated: u64, snapshot: u64, purged: u64) -> u64 {
+        let by_number = Some(snapshot.saturating_sub(self.kept_entries));
+        let by_number = by_number.filter(|upto| *upto >= purged + self.kept_entries / 4);
+        self.too_old(replicated).min(snapshot).max(by_number.unwrap_or(0))
+    }
+
     /// The last entry that is not worth keeping behind a snapshot; 0: none. For the sake of other groups only those go that all
     /// followers have, up to `replicated`.
-    pub(crate) fn too_old(&self, replicated: u64) -> u64 {
+    fn too_old(&self, replicated: u64) -> u64 {
         let total = *self.total.0.borrow();
         let applied = self.applied.lock();
         let is_old = |mark: &&Mark| {
@@ -146,6 +157,16 @@ mod tests {
         assert_eq!(weight.applied.lock().marks.len(), 17);
         weight.begin_snapshot();
         assert_eq!((weight.too_old(0), weight.is_snapshot_due()), (95, false));
+    }
+
+    #[test]
+    fn a_purge_goes_as_far_as_either_limit_demands_but_not_beyond_the_snapshot() {
+        let config = Config { keep_bytes: 1_600, keep_entries: 40, ..Config::default() };
+        let weight = Weight::new(&config, Total::default());
+        (1..=100).for_each(|index| weight.add(index, 1));
+        assert_eq!([0, 50, 51].map(|purged| weight.purge_upto(100, 100, purged)), [60, 60, 0]);
+        (101..=110).for_each(|index| weight.add(index, 1_600));
+        assert_eq!([100, 110].map(|snapshot| weight.purge_upto(110, snapshot, 0)), [100, 109]);
     }
 
     #[test]

@@ -129,6 +129,7 @@ impl Draft {
 mod tests {
     use zwerm_machine::records::{Claim, Release, Retain};
 
+    use super::super::PAGE_BYTES;
     use super::super::archive::inspect;
     use super::*;
 

@@ -286,6 +286,19 @@ fn every_key_of_socketio() -> SocketIoConfig {
 }
 
 /// What [`EVERY_KEY`] means.
+fn every_key_of_storage() -> StorageConfig {
+    StorageConfig {
+        sync: SyncMode::Os,
+        cache_size: ByteSize(256 << 20),
+        scrub_interval: 3600,
+        scrub_rate: ByteSize(1 << 20),
+        warn_free: SpaceAmount::Percent(30),
+        min_free: SpaceAmount::Bytes(ByteSize(2 << 30)),
+        ballast: SpaceAmount::Percent(0),
+        when_full: WhenFull::TrimLargestQueues,
+    }
+}
+
 fn every_key() -> Config {
     Config {
         node: every_key_of_node(),
@@ -352,16 +365,7 @@ fn every_key() -> Config {
         limits: every_limit(),
         auth: every_key_of_auth(),
         socketio: every_key_of_socketio(),
-        storage: StorageConfig {
-            sync: SyncMode::Os,
-            cache_size: ByteSize(256 << 20),
-            scrub_interval: 3600,
-            scrub_rate: ByteSize(1 << 20),
-            warn_free: SpaceAmount::Percent(30),
-            min_free: SpaceAmount::Bytes(ByteSize(2 << 30)),
-            ballast: SpaceAmount::Percent(0),
-            when_full: WhenFull::TrimLargestQueues,
-        },
+        storage: every_key_of_storage(),
         log: LogConfig { level: "info,zwerm_raft=debug".into(), format: LogFormat::Json },
     }
 }
