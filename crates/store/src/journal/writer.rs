@@ -55,8 +55,8 @@ enum Failure {
 pub(super) struct Shared {
     index: Index,
     files: BTreeMap<u32, Arc<dyn SegmentFile>>,
-    /// The key whose value compaction could not read, and why. Compaction waits until that value is replaced or deleted.
-    unmovable: Option<(Key, String)>,
+    /// The key and place of the value that compaction could not read, and why. Compaction waits until that value is replaced or deleted.
+    unmovable: Option<(Key, Place, String)>,
 }
 
 /// A value that was found. While this lives nobody writes over it.
@@ -82,7 +82,7 @@ impl Shared {
 
     /// Describes the damage that keeps compaction from freeing the oldest segment.
     pub(super) fn compaction_damage(&self) -> Option<String> {
-        self.unmovable.as_ref().map(|(_, cause)| cause.clone())
+        self.unmovable.as_ref().map(|(_, _, cause)| cause.clone())
     }
 
     pub(super) fn scan(&self, from: &[u8], to: &[u8], limit: usize, reverse: bool) -> Vec<(Key, Value)> {
@@ -497,7 +497,7 @@ impl Writer {
                 let value = match value.read() {
                     // Failing the commit would turn one unreadable value into a node that cannot write.
                     Err(StoreError::Damaged(cause)) => {
-                        self.shared.write().unmovable = Some((key, cause));
+                        self.shared.write().unmovable = Some((key, value.place, cause));
                         break;
                     }
                     read => read?,
@@ -512,8 +512,8 @@ impl Writer {
     /// Whether an unreadable value still lies in the oldest segment.
     fn is_blocked(&self) -> bool {
         let shared = self.shared.read();
-        let Some((key, _)) = &shared.unmovable else { return false };
-        shared.index.get(key).is_some_and(|place| place.segment == self.stamp.oldest)
+        let Some((key, place, _)) = &shared.unmovable else { return false };
+        shared.index.get(key) == Some(*place)
     }
 
     /// Nobody may sync for long: when much was deleted, its room is given back now.
