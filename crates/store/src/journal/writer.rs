@@ -55,7 +55,7 @@ enum Failure {
 pub(super) struct Shared {
     index: Index,
     files: BTreeMap<u32, Arc<dyn SegmentFile>>,
-    /// The key and place of the value that compaction could not read, and why. Compaction waits until that value is replaced or deleted.
+    /// The key and place of a value that compaction could not read, and why. Compaction waits until it is replaced or deleted.
     unmovable: Option<(Key, Place, String)>,
 }
 
@@ -509,7 +509,7 @@ impl Writer {
         if writes.is_empty() { Ok(()) } else { self.append(&writes).map(drop) }
     }
 
-    /// Whether an unreadable value still lies in the oldest segment.
+    /// Whether the value that compaction could not read is still live.
     fn is_blocked(&self) -> bool {
         let shared = self.shared.read();
         let Some((key, place, _)) = &shared.unmovable else { return false };
@@ -548,7 +548,7 @@ mod tests {
 
     fn config() -> JournalConfig {
         let config = JournalConfig::new(7, SyncMode::Fsync);
-        JournalConfig { segment_bytes: 64 << 10, spare_files: 4, sums_up: true, ..config }
+        JournalConfig { segment_bytes: 64 << 10, spare_files: 0, sums_up: true, ..config }
     }
 
     fn put(journal: &Journal, key: u16) -> Result<(), StoreError> {
@@ -559,21 +559,22 @@ mod tests {
 
     #[test]
     fn reclaiming_frees_garbage_between_live_values_and_then_stops() {
+        let config = JournalConfig { segment_bytes: 512 << 10, spare_files: 4, ..config() };
         let disk = Arc::new(MemoryDisk::default());
-        let journal = Journal::create(disk.clone(), config()).unwrap();
-        (0..1_000).for_each(|key| put(&journal, key).unwrap());
+        let journal = Journal::create(disk.clone(), config).unwrap();
+        (0..8_000).for_each(|key| put(&journal, key).unwrap());
         // Commits tolerate a third of garbage, so they leave this quarter alone.
         let mut batch = Batch::new();
-        (0..1_000_u16).step_by(4).for_each(|key| batch.delete(key.to_be_bytes()));
+        (0..8_000_u16).step_by(4).for_each(|key| batch.delete(key.to_be_bytes()));
         journal.commit(batch).unwrap();
-        assert!(disk.bytes() > 2_000_000);
+        assert!(disk.bytes() > 16_000_000);
         assert!(!journal.reclaim(0, 1_000).unwrap(), "there is no room to move a segment");
         let steps = (0..1_000).take_while(|_| journal.reclaim(0, u64::MAX).unwrap()).count();
-        assert!(steps < 200 && disk.bytes() < 1_750_000, "{} bytes after {steps} steps", disk.bytes());
+        assert!(steps < 200 && disk.bytes() < 14_000_000, "{} bytes after {steps} steps", disk.bytes());
         drop(journal);
         disk.crash(|| false);
-        let journal = Journal::open(disk, config()).unwrap();
-        for key in 0..1_000_u16 {
+        let journal = Journal::open(disk, config).unwrap();
+        for key in 0..8_000_u16 {
             let expected = (key % 4 != 0).then(|| Bytes::from(vec![key as u8; 2_000]));
             assert_eq!(journal.get(&key.to_be_bytes()).unwrap(), expected, "key {key}");
         }
