@@ -12,6 +12,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -74,6 +75,8 @@ pub(crate) struct BySize {
     pub(crate) counter: Option<SyncCounter>,
     /// The size from which a value goes to a journal.
     pub(crate) large: usize,
+    /// Whether values of any size go to a journal. sled's file keeps tens of megabytes of deleted data for an unknown time.
+    pub(crate) is_space_scarce: AtomicBool,
 }
 
 impl BySize {
@@ -88,6 +91,7 @@ impl BySize {
     /// What a batch writes into the database, and into each journal.
     fn split(&self, batch: Batch) -> Result<(Batch, [Batch; 3]), StoreError> {
         let (mut small, mut large) = (Batch::new(), Home::ALL.map(|_| Batch::new()));
+        let journaled_from = if self.is_space_scarce.load(Ordering::Relaxed) { 1 } else { self.large };
         // Where writes of the same batch put a key.
         let mut put: HashMap<Vec<u8>, [bool; 3]> = HashMap::new();
         for write in batch.into_writes() {
@@ -96,7 +100,7 @@ impl BySize {
             let homes =
                 Home::of_key(key).filter(|&home| was_put[home as usize] || self.journal(home).contains(key));
             if let Write::Put { value, .. } = &write {
-                match homes.chain(Home::of_value(key, value, self.large)).max() {
+                match homes.chain(Home::of_value(key, value, journaled_from)).max() {
                     Some(home) => {
                         put.entry(key.clone()).or_default()[home as usize] = true;
                         large[home as usize].push(write);
@@ -218,6 +222,10 @@ impl Engine for BySize {
         Ok(self.chunks.reclaim(slack, room)? | self.queues.reclaim(slack, room)?)
     }
 
+    fn set_space_scarce(&self, is_scarce: bool) {
+        self.is_space_scarce.store(is_scarce, Ordering::Relaxed);
+    }
+
     fn compaction_damage(&self) -> Option<String> {
         self.chunks.compaction_damage().or_else(|| self.queues.compaction_damage())
     }
@@ -247,6 +255,7 @@ mod tests {
             log: Arc::new(journal()),
             counter: None,
             large: LARGE,
+            is_space_scarce: AtomicBool::new(false),
         }
     }
 
@@ -259,6 +268,18 @@ mod tests {
     #[test]
     fn conforms() {
         crate::conformance::all(engine);
+    }
+
+    #[test]
+    fn small_messages_bypass_the_database_while_space_is_scarce() {
+        let engine = engine();
+        let key = |number: u8| [ShardMessage::PREFIX, number];
+        for (number, is_scarce) in [(0, false), (1, true), (2, false)] {
+            engine.set_space_scarce(is_scarce);
+            put(&engine, &key(number), b"small");
+        }
+        assert_eq!(engine.small.keys(&[], &[0xff], 9).unwrap(), [key(0), key(2)].map(Vec::from));
+        assert_eq!(engine.keys(&[], &[0xff], 9).unwrap(), [key(0), key(1), key(2)].map(Vec::from));
     }
 
     #[test]

@@ -128,8 +128,9 @@ impl Stores {
         let config = JournalConfig { is_synced_seldom: true, spare_files: 0, ..config };
         let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
         let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
-        let large = config.journaled_from;
-        let state = BySize { small: state, chunks, queues, log: Arc::clone(&log), counter, large };
+        let (large, is_space_scarce) = (config.journaled_from, false.into());
+        let state =
+            BySize { small: state, chunks, queues, log: Arc::clone(&log), counter, large, is_space_scarce };
         Ok(Self { state: Arc::new(state), log })
     }
 

@@ -41,7 +41,8 @@ fn a_rollback_across_restarts_is_found_by_the_control_group() {
 
 #[test]
 fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
-    depends_on("unnoticed-rollback", "Divergence", "the node does not notice");
+    // Without the rule, the contradiction reaches openraft, which checks for it only in debug builds.
+    depends_on("unnoticed-rollback", "Divergence", "node 1 has failed: GroupStopped");
 }
 
 #[test]

@@ -13,6 +13,10 @@ const SLACK_PART: u64 = 16;
 /// A step of the journals moves at least this many bytes, unless it finishes a segment.
 const MIN_STEP_BYTES: u64 = 128 << 10;
 
+/// This much space above the limit is filled only with data that compaction can free again. It exceeds what the database grows by
+/// while its messages are deleted, so that draining the queues always ends the full state.
+const RECLAIMABLE_BYTES: u64 = 128 << 20;
+
 /// The compaction of a node's stores.
 #[derive(Debug)]
 pub(super) struct Compaction {
@@ -29,6 +33,7 @@ impl Compaction {
 
     /// Does one step if compaction is due, and returns whether it did. It blocks for the disk.
     pub(super) fn step(&mut self, levels: Levels, free: u64) -> bool {
+        self.stores.state.set_space_scarce(free < levels.resume().saturating_add(RECLAIMABLE_BYTES));
         let is_due = free < levels.resume().saturating_add(levels.limit / 8);
         if !is_due && self.steps_left == 0 {
             return false;
