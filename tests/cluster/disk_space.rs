@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use zwerm_tests::{Client, Cluster, DEADLINE, Options, QoS, Version, Will, get, until, zwerm_binary};
 
-use self::publisher::{Publisher, QOS_1, QOS_2, QUOTA_EXCEEDED, RETAINED};
+use self::publisher::{DUP, Publisher, QOS_1, QOS_2, QUOTA_EXCEEDED, RETAINED};
 use self::volumes::Volumes;
 
 /// More MiB than a volume has.
@@ -308,6 +308,25 @@ async fn wills_are_stored_and_qos_2_stays_exactly_once_at_the_limit() -> Result<
         ensure!(new.publish(QOS_2, "away", payload.as_bytes()).await? == 0);
         ensure!(away.until_fence(payload).await?.is_empty(), "a message was duplicated");
     }
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_retransmission_waits_for_space_instead_of_being_rejected() -> Result<()> {
+    let Some((cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+    go_offline(&cluster, "away").await?;
+    for (kind, payload) in [(QOS_1, "at least once"), (QOS_2, "exactly once")] {
+        volumes.occupy(1, 70)?;
+        wait_until_full(&cluster).await?;
+        let mut publisher = Publisher::connect(cluster.mqtt(1), payload, Version::V5, true).await?;
+        ensure!(publisher.publish(kind, "away", b"new").await? == QUOTA_EXCEEDED);
+        publisher.send(kind | DUP, "away", payload.as_bytes()).await?;
+        publisher.expect_only_pings().await?;
+        volumes.vacate(1)?;
+        ensure!(publisher.acknowledgement().await? == 0);
+    }
+    let earlier = resume(&cluster, "away").await?.until_fence("exactly once").await?;
+    ensure!(earlier.len() == 1, "expected only the other retransmission, got {earlier:?}");
     cluster.finish().await
 }
 

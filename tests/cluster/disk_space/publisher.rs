@@ -13,6 +13,9 @@ pub(super) const QOS_1: u8 = 0x32;
 pub(super) const RETAINED: u8 = 0x33;
 pub(super) const QOS_2: u8 = 0x34;
 
+/// The flag that marks a retransmission.
+pub(super) const DUP: u8 = 0x08;
+
 pub(super) const QUOTA_EXCEEDED: u8 = 0x97;
 
 pub(super) struct Publisher {

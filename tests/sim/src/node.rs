@@ -130,11 +130,21 @@ impl Node {
         let dial = Arc::new(self.net.dialer(self.place));
         match opened {
             Ok(stores) => {
-                let network = (dial as _, self.net.listen(self.place));
+                let network = (Arc::clone(&dial) as _, self.net.listen(self.place));
+                let mut unused = dice;
+                let successor = zwerm_cluster::Config { id: unused.number(), ..config.clone() };
+                let rebuild = Arc::clone(&process).await_rebuild(successor, self.volume.owner.node, dial);
+                let rebuild = self.may_be_damaged.then_some(rebuild);
                 let serving = Arc::clone(&process).serve((config, self.gateway_config()), stores, network);
                 runtime.spawn(async move {
-                    if let Err(error) = serving.await {
-                        tracing::error!(error = format!("{error:#}"), "a node did not start");
+                    let Err(error) = serving.await else { return };
+                    tracing::error!(error = format!("{error:#}"), "a node did not start");
+                    // Some damage shows only when the Raft state is read.
+                    let is_damaged = error
+                        .chain()
+                        .any(|cause| matches!(cause.downcast_ref(), Some(StoreError::Damaged(_))));
+                    if let Some(rebuild) = rebuild.filter(|_| is_damaged) {
+                        rebuild.await;
                     }
                 });
             }

@@ -72,3 +72,13 @@ fn random_storage_faults_are_survived() {
     let rebuilt = output.lines().filter(|line| line.contains(" rebuilds") && !line.contains(" 0 rebuilds"));
     assert!(rebuilt.count() >= 5, "hardly any fault has done harm: {output}");
 }
+
+/// * 500046: a full shard rejected a retransmission, and its first copy arrived after later messages (P9).
+/// * 500102: the damage showed only when the Raft state was read, and the node was not rebuilt.
+#[test]
+fn seeds_that_once_failed_pass() {
+    for seed in ["500046", "500102"] {
+        let (passed, output) = simulate(&["--storage-faults", "--seed", seed]);
+        assert!(passed, "{output}");
+    }
+}

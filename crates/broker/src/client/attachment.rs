@@ -103,7 +103,7 @@ impl Attachment {
     /// Publishes. A QoS 1/2 message comes back through [`take_accepted`](Self::take_accepted). That also hands all that was
     /// published to the clients of this node, together, so it has to come before anything is waited for.
     pub fn publish(&mut self, publish: Publish, now: Instant) -> Admission {
-        let (token, qos) = (publish.packet_id, publish.qos);
+        let (token, qos, is_resent) = (publish.packet_id, publish.qos, publish.dup);
         // The session resolves aliases: a PUBLISH without a topic does not get here.
         let Some(message) = Message::published(publish, self.client_id().clone(), now) else {
             return self.admits();
@@ -111,7 +111,7 @@ impl Attachment {
         self.ownership.host.local.counters.published.add(1);
         let Ownership { host, mailbox, .. } = &self.ownership;
         match self.permission.get_or_insert_default().ask(host, mailbox, &message) {
-            Answer::Taken => self.publish_allowed(message, (token, qos)),
+            Answer::Taken => self.publish_allowed(message, (token, qos), is_resent),
             Answer::Refused => self.refuse(token, qos, ReasonCode::NotAuthorized),
             Answer::Over => {
                 host.local.counters.refused.add(1);
@@ -125,21 +125,28 @@ impl Attachment {
         let of = (publish.packet_id, publish.qos);
         self.ownership.host.local.counters.published.add(1);
         match Message::published(publish, self.client_id().clone(), now) {
-            Some(message) => self.publish_allowed(message, of),
+            Some(message) => self.publish_allowed(message, of, false),
             None => self.admits(),
         }
     }
 
     #[inline(always)]
-    fn publish_allowed(&mut self, message: Message, (token, qos): (Option<PacketId>, QoS)) -> Admission {
+    fn publish_allowed(
+        &mut self,
+        message: Message,
+        (token, qos): (Option<PacketId>, QoS),
+        is_resent: bool,
+    ) -> Admission {
         if let Some(reason) = self.unacceptable(&message) {
             return self.refuse(token, qos, reason);
         }
         match (&mut self.durable, qos, token) {
             (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
-                durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.host.local, self.when_full);
+                let when_full = self.when_full.for_message(is_resent);
+                durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.host.local, when_full);
             }
             (_, QoS::AtMostOnce, _) => self.pipeline().admit(message, None),
+            (_, _, token) if is_resent => self.pipeline().admit_resent(message, token),
             (_, _, token) => self.pipeline().admit(message, token),
         }
         self.admission()

@@ -182,8 +182,7 @@ impl Durable {
         when_full: WhenFull,
     ) {
         if self.space_wait.is_some() || self.owner.cluster.shards.space.is_reached() {
-            let new = || Box::new(SpaceWait::new(when_full == WhenFull::Reject));
-            self.space_wait.get_or_insert_with(new).push(packet_id, arrival);
+            self.space_wait.get_or_insert_default().push(packet_id, arrival, when_full == WhenFull::Reject);
             return self.check_space(local);
         }
         match arrival {

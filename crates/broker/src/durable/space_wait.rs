@@ -19,13 +19,13 @@ use crate::publish::{MAX_WAITING_BYTES, full_destination};
 pub(crate) type Arrival = Result<Arc<Message>, ReasonCode>;
 
 /// The messages of one connection that wait. When they reach [`MAX_WAITING_BYTES`], the connection is no longer read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SpaceWait {
-    arrivals: VecDeque<(PacketId, Arrival)>,
+    /// Each message, and whether it may be rejected.
+    arrivals: VecDeque<(PacketId, Arrival, bool)>,
     bytes: usize,
     /// The shard that the first message waits for.
     shard: u32,
-    can_reject: bool,
 }
 
 fn weight(arrival: &Arrival) -> usize {
@@ -33,13 +33,9 @@ fn weight(arrival: &Arrival) -> usize {
 }
 
 impl SpaceWait {
-    pub(super) fn new(can_reject: bool) -> Self {
-        Self { arrivals: VecDeque::new(), bytes: 0, shard: 0, can_reject }
-    }
-
-    pub(super) fn push(&mut self, packet_id: PacketId, arrival: Arrival) {
+    pub(super) fn push(&mut self, packet_id: PacketId, arrival: Arrival, can_reject: bool) {
         self.bytes += weight(&arrival);
-        self.arrivals.push_back((packet_id, arrival));
+        self.arrivals.push_back((packet_id, arrival, can_reject));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -54,15 +50,15 @@ impl SpaceWait {
     pub(super) fn admit(&mut self, owner: &Owner, local: &LocalSessions, inbound: &mut Inbound) {
         let (cluster, space) = (&owner.cluster, &owner.cluster.shards.space);
         let mut resolver = local.resolver(Some(cluster.clone()));
-        while let Some((packet_id, arrival)) = self.arrivals.pop_front() {
+        while let Some((packet_id, arrival, can_reject)) = self.arrivals.pop_front() {
             let full = arrival.as_ref().ok().and_then(|message| {
                 let own = Some(owner.shard).filter(|shard| space.is_full(*shard));
                 own.or_else(|| full_destination(cluster, &mut resolver, &local.subscriptions, message))
             });
-            let verdict = full.map_or(SpaceVerdict::Accept, |shard| space.verdict(shard, self.can_reject));
+            let verdict = full.map_or(SpaceVerdict::Accept, |shard| space.verdict(shard, can_reject));
             if let (Some(shard), SpaceVerdict::Wait) = (full, verdict) {
                 self.shard = shard;
-                return self.arrivals.push_front((packet_id, arrival));
+                return self.arrivals.push_front((packet_id, arrival, can_reject));
             }
             self.bytes -= weight(&arrival);
             match arrival {
@@ -78,6 +74,7 @@ impl SpaceWait {
 
     /// Waits until the first message may be admitted or rejected. Cancel safe.
     pub(super) async fn wait(&self, owner: &Owner) {
-        owner.cluster.shards.space.wait(self.shard, self.can_reject).await;
+        let can_reject = self.arrivals.front().is_some_and(|(_, _, can_reject)| *can_reject);
+        owner.cluster.shards.space.wait(self.shard, can_reject).await;
     }
 }

@@ -49,6 +49,8 @@ struct Pending<T> {
     picks: Picks,
     /// Bytes that it [counts for](Message::weight).
     weight: usize,
+    /// Whether the client marked it as a retransmission.
+    is_resent: bool,
 }
 
 /// The publishes of one publisher. `T` names a publish in its acknowledgement.
@@ -130,7 +132,14 @@ impl<T> Pipeline<T> {
         let weight = known.weight();
         if !self.is_free() || self.checks_space() || known.retain() || Delayed::is_of(known.topic()) {
             let stage = Stage::of(message.into());
-            return self.push(Pending { token, stage, only: None, picks: Picks::default(), weight });
+            return self.push(Pending {
+                token,
+                stage,
+                only: None,
+                picks: Picks::default(),
+                weight,
+                is_resent: false,
+            });
         }
         // Most messages have nothing to wait for. One gets its place in memory last: another core may have freed it,
         // and who reads there at once waits for it.
@@ -142,9 +151,22 @@ impl<T> Pipeline<T> {
         if token.is_none() && is_routed && self.pending.is_empty() {
             return;
         }
-        self.pending.push_back(Pending { token, stage, only: None, picks: Picks::default(), weight });
+        self.pending.push_back(Pending {
+            token,
+            stage,
+            only: None,
+            picks: Picks::default(),
+            weight,
+            is_resent: false,
+        });
         self.bytes += weight;
         self.routed += usize::from(is_routed);
+    }
+
+    /// Like [`admit`](Self::admit), for a message that the client marked as a retransmission.
+    pub(crate) fn admit_resent(&mut self, message: Message, token: Option<T>) {
+        let (weight, stage) = (message.weight(), Stage::of(Arc::new(message)));
+        self.push(Pending { token, stage, only: None, picks: Picks::default(), weight, is_resent: true });
     }
 
     /// The next message can be routed as it comes.
@@ -169,7 +191,8 @@ impl<T> Pipeline<T> {
         };
         let shard = full_destination(cluster, resolver, &local.subscriptions, message);
         let is_acknowledged = pending.token.is_some();
-        match shard.and_then(|shard| self.when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
+        let when_full = self.when_full.for_message(pending.is_resent);
+        match shard.and_then(|shard| when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
             None => {}
             Some(Denied::Rejected) => {
                 local.counters.rejected_no_space.add(1);
@@ -209,7 +232,14 @@ impl<T> Pipeline<T> {
     ) {
         let (picks, weight) = (Picks { again: !noted.is_empty(), noted }, message.weight());
         let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::of(message) };
-        self.push(Pending { token: Some(token), stage, only: only.map(Into::into), picks, weight });
+        self.push(Pending {
+            token: Some(token),
+            stage,
+            only: only.map(Into::into),
+            picks,
+            weight,
+            is_resent: false,
+        });
     }
 
     /// Takes a message that only one member of this shared subscription gets.
@@ -222,13 +252,20 @@ impl<T> Pipeline<T> {
             Stage::ToRoute(message)
         };
         let only = Some([group].into());
-        self.push(Pending { token: Some(token), stage, only, picks: Picks::default(), weight });
+        self.push(Pending {
+            token: Some(token),
+            stage,
+            only,
+            picks: Picks::default(),
+            weight,
+            is_resent: false,
+        });
     }
 
     /// Refuses a message, in its turn.
     pub(crate) fn refuse(&mut self, reason: ReasonCode, token: Option<T>) {
         let (stage, picks) = (Stage::done(reason), Picks::default());
-        self.push(Pending { token, stage, only: None, picks, weight: 0 });
+        self.push(Pending { token, stage, only: None, picks, weight: 0, is_resent: false });
     }
 
     /// The place of a change of the publisher's subscriptions, behind all that was admitted.
@@ -241,7 +278,7 @@ impl<T> Pipeline<T> {
         let mut changing = Box::new(Changing::new(change, &self.bell));
         let turn = changing.turn();
         let (stage, picks) = (Stage::Changing(changing), Picks::default());
-        self.push(Pending { token: None, stage, only: None, picks, weight: 0 });
+        self.push(Pending { token: None, stage, only: None, picks, weight: 0, is_resent: false });
         turn
     }
 

@@ -40,6 +40,12 @@ pub(super) struct SpaceWait {
 }
 
 impl WhenFull {
+    /// The policy for one message. A retransmission is never rejected: its first copy may have been stored, or may still be on its
+    /// way from another node, and would then arrive after messages that were published later (P9).
+    pub(crate) fn for_message(self, is_resent: bool) -> Self {
+        if is_resent && self == Self::Reject { Self::Wait } else { self }
+    }
+
     /// Decides on a message that needs this shard. `is_acknowledged` says whether its publisher gets an answer.
     pub(super) fn deny(
         self,
