@@ -38,9 +38,10 @@ pub(super) fn written(folder: &Path) -> Option<u64> {
     Some(sectors * 512)
 }
 
-/// Bytes that a file or a folder takes; none if it is deleted meanwhile.
+/// Bytes that a file or a folder takes; none if it is deleted meanwhile. The ballast file holds no data and does not count.
 pub(super) fn room(path: &Path) -> io::Result<u64> {
     match fs::symlink_metadata(path) {
+        Ok(_) if path.ends_with("ballast") => Ok(0),
         Ok(found) if found.is_dir() => fs::read_dir(path)?.map(|entry| room(&entry?.path())).sum(),
         Ok(found) => Ok(found.blocks() * 512),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),

@@ -104,6 +104,11 @@ impl Fault {
         [Some(self.node), self.other].into_iter().flatten()
     }
 
+    /// Whether a node starts without data afterwards. It is ready only when shards have moved to it.
+    pub(crate) fn empties_a_node(&self) -> bool {
+        matches!(self.kind, Kind::Join | Kind::Wipe | Kind::Corrupt | Kind::RollBack)
+    }
+
     /// Whether shards belong elsewhere afterwards.
     pub(crate) fn moves_shards(&self) -> bool {
         matches!(self.kind, Kind::Join | Kind::Leave | Kind::Wipe)

@@ -92,7 +92,7 @@ async fn suffer(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Resul
     notes.extend(cluster.witness(&fault).await?);
     cluster.heal(&fault).await?;
     let healed = world.now();
-    recover(cluster, &mut notes).await?;
+    recover(cluster, if fault.empties_a_node() { MOVING } else { PATIENCE }, &mut notes).await?;
     let ready = world.now();
     if fault.moves_shards() {
         let leaders =
@@ -111,11 +111,11 @@ async fn suffer(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Resul
 }
 
 /// Waits until all nodes are ready.
-async fn recover(cluster: &mut Cluster, notes: &mut Vec<String>) -> Result<()> {
+async fn recover(cluster: &mut Cluster, patience: Duration, notes: &mut Vec<String>) -> Result<()> {
     for _ in 0..=ATTEMPTS {
         let begin = Instant::now();
         let mut unready: Vec<Side> = Vec::new();
-        while begin.elapsed() < PATIENCE {
+        while begin.elapsed() < patience {
             notes.extend(cluster.revive());
             unready = cluster.unready().await;
             if unready.is_empty() {
@@ -126,7 +126,7 @@ async fn recover(cluster: &mut Cluster, notes: &mut Vec<String>) -> Result<()> {
         for side in unready {
             notes.push(format!(
                 "node {side} was not ready {} s after it was healed; restarted",
-                PATIENCE.as_secs()
+                patience.as_secs()
             ));
             cluster.replace(side).await?;
         }
