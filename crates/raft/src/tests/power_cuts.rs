@@ -175,6 +175,8 @@ async fn alone(loss: Loss, unsynced: Option<u8>) {
             for command in commands() {
                 answered += usize::from(group.propose(command).await.is_ok());
             }
+            // The purge follows the snapshot, and the status follows the purge.
+            tokio::time::sleep(SETTLED).await;
             purged = group.status().purged;
         };
         victim.run(&network, propose).await;

@@ -60,6 +60,9 @@ config:
   storage:
     sync: os
     cache_size: 128MiB
+    scrub_interval: 3600
+    min_free: 15%
+    when_full: trim_largest_queues
   log:
     level: info,zwerm_cluster=debug
     format: text
