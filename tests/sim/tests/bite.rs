@@ -46,7 +46,7 @@ fn an_old_owner_that_goes_on_is_found() {
 
 #[test]
 fn a_suback_before_all_nodes_route_is_found() {
-    says_one_of(&verdicts("RouteBarrier", 112), &["P4 Lost", "P2 Lost", "P1 Lost"]);
+    says_one_of(&verdicts("RouteBarrier", 149), &["P4 Lost", "P2 Lost", "P1 Lost"]);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn what_is_dropped_with_its_connection_is_found() {
 
 #[test]
 fn who_is_not_judged_again_when_the_rules_change_is_found() {
-    says_one_of(&found("JudgeAnew", 3, &[]), &["P11 Forbidden"]);
+    says_one_of(&found("JudgeAnew", 4, &[]), &["P11 Forbidden"]);
 }
 
 #[test]
