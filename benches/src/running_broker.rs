@@ -47,7 +47,8 @@ impl RunningBroker {
         if broker == Broker::Zwerm {
             return Self::zwerm(nodes, settings).await;
         }
-        let (block, dir) = (PortBlock::reserve()?, TempDir::with_prefix("zwerm-compare-")?);
+        let block = PortBlock::reserve()?;
+        let dir = TempDir::with_prefix("zwerm-compare-")?;
         let ports: Vec<Ports> = (0..nodes)
             .map(|node| Ports {
                 mqtt: block.port(3 * node),

@@ -199,7 +199,8 @@ impl Task<'_> {
 /// Returns the CPU usage of idle processes, in percent of one core.
 async fn idle(pids: &[u32], time: Duration) -> Result<f64> {
     let used = || pids.iter().map(|pid| cpu_seconds(*pid)).sum::<Result<Duration>>();
-    let (before, started) = (used()?, Instant::now());
+    let before = used()?;
+    let started = Instant::now();
     tokio::time::sleep(time).await;
     Ok((used()?.saturating_sub(before)).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
 }

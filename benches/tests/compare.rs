@@ -13,7 +13,8 @@ fn every_scenario_has_its_line() -> Result<()> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_compare"));
     command.args(["--quick", "--no-build", "--json"]).arg(&json);
     let output = command.output().context("running compare")?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     println!("{stdout}{stderr}");
     ensure!(output.status.success(), "compare exited with {}", output.status);
     for scenario in SCENARIOS {
@@ -38,7 +39,8 @@ fn the_fleet_targets_of_one_node_are_measured() -> Result<()> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_fleet"));
     command.args(["--quick", "--no-build", "--only", "admission", "--only", "1 node, persistent"]);
     let output = command.output().context("running fleet")?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "fleet exited with {}: {stdout}{stderr}", output.status);
     for target in ["| Resident bytes per persistent device", "| Joins per second, default against"] {
         ensure!(stdout.contains(target), "no line for {target} in {stdout}");

@@ -13,7 +13,8 @@ fn every_figure_is_measured_at_both_ends() -> Result<()> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_growth"));
     command.args(["--quick", "--no-build", "--json"]).arg(&json);
     let output = command.output().context("running growth")?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     println!("{stdout}{stderr}");
     ensure!(output.status.success(), "growth exited with {}", output.status);
     for series in SERIES {

@@ -97,7 +97,8 @@ async fn check_invalid_requests(node: &Node) -> Result<()> {
 async fn check_revocation(cluster: &Cluster) -> Result<Caller> {
     let nodes = cluster.nodes();
     let secret = add_token(cluster.node(2), "anna", "read").await?;
-    let (token, session) = (Caller::bearer(&secret), Caller::login(cluster.node(3), &secret).await?);
+    let token = Caller::bearer(&secret);
+    let session = Caller::login(cluster.node(3), &secret).await?;
     session.expect_identity(nodes, "anna", "read").await?;
     admin().call(cluster.node(1), "DELETE /tokens/anna", Value::Null).await?;
     token.expect_rejected(nodes).await?;
@@ -128,7 +129,8 @@ async fn check_revocation(cluster: &Cluster) -> Result<Caller> {
 
 /// Reads a list in pages of two, each from another node, and returns one field of each item.
 async fn read_pages(cluster: &Cluster, path: &str, field: &str) -> Result<Value> {
-    let (mut found, mut after) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut after = String::new();
     for node in cluster.nodes().iter().cycle().take(10) {
         let page = admin().get(node, &format!("{path}limit=2{after}")).await?;
         let items = page["items"].as_array().filter(|items| items.len() <= 2).context("invalid page")?;

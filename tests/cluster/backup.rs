@@ -193,7 +193,8 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut publishers = JoinSet::new();
         for publisher in 0..PUBLISHERS {
-            let (acknowledged, stop) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+            let acknowledged = Arc::clone(&acknowledged);
+            let stop = Arc::clone(&stop);
             let node = 1 + publisher % 3;
             if publisher < qos1_publishers {
                 let options = Options::new(cluster.mqtt(node), &publisher_id(publisher), Version::V5);
@@ -560,9 +561,10 @@ async fn check_invalid_backups(cluster: &Cluster, dir: &Path, file: &str) -> Res
         (truncated, "the archive is truncated at byte"),
         (&flipped, "the archive is damaged at byte"),
     ];
-    let (wrong, data) = (dir.join("wrong"), dir.join("data"));
-    let (wrong_path, data_path) =
-        (wrong.to_str().context("non-UTF-8 path")?, data.to_str().context("non-UTF-8 path")?);
+    let wrong = dir.join("wrong");
+    let data = dir.join("data");
+    let wrong_path = wrong.to_str().context("non-UTF-8 path")?;
+    let data_path = data.to_str().context("non-UTF-8 path")?;
     for (bytes, expected) in files {
         std::fs::write(&wrong, bytes)?;
         expect_failure(&["ctl", "backup", "verify", wrong_path], expected).await?;

@@ -39,7 +39,8 @@ fn printable(output: Vec<u8>) -> Result<String> {
 /// Runs a command through node 1, checks its exit code, and returns its standard output and standard error.
 async fn run(cluster: &Cluster, line: &str, code: i32) -> Result<(String, String)> {
     let output = ctl(cluster, 1, &line.split(' ').collect::<Vec<_>>()).await?;
-    let (stdout, stderr) = (printable(output.stdout)?, printable(output.stderr)?);
+    let stdout = printable(output.stdout)?;
+    let stderr = printable(output.stderr)?;
     ensure!(output.status.code() == Some(code), "{line:?} exited with {}: {stderr}", output.status);
     Ok((stdout, stderr))
 }

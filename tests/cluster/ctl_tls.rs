@@ -41,14 +41,16 @@ async fn zwerm(line: &str) -> Result<Result<String, String>> {
         .env("ALL_PROXY", format!("http://{}", closed.local_addr()?))
         .env("NO_PROXY", "");
     let output = command.kill_on_drop(true).output().await?;
-    let (stdout, stderr) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let stdout = String::from_utf8(output.stdout)?;
+    let stderr = String::from_utf8(output.stderr)?;
     Ok(if output.status.success() { Ok(stdout) } else { Err(stderr) })
 }
 
 #[tokio::test]
 async fn ctl_and_status_use_https_and_keep_the_token_off_plain_ports() -> Result<()> {
     let dir = TempDir::new()?;
-    let (certificates, token) = (Certificates::generate(dir.path())?, dir.path().join("token"));
+    let certificates = Certificates::generate(dir.path())?;
+    let token = dir.path().join("token");
     fs::write(&token, "sixteen-or-more-letters\n")?;
     let cluster = Cluster::start_with(2, &[&format!("http.token_file={}", token.display())]).await?;
     let mut tasks = JoinSet::new();
@@ -89,7 +91,8 @@ async fn ctl_and_status_use_https_and_keep_the_token_off_plain_ports() -> Result
 #[tokio::test]
 async fn other_nodes_are_reached_at_their_https_addresses() -> Result<()> {
     let dir = TempDir::new()?;
-    let (certificates, token) = (Certificates::generate(dir.path())?, dir.path().join("token"));
+    let certificates = Certificates::generate(dir.path())?;
+    let token = dir.path().join("token");
     fs::write(&token, "sixteen-or-more-letters\n")?;
     let (cert, key) = certificates.server();
     let files = [("cert", &cert), ("key", &key), ("token_file", &token)];

@@ -53,7 +53,8 @@ fn largest_file(node: &Node, journal: &str) -> Result<PathBuf> {
 /// Runs one round: snapshots the node's files, lets it continue, damages it, and restarts it. Returns a description of
 /// the fault.
 async fn damage(node: &mut Node, snapshot: &Path, rng: &mut Rng) -> Result<String> {
-    let (dir, pid) = (node.data_dir(), node.pid().context("the node is not running")?);
+    let dir = node.data_dir();
+    let pid = node.pid().context("the node is not running")?;
     send_signal(pid, Signal::STOP)?;
     files::copy(&dir, snapshot)?;
     send_signal(pid, Signal::CONT)?;
@@ -91,18 +92,23 @@ async fn damage(node: &mut Node, snapshot: &Path, rng: &mut Rng) -> Result<Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_damage_to_one_node_loses_nothing_and_stops_nothing() -> Result<()> {
-    let (rounds, mut rng) = (from_env("ZWERM_DAMAGE_ROUNDS", 10), Rng(from_env("ZWERM_DAMAGE_SEED", 1)));
-    let (mut cluster, traffic) = (Cluster::start_with(3, &SETTINGS).await?, Traffic::default());
+    let rounds = from_env("ZWERM_DAMAGE_ROUNDS", 10);
+    let mut rng = Rng(from_env("ZWERM_DAMAGE_SEED", 1));
+    let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
+    let traffic = Traffic::default();
     let mut subscribers = Vec::new();
     for number in 0..6 {
         subscribers.push(Subscriber::subscribe(cluster.mqtt(1), &format!("subscriber-{number}")).await?);
     }
     traffic.burst(cluster.mqtt(1), 2_000).await?;
-    let (mut longest, mut rebuilds) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut rebuilds = 0;
     for round in 0..rounds {
         let victim = 1 + rng.below(3) as usize;
-        let (nodes, id) = (addresses_from(&cluster, victim), node_id(cluster.node(victim)).await);
-        let (snapshot, is_over) = (tempfile::tempdir()?, AtomicBool::new(false));
+        let nodes = addresses_from(&cluster, victim);
+        let id = node_id(cluster.node(victim)).await;
+        let snapshot = tempfile::tempdir()?;
+        let is_over = AtomicBool::new(false);
         let damaging = async {
             let description = damage(cluster.node_mut(victim), snapshot.path(), &mut rng).await;
             is_over.store(true, Ordering::Relaxed);
@@ -135,7 +141,8 @@ async fn random_damage_to_one_node_loses_nothing_and_stops_nothing() -> Result<(
 
 #[tokio::test]
 async fn replacing_every_node_with_an_empty_one_loses_nothing() -> Result<()> {
-    let (mut cluster, traffic) = (Cluster::start_with(3, &SETTINGS).await?, Traffic::default());
+    let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
+    let traffic = Traffic::default();
     let mut subscriber = Subscriber::subscribe(cluster.mqtt(1), "away").await?;
     traffic.burst(cluster.mqtt(1), 3_000).await?;
     for number in 1..=3 {
@@ -158,7 +165,8 @@ async fn replacing_every_node_with_an_empty_one_loses_nothing() -> Result<()> {
 /// A cluster with one shard, and a queue that is too large to be in memory.
 async fn with_backlog(more: &[&str]) -> Result<(Cluster, Traffic, Subscriber)> {
     let settings = [&["cluster.shards=1", "cluster.snapshot_entries=100"], more].concat();
-    let (cluster, traffic) = (Cluster::start_with(3, &settings).await?, Traffic::default());
+    let cluster = Cluster::start_with(3, &settings).await?;
+    let traffic = Traffic::default();
     let subscriber = Subscriber::subscribe(cluster.mqtt(1), "away").await?;
     traffic.burst(cluster.mqtt(1), 12_000).await?;
     Ok((cluster, traffic, subscriber))
@@ -205,14 +213,16 @@ async fn the_scrub_finds_damage_on_two_nodes_and_they_are_rebuilt_one_at_a_time(
 
 #[tokio::test]
 async fn a_damaged_node_keeps_its_data_until_the_others_have_a_majority() -> Result<()> {
-    let (mut cluster, traffic) = (Cluster::start_with(3, &SETTINGS).await?, Traffic::default());
+    let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
+    let traffic = Traffic::default();
     let mut subscriber = Subscriber::subscribe(cluster.mqtt(1), "away").await?;
     traffic.burst(cluster.mqtt(1), 100).await?;
     let id = node_id(cluster.node(3)).await;
     for number in [2, 3] {
         cluster.node_mut(number).kill().await?;
     }
-    let (log, dir) = (largest_file(cluster.node(3), "log")?, cluster.node(3).data_dir());
+    let log = largest_file(cluster.node(3), "log")?;
+    let dir = cluster.node(3).data_dir();
     fs::File::options().write(true).open(&log)?.set_len(5_000)?;
     cluster.node_mut(3).start()?;
     let http = cluster.node(3).http();
@@ -231,12 +241,14 @@ async fn a_damaged_node_keeps_its_data_until_the_others_have_a_majority() -> Res
 #[tokio::test]
 async fn a_single_node_refuses_damaged_data_and_names_the_file_and_the_remedy() -> Result<()> {
     for (file, cause) in [("db/db", "db/db"), ("node.toml", "node.toml"), ("db/log/00000000.log", "db/log")] {
-        let (mut cluster, traffic) = (Cluster::start_with(1, &SETTINGS).await?, Traffic::default());
+        let mut cluster = Cluster::start_with(1, &SETTINGS).await?;
+        let traffic = Traffic::default();
         Subscriber::subscribe(cluster.mqtt(1), "away").await?;
         traffic.burst(cluster.mqtt(1), 100).await?;
         let node = cluster.node_mut(1);
         node.terminate(DEADLINE).await?;
-        let (dir, before) = (node.data_dir(), tempfile::tempdir()?);
+        let dir = node.data_dir();
+        let before = tempfile::tempdir()?;
         files::flip(&dir.join(file), if file == "db/db" { 9 } else { 30 })?;
         files::copy(&dir.join("db"), before.path())?;
         node.start()?;

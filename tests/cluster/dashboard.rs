@@ -38,7 +38,8 @@ async fn every_page_works_in_a_browser() -> Result<()> {
     let list = |address: fn(&Node) -> SocketAddr| {
         cluster.nodes().iter().map(|node| address(node).to_string()).collect::<Vec<_>>().join(",")
     };
-    let (http, ws) = (list(Node::http), list(|node| node.address(Transport::Ws)));
+    let http = list(Node::http);
+    let ws = list(|node| node.address(Transport::Ws));
     let endpoints: Vec<SocketAddr> = cluster.nodes().iter().map(Node::mqtt).collect();
     let arguments = ["--http", &http, "--ws", &ws, "--chromium", &chromium.display().to_string()];
     let mut program = Program::start(&node_js()?, &scripts.join("main.js"), &endpoints, &arguments)?;

@@ -106,11 +106,14 @@ fn payload(number: usize, size: usize) -> Vec<u8> {
 async fn flood(
     cluster: &Cluster,
     topics: &[&str],
-    (size, window): (usize, usize),
+    size: usize,
+    window: usize,
     limit: usize,
 ) -> Result<Vec<usize>> {
     let mut publisher = Publisher::connect(cluster.mqtt(1), "flood", Version::V5, false).await?;
-    let (mut sent, mut answered, mut accepted) = (0, 0, Vec::new());
+    let mut sent = 0;
+    let mut answered = 0;
+    let mut accepted = Vec::new();
     loop {
         while accepted.len() == answered && sent < limit.min(answered + window) {
             publisher.send(QOS_1, topics[sent % topics.len()], &payload(sent, size)).await?;
@@ -337,9 +340,10 @@ async fn trimming_drops_the_oldest_messages_of_the_largest_queue_and_rejects_not
     };
     go_offline(&cluster, "small").await?;
     go_offline(&cluster, "large").await?;
-    let (size, count) = (60_000, 2_000);
-    flood(&cluster, &["small"], (size, 10), 10).await?;
-    ensure!(flood(&cluster, &["large"], (size, 100), count).await?.len() == count, "a message was rejected");
+    let size = 60_000;
+    let count = 2_000;
+    flood(&cluster, &["small"], size, 10, 10).await?;
+    ensure!(flood(&cluster, &["large"], size, 100, count).await?.len() == count, "a message was rejected");
     wait_until_writable(&cluster).await?;
     expect_messages(&mut resume(&cluster, "small").await?, 0..10, size).await?;
     let mut large = resume(&cluster, "large").await?;
@@ -361,7 +365,7 @@ async fn trimming_drops_the_oldest_messages_of_the_largest_queue_and_rejects_not
 async fn the_ballast_keeps_a_node_running_when_another_program_fills_the_volume() -> Result<()> {
     let Some((mut cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
-    let accepted = flood(&cluster, &["away"], (1_500, 10), 100).await?;
+    let accepted = flood(&cluster, &["away"], 1_500, 10, 100).await?;
     for is_stopped in [false, true] {
         if is_stopped {
             cluster.node_mut(1).kill().await?;
@@ -390,7 +394,7 @@ async fn one_full_node_gives_up_leadership_drops_out_and_catches_up() -> Result<
     let before = wait_for(&cluster, 3, "leadership", |status| status["drain"]["groups_led"] != 0).await?;
     volumes.occupy(3, 65)?;
     wait_for(&cluster, 3, "the end of leadership", |status| status["drain"]["groups_led"] == 0).await?;
-    let accepted = flood(&cluster, &["away"], (60_000, 20), 700).await?;
+    let accepted = flood(&cluster, &["away"], 60_000, 20, 700).await?;
     ensure!(accepted.len() == 700, "one full node stopped the cluster");
     let has_dropped_out =
         async || cluster.node(3).log_tail(usize::MAX).contains("this node keeps trying").then_some(());
@@ -416,7 +420,7 @@ fn damage_queues(volumes: &Volumes, node: usize) -> Result<()> {
 async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_copy() -> Result<()> {
     let Some((cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
-    flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "node-2"]).await?;
     ensure!(code == Some(0) && output.contains("the data is intact"), "{output}");
@@ -442,7 +446,7 @@ async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_
 async fn the_status_reports_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
     let Some((mut cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
-    flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
     cluster.node_mut(3).kill().await?;
     wait_for(&cluster, 1, "the loss of node 3", |status| status["shards"]["one_failure_away"] != 0).await?;
@@ -464,7 +468,7 @@ async fn the_status_reports_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
 async fn verify_names_the_damage_of_a_single_node_before_it_exits() -> Result<()> {
     let Some((mut cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
     go_offline(&cluster, "away").await?;
-    flood(&cluster, &["away"], (1_500, 100), 4_000).await?;
+    flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     damage_queues(&volumes, 1)?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "--json"]).await?;
     ensure!(

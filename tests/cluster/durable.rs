@@ -129,7 +129,8 @@ async fn mosquitto_sub_receives_its_offline_queue_on_another_node_after_a_kill()
     let mut cluster = Cluster::start(3).await?;
     for (version, more) in [("311", &["-c"][..]), ("5", &["-c", "-x", "3600"][..])] {
         for qos in [1, 2] {
-            let (id, topic) = (format!("mosquitto-{version}-{qos}"), format!("missed/{version}/{qos}"));
+            let id = format!("mosquitto-{version}-{qos}");
+            let topic = format!("missed/{version}/{qos}");
             let flags: Vec<&str> = more.iter().copied().chain(["-i", id.as_str()]).collect();
             MosquittoSub::start(cluster.mqtt(1), version, &topic, qos, &flags).await?.kill().await?;
             let sent: Vec<String> = (0..1_000).map(|number| format!("message {number}")).collect();
@@ -189,7 +190,8 @@ async fn fill(cluster: &Cluster) -> Result<()> {
     let started = std::time::Instant::now();
     let mut publishers = tokio::task::JoinSet::new();
     for publisher in 0..PUBLISHERS {
-        let (address, id) = (cluster.mqtt(publisher % 3 + 1), format!("writer-{publisher}"));
+        let address = cluster.mqtt(publisher % 3 + 1);
+        let id = format!("writer-{publisher}");
         publishers.spawn(async move {
             let mut client = Client::connect(Options::new(address, &id, Version::V5)).await?;
             let payloads = (0..MESSAGES_EACH).map(|number| format!("{publisher} {number}").into_bytes());
@@ -213,7 +215,8 @@ fn origin(message: &Message) -> Result<(usize, usize)> {
     let text = message.text();
     let (publisher, number) =
         text.split_once(' ').with_context(|| format!("unexpected message: {message:?}"))?;
-    let (publisher, number) = (publisher.parse()?, number.parse()?);
+    let publisher = publisher.parse()?;
+    let number = number.parse()?;
     ensure!(publisher < PUBLISHERS && number < MESSAGES_EACH, "unexpected message: {message:?}");
     Ok((publisher, number))
 }

@@ -191,7 +191,8 @@ async fn wait_until_serving(cluster: &Cluster, node: usize, since: Instant, vict
     })
     .await?;
     if victim > 0 {
-        let (took, target) = (since.elapsed().as_secs_f64(), FAILOVER_TARGET.as_secs());
+        let took = since.elapsed().as_secs_f64();
+        let target = FAILOVER_TARGET.as_secs();
         println!(
             "node {victim} killed: node {node} served a new client after {took:.2} s (guaranteed: {target} s)"
         );

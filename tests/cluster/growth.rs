@@ -28,7 +28,7 @@ async fn disk_usage_and_log_length_depend_only_on_live_data() -> Result<()> {
     let mut sizes = Vec::new();
     for round in 0..ROUNDS {
         fill(&cluster, 1, round).await?;
-        drain(&cluster, 1, (round, QUEUED)).await?;
+        drain(&cluster, 1, round, QUEUED).await?;
         wait_until_queue_is_empty(&cluster).await?;
         cluster.node_mut(1).terminate(DEADLINE).await?;
         sizes.push(bytes_under(&cluster.node(1).data_dir())?);
@@ -76,7 +76,7 @@ async fn a_node_behind_the_purged_log_catches_up_by_snapshot_and_serves_the_queu
     .await?;
     // Node 3 can have this data only from the snapshot, and one of the two nodes that stored it originally is now down.
     cluster.node_mut(1).kill().await?;
-    drain(&cluster, 3, (0, QUEUED + ENTRIES)).await?;
+    drain(&cluster, 3, 0, QUEUED + ENTRIES).await?;
     cluster.node_mut(1).start()?;
     cluster.all_ready().await?;
     cluster.finish().await
@@ -113,7 +113,7 @@ fn payload(round: usize, number: usize) -> Vec<u8> {
 }
 
 /// Receives the messages queued in one round, and checks that each publisher's messages are in order.
-async fn drain(cluster: &Cluster, node: usize, (round, count): (usize, usize)) -> Result<()> {
+async fn drain(cluster: &Cluster, node: usize, round: usize, count: usize) -> Result<()> {
     let mut reader = reader(cluster, node).await?;
     ensure!(reader.session_present(), "the session is gone");
     let mut next = std::collections::BTreeMap::new();

@@ -74,7 +74,7 @@ async fn responses_mean_what_they_mean_to_emqx() -> Result<()> {
         ("broken", "public", "0x88"),
         ("unauthorized", "public", "0x86"),
     ] {
-        let output = publish(&cluster, 1, (name, "secret"), topic).await?;
+        let output = publish(&cluster, 1, name, "secret", topic).await?;
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() != expected.is_empty() || !error.contains(expected) {
             failures.push(format!("{name} publishing to {topic}: expected {expected:?}, got {error:?}"));
@@ -83,7 +83,7 @@ async fn responses_mean_what_they_mean_to_emqx() -> Result<()> {
     ensure!(failures.is_empty(), "{failures:#?}");
     let mut is_throttled = false;
     for attempt in 0..8 {
-        let output = publish(&cluster, 1, ("unauthorized", &format!("guess-{attempt}")), "public").await?;
+        let output = publish(&cluster, 1, "unauthorized", &format!("guess-{attempt}"), "public").await?;
         is_throttled |= String::from_utf8_lossy(&output.stderr).to_lowercase().contains("0x9f");
     }
     ensure!(is_throttled, "status 401 did not count as a failed login");

@@ -40,7 +40,9 @@ async fn wait_for_log(node: &Node, words: &str) -> Result<()> {
 async fn the_api_serves_https_and_reloads_its_certificate() -> Result<()> {
     let dir = TempDir::new()?;
     let certificates = Certificates::generate(dir.path())?;
-    let (ca, (cert, key), token) = (certificates.ca(), certificates.server(), dir.path().join("token"));
+    let ca = certificates.ca();
+    let (cert, key) = certificates.server();
+    let token = dir.path().join("token");
     fs::write(&token, TOKEN)?;
     let settings = [("cert", &cert), ("key", &key), ("token_file", &token)];
     let settings = settings.map(|(name, file)| format!("http.{name}={}", file.display()));
@@ -52,7 +54,8 @@ async fn the_api_serves_https_and_reloads_its_certificate() -> Result<()> {
     for node in cluster.nodes() {
         until("readiness", 2 * DEADLINE, async || curl(node, &ca, "/readyz", &[]).await.ok()).await?;
     }
-    let (first, second) = (cluster.node(1), cluster.node(2));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
 
     let plain = get(first.http(), "/healthz").await?;
     ensure!(plain.status == 400 && plain.body.contains("https://"), "{} {}", plain.status, plain.body);
@@ -69,7 +72,8 @@ async fn the_api_serves_https_and_reloads_its_certificate() -> Result<()> {
 
 /// Logs in on one node, makes a change on the other, and finds both in the audit log.
 async fn use_a_session(first: &Node, second: &Node, ca: &Path, jar: &Path) -> Result<()> {
-    let (jar, login) = (jar.to_str().context("a path")?, format!(r#"{{"token":"{TOKEN}"}}"#));
+    let jar = jar.to_str().context("a path")?;
+    let login = format!(r#"{{"token":"{TOKEN}"}}"#);
     let denied = curl(first, ca, "/api/v1/clients", &[]).await;
     ensure!(denied.as_ref().is_err_and(|error| error.to_string().contains("unauthorized")), "{denied:?}");
     curl(first, ca, "/api/v1/login", &["--cookie-jar", jar, "--data", &login]).await?;
@@ -93,7 +97,8 @@ async fn use_a_session(first: &Node, second: &Node, ca: &Path, jar: &Path) -> Re
 }
 
 async fn renew_the_certificate(node: &Node, certificates: &Certificates) -> Result<()> {
-    let (ca, (cert, key)) = (certificates.ca(), certificates.server());
+    let ca = certificates.ca();
+    let (cert, key) = certificates.server();
     send_signal(node.pid().context("no process")?, Signal::HUP)?;
     wait_for_log(node, &format!("file reloaded file={}", cert.display())).await?;
 

@@ -34,7 +34,8 @@ async fn zwerm(arguments: &[&Path]) -> Result<Output> {
 #[tokio::test]
 async fn a_thousand_users_and_their_sessions_migrate_to_three_nodes() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (config, out) = (dir.path().join("mosquitto.conf"), dir.path().join("new"));
+    let config = dir.path().join("mosquitto.conf");
+    let out = dir.path().join("new");
     let base = dir.path().display();
     let lines = format!(
         "allow_anonymous false\npassword_file {base}/passwd\npersistence true\npersistence_location {base}/\n"
@@ -63,7 +64,8 @@ async fn a_thousand_users_and_their_sessions_migrate_to_three_nodes() -> Result<
 
     // Only a sample logs in, because password hashing is deliberately expensive.
     for number in (0..1_000).step_by(13) {
-        let (name, at) = (format!("user-{number}"), cluster.mqtt(1 + number % 3));
+        let name = format!("user-{number}");
+        let at = cluster.mqtt(1 + number % 3);
         let mut right = send_raw(at, &connect_packet(&name, 60, Some((&name, "correct horse")))).await?;
         ensure!(read_connack(&mut right).await? == 0, "{name} cannot log in with the old password");
     }
@@ -90,7 +92,8 @@ async fn a_thousand_users_and_their_sessions_migrate_to_three_nodes() -> Result<
 /// Imports a mosquitto database and starts a node from it. Also returns the import report.
 async fn import_and_start(database: &[u8]) -> Result<(Cluster, String)> {
     let dir = tempfile::tempdir()?;
-    let (config, out) = (dir.path().join("mosquitto.conf"), dir.path().join("new"));
+    let config = dir.path().join("mosquitto.conf");
+    let out = dir.path().join("new");
     std::fs::write(&config, format!("persistence true\npersistence_location {}/\n", dir.path().display()))?;
     std::fs::write(dir.path().join("mosquitto.db"), database)?;
     let words = ["import", "mosquitto", "--out", "restore", "--data-dir"].map(Path::new);
@@ -106,7 +109,8 @@ async fn import_and_start(database: &[u8]) -> Result<(Cluster, String)> {
 #[tokio::test]
 async fn emqx_retained_messages_and_users_are_imported() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (export, out) = (sample("../emqx/export.tar.gz"), dir.path().join("new"));
+    let export = sample("../emqx/export.tar.gz");
+    let out = dir.path().join("new");
     let words = ["import", "emqx", "--out", "restore", "--data-dir"].map(Path::new);
     let [import, emqx, to, restore, data_dir] = words;
     zwerm(&[import, emqx, &export, to, &out]).await?;
@@ -143,7 +147,8 @@ fn extend_expiry(mut database: Vec<u8>) -> Result<Vec<u8>> {
             let bytes = database.get(at..at + 4).context("truncated record")?;
             Ok(u32::from_be_bytes(bytes.try_into()?))
         };
-        let (kind, length) = (field(at)?, usize::try_from(field(at + 4)?)?);
+        let kind = field(at)?;
+        let length = usize::try_from(field(at + 4)?)?;
         if kind == 6 {
             database[at + 8..at + 16].copy_from_slice(&4_000_000_000_u64.to_le_bytes());
         }

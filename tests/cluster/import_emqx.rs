@@ -33,7 +33,9 @@ fn import(files: &[(&str, &str)], arguments: &[&str]) -> Result<Imported> {
     let output = command.arg("import").args(arguments).args(["--out", "new"]).current_dir(&dir).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let read = |name: &str| fs::read_to_string(dir.path().join("new").join(name));
-    let (config, policy, report) = (read("zwerm.toml")?, read("policy.toml")?, read("report.txt")?);
+    let config = read("zwerm.toml")?;
+    let policy = read("policy.toml")?;
+    let report = read("report.txt")?;
     Ok(Imported { stdout: String::from_utf8(output.stdout)?, config, policy, report })
 }
 

@@ -261,7 +261,8 @@ async fn check_socket(cluster: &Cluster) -> Result<()> {
     let address = cluster.node(3).address(Transport::Ws);
     let mut program = Program::start(&PathBuf::from("node"), &script, &[address], &[])?;
     program.next().await?;
-    let (node, sockets) = (cluster.node(1), "/clients?protocol=socketio&connected=true");
+    let node = cluster.node(1);
+    let sockets = "/clients?protocol=socketio&connected=true";
     expect_column(node, sockets, "protocol", &json!(["socketio"])).await?;
     expect_column(node, "/clients?protocol=mqtt&connected=true", "id", &json!([HOSTILE, "pump", "slow"]))
         .await?;
@@ -277,7 +278,8 @@ async fn check_socket(cluster: &Cluster) -> Result<()> {
 }
 
 async fn check_disconnect(cluster: &Cluster, hostile: &mut Client) -> Result<()> {
-    let (node, path) = (cluster.node(1), format!("/clients/{}", encode(HOSTILE)));
+    let node = cluster.node(1);
+    let path = format!("/clients/{}", encode(HOSTILE));
     let connection = format!("{path}/connection");
     expect_fields(&call(node, "DELETE", &connection).await?.1, &json!({"was_connected": true}))?;
     hostile.expect_closed().await?;

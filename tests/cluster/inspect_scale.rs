@@ -109,7 +109,8 @@ async fn compare_publish_rates(cluster: &Cluster) -> Result<()> {
     let published = Arc::new(AtomicU64::new(0));
     let receiving = tokio::spawn(async move { while subscriber.next().await.is_ok() {} });
     let publishing = tokio::spawn(publish(publisher, Arc::clone(&published)));
-    let (mut idle, mut listing) = (0.0, 0.0);
+    let mut idle = 0.0;
+    let mut listing = 0.0;
     for _ in 0..WINDOW_PAIRS {
         let without = rate(&published, async { Ok(()) }).await?;
         let with = rate(&published, list_all(cluster.node(1))).await?;
@@ -133,14 +134,16 @@ async fn publish(mut publisher: Client, published: Arc<AtomicU64>) -> Result<()>
 
 /// Returns the publish rate during one window in which `work` runs.
 async fn rate(published: &AtomicU64, work: impl Future<Output = Result<()>>) -> Result<f64> {
-    let (started, before) = (Instant::now(), published.load(Ordering::Relaxed));
+    let started = Instant::now();
+    let before = published.load(Ordering::Relaxed);
     tokio::join!(work, sleep(WINDOW)).0?;
     Ok((published.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64())
 }
 
 /// Follows the cursors without parsing the items, because this client shares the processors with the nodes.
 async fn list_all(node: &Node) -> Result<()> {
-    let (started, cpu_before) = (Instant::now(), cpu_seconds(node).await?);
+    let started = Instant::now();
+    let cpu_before = cpu_seconds(node).await?;
     let mut path = format!("/api/v1{ALL_DEVICES}");
     loop {
         let response = get(node.http(), &path).await?;

@@ -17,7 +17,8 @@ async fn a_subscribe_after_the_puback_always_sees_the_retained_message() -> Resu
     let started = Instant::now();
     let mut pairs = JoinSet::new();
     for pair in 0..PAIRS {
-        let (source, target) = (cluster.mqtt(1), cluster.mqtt(3));
+        let source = cluster.mqtt(1);
+        let target = cluster.mqtt(3);
         pairs.spawn(async move {
             let publisher = Client::connect(Options::new(source, &format!("writer-{pair}"), Version::V5));
             let subscriber = Client::connect(Options::new(target, &format!("reader-{pair}"), Version::V311));

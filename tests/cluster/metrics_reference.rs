@@ -102,8 +102,8 @@ impl<'a> Metric<'a> {
         let sets =
             self.samples.iter().filter_map(|sample| Some(sample.split_once('{')?.1.rsplit_once('}')?.0));
         for (label, value) in sets.flat_map(|set| set.split(',')).filter_map(|pair| pair.split_once('=')) {
-            let (values, value) =
-                (labels.entry(label).or_default(), format!("`{}`", value.trim_matches('"')));
+            let values = labels.entry(label).or_default();
+            let value = format!("`{}`", value.trim_matches('"'));
             // Every bucket of a histogram repeats its other labels.
             if !values.contains(&value) {
                 values.push(value);

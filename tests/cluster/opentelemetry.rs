@@ -9,9 +9,11 @@ use zwerm_tests::{Certificates, Cluster, OutputLine, PortBlock, Program, clients
 
 #[tokio::test]
 async fn sampled_messages_become_spans_and_a_failing_collector_affects_nothing_else() -> Result<()> {
-    let (dir, ports) = (tempfile::tempdir()?, PortBlock::reserve()?);
+    let dir = tempfile::tempdir()?;
+    let ports = PortBlock::reserve()?;
     let certificates = Certificates::generate(dir.path())?;
-    let (plain, tls) = (ports.port(0).to_string(), ports.port(1).to_string());
+    let plain = ports.port(0).to_string();
+    let tls = ports.port(1).to_string();
     let mut cluster = Cluster::configure(2, &[])?;
     for (node, url) in [(1, format!("http://127.0.0.1:{plain}")), (2, format!("https://localhost:{tls}"))] {
         cluster.node_mut(node).set_settings(&["cluster.shards=1", &format!("telemetry.otlp={url}")]);
@@ -29,7 +31,8 @@ async fn sampled_messages_become_spans_and_a_failing_collector_affects_nothing_e
         &plain,
         &tls,
     ];
-    let (python, script) = (installed_python("otlp")?, clients_dir().join("otlp_suite.py"));
+    let python = installed_python("otlp")?;
+    let script = clients_dir().join("otlp_suite.py");
     let mut suite = Program::start(&python, &script, &[cluster.mqtt(1), cluster.mqtt(2)], &arguments)?;
     // The only event asks for the shutdown of the nodes.
     while let Some(line) = suite.next().await? {

@@ -54,7 +54,8 @@ async fn the_default_log_names_clients_on_rejection_disconnection_and_protocol_e
     add_user(&users, "anna", "right").await?;
     let setting = format!("auth.users_file={}", users.display());
     let cluster = Cluster::start_with(1, &[&setting, "mqtt.allow_anonymous=false"]).await?;
-    let (address, anna) = (cluster.mqtt(1), Some(("anna", "right")));
+    let address = cluster.mqtt(1);
+    let anna = Some(("anna", "right"));
     wait_for_log(&cluster, &["starting", &cluster.node(1).data_dir().display().to_string()]).await?;
 
     let mut refused = send_raw(address, &connect_packet("wrong-pass", 60, Some(("anna", "wrong")))).await?;
@@ -118,7 +119,8 @@ async fn sighup_reloads_users_and_an_invalid_file_is_reported_until_it_is_fixed(
     add_user(&users, "anna", "pencil").await?;
     let setting = format!("auth.users_file={}", users.display());
     let cluster = Cluster::start_with(1, &[&setting, "mqtt.allow_anonymous=false"]).await?;
-    let (address, node) = (cluster.mqtt(1), cluster.node(1));
+    let address = cluster.mqtt(1);
+    let node = cluster.node(1);
     let mut existing = send_raw(address, &connect_packet("stays", 0, Some(("anna", "pencil")))).await?;
     ensure!(read_connack(&mut existing).await? == 0);
 
@@ -185,7 +187,8 @@ async fn at_the_open_file_limit_clients_wait_and_http_stays_available() -> Resul
     node.set_launcher(&["prlimit", &limit]);
     node.start()?;
     node.ready(DEADLINE).await?;
-    let (address, http) = (cluster.mqtt(1), cluster.node(1).http());
+    let address = cluster.mqtt(1);
+    let http = cluster.node(1).http();
     let metrics = get(http, "/metrics").await?.body;
     ensure!(metrics.lines().any(|line| line == format!("process_max_fds {FILES}")), "{metrics}");
 

@@ -34,7 +34,8 @@ pub(crate) async fn fetch(node: &Node, path: &str) -> Result<Value> {
 
 /// Follows the cursors of a list to its end, and returns all items. `path` must have a query string.
 pub(crate) async fn all_items(node: &Node, path: &str) -> Result<Vec<Value>> {
-    let (mut items, mut after) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut after = String::new();
     loop {
         let mut page = fetch(node, &format!("{path}{after}")).await?;
         items.append(page["items"].as_array_mut().context("the page has no items")?);

@@ -69,10 +69,10 @@ impl Target {
     /// Calls every RPC of the peer protocol.
     async fn call_every_rpc(&self, dial: impl Dial) -> Vec<(&'static str, Result<(), CallError>)> {
         let dial: Arc<dyn Dial> = Arc::new(dial);
-        let peers = Peers::new((9, 1), Arc::new(self.cluster.clone().into()), Arc::clone(&dial));
+        let peers = Peers::new(9, 1, Arc::new(self.cluster.clone().into()), Arc::clone(&dial));
         peers.learn(self.node, 1, &self.address);
         // At the newest feature level, two of the calls use streams instead.
-        let streaming = Peers::new((9, 1), Arc::new(self.cluster.clone().into()), dial);
+        let streaming = Peers::new(9, 1, Arc::new(self.cluster.clone().into()), dial);
         streaming.learn(self.node, 1, &self.address);
         streaming.set_level(zwerm_state_machine::level::NEWEST);
         let node = self.node;
@@ -179,7 +179,8 @@ async fn problem(cluster: &Cluster, node: usize, expected: &str) -> Result<()> {
 #[tokio::test]
 async fn a_node_with_the_wrong_secret_cannot_join_and_reports_why() -> Result<()> {
     let secrets = Secrets::new()?;
-    let (own, other) = (secrets.write("own", SECRET)?, secrets.write("other", OTHER_SECRET)?);
+    let own = secrets.write("own", SECRET)?;
+    let other = secrets.write("other", OTHER_SECRET)?;
     let three = "cluster.bootstrap_expect=3";
     let mut cluster = Cluster::configure(4, &[three, &own])?;
     for number in 1..=3 {

@@ -82,7 +82,8 @@ async fn a_burst_of_qos_2_reaches_mosquitto_sub_completely() -> Result<()> {
 
 /// Publishes one retained message from a process that exits immediately afterward.
 async fn publish_and_exit(node: SocketAddr, topic: String, payload: String) -> Result<()> {
-    let (host, port) = (node.ip().to_string(), node.port().to_string());
+    let host = node.ip().to_string();
+    let port = node.port().to_string();
     let mut command = Command::new("mosquitto_pub");
     command.args(["-h", &host, "-p", &port, "-r", "-t", &topic, "-m", &payload]).kill_on_drop(true);
     let status = command.status().await.context("failed to start mosquitto_pub: run ./tests/prepare")?;

@@ -51,7 +51,8 @@ struct Prometheus {
 impl Prometheus {
     /// Starts the server with the shipped rules, less their waiting times, which the unit tests of the rules cover.
     fn start(cluster: &Cluster, rules: &str) -> Result<Self> {
-        let (dir, ports) = (TempDir::with_prefix("zwerm-prometheus-")?, PortBlock::reserve()?);
+        let dir = TempDir::with_prefix("zwerm-prometheus-")?;
+        let ports = PortBlock::reserve()?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.port(0)));
         let immediate: Vec<&str> =
             rules.lines().filter(|line| !line.trim_start().starts_with("for:")).collect();
@@ -129,7 +130,8 @@ async fn every_alerting_rule_passes_its_unit_test() -> Result<()> {
     let rules = fs::read_to_string(deployed("prometheus/alerts.yml"))?;
     let tests = fs::read_to_string(deployed("prometheus/alerts.test.yml"))?;
     for name in rules.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")) {
-        let (quiet, firing) = (format!("{{alertname: {name}, "), format!("- alertname: {name}\n"));
+        let quiet = format!("{{alertname: {name}, ");
+        let firing = format!("- alertname: {name}\n");
         ensure!(tests.contains(&quiet) && tests.contains(&firing), "{name} needs a quiet and a firing case");
     }
     Ok(())

@@ -132,7 +132,8 @@ impl Recovered {
     /// Runs the command, and checks that it changes no byte of its input and leaves nothing but the backup.
     async fn from(directories: &[PathBuf]) -> Result<Self> {
         let inputs = || directories.iter().map(|directory| contents(directory)).collect::<Result<Vec<_>>>();
-        let (before, directory) = (inputs()?, tempfile::tempdir()?);
+        let before = inputs()?;
+        let directory = tempfile::tempdir()?;
         let output = run(directories, &directory.path().join("backup"), &["--json"]).await?;
         ensure!(output.status.success(), "{output:?}");
         ensure!(inputs()? == before, "the input was changed");
@@ -154,7 +155,8 @@ impl Recovered {
     /// Restores the backup, and checks the user, the retained message, and that the queue has exactly these messages.
     async fn assert_restores(&self, numbers: impl IntoIterator<Item = usize>) -> Result<()> {
         let mut cluster = Cluster::configure(1, &[])?;
-        let (backup, data_dir) = (self.directory.path().join("backup"), cluster.node(1).data_dir());
+        let backup = self.directory.path().join("backup");
+        let data_dir = cluster.node(1).data_dir();
         cli_output(&["restore", &backup.to_string_lossy(), "--data-dir", &data_dir.to_string_lossy()])
             .await?;
         cluster.run().await?;
@@ -194,7 +196,8 @@ async fn the_most_advanced_copy_wins_and_another_copy_repairs_it() -> Result<()>
     cluster.node_mut(3).terminate(2 * DEADLINE).await?;
     publish(&cluster, MESSAGES..MESSAGES + 20).await?;
     let directories = kill(&mut cluster).await?;
-    let (advanced, stale) = (&directories[0], &directories[2]);
+    let advanced = &directories[0];
+    let stale = &directories[2];
     flip_message(&advanced.join("db/queues"), OLD)?;
     for order in [[stale.clone(), advanced.clone()], [advanced.clone(), stale.clone()]] {
         let recovered = Recovered::from(&order).await?;
@@ -312,7 +315,8 @@ async fn shards_without_a_copy_are_reported() -> Result<()> {
 
 #[tokio::test]
 async fn unsafe_arguments_are_refused() -> Result<()> {
-    let (mut one, mut other) = (Cluster::start(1).await?, Cluster::start(1).await?);
+    let mut one = Cluster::start(1).await?;
+    let mut other = Cluster::start(1).await?;
     let scratch = tempfile::tempdir()?;
     let out = scratch.path().join("backup");
     assert_refused(&[one.node(1).data_dir()], &out, "in use by a running node").await?;

@@ -13,7 +13,8 @@ async fn quorum_health(cluster: &Cluster, number: usize) -> Option<(u64, u64)> {
 /// Returns the number of shards in which the node is a voter.
 async fn replica_count(cluster: &Cluster, number: usize) -> Option<usize> {
     let status = cluster.node(number).status().await.ok()?;
-    let (own, groups) = (&status["node"]["id"], status["groups"].as_array()?);
+    let own = &status["node"]["id"];
+    let groups = status["groups"].as_array()?;
     let is_voter = |group: &&serde_json::Value| {
         group["group"] != "control" && group["voters"].as_array().is_some_and(|voters| voters.contains(own))
     };

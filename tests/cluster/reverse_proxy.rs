@@ -40,7 +40,8 @@ impl Upstream {
 
     /// Sends a GET, or a POST if there is a body, and returns the status and body of the response.
     async fn request(&mut self, target: &str, headers: &str, body: &str) -> Result<(u16, String)> {
-        let (method, length) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
+        let method = if body.is_empty() { "GET" } else { "POST" };
+        let length = body.len();
         let request = format!(
             "{method} {target} HTTP/1.1\r\nHost: zwerm\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
         );

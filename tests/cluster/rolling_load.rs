@@ -58,7 +58,8 @@ impl Shared {
 /// Publishes numbered messages until the workload stops, retrying each until it is acknowledged. Returns their
 /// payloads.
 async fn publisher(shared: Shared, number: usize) -> Result<BTreeSet<String>> {
-    let (id, topic) = (format!("rolling-publisher-{number}"), format!("rolling/{number}"));
+    let id = format!("rolling-publisher-{number}");
+    let topic = format!("rolling/{number}");
     let mut client = shared.connect(&id, number, false).await?;
     let mut acknowledged = BTreeSet::new();
     let mut ticker = interval(PUBLISH_INTERVAL);
@@ -89,8 +90,10 @@ async fn subscriber(
     let mut client = shared.connect(&id, number, true).await?;
     client.subscribe("rolling/+", QoS::One).await?;
     ready.wait().await;
-    let (mut received, mut fences) = (BTreeSet::new(), BTreeSet::new());
-    let (mut longest, mut last) = (Duration::ZERO, None);
+    let mut received = BTreeSet::new();
+    let mut fences = BTreeSet::new();
+    let mut longest = Duration::ZERO;
+    let mut last = None;
     while fences.len() < PUBLISHERS {
         let Ok(message) = client.next().await else {
             client = shared.connect(&id, number, true).await?;
@@ -122,7 +125,8 @@ impl Load {
     pub(crate) async fn start(nodes: Vec<SocketAddr>) -> Self {
         let shared = Shared { nodes, is_done: Arc::default(), acknowledged: Arc::default() };
         let ready = Arc::new(tokio::sync::Barrier::new(SUBSCRIBERS + 1));
-        let (mut publishers, mut subscribers) = (JoinSet::new(), JoinSet::new());
+        let mut publishers = JoinSet::new();
+        let mut subscribers = JoinSet::new();
         for number in 0..SUBSCRIBERS {
             subscribers.spawn(subscriber(shared.clone(), number, Arc::clone(&ready)));
         }

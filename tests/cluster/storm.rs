@@ -54,7 +54,8 @@ async fn a_connection_storm_admits_every_client_and_spares_existing_ones() -> Re
     let cluster =
         Cluster::start_with(3, &[&settings[..], &["limits.max_waiting=64", "limits.busy_jitter=1"]].concat())
             .await?;
-    let (address, pid) = (cluster.mqtt(1), cluster.node(1).pid().context("the node is not running")?);
+    let address = cluster.mqtt(1);
+    let pid = cluster.node(1).pid().context("the node is not running")?;
     let is_done = Arc::new(AtomicBool::new(false));
     let baseline = Instant::now() + BASELINE;
     let pairs = std::thread::spawn({
@@ -78,7 +79,8 @@ async fn a_connection_storm_admits_every_client_and_spares_existing_ones() -> Re
         let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("zwerm_{name} ")));
         Ok(line.with_context(|| format!("no zwerm_{name}"))?.parse()?)
     };
-    let (paced, busy) = (counter("accepts_paced_total")?, counter("connects_busy_total")?);
+    let paced = counter("accepts_paced_total")?;
+    let busy = counter("connects_busy_total")?;
     let abandoned = counter("connects_given_up_total")?;
     println!(
         "storm of {number}: all connected after {:.2} s, {failed_attempts} failed attempts ({busy} rejected as busy, \
@@ -135,7 +137,8 @@ async fn storm(address: SocketAddr, number: usize) -> Result<Storm> {
         (0..number).map(|client| connect_with_retry(address, client, Arc::clone(&dial_slots))).collect();
     let time_limit = STORM_TIMEOUT.0 * u32::try_from(number)? + STORM_TIMEOUT.1;
     let mut connected = Vec::new();
-    let (mut failed_attempts, mut taken_over) = (0, 0);
+    let mut failed_attempts = 0;
+    let mut taken_over = 0;
     while let Some(client) = timeout(time_limit, connecting.join_next())
         .await
         .context("timed out waiting for all clients to connect")?
@@ -166,7 +169,8 @@ fn measure_pairs(
     runtime.block_on(async {
         let mut pairs: JoinSet<_> =
             (0..PAIRS).map(|pair| measure_pair(address, pair, baseline, Arc::clone(is_done))).collect();
-        let (mut before, mut during) = (Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut during = Vec::new();
         while let Some(pair) = pairs.join_next().await {
             let (baseline, in_storm) = pair??;
             before.extend(baseline);
@@ -188,7 +192,8 @@ async fn measure_pair(
         Client::connect(Options::new(address, &format!("receiver-{pair}"), Version::V5)).await?;
     receiver.subscribe(&topic, QoS::One).await?;
     let mut sender = Client::connect(Options::new(address, &format!("sender-{pair}"), Version::V311)).await?;
-    let (mut before, mut during) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut during = Vec::new();
     let mut ticker = interval(PUBLISH_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for number in 0_u64.. {

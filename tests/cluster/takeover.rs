@@ -25,7 +25,8 @@ async fn clients_of_a_killed_node_resume_on_other_nodes_without_loss() -> Result
     let mut waits = Vec::new();
     let mut clients = Vec::new();
     for number in 0..CLIENTS {
-        let (id, topic) = (format!("moving-{number}"), format!("moving/{number}"));
+        let id = format!("moving-{number}");
+        let topic = format!("moving/{number}");
         let mut client = connect(cluster.mqtt(1), &id, number).await?;
         client.subscribe(&topic, QoS::One).await?;
         clients.push(Subscriber { number, client, next: 0 });

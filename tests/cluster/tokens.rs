@@ -29,11 +29,13 @@ fn respond(jwk: &Value, request: &Request) -> Result<Value> {
 pub(crate) async fn publish(
     cluster: &Cluster,
     node: usize,
-    (name, password): (&str, &str),
+    name: &str,
+    password: &str,
     topic: &str,
 ) -> Result<Output> {
     let address = cluster.mqtt(node);
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     let mut command = Command::new(zwerm_binary()?);
     command.args([
         "pub", "-h", &host, "-p", &port, "-u", name, "-P", password, "-q", "1", "-t", topic, "-m", "x",
@@ -46,8 +48,8 @@ async fn jwt_and_http_authentication_work_on_all_nodes() -> Result<()> {
     let key = Key::ed25519("1")?;
     let jwk = key.jwk.clone();
     let provider = Server::start(None, move |request| respond(&jwk, request)).await?;
-    let (keys, url) =
-        (format!("auth.jwt.keys={}/certs", provider.url), format!("auth.http.url={}/ask", provider.url));
+    let keys = format!("auth.jwt.keys={}/certs", provider.url);
+    let url = format!("auth.http.url={}/ask", provider.url);
     let settings = [&keys, "auth.jwt.audience=mqtt", "auth.jwt.roles=roles", &url];
     let cluster = Cluster::start_with(3, &settings).await?;
     ctl_json(&cluster, 1, &["role", "allow", "plant", "publish", "hall"]).await?;

@@ -120,7 +120,8 @@ async fn x509_v1_certificates_and_p521_keys_are_accepted() -> Result<()> {
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
     let cluster = Cluster::start_with(1, &settings).await?;
     for client in ["client-1", "client-3"] {
-        let (cert, key) = (file(&format!("{client}.crt")), file(&format!("{client}.key")));
+        let cert = file(&format!("{client}.crt"));
+        let key = file(&format!("{client}.key"));
         for tls in ["tlsv1.2", "tlsv1.3"] {
             let flags = ["--cafile", &ca, "--cert", &cert, "--key", &key, "--tls-version", tls];
             let topic = format!("{client}/{tls}");
@@ -143,7 +144,7 @@ async fn request_response(
     let options = Options::new(cluster.mqtt(2), &topic.replace('/', "-"), Version::V5);
     let mut responder = Client::connect(options).await?;
     responder.subscribe(topic, QoS::One).await?;
-    let request = mosquitto_rr(address, "5", (topic, &response_topic), "6 times 7", flags);
+    let request = mosquitto_rr(address, "5", topic, &response_topic, "6 times 7", flags);
     let respond = async {
         ensure!(responder.next().await?.text() == "6 times 7");
         responder.publish(&response_topic, b"42", QoS::One, false).await
@@ -195,7 +196,8 @@ async fn rumqttc_passes_over_tls_with_a_certificate() -> Result<()> {
 
 /// Checks that a client that reconnects to the same node resumes its TLS session.
 async fn check_tls_resumption(cluster: &Cluster, certificates: &Certificates) -> Result<()> {
-    let (tls, node) = (certificates.rustls()?, cluster.node(2));
+    let tls = certificates.rustls()?;
+    let node = cluster.node(2);
     for _ in 0..2 {
         let options = Options::new(node.address(Transport::Tls), "returns", Version::V5);
         Client::connect(options.over_tls(Arc::clone(&tls))).await?.close().await?;
@@ -263,14 +265,9 @@ async fn paho_in_c_passes_over_every_transport() -> Result<()> {
                 let is_secure = matches!(scheme, "ssl" | "wss");
                 let secure: &[&str] = if is_secure { &["--cafile", &ca] } else { &[] };
                 let flags = [&["-V", version], secure].concat();
-                exchange_message(
-                    &topic,
-                    (subscribing, &url(scheme, 3)),
-                    (publishing, &url(scheme, 1)),
-                    &flags,
-                )
-                .await
-                .with_context(|| topic.clone())?;
+                exchange_message(&topic, subscribing, &url(scheme, 3), publishing, &url(scheme, 1), &flags)
+                    .await
+                    .with_context(|| topic.clone())?;
             }
         }
     }
@@ -280,8 +277,10 @@ async fn paho_in_c_passes_over_every_transport() -> Result<()> {
 /// Sends one message between two Paho programs. It is retained, so the test need not know when the subscriber is ready.
 async fn exchange_message(
     topic: &str,
-    (subscribing, subscriber_url): (&str, &str),
-    (publishing, publisher_url): (&str, &str),
+    subscribing: &str,
+    subscriber_url: &str,
+    publishing: &str,
+    publisher_url: &str,
     flags: &[&str],
 ) -> Result<()> {
     let text = format!("hello {topic}");
@@ -318,7 +317,8 @@ async fn a_unix_socket_serves_local_clients() -> Result<()> {
 #[tokio::test]
 async fn zwerm_pub_and_sub_accept_the_flags_of_mosquittos_clients() -> Result<()> {
     let (cluster, certificates) = Cluster::start_with_transports(1, &[]).await?;
-    let ((cert, key), ca) = (certificates.client(), certificates.ca());
+    let (cert, key) = certificates.client();
+    let ca = certificates.ca();
     let tls = ["--cafile".into(), ca, "--cert".into(), cert, "--key".into(), key];
     let zwerm = zwerm_binary()?.display().to_string();
     let publishers = [vec!["mosquitto_pub"], vec![&zwerm, "pub"]];

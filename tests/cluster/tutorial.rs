@@ -35,13 +35,15 @@ async fn the_tutorial_leads_from_one_node_to_a_secured_cluster() -> Result<()> {
         println!("SKIPPED: this machine does not allow a network namespace");
         return Ok(());
     }
-    let (directory, binary) = (tempfile::tempdir()?, zwerm_binary()?);
+    let directory = tempfile::tempdir()?;
+    let binary = zwerm_binary()?;
     let installed = binary.parent().context("the binary has no directory")?.to_owned();
     let path = env::join_paths([installed].into_iter().chain(env::split_paths(&env::var("PATH")?)))?;
     let mut command = isolated(&script());
     command.current_dir(directory.path()).env("PATH", path).env("no_proxy", "*");
     let output = tokio::time::timeout(10 * DEADLINE, command.output()).await??;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{stdout}\n{stderr}");
     let received: Vec<&str> =
         stdout.lines().filter(|line| ["on", "off", "not lost"].contains(line)).collect();

@@ -124,7 +124,8 @@ impl Drop for LocalCluster {
 /// Sends a message from node 3 to a subscriber on node 2, with `zwerm pub` and `zwerm sub`.
 async fn check_cross_node_delivery(flags: &LocalCluster, text: &str) -> Result<()> {
     // Each call uses its own topic, because an earlier retained message would make the subscriber exit.
-    let (topic, filter) = (format!("sensors/{text}/temp"), format!("sensors/{text}/#"));
+    let topic = format!("sensors/{text}/temp");
+    let filter = format!("sensors/{text}/#");
     let sub = flags.client("sub", 2, &["-t", &filter, "-v", "-q", "1", "-C", "1"]);
     let mut subscriber = Process::start(&sub)?;
     // The message is retained, so the test need not wait for the subscription.
@@ -170,7 +171,8 @@ async fn up_starts_three_nodes_and_a_killed_one_rejoins() -> Result<()> {
 
 /// Checks that the link to the dashboard logs in once, and only once.
 async fn check_login_link(flags: &LocalCluster, up: &mut Process) -> Result<()> {
-    let (line, http) = (up.line_with("dashboard").await?, flags.http(1));
+    let line = up.line_with("dashboard").await?;
+    let http = flags.http(1);
     let code = line.strip_prefix(&format!("dashboard: http://{http}/#code=")).context(line.clone())?;
     let terms = up.line_with("logs you in once").await?;
     ensure!(terms.contains(&format!("`zwerm ctl login --http http://{http}` prints a new one")), "{terms}");
@@ -186,7 +188,8 @@ async fn up_follows_the_certificate_and_token_of_the_http_port() -> Result<()> {
     let flags = LocalCluster { ports: PortBlock::reserve()?, dir: TempDir::with_prefix("zwerm-up-")? };
     let secrets = TempDir::new()?;
     let (cert, key) = Certificates::generate_for(secrets.path(), &["mqtt.example.org"])?.server();
-    let (token, ws_port) = (secrets.path().join("token"), flags.ports.port(15).to_string());
+    let token = secrets.path().join("token");
+    let ws_port = flags.ports.port(15).to_string();
     fs::write(&token, "sixteen-or-more-letters\n")?;
     let mut command = zwerm(&flags.up())?;
     command.args(["--nodes", "1", "--ws-port", &ws_port]);

@@ -77,7 +77,8 @@ async fn a_rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level
         if number < 3 {
             levels(&cluster, number, 1, &NAMES[number..]).await?;
             let error = ctl_fails(&cluster, 3, &["cluster", "replicas", "1"]).await?;
-            let (blockers, verb) = (NAMES[number..].join(", "), if number == 2 { "does" } else { "do" });
+            let blockers = NAMES[number..].join(", ");
+            let verb = if number == 2 { "does" } else { "do" };
             ensure!(error.contains(&format!("{blockers} {verb} not support it")), "{error}");
         }
     }
@@ -143,7 +144,8 @@ async fn bytes_per_route(cluster: &Cluster, node: usize) -> Result<f64> {
 /// none of them may miss a message. The last node's return converts the routes.
 async fn upgrade_and_convert_routes(cluster: &mut Cluster) -> Result<()> {
     let nodes: Vec<_> = (1..=CONVERTED_NODES).map(|node| cluster.mqtt(node)).collect();
-    let (load, mut devices) = (Load::start(nodes.clone()).await, Devices::new(nodes));
+    let load = Load::start(nodes.clone()).await;
+    let mut devices = Devices::new(nodes);
     devices.join();
     let mut with_text = 0.0;
     for number in 1..=CONVERTED_NODES {

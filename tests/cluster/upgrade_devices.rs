@@ -116,7 +116,8 @@ impl Device {
         let connect = async || Client::connect_to_any(&self.nodes, first_node, options.clone()).await;
         let mut client = connect().await?;
         for (number, (_, topic)) in (1..).zip(FILTERS.iter().cycle()) {
-            let (topic, is_last) = (topic.replace("{}", &self.id), self.is_done.load(Ordering::SeqCst));
+            let topic = topic.replace("{}", &self.id);
+            let is_last = self.is_done.load(Ordering::SeqCst);
             self.issued.store(number, Ordering::SeqCst);
             self.last.store(if is_last { number } else { 0 }, Ordering::SeqCst);
             while client.publish(&topic, number.to_string().as_bytes(), QoS::One, false).await.is_err() {

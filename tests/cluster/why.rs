@@ -67,7 +67,9 @@ impl Scene {
     /// Waits until the API names `cause` with `words` in its answer, and checks that the command prints them too.
     /// `question` is the client, the topic and optionally the publisher. An empty cause stands for none.
     async fn expect(&self, question: &[&str], cause: &str, words: &str) -> Result<Value> {
-        let (client, topic, publisher) = (question[0], question[1], question.get(2));
+        let client = question[0];
+        let topic = question[1];
+        let publisher = question.get(2);
         let named = publisher.map(|publisher| format!("&publisher={publisher}")).unwrap_or_default();
         let path = format!("/api/v1/clients/{client}/why?topic={topic}{named}");
         let mut last = String::new();

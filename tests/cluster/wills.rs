@@ -46,7 +46,8 @@ async fn the_wills_of_a_killed_nodes_clients_are_published_once_each() -> Result
         let mut doomed = Vec::new();
         for number in 0..CLIENTS_PER_NODE {
             let topic = format!("nodes/{victim}/{number}");
-            let (id, version) = (format!("doomed-{victim}-{number}"), VERSIONS[number % 2]);
+            let id = format!("doomed-{victim}-{number}");
+            let version = VERSIONS[number % 2];
             let options =
                 Options::new(cluster.mqtt(victim), &id, version).with_will(will(&topic, number % 4 == 0));
             doomed.push(Client::connect(options).await?);

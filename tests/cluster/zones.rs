@@ -60,7 +60,7 @@ async fn wait_until_spread(cluster: &Cluster) -> Result<()> {
 }
 
 /// Checks the retained messages of the previous round through one node, and replaces them through another.
-async fn use_every_shard(cluster: &Cluster, (reader, writer): (usize, usize), round: usize) -> Result<()> {
+async fn use_every_shard(cluster: &Cluster, reader: usize, writer: usize, round: usize) -> Result<()> {
     let connect = async |node| Client::connect(Options::new(cluster.mqtt(node), "client", Version::V5)).await;
     if round > 0 {
         let mut client = connect(reader).await?;
@@ -87,7 +87,7 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
     cluster.run().await?;
     let two_zones = report(&cluster, 1).await?;
     ensure!(has_zone_alarm(&two_zones), "two zones cannot both be dispensable: {}", two_zones["zones"]);
-    use_every_shard(&cluster, (1, 2), 0).await?;
+    use_every_shard(&cluster, 1, 2, 0).await?;
 
     for number in [5, 6] {
         cluster.node_mut(number).terminate(4 * DEADLINE).await?;
@@ -103,7 +103,8 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
     ensure!(shards.all(|shard| shard["retained"] != 0), "a shard is unused: {}", spread["groups"]);
     let leader = list(&spread["nodes"]).position(|node| node["member"]["role"] == "leader");
     let first = leader.context("the control group has no leader")? / 2 * 2 + 1;
-    let (lost, survivors) = ([first, first + 1], ((first + 1) % 6 + 1, (first + 3) % 6 + 1));
+    let lost = [first, first + 1];
+    let survivors = ((first + 1) % 6 + 1, (first + 3) % 6 + 1);
     for number in lost {
         cluster.node_mut(number).kill().await?;
     }
@@ -122,6 +123,6 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
     }
     cluster.all_ready().await?;
     wait_until_spread(&cluster).await?;
-    use_every_shard(&cluster, (first, first + 1), 2).await?;
+    use_every_shard(&cluster, first, first + 1, 2).await?;
     cluster.finish().await
 }

@@ -159,7 +159,9 @@ pub(crate) async fn run(
             });
         }
     }
-    let (mut passed, mut failed, mut slowest) = (0, 0, (Duration::ZERO, ""));
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut slowest = (Duration::ZERO, "");
     while let Some(finished) = running.join_next().await {
         let (name, version, statements, outcome, transcript, took) = finished?;
         slowest = slowest.max((took, name));

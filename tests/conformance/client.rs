@@ -61,7 +61,9 @@ impl Client {
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true)?;
         transcript.record(format!("{name} opens a connection to {address}"));
-        let (buffer, messages, connack) = (Vec::new(), VecDeque::new(), ConnAck::default());
+        let buffer = Vec::new();
+        let messages = VecDeque::new();
+        let connack = ConnAck::default();
         Ok(Self { name, version, stream, buffer, messages, connack, last_id: 0, transcript })
     }
 

@@ -51,7 +51,8 @@ pub(crate) const CASES: &[Case] = &[
 
 /// A round trip between two clients that use nothing optional.
 async fn plain_tcp_without_extensions_works(env: Env) -> Result<()> {
-    let (mut one, mut other) = (env.client("a").await?, env.client("b").await?);
+    let mut one = env.client("a").await?;
+    let mut other = env.client("b").await?;
     let topic = env.topic("plain");
     one.subscribe(&[(&topic, 0)]).await?;
     other.publish(Publish::new(&topic, "there"), 0).await?;
@@ -158,7 +159,8 @@ async fn flags_and_payload_of_connect_agree(env: Env) -> Result<()> {
 
 async fn properties_of_connect_are_checked(env: Env) -> Result<()> {
     let hello = || env.clean("x");
-    let (malformed, protocol_error) = (reason::MALFORMED, reason::PROTOCOL_ERROR);
+    let malformed = reason::MALFORMED;
+    let protocol_error = reason::PROTOCOL_ERROR;
     let bad = [
         (malformed, hello().with(two(id::ALIAS, 1))),
         (malformed, hello().with(byte(0x7f, 1))),
@@ -215,7 +217,8 @@ async fn alphanumeric_client_ids_are_accepted(env: Env) -> Result<()> {
 
 async fn server_assigns_an_id_to_an_empty_client_id(env: Env) -> Result<()> {
     let empty = Connect::new(env.version, "");
-    let (mut one, mut other) = (env.connect(&empty).await?, env.connect(&empty).await?);
+    let mut one = env.connect(&empty).await?;
+    let mut other = env.connect(&empty).await?;
     let topic = env.topic("t");
     one.subscribe(&[(&topic, 0)]).await?;
     other.publish(Publish::new(&topic, "both live"), 0).await?;

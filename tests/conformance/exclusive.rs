@@ -25,8 +25,8 @@ impl Client {
     }
 
     async fn expect_filter_taken(&mut self, filter: &str, env: &Env) -> Result<()> {
-        let (code, expected) =
-            (self.try_acquire(filter).await?, if env.is_v5() { reason::QUOTA } else { 0x80 });
+        let code = self.try_acquire(filter).await?;
+        let expected = if env.is_v5() { reason::QUOTA } else { 0x80 };
         ensure!(code == expected, "{filter}: code {code:#04x}");
         Ok(())
     }
@@ -42,8 +42,10 @@ impl Client {
 }
 
 async fn a_filter_has_one_client_at_a_time(env: Env) -> Result<()> {
-    let (topic, filter) = (env.topic("t/1"), format!("$exclusive/{}", env.topic("t/+")));
-    let (mut one, mut two) = (env.client("one").await?, env.client("two").await?);
+    let topic = env.topic("t/1");
+    let filter = format!("$exclusive/{}", env.topic("t/+"));
+    let mut one = env.client("one").await?;
+    let mut two = env.client("two").await?;
     let mut publisher = env.client("p").await?;
     ensure!(one.try_acquire(&filter).await? == 1);
     two.expect_filter_taken(&filter, &env).await?;
@@ -63,7 +65,8 @@ async fn a_filter_has_one_client_at_a_time(env: Env) -> Result<()> {
 }
 
 async fn offline_session_keeps_its_filter(env: Env) -> Result<()> {
-    let (topic, filter) = (env.topic("t"), format!("$exclusive/{}", env.topic("t")));
+    let topic = env.topic("t");
+    let filter = format!("$exclusive/{}", env.topic("t"));
     let mut holder = env.connect(&env.durable("holder")).await?;
     ensure!(holder.try_acquire(&filter).await? == 1);
     holder.disconnect().await?;

@@ -279,7 +279,8 @@ async fn a_packet_may_come_byte_by_byte(env: Env) -> Result<()> {
 /// Remaining lengths of one, two and three bytes, in both directions.
 async fn lengths_at_varint_boundaries_round_trip(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 1)]).await?;
     let around = field(&topic).len() + usize::from(env.is_v5());
     for remaining in [126, 127, 128, 129, 16_382, 16_383, 16_384, 16_385, 70_000] {

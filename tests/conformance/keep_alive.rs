@@ -49,7 +49,9 @@ async fn a_client_that_pings_stays(env: Env) -> Result<()> {
 /// Pings for `time`, and returns the outcome and the longest gap between pings.
 async fn pings(env: &Env, keep_alive: u16, time: Duration) -> Result<(Result<()>, Duration)> {
     let mut client = env.connect(&env.clean("a").keep_alive(keep_alive)).await?;
-    let (since, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+    let since = Instant::now();
+    let mut last = Instant::now();
+    let mut longest = Duration::ZERO;
     while since.elapsed() < time {
         // This test is about elapsed time, so it has to sleep.
         sleep(Duration::from_millis(100)).await;

@@ -121,7 +121,8 @@ async fn statements_hold_with_merged_copies() -> Result<()> {
 /// Starts only one of three nodes. It listens for clients while it waits to bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statements_hold_without_a_cluster() -> Result<()> {
-    let (ports, dir) = (PortBlock::reserve()?, TempDir::with_prefix("zwerm-alone-")?);
+    let ports = PortBlock::reserve()?;
+    let dir = TempDir::with_prefix("zwerm-alone-")?;
     let mut node = Node::configure(1, 3, dir.path(), &ports, &[])?;
     node.start()?;
     let address = node.mqtt();

@@ -42,7 +42,8 @@ async fn one_copy_carries_all_identifiers(env: Env) -> Result<()> {
 
 async fn one_copy_has_the_highest_qos(env: Env) -> Result<()> {
     let topic = env.topic("a/b");
-    let (mut client, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut client = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     client.subscribe(&[(&topic, 0), (&env.topic("a/+"), 2), (&env.topic("#"), 1)]).await?;
     for published in 0..=2 {
         publisher.publish(Publish::new(&topic, "x"), published).await?;

@@ -221,7 +221,8 @@ pub(crate) struct Will {
 
 impl Will {
     pub(crate) fn new(topic: impl AsRef<[u8]>, payload: impl AsRef<[u8]>) -> Self {
-        let (topic, payload) = (topic.as_ref().to_vec(), payload.as_ref().to_vec());
+        let topic = topic.as_ref().to_vec();
+        let payload = payload.as_ref().to_vec();
         Self { topic, payload, qos: 0, retain: false, properties: Vec::new() }
     }
 

@@ -109,7 +109,8 @@ async fn qos_0_with_dup_ends_the_connection(env: Env) -> Result<()> {
 
 async fn dup_flag_is_not_forwarded(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 2)]).await?;
     for qos in [1, 2] {
         publisher.publish(Publish::new(&topic, "x").dup(), qos).await?;
@@ -179,8 +180,11 @@ async fn delivery_uses_the_lower_qos(env: Env) -> Result<()> {
 }
 
 async fn overlapping_filters_respect_the_highest_qos(env: Env) -> Result<()> {
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
-    let (exact, one, many) = (env.topic("a/b"), env.topic("a/+"), env.topic("#"));
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
+    let exact = env.topic("a/b");
+    let one = env.topic("a/+");
+    let many = env.topic("#");
     subscriber.subscribe(&[(&exact, 0), (&one, 2), (&many, 1)]).await?;
     for published in 0..=2 {
         publisher.publish(Publish::new(&exact, "x"), published).await?;

@@ -74,7 +74,8 @@ async fn a_qos_1_message_waits_for_its_puback(env: Env) -> Result<()> {
 
 async fn after_puback_an_identifier_is_a_new_message(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 1)]).await?;
     for text in ["one", "two", "three"] {
         // DUP changes nothing: the earlier one is acknowledged
@@ -150,13 +151,15 @@ async fn negative_pubrec_ends_the_exchange(env: Env) -> Result<()> {
 /// test retries until the reason code shows that both arrived in one read.
 async fn identifier_is_reusable_after_a_negative_pubrec(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 0)]).await?;
     for id in 1..100 {
         let one = Publish::new(&topic, "one").qos(1, id).bytes(env.version);
         let two = Publish::new(&topic, "two").qos(2, id);
         publisher.send([one, two.bytes(env.version)].concat()).await?;
-        let (mut refused, mut answers) = (false, 0);
+        let mut refused = false;
+        let mut answers = 0;
         while answers < 2 {
             match publisher.next().await? {
                 crate::response::ServerPacket::Ack(ack) if ack.id == id => {

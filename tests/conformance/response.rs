@@ -177,7 +177,9 @@ impl Reader<'_> {
     }
 
     fn publish(&mut self, first: u8) -> Read<Publish> {
-        let (dup, qos, retain) = (first & 8 != 0, first >> 1 & 3, first & 1 != 0);
+        let dup = first & 8 != 0;
+        let qos = first >> 1 & 3;
+        let retain = first & 1 != 0;
         if qos == 3 {
             return Err("PUBLISH with QoS 3 (MQTT-3.3.1-4)".to_owned());
         }

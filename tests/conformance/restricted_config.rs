@@ -137,7 +137,8 @@ async fn shared_subscriptions_are_refused(env: Env) -> Result<()> {
 
 /// CONNACK cannot announce this restriction, so the request is not a protocol error.
 async fn exclusive_subscriptions_fail_without_a_disconnect(env: Env) -> Result<()> {
-    let (fine, exclusive) = (env.topic("fine"), format!("$exclusive/{}", env.topic("t")));
+    let fine = env.topic("fine");
+    let exclusive = format!("$exclusive/{}", env.topic("t"));
     let mut client = env.client("a").await?;
     let codes = client.subscribe_codes(&[], &[(&fine, 1), (&exclusive, 1), (&fine, 0)]).await?;
     let refused = if env.is_v5() { reason::TOPIC_FILTER } else { 0x80 };

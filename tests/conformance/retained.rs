@@ -81,7 +81,8 @@ async fn a_retained_message_of_qos_0_replaces_an_older_one(env: Env) -> Result<(
 
 async fn live_messages_are_not_flagged_as_retained(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 1)]).await?;
     for publish in [Publish::new(&topic, "a").retain(), Publish::new(&topic, "b")] {
         publisher.publish(publish, 1).await?;
@@ -93,7 +94,8 @@ async fn live_messages_are_not_flagged_as_retained(env: Env) -> Result<()> {
 
 async fn retain_as_published_keeps_the_flag(env: Env) -> Result<()> {
     let topic = env.topic("t");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 1 | options::AS_PUBLISHED)]).await?;
     for retain in [true, false] {
         let publish = Publish { retain, ..Publish::new(&topic, "x") };
@@ -109,7 +111,8 @@ async fn retain_as_published_keeps_the_flag(env: Env) -> Result<()> {
 
 async fn an_empty_payload_clears_and_is_not_kept(env: Env) -> Result<()> {
     let topic = env.topic("kept");
-    let (mut subscriber, mut publisher) = (env.client("s").await?, env.client("p").await?);
+    let mut subscriber = env.client("s").await?;
+    let mut publisher = env.client("p").await?;
     subscriber.subscribe(&[(&topic, 1)]).await?;
     for clear_with in 0..=2 {
         publisher.publish(Publish::new(&topic, "kept").retain(), 1).await?;
@@ -125,7 +128,8 @@ async fn an_empty_payload_clears_and_is_not_kept(env: Env) -> Result<()> {
 }
 
 async fn without_the_flag_nothing_is_kept_or_cleared(env: Env) -> Result<()> {
-    let (topic, never) = (env.topic("kept"), env.topic("never"));
+    let topic = env.topic("kept");
+    let never = env.topic("never");
     let mut publisher = env.client("p").await?;
     publisher.publish(Publish::new(&topic, "kept").retain(), 1).await?;
     publisher.publish(Publish::new(&topic, "passing"), 1).await?;
@@ -139,7 +143,8 @@ async fn without_the_flag_nothing_is_kept_or_cleared(env: Env) -> Result<()> {
 }
 
 async fn retain_handling_controls_replay(env: Env) -> Result<()> {
-    let (topic, fence) = (env.topic("kept"), env.topic("fence"));
+    let topic = env.topic("kept");
+    let fence = env.topic("fence");
     let mut publisher = env.client("p").await?;
     publisher.publish(Publish::new(&topic, "kept").retain(), 1).await?;
     for durable in [false, true] {

@@ -51,7 +51,8 @@ async fn session_present(env: &Env, connect: &Connect, expected: bool) -> Result
 }
 
 async fn durable_session_is_resumed(env: Env) -> Result<()> {
-    let (topic, other) = (env.topic("t"), env.topic("other"));
+    let topic = env.topic("t");
+    let other = env.topic("other");
     let mut publisher = env.client("p").await?;
     // Test both a graceful and an abrupt disconnect.
     for (name, graceful) in [("a", true), ("b", false)] {
@@ -277,7 +278,8 @@ async fn a_session_belongs_to_the_client_id_and_not_to_the_version(env: Env) -> 
 
 /// No local, retain as published, QoS and identifier, after a reconnect to another node.
 async fn options_and_identifiers_are_session_state(env: Env) -> Result<()> {
-    let (topic, fence) = (env.topic("t"), env.topic("fence"));
+    let topic = env.topic("t");
+    let fence = env.topic("fence");
     let mut client = env.connect(&env.durable("a")).await?;
     let options = 1 | options::NO_LOCAL | options::AS_PUBLISHED;
     client.subscribe_with(&[variable(id::SUBSCRIPTION_ID, 9)], &[(&topic, options)]).await?;

@@ -68,7 +68,8 @@ async fn one_member_of_each_group_gets_a_message(env: Env) -> Result<()> {
         publisher.publish(Publish::new(&topic, number.to_string()), 1).await?;
         plain.expect_payload(&number.to_string()).await?;
     }
-    let (mut groups, fence) = (BTreeMap::<usize, BTreeSet<String>>::new(), env.topic("fence"));
+    let mut groups = BTreeMap::<usize, BTreeSet<String>>::new();
+    let fence = env.topic("fence");
     for (number, member) in members.iter_mut().enumerate() {
         member.subscribe(&[(&fence, 1)]).await?;
         publisher.publish(Publish::new(&fence, "fence"), 1).await?;

@@ -114,8 +114,10 @@ async fn strings_with_nul_end_the_connection(env: Env) -> Result<()> {
 }
 
 async fn a_byte_order_mark_is_a_character_like_others(env: Env) -> Result<()> {
-    let (with, inside) = (format!("\u{feff}{}", env.topic("t")), env.topic("a\u{feff}b"));
-    let (without, outside) = (env.topic("t"), env.topic("ab"));
+    let with = format!("\u{feff}{}", env.topic("t"));
+    let inside = env.topic("a\u{feff}b");
+    let without = env.topic("t");
+    let outside = env.topic("ab");
     let mut marked: Client = env.client("m").await?;
     let mut plain = env.client("p").await?;
     marked.subscribe(&[(&with, 0), (&inside, 0)]).await?;

@@ -97,8 +97,9 @@ async fn leading_wildcards_do_not_match_dollar_topics(env: Env) -> Result<()> {
 async fn topics_may_have_65535_bytes(env: Env) -> Result<()> {
     let start = env.topic("long/");
     let topic = format!("{start}{}", "x".repeat(usize::from(u16::MAX) - start.len()));
-    let (mut exact, mut wild, mut publisher) =
-        (env.client("s").await?, env.client("w").await?, env.client("p").await?);
+    let mut exact = env.client("s").await?;
+    let mut wild = env.client("w").await?;
+    let mut publisher = env.client("p").await?;
     exact.subscribe(&[(&topic, 1)]).await?;
     wild.subscribe(&[(&env.topic("long/+"), 1)]).await?;
     publisher.publish(Publish::new(&topic, "arrived"), 1).await?;

@@ -52,7 +52,8 @@ async fn filters_are_compared_character_by_character(env: Env) -> Result<()> {
 }
 
 async fn nothing_new_comes_after_unsubscribe(env: Env) -> Result<()> {
-    let (topic, fence) = (env.topic("t"), env.topic("fence"));
+    let topic = env.topic("t");
+    let fence = env.topic("fence");
     let mut publisher = env.client("p").await?;
     for hello in [env.clean("s"), env.durable("d")] {
         let mut client = env.connect(&hello).await?;
@@ -80,7 +81,8 @@ async fn exchanges_in_flight_complete_after_unsubscribe(env: Env) -> Result<()> 
         client.subscribe(&[(&topic, 2)]).await?;
         publisher.publish(Publish::new(&topic, "one"), 1).await?;
         publisher.publish(Publish::new(&topic, "two"), 2).await?;
-        let (one, two) = (client.message().await?, client.message().await?);
+        let one = client.message().await?;
+        let two = client.message().await?;
         client.unsubscribe(&[&topic]).await?;
         client.send(ack(first::PUBACK, one.id)).await?;
         client.send(ack(first::PUBREC, two.id)).await?;

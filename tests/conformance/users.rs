@@ -99,7 +99,9 @@ impl ScramClient {
             let found = server_first.split(',').find_map(|part| part.strip_prefix(key));
             found.with_context(|| format!("no {key} in {server_first:?}"))
         };
-        let (nonce, salt, rounds) = (part("r=")?, BASE64.decode(part("s=")?)?, part("i=")?.parse()?);
+        let nonce = part("r=")?;
+        let salt = BASE64.decode(part("s=")?)?;
+        let rounds = part("i=")?.parse()?;
         let ours = self.bare.split_once("r=").map(|(_, nonce)| nonce).unwrap_or_default();
         ensure!(
             nonce.len() > ours.len() && nonce.starts_with(ours),

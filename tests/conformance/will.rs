@@ -98,7 +98,8 @@ async fn a_will_is_published_once(env: Env) -> Result<()> {
 }
 
 async fn will_is_retained_only_with_the_retain_flag(env: Env) -> Result<()> {
-    let (plain, retained) = (env.topic("plain"), env.topic("kept"));
+    let plain = env.topic("plain");
+    let retained = env.topic("kept");
     let mut witness = witness(&env, &env.topic("#")).await?;
     drop(env.connect(&env.clean("a").will(Will::new(&plain, "plain"))).await?);
     ensure!(!witness.expect_payload("plain").await?.retain, "a non-retained will has the retain flag");

@@ -193,8 +193,11 @@ async fn secured_mosquitto(certificates: &Certificates, password: &str) -> Resul
                 .status()?
                 .success()
         );
-        let ((cert, key), ca) = (certificates.server(), certificates.ca());
-        let (ca, cert, key) = (ca.display(), cert.display(), key.display());
+        let (cert, key) = certificates.server();
+        let ca = certificates.ca();
+        let ca = ca.display();
+        let cert = cert.display();
+        let key = key.display();
         let listener = format!(
             "password_file users\nlistener {tls_port} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\n\
              require_certificate true"
@@ -207,8 +210,10 @@ async fn secured_mosquitto(certificates: &Certificates, password: &str) -> Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imported_bridge_exchanges_messages_with_mosquitto() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (old, new) = (directory.path().join("mosquitto.conf"), directory.path().join("new"));
-    let (certificates, password) = (Certificates::generate(directory.path())?, format!("{PASSWORD} #1"));
+    let old = directory.path().join("mosquitto.conf");
+    let new = directory.path().join("new");
+    let certificates = Certificates::generate(directory.path())?;
+    let password = format!("{PASSWORD} #1");
     let (remote, tls_port) = secured_mosquitto(&certificates, &password).await?;
     let bridge = format!(
         "connection head.office\naddress 127.0.0.1:{tls_port}\nbridge_protocol_version mqttv311\nclientid site-4\n\

@@ -52,11 +52,13 @@ impl HttpServer {
             // A sender that is killed leaves an incomplete request, which must not be recorded.
             let body =
                 to_bytes(body, usize::MAX).await.map_err(|_| axum::http::StatusCode::REQUEST_TIMEOUT)?;
-            let (method, target) = (head.method.to_string(), head.uri.to_string());
+            let method = head.method.to_string();
+            let target = head.uri.to_string();
             Ok::<_, axum::http::StatusCode>(respond(Request { method, target, headers: head.headers, body }))
         });
         let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        let (port, stop) = (tcp.local_addr()?.port(), CancellationToken::new());
+        let port = tcp.local_addr()?.port();
+        let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
         tokio::spawn(async move {
             match tls.map(TlsAcceptor::from) {

@@ -91,7 +91,8 @@ async fn kill_the_leader_in_mid_stream(kafka: &Kafka, cluster: &ConnectorCluster
 
 fn check_numbered(records: &[Record]) -> Result<()> {
     let mut sequences = BTreeMap::<&str, Sequence>::new();
-    let (mut ids, mut leaderships) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut leaderships = BTreeSet::new();
     for record in records.iter().filter(|record| record.topic == "numbered") {
         sequences.entry(&record.key).or_default().record(number_of(record.value.as_bytes())?)?;
         ensure!(record.leader == 1, "{record:?}");

@@ -52,7 +52,8 @@ impl Observer {
         let found: Vec<_> = events.iter().map(|event| summary(event).replace('"', "")).collect();
         ensure!(found == expected, "{id}: expected {expected:?}, got {events:#?}");
         for pair in events.windows(2) {
-            let (one, next) = (pair[0]["epoch"].as_u64(), pair[1]["epoch"].as_u64());
+            let one = pair[0]["epoch"].as_u64();
+            let next = pair[1]["epoch"].as_u64();
             ensure!(
                 if pair[0]["event"] == "connected" { one == next } else { one < next },
                 "{id}: {pair:#?}"
@@ -84,7 +85,8 @@ async fn zwerm(arguments: &[&str]) -> Result<()> {
 async fn events_are_complete_and_in_order() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let url = format!("http://{}", cluster.node(1).http());
-    let (_early, _old) = (connect(&cluster, 3, "early").await?, connect(&cluster, 2, "old").await?);
+    let _early = connect(&cluster, 3, "early").await?;
+    let _old = connect(&cluster, 2, "old").await?;
     let mut observer = Observer::connect(cluster.mqtt(1)).await?;
     observer.client.subscribe("$events/+/#", QoS::One).await?;
     let _silent = connect_silently(cluster.mqtt(2)).await?;

@@ -225,7 +225,8 @@ async fn secrets_are_sent_and_never_shown(cluster: &ConnectorCluster) -> Result<
 
 async fn templates_pass_through_a_proxy_in_order(cluster: &ConnectorCluster) -> Result<()> {
     // Nothing listens at the origin, so a request that avoids the proxy fails.
-    let (proxy, unused) = (Receiver::start(None).await?, reserve_port()?);
+    let proxy = Receiver::start(None).await?;
+    let unused = reserve_port()?;
     let origin = format!("http://localhost:{unused}");
     let settings = format!("url = '{origin}/in/{{topic[2]}}'\nproxy = 'http://127.0.0.1:{}'", proxy.port());
     define(cluster, "routed", &format!("{settings}\nlinger_ms = 1000")).await?;

@@ -46,7 +46,8 @@ async fn check(part: &str, tools: &[&str]) -> Result<()> {
     for (from, to) in [(cert, "tls.crt"), (key, "tls.key"), (certificates.ca(), "ca.crt")] {
         fs::copy(from, files.path().join(to))?;
     }
-    let (zwerm, files_dir) = (zwerm_binary()?.display().to_string(), files.path().display().to_string());
+    let zwerm = zwerm_binary()?.display().to_string();
+    let files_dir = files.path().display().to_string();
     let arguments = [part, "--zwerm", &zwerm, "--files", &files_dir];
     let checks =
         Program::start(&deploy_python()?, &root.join("deploy/check.py"), &[], &arguments)?.finish().await?;

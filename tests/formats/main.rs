@@ -56,7 +56,10 @@ impl Sample {
     fn parse(text: &str) -> Self {
         let mut cells = text.split('\t');
         let mut cell = || cells.next().unwrap_or_default().to_owned();
-        let (level, what, fields, hex) = (cell(), cell(), cell(), cell());
+        let level = cell();
+        let what = cell();
+        let fields = cell();
+        let hex = cell();
         let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let bytes = (0..hex.len()).step_by(2).map(byte).collect();
         Self { level: level.parse().unwrap(), what, fields, bytes }
@@ -87,8 +90,10 @@ fn rpcs_and_enum_values(pool: &DescriptorPool) -> BTreeMap<String, String> {
     let mut plain = BTreeMap::new();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let stream = |is_stream: bool| if is_stream { "stream " } else { "" };
-        let (input, output) = (method.input(), method.output());
-        let (to, from) = (stream(method.is_client_streaming()), stream(method.is_server_streaming()));
+        let input = method.input();
+        let output = method.output();
+        let to = stream(method.is_client_streaming());
+        let from = stream(method.is_server_streaming());
         let what = format!("{to}{} -> {from}{}", input.full_name(), output.full_name());
         plain.insert(method.full_name().to_owned(), what);
     }
@@ -170,7 +175,8 @@ fn missing(pool: &DescriptorPool, lines: &[Sample]) -> Vec<Sample> {
 
 #[test]
 fn every_message_rpc_and_enum_value_has_a_golden_sample() {
-    let (pool, mut lines) = (pool(), lines());
+    let pool = pool();
+    let mut lines = lines();
     let missing = missing(&pool, &lines);
     if std::env::var_os("ZWERM_BLESS").is_some() && !missing.is_empty() {
         lines.extend(missing);
@@ -188,7 +194,8 @@ fn every_message_rpc_and_enum_value_has_a_golden_sample() {
 
 #[test]
 fn every_golden_sample_decodes_unchanged() {
-    let (pool, lines) = (pool(), lines());
+    let pool = pool();
+    let lines = lines();
     let plain = rpcs_and_enum_values(&pool);
     assert!(lines.len() > 200, "{} lines", lines.len());
     for line in &lines {

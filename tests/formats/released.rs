@@ -152,8 +152,11 @@ async fn check_surface(release: Release) -> Result<()> {
     fs::write(data.path("token"), "0123456789abcdef\n")?;
     let cluster = Cluster::start_with(3, &["mqtt.sys_interval=1"]).await?;
     let http = cluster.nodes().iter().map(http).collect::<Vec<_>>().join(",");
-    let (surface, zwerm) = (files().join(release.surface), zwerm_binary()?);
-    let (dir, surface, zwerm) = (text(data.dir.path())?, text(&surface)?, text(&zwerm)?);
+    let surface = files().join(release.surface);
+    let zwerm = zwerm_binary()?;
+    let dir = text(data.dir.path())?;
+    let surface = text(&surface)?;
+    let zwerm = text(&zwerm)?;
     check(&cluster, "surface.py", &["--http", &http, "--folder", dir, "--surface", surface, zwerm]).await?;
     cluster.finish().await
 }

@@ -72,7 +72,8 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
         let all: Vec<String> = cluster.nodes().iter().map(|node| address(node).to_string()).collect();
         all.join(",")
     };
-    let (mqtt, ws) = (list(Node::mqtt), list(|node| node.address(Transport::Ws)));
+    let mqtt = list(Node::mqtt);
+    let ws = list(|node| node.address(Transport::Ws));
     ["--endpoints".to_owned(), mqtt, "--ws".to_owned(), ws].to_vec()
 }
 

@@ -103,7 +103,10 @@ impl Options {
     /// Creates options for a clean session with a keep alive of 30 s.
     #[must_use]
     pub fn new(address: SocketAddr, id: &str, version: Version) -> Self {
-        let (will, durable, manual_acks, tls) = (None, false, false, None);
+        let will = None;
+        let durable = false;
+        let manual_acks = false;
+        let tls = None;
         Self {
             address,
             id: id.to_owned(),
@@ -517,7 +520,8 @@ fn connect_v5(options: &Options, events: mpsc::Sender<Event>) -> (Inner, JoinHan
     raw.set_receive_maximum(options.receive_maximum);
     raw.set_session_expiry_interval(options.durable.then_some(SESSION_EXPIRY));
     if let Some(will) = &options.will {
-        let (topic, qos) = (&will.topic, will.qos.v5());
+        let topic = &will.topic;
+        let qos = will.qos.v5();
         raw.set_last_will(m5::v5::LastWill::new(topic, will.payload.as_bytes(), qos, will.retain, None));
     }
     let (client, mut eventloop) = v5::AsyncClient::new(raw, REQUEST_QUEUE_CAPACITY);

@@ -68,8 +68,8 @@ pub async fn request(
     headers: &[&str],
     body: &str,
 ) -> Result<Response> {
-    let (length, headers) =
-        (body.len(), headers.iter().flat_map(|header| [*header, "\r\n"]).collect::<String>());
+    let length = body.len();
+    let headers = headers.iter().flat_map(|header| [*header, "\r\n"]).collect::<String>();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
     );

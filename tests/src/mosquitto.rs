@@ -135,7 +135,8 @@ pub async fn mosquitto_pub(
 pub async fn mosquitto_rr(
     address: SocketAddr,
     version: &str,
-    (topic, response_topic): (&str, &str),
+    topic: &str,
+    response_topic: &str,
     request: &str,
     more: &[&str],
 ) -> Result<String> {

@@ -78,7 +78,8 @@ impl Node {
             SocketAddr::from((Ipv4Addr::LOCALHOST, ports.port((node - 1) * PORTS_PER_NODE + offset)))
         };
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let (mqtt, http) = (port(number, 0), port(number, 1));
+        let mqtt = port(number, 0);
+        let http = port(number, 1);
         let first_transport_port = nodes * PORTS_PER_NODE + (number - 1) * PORTS_FOR_TRANSPORTS;
         let transports = [0, 1, 2]
             .map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.port(first_transport_port + offset))));
@@ -107,7 +108,8 @@ impl Node {
     /// # Errors
     /// Fails if the configuration cannot be written.
     pub fn enable_all_transports(&self, certificates: &Certificates) -> Result<()> {
-        let ((cert, key), ca) = (certificates.server(), certificates.ca());
+        let (cert, key) = certificates.server();
+        let ca = certificates.ca();
         let mut config = fs::read_to_string(self.config_path())?;
         for (transport, address) in Transport::ALL.into_iter().zip(self.transports) {
             let kind = transport.kind();

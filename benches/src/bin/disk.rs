@@ -36,7 +36,9 @@ fn main() -> Result<()> {
     let mut columns: Vec<_> = LOADS.into_iter().filter(is_wanted).map(|load| (load, Vec::new())).collect();
     ensure!(!columns.is_empty(), "no workload name contains {}", only.join(" or "));
     options.prepare()?;
-    let (environment, runtime, mut reports) = (BenchEnvironment::detect(), Runtime::new()?, Vec::new());
+    let environment = BenchEnvironment::detect();
+    let runtime = Runtime::new()?;
+    let mut reports = Vec::new();
     for number in 1..=if options.quick { 1 } else { rounds } {
         for (load, measured) in &mut columns {
             eprintln!("round {number}: {load}");

@@ -65,7 +65,8 @@ async fn fill(stream: &mut TcpStream, input: &mut BytesMut) -> Result<()> {
 /// Acknowledges each event with its own arguments until the connection fails.
 async fn answer(address: SocketAddr) -> Result<()> {
     let mut stream = connect(address).await?;
-    let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+    let mut input = BytesMut::new();
+    let mut output = BytesMut::new();
     let written = Connect::new("answers").write(&mut output).and_then(|_| {
         let subscribe = Subscribe { pkid: 1, ..Subscribe::new(EVENT_FILTER, QoS::AtLeastOnce) };
         subscribe.write(&mut output)
@@ -141,7 +142,9 @@ impl Client {
 
     /// Sends all events, keeping `MAX_INFLIGHT` of them in flight.
     async fn run(mut self) -> Result<()> {
-        let (mut sent, mut answered, mut output) = (0, 0, Vec::new());
+        let mut sent = 0;
+        let mut answered = 0;
+        let mut output = Vec::new();
         let next = |sent: &mut u32, output: &mut Vec<u8>| {
             *sent += 1;
             push_text_frame(output, format_args!("42{sent}[\"message-with-ack\",{{\"title\":\"milk\"}}]"))
@@ -184,7 +187,8 @@ async fn measure(arguments: Arguments) -> Result<(Duration, f64)> {
         clients.push(Client::connect(arguments.ws).await?);
     }
     sleep(Duration::from_millis(500)).await;
-    let (before, started) = (cpu_seconds(arguments.pid)?, Instant::now());
+    let before = cpu_seconds(arguments.pid)?;
+    let started = Instant::now();
     let mut tasks: JoinSet<_> = clients.into_iter().map(Client::run).collect();
     while let Some(request) = tasks.join_next().await {
         request??;

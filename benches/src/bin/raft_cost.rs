@@ -75,7 +75,8 @@ fn cpu_ms() -> Result<u64, Box<dyn Error>> {
 }
 
 async fn idle() -> Result<(), Box<dyn Error>> {
-    let (start, before) = (Instant::now(), cpu_ms()?);
+    let start = Instant::now();
+    let before = cpu_ms()?;
     tokio::time::sleep(IDLE).await;
     let share = (cpu_ms()? - before) as f64 / start.elapsed().as_millis() as f64;
     println!("idle: 3 nodes x {GROUPS} groups use {:.1} % of a core", share * 100.0);
@@ -89,7 +90,9 @@ async fn load(
     proposers: usize,
 ) -> Result<(), Box<dyn Error>> {
     let syncs = || hosts.iter().map(|host| host.flush_stats().syncs).sum::<u64>();
-    let (start, cpu, before) = (Instant::now(), cpu_ms()?, syncs());
+    let start = Instant::now();
+    let cpu = cpu_ms()?;
+    let before = syncs();
     let mut work = JoinSet::new();
     for proposer in 0..proposers {
         let group = leaders.get(proposer % groups).ok_or("no such group")?.clone();

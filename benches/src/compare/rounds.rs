@@ -53,7 +53,8 @@ impl Plan {
 ///
 /// Fails if zwerm fails. A failure of another broker is recorded as a note and skipped.
 pub async fn run(plan: &Plan, mut each: impl FnMut(&str, Broker, &Report) -> Result<()>) -> Result<Results> {
-    let (mut results, started) = (Results::new(plan), Instant::now());
+    let mut results = Results::new(plan);
+    let started = Instant::now();
     for round in 0..plan.rounds {
         for (row, scenario) in plan.scenarios.iter().enumerate() {
             for turn in 0..plan.brokers.len() {

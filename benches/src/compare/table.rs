@@ -20,7 +20,8 @@ pub struct Results {
 
 impl Results {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (brokers, scenarios) = (plan.brokers.clone(), plan.scenarios.clone());
+        let brokers = plan.brokers.clone();
+        let scenarios = plan.scenarios.clone();
         Self { brokers, scenarios, figures: BTreeMap::new(), notes: BTreeSet::new() }
     }
 
@@ -72,13 +73,13 @@ impl Results {
         for (row, scenario) in self.scenarios.iter().enumerate() {
             for (index, measure) in scenario.measures.iter().enumerate() {
                 let name = if index == 0 { scenario.name } else { "" };
-                lines.push(self.line(name, (row, index), *measure).join(" | "));
+                lines.push(self.line(name, row, index, *measure).join(" | "));
             }
         }
         lines.iter().map(|line| format!("| {line} |\n")).collect()
     }
 
-    fn line(&self, name: &str, (row, index): (usize, usize), measure: Measure) -> Vec<String> {
+    fn line(&self, name: &str, row: usize, index: usize, measure: Measure) -> Vec<String> {
         let median = |broker: Broker| self.figures.get(&(row, index, broker)).and_then(|all| median(all));
         let zwerm = median(Broker::Zwerm);
         let others = self.brokers.iter().filter(|broker| **broker != Broker::Zwerm);
@@ -123,7 +124,8 @@ mod tests {
     fn results() -> Results {
         let scenarios = Plan::select(&["1 to 1, QoS 0".to_owned()]);
         let brokers = vec![Broker::Zwerm, Broker::Mosquitto, Broker::Rumqttd];
-        let (in_clusters, time_limit) = (Vec::new(), Duration::MAX);
+        let in_clusters = Vec::new();
+        let time_limit = Duration::MAX;
         Results::new(&Plan { brokers, in_clusters, scenarios, rounds: 3, time_limit, tiny: false })
     }
 

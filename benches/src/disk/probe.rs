@@ -12,7 +12,8 @@ use rustix::fs::{major, minor, syncfs};
 /// Returns the mean duration of `count` appends with `fdatasync` in a directory. Appends start at most once per
 /// `interval`, because a disk is slower after a pause.
 pub(super) fn sync_time(dir: &Path, size: u32, count: u32, interval: Duration) -> Result<Duration> {
-    let (mut file, bytes) = (tempfile::NamedTempFile::new_in(dir)?, vec![1; size as usize]);
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    let bytes = vec![1; size as usize];
     let mut took = Duration::ZERO;
     for _ in 0..count {
         let started = Instant::now();

@@ -75,14 +75,16 @@ impl Load {
             let line = format!("durable --publishers 1 {traffic} --{half} disk");
             zwerm_bench::measure(&load(&line, &started.endpoints, &started.pids, false)?)
         };
-        let (dirs, per_node) = (started.data_dirs(), |bytes: u64| bytes as f64 / f64::from(nodes));
+        let dirs = started.data_dirs();
+        let per_node = |bytes: u64| bytes as f64 / f64::from(nodes);
         let dir = dirs.first().context("there is no node")?;
         let written = || written(dir).map_or(f64::NAN, per_node);
         let usage = || dirs.iter().map(|dir| disk_usage(dir)).sum::<Result<u64, _>>().map(per_node);
 
         let before = written();
         let queued = bench("leave")?;
-        let (written, full) = (written() - before, usage()?);
+        let written = written() - before;
+        let full = usage()?;
         let per_message = queued.phase("queue").context("nothing was queued")?.per_second.recip();
         let sync = sync_time(dir, size, messages.min(MAX_SYNCS), Duration::from_secs_f64(per_message))?
             .as_secs_f64();
@@ -92,7 +94,8 @@ impl Load {
         let reports = [queued, consumed];
         let cpu: f64 =
             reports.iter().flat_map(|report| &report.phases).filter_map(|phase| phase.cpu_seconds).sum();
-        let (cpu, queued_bytes) = (cpu / f64::from(messages), f64::from(messages) * f64::from(size));
+        let cpu = cpu / f64::from(messages);
+        let queued_bytes = f64::from(messages) * f64::from(size);
         Ok(Round { per_message, sync, cpu, queued_bytes, written, full, emptied: usage()?, reports })
     }
 }

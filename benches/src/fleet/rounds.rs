@@ -40,7 +40,8 @@ pub type Round = BTreeMap<&'static str, Value>;
 /// Fails if no setup is selected, or if a broker fails or loses a command.
 pub async fn run(plan: &Plan) -> Result<Vec<Round>> {
     let mut setups = select(&plan.only)?;
-    let (mut rounds, started) = (Vec::new(), Instant::now());
+    let mut rounds = Vec::new();
+    let started = Instant::now();
     for number in 1..=u32::from(plan.rounds) {
         let mut round = Round::new();
         for setup in &setups {

@@ -70,8 +70,8 @@ pub async fn run(plan: &Plan, mut each: impl FnMut(&str, &str, &Report)) -> Resu
                         .perform(&label)
                         .await
                         .with_context(|| format!("{}: {}", series.name, point.name))?;
-                    results.add((table, row, column), &outcome.figures);
-                    outcome.violations.iter().for_each(|broken| results.add_note((table, column), broken));
+                    results.add(table, row, column, &outcome.figures);
+                    outcome.violations.iter().for_each(|broken| results.add_note(table, column, broken));
                     if let Some(report) = &outcome.report {
                         each(series.name, point.name, report);
                     }

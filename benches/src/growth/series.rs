@@ -79,7 +79,8 @@ impl Load {
         match (self.workload, points) {
             (Workload::Idle(seconds), _) => format!("none for {seconds} s"),
             (Workload::Bench(line), [first, .., last]) => {
-                let (first, last) = (line(first.size), line(last.size));
+                let first = line(first.size);
+                let last = line(last.size);
                 if first == last {
                     format!("`zwerm bench {last}`")
                 } else {

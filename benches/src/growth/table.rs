@@ -22,7 +22,7 @@ impl Results {
     }
 
     /// The figures of one measurement, from this row on.
-    pub(super) fn add(&mut self, (table, row, column): (usize, usize, usize), figures: &[Option<f64>]) {
+    pub(super) fn add(&mut self, table: usize, row: usize, column: usize, figures: &[Option<f64>]) {
         for (row, figure) in (row..).zip(figures) {
             if let Some(figure) = figure {
                 self.figures.entry((table, row, column)).or_default().push(*figure);
@@ -31,7 +31,7 @@ impl Results {
     }
 
     /// Records a violated guarantee.
-    pub(super) fn add_note(&mut self, (table, column): (usize, usize), violation: &str) {
+    pub(super) fn add_note(&mut self, table: usize, column: usize, violation: &str) {
         self.notes.insert((table, column, violation.to_owned()));
     }
 
@@ -80,11 +80,11 @@ mod tests {
     fn medians_and_growth_are_in_the_table() {
         let mut results = Results::new(&Plan::select(&["idle connections".to_owned()]));
         for (few, many) in [(40.0, 44.0), (1.0, 90.0), (50.0, 20.0)] {
-            results.add((0, 0, 0), &[Some(few), Some(5_000.0)]);
-            results.add((0, 0, 2), &[Some(many), None]);
+            results.add(0, 0, 0, &[Some(few), Some(5_000.0)]);
+            results.add(0, 0, 2, &[Some(many), None]);
         }
-        results.add((0, 2, 1), &[Some(0.5)]);
-        results.add_note((0, 2), "messages lost: 7 (QoS 1)");
+        results.add(0, 2, 1, &[Some(0.5)]);
+        results.add_note(0, 2, "messages lost: 7 (QoS 1)");
         let tables = results.tables();
         let lines: Vec<&str> = tables.lines().collect();
         assert_eq!(lines[0], "| idle connections | 1,000 | 5,000 | 15,000 | growth | expected |");

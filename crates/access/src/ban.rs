@@ -92,7 +92,9 @@ impl Policy {
     #[must_use]
     pub fn find_ban(
         &self,
-        (client_id, user, from): (&str, Option<&str>, Option<IpAddr>),
+        client_id: &str,
+        user: Option<&str>,
+        from: Option<IpAddr>,
         now_ms: u64,
     ) -> Option<(&BanTarget, &Ban)> {
         // Address bans sort last, so the greatest key shows whether any exist. They cost one lookup per prefix length.

@@ -179,8 +179,8 @@ impl CompiledRules {
                 }
             }
         }
-        let (publishes, receives) =
-            (constant_verdict(&rules, Operation::Publish), constant_verdict(&rules, Operation::Receive));
+        let publishes = constant_verdict(&rules, Operation::Publish);
+        let receives = constant_verdict(&rules, Operation::Receive);
         Self { rules: rules.into(), wide, placeholders, publishes, receives }
     }
 }

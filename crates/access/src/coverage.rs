@@ -121,7 +121,8 @@ impl<'a> Walk<'a> {
             rest
         };
         // Keep the positions, so that rule order can be restored when named and wildcard patterns are merged.
-        let (mut by_name, mut wildcards) = (BTreeMap::new(), Vec::new());
+        let mut by_name = BTreeMap::new();
+        let mut wildcards = Vec::new();
         for (at, pattern) in patterns.iter().enumerate() {
             let (Some(head), Some(left)) = (pattern.levels.first(), pattern.advance()) else { continue };
             let group = match head {

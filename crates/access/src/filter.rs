@@ -79,7 +79,8 @@ pub(crate) fn covers<'a, 'b>(
     part: impl IntoIterator<Item = Level<'b>>,
     mut first: bool,
 ) -> bool {
-    let (mut whole, mut part) = (whole.into_iter(), part.into_iter());
+    let mut whole = whole.into_iter();
+    let mut part = part.into_iter();
     loop {
         match (whole.next(), part.next()) {
             (Some(Level::Rest), _) | (None, None) => return true,
@@ -93,7 +94,8 @@ pub(crate) fn covers<'a, 'b>(
 
 /// Returns whether some topic matches both filters. `first` is whether both start at a topic's first level.
 pub(crate) fn intersects(one: &[Level<'_>], other: &[Level<'_>], mut first: bool) -> bool {
-    let (mut one, mut other) = (one.iter(), other.iter());
+    let mut one = one.iter();
+    let mut other = other.iter();
     loop {
         match (one.next(), other.next()) {
             (Some(Level::Rest), _) | (_, Some(Level::Rest)) | (None, None) => return true,

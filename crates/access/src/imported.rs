@@ -126,8 +126,8 @@ mod tests {
     #[test]
     fn a_literal_topic_is_not_treated_as_a_filter() {
         let subjects = |text: &str, effect, action| ImportedTopic::literal(text).subjects(effect, action);
-        let (topic, filter) =
-            (|text: &str| Subject::Topic(text.into()), |text: &str| Subject::Filter(text.into()));
+        let topic = |text: &str| Subject::Topic(text.into());
+        let filter = |text: &str| Subject::Filter(text.into());
         for (text, effect, action, expected) in [
             ("a/#", Effect::Allow, Action::Publish, vec![]),
             ("a/#", Effect::Allow, Action::All, vec![(Action::Subscribe, topic("a/#"))]),

@@ -200,7 +200,8 @@ fn check(text: &str) -> Result<(), PatternError> {
 impl Part {
     fn new(level: &str) -> Result<Self, PatternError> {
         let mut pieces = Vec::new();
-        let (mut name, mut rest) = (String::new(), level);
+        let mut name = String::new();
+        let mut rest = level;
         while let Some((before, after)) = rest.split_once('%') {
             name.push_str(before);
             if let Some(after) = after.strip_prefix('%') {

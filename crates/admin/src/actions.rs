@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn each_class_displaces_only_its_own_entries_and_the_log_fits_in_one_reply() {
-        let (log, start) = (ActionLog::new("node-1"), 1_800_000_000_000);
+        let log = ActionLog::new("node-1");
+        let start = 1_800_000_000_000;
         let classes =
             [Class::Change, Class::Routine, Class::Denied].into_iter().flat_map(|class| [class; 2_000]);
         for (at_ms, class) in (start..).zip(classes) {

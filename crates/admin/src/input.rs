@@ -31,7 +31,8 @@ impl QueryString {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let decode =
                 |text: &str| percent_decode(&text.replace('+', " ")).map_err(|cause| invalid(name, cause));
-            let (name, value) = (decode(name)?, decode(value)?);
+            let name = decode(name)?;
+            let value = decode(value)?;
             if pairs.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(invalid(&name, "it is given more than once"));
             }
@@ -92,8 +93,8 @@ fn normalize<'a>(value: &'a str, schema: &Value) -> Result<&'a str, String> {
         };
     }
     if has_type("integer") {
-        let (min, max) =
-            (schema["minimum"].as_u64().unwrap_or(0), schema["maximum"].as_u64().unwrap_or(u64::MAX));
+        let min = schema["minimum"].as_u64().unwrap_or(0);
+        let max = schema["maximum"].as_u64().unwrap_or(u64::MAX);
         if !value.parse().is_ok_and(|number: u64| (min..=max).contains(&number)) {
             return Err(format!("expected an integer from {min} to {max}, found {value:?}"));
         }

@@ -83,7 +83,8 @@ impl Listener {
     /// Accepts connections until cancelled, and reaps finished connection tasks.
     async fn accept(&self, shutdown: &CancellationToken, tasks: &mut JoinSet<()>) {
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        let (mut spare, mut full) = (SpareSlots::default(), false);
+        let mut spare = SpareSlots::default();
+        let mut full = false;
         loop {
             match self.socket.accept().await {
                 Ok((stream, peer)) => {
@@ -164,8 +165,8 @@ impl Connection {
     }
 
     async fn serve(&self, stream: &mut dyn ByteStream, has_tls: bool) -> hyper::Result<()> {
-        let (peer, app) =
-            (Peer { address: self.address, has_tls }, TowerToHyperService::new(self.app.clone()));
+        let peer = Peer { address: self.address, has_tls };
+        let app = TowerToHyperService::new(self.app.clone());
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer);
             app.call(request)

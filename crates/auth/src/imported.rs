@@ -122,7 +122,9 @@ fn argon2id(text: &str) -> Result<Scheme, CredentialError> {
         let number = costs.next().and_then(|cost| cost.strip_prefix(key)).ok_or(CredentialError::Format)?;
         number.parse().map_err(|_| CredentialError::Cost)
     };
-    let (memory, passes, lanes) = (cost("m=")?, cost("t=")?, cost("p=")?);
+    let memory = cost("m=")?;
+    let passes = cost("t=")?;
+    let lanes = cost("p=")?;
     if costs.next().is_some() {
         return Err(CredentialError::Format);
     }
@@ -131,7 +133,8 @@ fn argon2id(text: &str) -> Result<Scheme, CredentialError> {
     }
     let bytes = |text| STANDARD_NO_PAD.decode(text).map_err(|_| CredentialError::Bytes);
     // Argon2 requires a salt of at least 8 bytes.
-    let (salt, hash) = (check_len(bytes(salt)?, 8..=MAX_SALT)?, check_len(bytes(hash)?, 16..=128)?);
+    let salt = check_len(bytes(salt)?, 8..=MAX_SALT)?;
+    let hash = check_len(bytes(hash)?, 16..=128)?;
     let params = Params::new(memory, passes, lanes, Some(hash.len())).map_err(|_| CredentialError::Cost)?;
     Ok(Scheme::Argon2 { params, salt, hash })
 }

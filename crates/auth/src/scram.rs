@@ -327,7 +327,8 @@ mod tests {
             };
             String::from_utf8(text).unwrap()
         };
-        let (one, other) = (ask([1; NONCE_BYTES]), ask([2; NONCE_BYTES]));
+        let one = ask([1; NONCE_BYTES]);
+        let other = ask([2; NONCE_BYTES]);
         let salt = |text: &str| text.split(',').nth(1).unwrap().to_owned();
         assert_ne!(one, other);
         assert_eq!(salt(&one), salt(&other));

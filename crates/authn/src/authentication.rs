@@ -224,7 +224,8 @@ impl Authenticator {
     pub(crate) async fn admit(
         &self,
         connect: &mut Connect,
-        (mut proof, address): (Proof, Option<IpAddr>),
+        mut proof: Proof,
+        address: Option<IpAddr>,
         policy: impl Future<Output = Option<Arc<Policy>>>,
     ) -> Result<Proof, Denial> {
         let Some(name) = connect.username.as_ref().filter(|name| !name.is_empty()) else {
@@ -233,7 +234,7 @@ impl Authenticator {
         let policy = policy.await.ok_or(Denial::UsersUnavailable)?;
         if proof == Proof::None {
             let password = connect.password.as_deref().unwrap_or_default();
-            if let Some(known) = self.verify_password((name, address), password, &policy).await? {
+            if let Some(known) = self.verify_password(name, address, password, &policy).await? {
                 proof = known.proof().ok_or(Denial::BadCredentials)?;
                 connect.username = Some(known.name);
             }
@@ -249,7 +250,8 @@ impl Authenticator {
     /// Returns the user whose password this is, or `None` if names are not verified here.
     async fn verify_password(
         &self,
-        (name, address): (&str, Option<IpAddr>),
+        name: &str,
+        address: Option<IpAddr>,
         password: &[u8],
         policy: &Policy,
     ) -> Result<Option<UserEntry>, Denial> {
@@ -314,7 +316,8 @@ impl Authenticator {
         let prepared = prepared_name(name).unwrap_or_default();
         let file = self.users.as_ref().map(|users| users.current.load());
         if let Some(credentials) = file.as_ref().and_then(|file| file.credentials(&prepared)) {
-            let (password, credentials) = (Some(fingerprint(credentials)), credentials.to_vec());
+            let password = Some(fingerprint(credentials));
+            let credentials = credentials.to_vec();
             return Ok(Some(UserEntry { name: prepared.into(), credentials, password }));
         }
         let users = &policy.ok_or(Denial::UsersUnavailable)?.users;
@@ -339,11 +342,13 @@ impl Authenticator {
     pub fn step(
         &self,
         Scram { exchange, proof: result }: &mut Scram,
-        (message, address): (&[u8], Option<IpAddr>),
+        message: &[u8],
+        address: Option<IpAddr>,
         policy: Option<&Policy>,
     ) -> Input {
-        let (mut denied, now, claimed) =
-            (None, Instant::now().into_std(), exchange.name().map(str::to_owned));
+        let mut denied = None;
+        let now = Instant::now().into_std();
+        let claimed = exchange.name().map(str::to_owned);
         let mut checked = None;
         let keys = |name: &str, mechanism| {
             let (name, credentials) = match self.find_or_unknown(name, policy) {
@@ -432,18 +437,20 @@ mod tests {
     async fn admit(
         authenticator: &Authenticator,
         policy: &Arc<Policy>,
-        (name, password, client_id): (&str, &str, &str),
+        name: &str,
+        password: &str,
+        client_id: &str,
     ) -> Result<String, Denial> {
         let mut connect = connect(name, password, client_id);
         let policy = std::future::ready(Some(Arc::clone(policy)));
-        authenticator.admit(&mut connect, (Proof::None, None), policy).await?;
+        authenticator.admit(&mut connect, Proof::None, None, policy).await?;
         Ok(connect.username.unwrap_or_default().to_string())
     }
 
     #[tokio::test]
     async fn first_list_that_contains_a_name_decides() {
-        let (ben, anna) =
-            (credential(Mechanism::Sha512, "pen"), credential(Mechanism::Sha256, "of the cluster"));
+        let ben = credential(Mechanism::Sha512, "pen");
+        let anna = credential(Mechanism::Sha256, "of the cluster");
         let policy = policy(&format!(
             "[user.anna]\ncredentials = [\"{anna}\"]\n[user.ben]\ncredentials = [\"$new$\", \"{ben}\"]\n\
              [user.cleo]\n[user.dora]\ncredentials = [\"$new$\"]"
@@ -461,16 +468,16 @@ mod tests {
             ("dora", "$new$", Err(Denial::BadCredentials)),
             ("emil", "pen", Err(Denial::BadCredentials)),
         ] {
-            let admitted = admit(&authenticator, &policy, (name, password, "c")).await;
+            let admitted = admit(&authenticator, &policy, name, password, "c").await;
             assert_eq!(admitted.as_deref().map_err(|denial| *denial), expected, "{name}, {password}");
         }
         let without_file = authenticator.with_users(true, None);
-        assert_eq!(admit(&without_file, &policy, ("anna", "of the cluster", "c")).await, Ok("anna".into()));
-        assert_eq!(admit(&without_file, &policy, ("emil", "x", "c")).await, Err(Denial::BadCredentials));
-        assert_eq!(admit(&without_file, &policy, ("", "x", "c")).await, Ok(String::new()));
-        assert_eq!(admit(&without_file, &Arc::default(), ("emil", "x", "c")).await, Ok("emil".into()));
+        assert_eq!(admit(&without_file, &policy, "anna", "of the cluster", "c").await, Ok("anna".into()));
+        assert_eq!(admit(&without_file, &policy, "emil", "x", "c").await, Err(Denial::BadCredentials));
+        assert_eq!(admit(&without_file, &policy, "", "x", "c").await, Ok(String::new()));
+        assert_eq!(admit(&without_file, &Arc::default(), "emil", "x", "c").await, Ok("emil".into()));
         let closed = authenticator.with_users(false, None);
-        assert_eq!(admit(&closed, &Arc::default(), ("emil", "x", "c")).await, Err(Denial::NoUsers));
+        assert_eq!(admit(&closed, &Arc::default(), "emil", "x", "c").await, Err(Denial::NoUsers));
     }
 
     #[tokio::test]
@@ -487,15 +494,15 @@ mod tests {
             ("ben", "", Err(Denial::ClientId)),
             ("dora", "dora", Err(Denial::Disabled)),
         ] {
-            let by_password = admit(&authenticator, &policy, (name, "pen", client_id)).await;
+            let by_password = admit(&authenticator, &policy, name, "pen", client_id).await;
             assert_eq!(by_password.map(drop), expected, "{name} as {client_id:?}");
             // A client with the wrong password learns nothing about the user.
-            let wrong = admit(&authenticator, &policy, (name, "pencil", client_id)).await;
+            let wrong = admit(&authenticator, &policy, name, "pencil", client_id).await;
             assert_eq!(wrong, Err(Denial::BadCredentials));
             let mut connect = connect(name, "", client_id);
             let policy = std::future::ready(Some(Arc::clone(&policy)));
             assert_eq!(
-                authenticator.admit(&mut connect, (Proof::Certificate, None), policy).await.map(drop),
+                authenticator.admit(&mut connect, Proof::Certificate, None, policy).await.map(drop),
                 expected,
                 "{name} as {client_id:?}"
             );
@@ -507,34 +514,35 @@ mod tests {
         let authenticator = Authenticator::new(true, None, 0);
         let admit = async |name| {
             authenticator
-                .admit(&mut connect(name, "x", "c"), (Proof::None, None), std::future::ready(None))
+                .admit(&mut connect(name, "x", "c"), Proof::None, None, std::future::ready(None))
                 .await
         };
         assert_eq!(admit("").await, Ok(Proof::None));
         assert_eq!(admit("anna").await, Err(Denial::UsersUnavailable));
         let mut exchange = authenticator.begin("SCRAM-SHA-256", None).unwrap();
-        let answer = authenticator.step(&mut exchange, (b"n,,n=anna,r=abc", None), None);
+        let answer = authenticator.step(&mut exchange, b"n,,n=anna,r=abc", None, None);
         assert!(matches!(answer, Input::Refused(ReasonCode::ServerUnavailable)), "{answer:?}");
         assert!(authenticator.begin("SCRAM-SHA-256", Some(&Policy::default())).is_none());
     }
     #[tokio::test]
     async fn repeated_failures_block_password_and_scram_logins() {
         let authenticator = Authenticator::new(false, Some(file("pencil")), 2);
-        let (near, far) = ("192.0.2.1".parse().ok(), "192.0.2.2".parse().ok());
+        let near = "192.0.2.1".parse().ok();
+        let far = "192.0.2.2".parse().ok();
         let admit = async |password, from| {
             let policy = std::future::ready(Some(Arc::default()));
-            authenticator.admit(&mut connect("anna", password, "c"), (Proof::None, from), policy).await
+            authenticator.admit(&mut connect("anna", password, "c"), Proof::None, from, policy).await
         };
         for _ in 0..2 {
             assert_eq!(admit("wrong", near).await, Err(Denial::BadCredentials));
         }
         let policy = Policy::default();
         let mut exchange = authenticator.begin("SCRAM-SHA-256", Some(&policy)).unwrap();
-        let first = authenticator.step(&mut exchange, (b"n,,n=anna,r=abc", near), Some(&policy));
+        let first = authenticator.step(&mut exchange, b"n,,n=anna,r=abc", near, Some(&policy));
         let Input::Challenge(challenge) = first else { panic!("{first:?}") };
         let nonce = std::str::from_utf8(&challenge).unwrap().split(',').next().unwrap().to_owned();
         let last = format!("c=biws,{nonce},p={}", "A".repeat(43) + "=");
-        let answer = authenticator.step(&mut exchange, (last.as_bytes(), near), Some(&policy));
+        let answer = authenticator.step(&mut exchange, last.as_bytes(), near, Some(&policy));
         assert!(matches!(answer, Input::Refused(ReasonCode::NotAuthorized)), "{answer:?}");
         assert_eq!(admit("pencil", near).await, Err(Denial::Throttled));
         assert!(
@@ -542,7 +550,7 @@ mod tests {
             "the user can log in from another address"
         );
         let mut exchange = authenticator.begin("SCRAM-SHA-256", Some(&policy)).unwrap();
-        let first = authenticator.step(&mut exchange, (b"n,,n=anna,r=abc", near), Some(&policy));
+        let first = authenticator.step(&mut exchange, b"n,,n=anna,r=abc", near, Some(&policy));
         assert!(matches!(first, Input::Refused(ReasonCode::ConnectionRateExceeded)), "{first:?}");
     }
 }

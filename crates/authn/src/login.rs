@@ -157,7 +157,7 @@ impl LoginChain {
                 return self.log_in_with_backend(service, connect, peer, policy).await;
             }
         }
-        let admitted = self.authenticator.admit(connect, (proof, address), self.wait_for_policy());
+        let admitted = self.authenticator.admit(connect, proof, address, self.wait_for_policy());
         Ok(Login { proof: admitted.await?, ..Login::default() })
     }
 
@@ -172,12 +172,13 @@ impl LoginChain {
         let token = connect.password.take().unwrap_or_default();
         let now_s = self.broker.cluster().now_ms() / 1_000;
         let admitted = tokens.login(&token, now_s).await.map_err(|denial| {
-            let (shown, user) = (address.map(tracing::field::display), connect.username.as_deref());
+            let shown = address.map(tracing::field::display);
+            let user = connect.username.as_deref();
             info!(target: "audit", address = shown, user, reason = "token", "login refused");
             Denial::Token(denial)
         })?;
         connect.username = Some(self.authenticator.token_user_name(&admitted.user, &policy)?);
-        self.authenticator.admit(connect, (Proof::Token, address), ready(Some(policy))).await?;
+        self.authenticator.admit(connect, Proof::Token, address, ready(Some(policy))).await?;
         Ok(Login {
             proof: Proof::Token,
             grant: Some(admitted.grant),
@@ -218,7 +219,7 @@ impl LoginChain {
         if until_s.is_some_and(|until_s| until_s <= self.broker.cluster().now_ms() / 1_000) {
             return Err(Denial::BadCredentials);
         }
-        self.authenticator.admit(connect, (Proof::Service, address), ready(Some(policy))).await?;
+        self.authenticator.admit(connect, Proof::Service, address, ready(Some(policy))).await?;
         let until = until_s.and_then(|until_s| self.to_instant(until_s));
         Ok(Login { proof: Proof::Service, grant: Some(Box::new((*grant).clone())), until })
     }

@@ -36,14 +36,15 @@ pub(crate) enum Lockout {
 impl LoginThrottle {
     /// Allows `limit` failed logins per minute, or any number if it is 0.
     pub(crate) fn new(limit: u32) -> Self {
-        let (names, addresses) =
-            (WindowCounter::new(limit), WindowCounter::new(limit.saturating_mul(ADDRESS_LIMIT_FACTOR)));
+        let names = WindowCounter::new(limit);
+        let addresses = WindowCounter::new(limit.saturating_mul(ADDRESS_LIMIT_FACTOR));
         Self(Mutex::new(Counts { names, addresses }))
     }
 
     /// Returns whether a login is locked out. `address` is `None` if it is unknown.
     pub(crate) fn is_blocked(&self, name: &str, address: Option<IpAddr>, now: Instant) -> bool {
-        let (address, counts) = (address.map(network), self.0.lock());
+        let address = address.map(network);
+        let counts = self.0.lock();
         counts.names.is_blocked(&(name, address), now)
             || address.is_some_and(|address| counts.addresses.is_blocked(&address, now))
     }
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn blocking_one_name_spares_others_at_the_same_address() {
-        let (throttle, now) = (LoginThrottle::new(2), Instant::now());
+        let throttle = LoginThrottle::new(2);
+        let now = Instant::now();
         let site = address("192.0.2.1");
         assert_eq!(
             [throttle.record_failure("pump", site, now), throttle.record_failure("pump", site, now)],
@@ -96,7 +98,8 @@ mod tests {
 
     #[test]
     fn failures_across_many_names_block_the_address() {
-        let (throttle, now) = (LoginThrottle::new(2), Instant::now());
+        let throttle = LoginThrottle::new(2);
+        let now = Instant::now();
         let tries =
             (0..=20).map(|name| throttle.record_failure(&name.to_string(), address("2001:db8::1"), now));
         assert_eq!(tries.last(), Some(Some(Lockout::Address(Duration::from_secs(60)))));

@@ -17,7 +17,8 @@ pub fn revoke(
     stop: CancellationToken,
 ) -> impl Future<Output = ()> {
     // This happens before the task starts, so that no change is missed.
-    let (mut changed, mut before) = (file.changed.subscribe(), file.current.load_full());
+    let mut changed = file.changed.subscribe();
+    let mut before = file.current.load_full();
     async move {
         while let Some(Ok(())) = stop.run_until_cancelled(changed.changed()).await {
             let now = file.current.load_full();

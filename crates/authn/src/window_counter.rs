@@ -77,7 +77,7 @@ impl WindowCounter {
             self.order.push_back(key);
         }
         let entry = self.entries.entry(key).or_insert_with(|| Entry::new(now));
-        entry.record((self.limit, self.max_minutes), now)
+        entry.record(self.limit, self.max_minutes, now)
     }
 }
 
@@ -86,7 +86,7 @@ impl Entry {
         Self { since: now, count: 0, blocked_until: None, minutes: 1 }
     }
 
-    fn record(&mut self, (limit, max_minutes): (u32, u32), now: Instant) -> Option<Duration> {
+    fn record(&mut self, limit: u32, max_minutes: u32, now: Instant) -> Option<Duration> {
         if self.blocked_until.is_some_and(|until| now >= until + MINUTE * MAX_LOCKOUT_MINUTES) {
             *self = Self::new(now);
         }
@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn lockout_doubles_on_each_repeat() {
-        let (mut counter, mut now) = (WindowCounter::new(3), Instant::now());
+        let mut counter = WindowCounter::new(3);
+        let mut now = Instant::now();
         for minutes in [1, 2, 4, 8, 16, 16] {
             for _ in 0..3 {
                 assert_eq!(counter.record(&"a", now), None);
@@ -132,7 +133,9 @@ mod tests {
 
     #[test]
     fn slow_events_pass_and_zero_means_unlimited() {
-        let (mut counter, mut free, mut now) = (WindowCounter::new(3), WindowCounter::new(0), Instant::now());
+        let mut counter = WindowCounter::new(3);
+        let mut free = WindowCounter::new(0);
+        let mut now = Instant::now();
         for _ in 0..100 {
             now += 21 * SECOND;
             assert_eq!((counter.record(&1, now), free.record(&1, now)), (None, None));
@@ -142,7 +145,8 @@ mod tests {
 
     #[test]
     fn tracked_keys_are_bounded() {
-        let (mut counter, now) = (WindowCounter::new(1), Instant::now());
+        let mut counter = WindowCounter::new(1);
+        let now = Instant::now();
         for subject in 0..MAX_KEYS + 10 {
             counter.record(&subject, now);
         }

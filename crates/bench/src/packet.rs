@@ -61,7 +61,8 @@ impl Template {
         publish.retain = retain;
         let mut out = BytesMut::new();
         encode(&Packet::Publish(publish), &mut out)?;
-        let (payload_at, has_id) = (out.len() - size, qos != QoS::AtMostOnce);
+        let payload_at = out.len() - size;
+        let has_id = qos != QoS::AtMostOnce;
         Ok(Self { bytes: out.as_ref().into(), payload_at, has_id, has_stamp: size > 0, numbered: false })
     }
 
@@ -246,8 +247,8 @@ mod tests {
     #[test]
     fn each_message_of_a_numbered_template_has_its_topic() {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-            let (store, clear) =
-                (Template::numbered("a/7", qos, 20).unwrap(), Template::clearing("a/7", qos).unwrap());
+            let store = Template::numbered("a/7", qos, 20).unwrap();
+            let clear = Template::clearing("a/7", qos).unwrap();
             for (template, size) in [(store, 20), (clear, 0)] {
                 let mut out = Vec::new();
                 template.write(&mut out, 5, STAMP);

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn the_increase_of_all_nodes_is_divided_by_the_operations() {
-        let (mut before, mut after) = (PeerTraffic::default(), PeerTraffic::default());
+        let mut before = PeerTraffic::default();
+        let mut after = PeerTraffic::default();
         assert!(before.add(&metrics(10)) && before.add(&metrics(20)));
         assert!(after.add(&metrics(30)) && after.add(&metrics(40)));
         assert_eq!(

@@ -134,7 +134,8 @@ impl Phase {
     /// Creates a phase of `count` operations that took `time` and used `cpu`.
     #[expect(clippy::cast_precision_loss, reason = "rates for people")]
     pub(crate) fn new(
-        (name, unit): (&'static str, &'static str),
+        name: &'static str,
+        unit: &'static str,
         count: u64,
         time: Duration,
         cpu: Option<Duration>,
@@ -279,7 +280,7 @@ mod tests {
         latency.record(7).unwrap();
         let time = Duration::from_secs(2);
         let phase =
-            Phase::new(("deliver", "deliveries"), 1_000, time, Some(Duration::from_millis(500)), &latency);
+            Phase::new("deliver", "deliveries", 1_000, time, Some(Duration::from_millis(500)), &latency);
         assert!((phase.per_second - 500.0).abs() < 1e-9);
         assert!((phase.cpu_seconds_per_million.unwrap() - 500.0).abs() < 1e-9);
         assert_eq!(phase.latency.unwrap().p50, 7);
@@ -298,10 +299,10 @@ mod tests {
     #[test]
     fn an_empty_phase_has_no_cost_per_operation() {
         let latency = Histogram::new_with_bounds(1, 1_000, 3).unwrap();
-        let phase = Phase::new(("deliver", "deliveries"), 0, Duration::ZERO, Some(Duration::ZERO), &latency);
+        let phase = Phase::new("deliver", "deliveries", 0, Duration::ZERO, Some(Duration::ZERO), &latency);
         assert!(phase.latency.is_none() && phase.cpu_seconds_per_million.is_none());
         assert!(phase.with_memory(Some(0), Some(7)).bytes_each.is_none());
-        let phase = Phase::new(("deliver", "deliveries"), 0, Duration::ZERO, None, &latency);
+        let phase = Phase::new("deliver", "deliveries", 0, Duration::ZERO, None, &latency);
         assert!(phase.per_second.abs() < 1e-9);
     }
 }

@@ -71,7 +71,8 @@ impl Subscriber {
     /// Processes all buffered packets.
     fn process_input(&mut self, state: &RunState) -> Result<()> {
         let Connection { input, output, .. } = &mut self.connection;
-        let (now, from) = (state.now(), state.measured_from());
+        let now = state.now();
+        let from = state.measured_from();
         let mut new = 0;
         let mut batch = CreditBatch { publisher: 0, messages: 0 };
         while let Some(frame) = input.next()? {

@@ -107,7 +107,8 @@ struct Seen {
 
 impl Seen {
     fn insert(&mut self, number: u32) -> Delivery {
-        let (word, bit) = ((number / 64) as usize, 1 << (number % 64));
+        let word = (number / 64) as usize;
+        let bit = 1 << (number % 64);
         let Some(index) = word.checked_sub(self.full) else { return Delivery::Duplicate };
         if index > (MAX_SEQUENCE_GAP / 64) as usize {
             return Delivery::Unexpected;
@@ -137,7 +138,8 @@ impl Seen {
         let mut both = 0;
         let merged: VecDeque<u64> = (0..words)
             .map(|index| {
-                let (one, two) = (self.word(index), other.word(index));
+                let one = self.word(index);
+                let two = other.word(index);
                 both += u64::from((one & two).count_ones());
                 one | two
             })
@@ -155,7 +157,8 @@ impl Seen {
 
 /// Sums the tallies of subscribers that each receive every message.
 pub(crate) fn messages(
-    (qos, size): (u8, u32),
+    qos: u8,
+    size: u32,
     published: u64,
     expected: u64,
     tallies: &[Tally],
@@ -239,7 +242,8 @@ mod tests {
 
     #[test]
     fn members_of_a_shared_subscription_are_counted_together() {
-        let (mut one, mut two) = (Tally::new(0, 1), Tally::new(0, 1));
+        let mut one = Tally::new(0, 1);
+        let mut two = Tally::new(0, 1);
         record(&mut one, 0, (0..100).chain(150..200));
         record(&mut two, 0, (100..150).chain([3, 199]));
         one.merge(&two);

@@ -23,11 +23,14 @@ impl Broker {
     /// If it is cancelled, any prefix of the messages may have been published.
     pub async fn publish_as_admin(&self, publisher: &str, messages: Vec<Publish>) -> Vec<ReasonCode> {
         let ClientContext { cluster, local, .. } = &*self.context;
-        let (notifier, mut resumed) = (Notifier::new(), cluster.lease.resumed());
+        let notifier = Notifier::new();
+        let mut resumed = cluster.lease.resumed();
         let incarnation = Some(cluster.own.incarnation());
         let mut pipeline = Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), incarnation)
             .for_connection(0, None, WhenFull::Reject);
-        let (publisher, count, now) = (ByteString::from(publisher), messages.len(), Instant::now());
+        let publisher = ByteString::from(publisher);
+        let count = messages.len();
+        let now = Instant::now();
         for publish in messages {
             local.counters.published.add(1);
             match Message::from_publish(publish, publisher.clone(), now) {

@@ -67,7 +67,8 @@ impl Broker {
         outbox: mpsc::Receiver<OutboxMessage>,
     ) -> Self {
         let UnstartedBroker { config, clients, local } = unstarted;
-        let (counters, sys) = (Arc::clone(&local.counters), SysValues::default());
+        let counters = Arc::clone(&local.counters);
+        let sys = SysValues::default();
         local.rules.follow(&cluster.ctx);
         let rules = Arc::clone(&local.rules);
         let (subscription_events, publish_events) = SubscriptionEvents::new(&cluster, &local);
@@ -85,9 +86,11 @@ impl Broker {
             ignore_unauthorized_will: config.ignore_unauthorized_will,
             grant_unauthorized_subscriptions: config.grant_unauthorized_subscriptions,
         });
-        let (cluster, local) = (context.cluster.clone(), Arc::clone(&context.local));
+        let cluster = context.cluster.clone();
+        let local = Arc::clone(&context.local);
         context.tasks.spawn(async move { publish_outboxes(&cluster, &local, outbox).await });
-        let (cluster, local) = (context.cluster.clone(), Arc::clone(&context.local));
+        let cluster = context.cluster.clone();
+        let local = Arc::clone(&context.local);
         context.tasks.spawn(async move { rebalance(&cluster, &local).await });
         context.tasks.spawn(publish_events);
         let partitioned = Arc::new(AtomicBool::new(false));

@@ -62,7 +62,8 @@ impl BrokerCallbacks for ClusterCallbacks {
 impl Inbound for ClusterCallbacks {
     fn receiver(&self) -> Box<dyn Receiver> {
         let local = Arc::clone(&self.local);
-        let (resolver, picker) = (local.resolver(None), local.picker());
+        let resolver = local.resolver(None);
+        let picker = local.picker();
         Box::new(LaneReceiver { local, resolver, picker, batch: None })
     }
 
@@ -104,7 +105,7 @@ impl LaneReceiver {
         if self.batch.as_ref().is_some_and(|batch| !batch.accepts(targets)) {
             self.flush();
         }
-        self.batch.get_or_insert_with(LocalBatch::spare).add(targets, (message, 0), receivers);
+        self.batch.get_or_insert_with(LocalBatch::spare).add(targets, message, 0, receivers);
     }
 }
 
@@ -208,7 +209,7 @@ mod tests {
     }
 
     /// Creates a client with this subscription, and returns its mailbox.
-    fn subscribe(local: &LocalSessions, (key, filter): (SessionKey, &'static str)) -> Arc<Mailbox> {
+    fn subscribe(local: &LocalSessions, key: SessionKey, filter: &'static str) -> Arc<Mailbox> {
         let mailbox = Arc::new(Mailbox::new(Config::default().queue, Notifier::new()));
         let subscriber = Subscriber {
             key,
@@ -230,9 +231,11 @@ mod tests {
         let callbacks = callbacks();
         let mailboxes = [(1, "a"), (2, "+")].map(|client| subscribe(&callbacks.local, client));
         let mut receiver = callbacks.receiver();
-        let (notifier, now) = (Notifier::new(), Instant::now());
+        let notifier = Notifier::new();
+        let now = Instant::now();
         let mut deliver = |topic: &'static str, qos, text: &'static str| {
-            let (topic, payload) = (TopicName::new(topic).unwrap(), Bytes::from_static(text.as_bytes()));
+            let topic = TopicName::new(topic).unwrap();
+            let payload = Bytes::from_static(text.as_bytes());
             let record = Record { topic, qos, origin: None, payload, ..record(0, 0) };
             assert!(receiver.deliver(record, times_at(now), &notifier).is_none());
         };
@@ -256,15 +259,18 @@ mod tests {
     #[test]
     fn stalled_lane_does_not_deliver_to_clients_that_attached_later() {
         let callbacks = callbacks();
-        let mailbox = subscribe(&callbacks.local, (1, "a"));
-        let (mut receiver, notifier, second) =
-            (callbacks.receiver(), Notifier::new(), Duration::from_secs(1));
+        let mailbox = subscribe(&callbacks.local, 1, "a");
+        let mut receiver = callbacks.receiver();
+        let notifier = Notifier::new();
+        let second = Duration::from_secs(1);
         let mut deliver = |times, qos, text: &'static str| {
-            let (topic, payload) = (TopicName::new("a").unwrap(), Bytes::from_static(text.as_bytes()));
+            let topic = TopicName::new("a").unwrap();
+            let payload = Bytes::from_static(text.as_bytes());
             let record = Record { topic, qos, origin: None, payload, ..record(0, 0) };
             assert!(receiver.deliver(record, times, &notifier).is_none());
         };
-        let (attached_at, now) = (mailbox.attached_at(), mailbox.attached_at() + 9 * second);
+        let attached_at = mailbox.attached_at();
+        let now = mailbox.attached_at() + 9 * second;
         deliver(Times { now, received_at: Some(attached_at + second) }, QoS::AtMostOnce, "late");
         let before = attached_at.checked_sub(second);
         assert!(before.is_some());
@@ -281,8 +287,10 @@ mod tests {
     #[test]
     fn will_published_by_two_leaders_is_delivered_once() {
         let callbacks = callbacks();
-        let mailbox = subscribe(&callbacks.local, (1, "will/#"));
-        let (mut old, mut new, notifier) = (callbacks.receiver(), callbacks.receiver(), Notifier::new());
+        let mailbox = subscribe(&callbacks.local, 1, "will/#");
+        let mut old = callbacks.receiver();
+        let mut new = callbacks.receiver();
+        let notifier = Notifier::new();
         for sequence in [4, 5] {
             assert!(old.deliver(record(0, sequence), times_at(Instant::now()), &notifier).is_none());
         }
@@ -301,7 +309,7 @@ mod tests {
     fn concurrent_leaders_preserve_outbox_order() {
         const MESSAGES: u64 = 20_000;
         let callbacks = callbacks();
-        let mailbox = subscribe(&callbacks.local, (1, "will/#"));
+        let mailbox = subscribe(&callbacks.local, 1, "will/#");
         let mut taken = Vec::new();
         std::thread::scope(|scope| {
             for _leader in 0..2 {
@@ -325,7 +333,9 @@ mod tests {
         let callbacks = callbacks();
         let group = TopicFilter::new("$share/g/will/#").unwrap();
         let target = Target { plain: false, groups: vec![group.clone().into()] };
-        let (mut old, mut new, notifier) = (callbacks.receiver(), callbacks.receiver(), Notifier::new());
+        let mut old = callbacks.receiver();
+        let mut new = callbacks.receiver();
+        let notifier = Notifier::new();
         let first = old.deliver(
             Record { target: target.clone(), ..record(0, 4) },
             times_at(Instant::now()),

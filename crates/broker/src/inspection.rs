@@ -35,7 +35,7 @@ pub struct LiveSubscription {
 
 impl LiveSubscription {
     /// Returns `None` for a persistent session, whose subscriptions are read from its shard.
-    fn new((filter, subscriber): (TopicFilter, Arc<Subscriber>)) -> Option<Self> {
+    fn new(filter: TopicFilter, subscriber: Arc<Subscriber>) -> Option<Self> {
         let Subscriber { client_id, options, subscription_id, durable, .. } = &*subscriber;
         (!durable).then(|| Self {
             client_id: client_id.clone(),

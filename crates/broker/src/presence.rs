@@ -115,7 +115,8 @@ impl SubscriptionEvents {
         local: &Arc<LocalSessions>,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let (queue, queued) = mpsc::channel(MAX_QUEUED);
-        let (counters, bytes) = (Arc::clone(&local.counters), Arc::new(Semaphore::new(MAX_QUEUED_BYTES)));
+        let counters = Arc::clone(&local.counters);
+        let bytes = Arc::new(Semaphore::new(MAX_QUEUED_BYTES));
         let publisher = publish(cluster.clone(), Arc::clone(local), queued);
         (Self { cluster: cluster.clone(), counters, queue, bytes }, publisher)
     }
@@ -124,13 +125,17 @@ impl SubscriptionEvents {
     pub(crate) fn watch<'a>(
         &self,
         kind: EventKind,
-        (client_id, identity, epoch): (&ByteString, &Identity, u64),
+        client_id: &ByteString,
+        identity: &Identity,
+        epoch: u64,
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<PendingChange>> {
         let control = &self.cluster.control;
         let is_wanted = control.routes().routes_events(kind) && control.level() >= PRESENCE;
         (is_wanted && !is_internal(client_id, identity)).then(|| {
-            let (events, client_id, filters) = (self.clone(), client_id.clone(), filters.cloned().collect());
+            let events = self.clone();
+            let client_id = client_id.clone();
+            let filters = filters.cloned().collect();
             Box::new(PendingChange { events, kind, client_id, epoch, filters })
         })
     }
@@ -150,7 +155,9 @@ impl PendingChange {
     /// Queues an event for each filter that succeeded. `reasons` has one code per filter.
     pub(crate) fn report(&self, reasons: &[ReasonCode]) {
         let SubscriptionEvents { cluster, counters, .. } = &self.events;
-        let (client, node, at_ms) = (&*self.client_id, Some(&*cluster.own.name), cluster.now_ms());
+        let client = &*self.client_id;
+        let node = Some(&*cluster.own.name);
+        let at_ms = cluster.now_ms();
         // The rooms and the replies of a socket are subscriptions too, but only as a detail of the implementation.
         let is_room = |filter: &str| is_socket(client) && filter.starts_with("$io/");
         for (filter, reason) in self.filters.iter().map(TopicFilter::as_str).zip(reasons) {
@@ -173,7 +180,8 @@ impl PendingChange {
 async fn publish(cluster: Cluster, local: Arc<LocalSessions>, mut queued: mpsc::Receiver<QueuedEvent>) {
     // Most nodes never have an event, and need no pipeline.
     let Some((first, permit)) = queued.recv().await else { return };
-    let (notifier, mut resumed) = (Notifier::new(), cluster.lease.resumed());
+    let notifier = Notifier::new();
+    let mut resumed = cluster.lease.resumed();
     let mut pipeline = Pipeline::new(local, cluster, notifier.clone(), None);
     pipeline.admit(first, Some(permit));
     loop {

@@ -100,11 +100,13 @@ async fn relieve_offline(
     local: &LocalSessions,
     since: &mut BTreeMap<TopicFilter, Instant>,
 ) {
-    let (now, before) = (Instant::now(), std::mem::take(since));
+    let now = Instant::now();
+    let before = std::mem::take(since);
     let grace = if local.strategy.has_affinity() { AFFINITY_GRACE } else { Duration::ZERO };
     let mut commands = Vec::new();
     for view in cluster.replicas.led() {
-        let (shard, routes) = (view.state(), cluster.control.routes());
+        let shard = view.state();
+        let routes = cluster.control.routes();
         let backlogs = shard.offline_backlogs(|filter| size_if_ready(&routes, filter));
         for (filter, members, session) in backlogs.take(MAX_OFFLINE_MEMBERS) {
             let first_seen =
@@ -126,7 +128,8 @@ async fn relieve_offline(
 
 /// Returns the number of members of a group in the whole cluster, or `None` if none of them is connected and ready.
 fn size_if_ready(routes: &RouteTable, filter: &TopicFilter) -> Option<u32> {
-    let (mut size, mut is_ready) = (0_u32, false);
+    let mut size = 0_u32;
+    let mut is_ready = false;
     for destination in routes.destinations() {
         let interest = routes.interest(destination, filter);
         if !interest.only_qos0 {

@@ -44,8 +44,11 @@ impl SysPublisher {
     #[must_use]
     pub fn new(broker: &Broker) -> Self {
         let ClientContext { cluster, local, retained, .. } = &*broker.context;
-        let (local, retained, notifier) = (Arc::clone(local), Arc::clone(retained), Notifier::new());
-        let (resolver, picker) = (local.resolver(None), local.picker());
+        let local = Arc::clone(local);
+        let retained = Arc::clone(retained);
+        let notifier = Notifier::new();
+        let resolver = local.resolver(None);
+        let picker = local.picker();
         let pipeline = Pipeline::new(Arc::clone(&local), cluster.clone(), notifier.clone(), None);
         Self { local, retained, resolver, picker, notifier, pipeline }
     }
@@ -53,7 +56,8 @@ impl SysPublisher {
     /// Replaces the current values, and publishes those that changed. New subscriptions get all of them.
     pub fn publish(&mut self, values: impl IntoIterator<Item = (TopicName, SysScope, String)>) {
         let before = self.retained.sys.all();
-        let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
+        let mut current = BTreeMap::new();
+        let mut changed = Vec::new();
         for (topic, scope, value) in values {
             let previous =
                 before.get(&topic).filter(|previous| previous.payload().as_ref() == value.as_bytes());

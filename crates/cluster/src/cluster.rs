@@ -230,7 +230,7 @@ impl Cluster {
         change: set_connector::Change,
         by: &str,
     ) -> Result<(), ConnectorRefusal> {
-        change_connector(&self.control, &self.proposals, (name, change), by).await
+        change_connector(&self.control, &self.proposals, name, change, by).await
     }
 
     /// Resolves when this node has been decommissioned or removed, and should exit. Its volume is then obsolete, and a

@@ -72,7 +72,7 @@ impl RebuildClient {
             newest_level: config.levels.newest,
             ..NodeInfo::default()
         };
-        let peers = Peers::new((config.id, config.levels.newest), Arc::default(), dial);
+        let peers = Peers::new(config.id, config.levels.newest, Arc::default(), dial);
         Self {
             peers,
             request: RebuildRequest { successor, predecessor, cluster_id, peers: config.peers.clone() },

@@ -91,7 +91,8 @@ impl Cluster {
     /// # Cancel safety
     /// The deletion continues when the future is dropped.
     pub async fn delete_session(&self, client_id: &str) -> Result<Option<DeletedSession>, ShardError> {
-        let (cluster, client_id) = (self.clone(), client_id.to_owned());
+        let cluster = self.clone();
+        let client_id = client_id.to_owned();
         let (done, result) = oneshot::channel();
         self.tasks
             .spawn(async move { done.send(cluster.claim_and_release(client_id).await).unwrap_or_default() });
@@ -113,7 +114,7 @@ impl Cluster {
             self.takeovers.acquire(&self.shards, claim).await?;
         let connected = claimed.previous.filter(|previous| previous.connected);
         let ended = connected.map(|previous| {
-            self.takeovers.close_connection((previous.node, previous.incarnation), &client_id, claimed.epoch)
+            self.takeovers.close_connection(previous.node, previous.incarnation, &client_id, claimed.epoch)
         });
         drop(claim_guard);
         if let Some(ended) = ended {

@@ -183,7 +183,8 @@ impl Scrub {
 
     async fn verify_messages(&self, shard: u32, view: &ShardView) {
         // Messages that arrive meanwhile are left to the next pass, or a busy shard would never be finished.
-        let (mut from, end) = (0, view.state().next_message());
+        let mut from = 0;
+        let end = view.state().next_message();
         while from < end
             && !view.is_damaged()
             && let Some(page) = audit_page(view, from).await
@@ -301,7 +302,9 @@ mod tests {
         let mut batch = Batch::new();
         batch.put(RaftSnapshot::key(0), &b"x"[..]);
         engine.commit(batch).unwrap();
-        let (mut next, mut bytes, mut pages) = (Some(RecordCursor::default()), 0, 0);
+        let mut next = Some(RecordCursor::default());
+        let mut bytes = 0;
+        let mut pages = 0;
         while let Some(cursor) = next {
             let page = cursor.read(&engine).unwrap();
             (next, bytes, pages) = (page.next, bytes + page.bytes, pages + 1);
@@ -316,7 +319,8 @@ mod tests {
         let records_per_step = |records: u64, value| {
             let engine = MemoryEngine::default();
             append(&engine, 0..records / 2, value);
-            let (mut next, mut steps) = (Some(RecordCursor::default()), Vec::new());
+            let mut next = Some(RecordCursor::default());
+            let mut steps = Vec::new();
             while let Some(cursor) = next {
                 let page = cursor.step(&engine).unwrap();
                 steps.push(page.records);

@@ -58,7 +58,7 @@ impl Cluster {
         }
         let health = Health::default();
         let stores = health.observe(stores);
-        let base = BaseServices::new(&config, (stores.clone(), health), dial).await?;
+        let base = BaseServices::new(&config, stores.clone(), health, dial).await?;
         if let Some(formation) = known {
             base.membership.adopt(formation);
         }
@@ -70,7 +70,7 @@ impl Cluster {
         let relays = Arc::new(Relays::new(Arc::clone(&base.ctx.control), base.peers.clone()));
         let inspections = Arc::new(Inspections::new(base.peers.clone()));
         let backups =
-            base.serve((incoming, &relays, &inspections), &control_plane, &forwarding, &shard_services);
+            base.serve(incoming, &relays, &inspections, &control_plane, &forwarding, &shard_services);
         base.spawn_replicas(&config, &control_plane, &forwarding.lanes, &shard_services, outbox);
         let scrub = base.scrub(&config, stores, &shard_services);
         let traffic = base.peers.traffic();
@@ -172,29 +172,34 @@ struct ShardServices {
 impl BaseServices {
     async fn new(
         config: &Config,
-        (stores, health): (Stores, Health),
+        stores: Stores,
+        health: Health,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, StartError> {
         let own = Arc::new(LocalNode::new(config.id, config.name.clone(), config.start));
         let clock = Arc::new(Clock::new(Arc::clone(&config.clock)));
         let ctx = NodeContext { own, control: Arc::<ControlView>::default(), clock };
         let cluster_id: Arc<OnceLock<String>> = Arc::default();
-        let peers = Peers::new((config.id, config.levels.newest), Arc::clone(&cluster_id), dial);
+        let peers = Peers::new(config.id, config.levels.newest, Arc::clone(&cluster_id), dial);
         let first_heartbeat = until_next(config.raft.heartbeat, (config.clock)());
         let raft = RaftConfig { first_heartbeat, health: health.clone(), ..config.raft.clone() };
         let rollbacks = Arc::new(RollbackDetector::new(Arc::clone(&stores.log), health.clone()));
         let network =
             Arc::new(RaftTransport::new(peers.clone(), Arc::clone(&ctx.control), Arc::clone(&rollbacks)));
         let host = Host::start(config.id, raft, stores.clone(), network).await?;
-        let (disk_work, max_unwritten_bytes) = (config.raft.disk_work.clone(), config.max_unwritten_bytes);
+        let disk_work = config.raft.disk_work.clone();
+        let max_unwritten_bytes = config.max_unwritten_bytes;
         let volume = Volume { engine: stores.state, disk_work, max_unwritten_bytes };
         let id = Arc::clone(&cluster_id);
         let membership = Membership::new(ctx.clone(), config.levels, peers.clone(), volume.clone(), id);
-        let (membership, heartbeats) = (Arc::new(membership), Arc::<HeartbeatTable>::default());
-        let (newest, poll_interval) = (config.levels.newest, config.lease.ttl);
+        let membership = Arc::new(membership);
+        let heartbeats = Arc::<HeartbeatTable>::default();
+        let newest = config.levels.newest;
+        let poll_interval = config.lease.ttl;
         let (groups, rounds) = Groups::new(ctx.clone(), host, newest, Arc::clone(&heartbeats), poll_interval);
         let groups = Arc::new(groups);
-        let (member, led) = (Arc::clone(&membership), Arc::clone(&groups));
+        let member = Arc::clone(&membership);
+        let led = Arc::clone(&groups);
         let proposals = Arc::new(ProposalRouter::new(ctx.clone(), member, led, peers.clone()));
         let (tasks, broken, leaving): (Tasks, _, _) = Default::default();
         let led = Arc::clone(&groups);
@@ -237,7 +242,8 @@ impl BaseServices {
         let others = (peers.clone(), Arc::clone(&self.rollbacks));
         let bootstrap =
             Arc::new(Bootstrap::new(ctx.clone(), member, others, feature_gate.clone(), bootstrap_config));
-        let (member, led) = (Arc::clone(membership), Arc::clone(groups));
+        let member = Arc::clone(membership);
+        let led = Arc::clone(groups);
         let admission =
             Arc::new(Admission::new(ctx.clone(), member, led, peers.clone(), Arc::clone(&bootstrap)));
         let rebuild = Arc::new(Rebuild::new(
@@ -246,7 +252,8 @@ impl BaseServices {
             Arc::clone(&admission),
             self.health.clone(),
         ));
-        let (led, reported) = (Arc::clone(groups), Arc::clone(heartbeats));
+        let led = Arc::clone(groups);
+        let reported = Arc::clone(heartbeats);
         let grantor =
             Arc::new(LeaseGrantor::new(ctx.clone(), Arc::clone(membership), led, reported, config.lease));
         let (routes, route_queue) = RouteClient::new(Arc::clone(&ctx.own));
@@ -255,7 +262,8 @@ impl BaseServices {
         let (barrier, mut waiting) = Barrier::new(Arc::clone(&ctx.control));
         let proposal_queues = Arc::clone(proposals);
         tasks.spawn(async move { run_barrier(&proposal_queues, &mut waiting).await });
-        let (lease, watermarks) = (Arc::default(), Arc::default());
+        let lease = Arc::default();
+        let watermarks = Arc::default();
         ControlPlane {
             feature_gate,
             node_info,
@@ -274,8 +282,10 @@ impl BaseServices {
         let Self { ctx, tasks, peers, .. } = self;
         let in_doubt = Arc::<InDoubtDeliveries>::default();
         let lanes = Lanes::new(ctx, config.lanes, Arc::clone(&in_doubt), peers.clone(), tasks.clone());
-        let (lanes, inbound) = (Arc::new(lanes), Arc::default());
-        let (to, back) = (Arc::clone(&lanes), Arc::clone(&callbacks));
+        let lanes = Arc::new(lanes);
+        let inbound = Arc::default();
+        let to = Arc::clone(&lanes);
+        let back = Arc::clone(&callbacks);
         let resolver = InDoubtResolver::new(ctx.clone(), peers.clone(), to, Arc::clone(&in_doubt), back);
         tasks.spawn(async move { resolver.run().await });
         Forwarding { callbacks, inbound, lanes, in_doubt }
@@ -293,7 +303,9 @@ impl BaseServices {
         let clone_replicas = || Arc::clone(&replicas);
         let connections = Arc::<dyn BrokerCallbacks>::clone(local);
         let takeovers = Arc::new(Takeovers::new(ctx.clone(), peers.clone(), tasks.clone(), connections));
-        let (shard_handles, led, ending) = (Arc::clone(&shards), Arc::clone(groups), Arc::clone(&takeovers));
+        let shard_handles = Arc::clone(&shards);
+        let led = Arc::clone(groups);
+        let ending = Arc::clone(&takeovers);
         let exclusives = Arc::new(Exclusives::new(member(), shard_handles, clone_replicas(), led, ending));
         let remote = Arc::new(RemoteQueues::new(ctx.clone(), clone_replicas(), peers.clone(), tasks.clone()));
         let queues = Arc::new(Queues::new(member(), clone_replicas(), tasks.clone(), remote));
@@ -305,7 +317,8 @@ impl BaseServices {
             peers.clone(),
         ));
         let auditor = Arc::new(Auditor::new(ctx.clone(), Arc::clone(&read_index), self.health.clone()));
-        let (asking, sweeping) = (Arc::clone(&read_index), Arc::clone(&exclusives));
+        let asking = Arc::clone(&read_index);
+        let sweeping = Arc::clone(&exclusives);
         tasks.spawn(async move { asking.run(&mut waiting).await });
         tasks.spawn(async move { sweeping.run_sweeper().await });
         let local_retained = Arc::new(LocalRetained::new(ctx.clone(), Arc::clone(groups), clone_replicas()));
@@ -313,7 +326,8 @@ impl BaseServices {
         let leaders = (Arc::clone(&ctx.control), Arc::clone(proposals));
         let nearest = (Arc::clone(&local_retained), Arc::clone(&lookups));
         let retained = Retained::start(member(), leaders, peers.clone(), nearest, read_index_client, tasks);
-        let (control, watermarks) = (Arc::clone(&ctx.control), Arc::clone(&control_plane.watermarks));
+        let control = Arc::clone(&ctx.control);
+        let watermarks = Arc::clone(&control_plane.watermarks);
         let routed = RoutedShards::new(control, watermarks, control_plane.barrier.clone(), tasks.clone());
         ShardServices {
             shards,
@@ -343,39 +357,50 @@ impl BaseServices {
             watermarks: Arc::clone(&control_plane.watermarks),
             barrier: control_plane.barrier.clone(),
         };
-        let (node_info, reached) =
-            (Arc::clone(&control_plane.node_info), (Arc::clone(groups), peers.clone()));
+        let node_info = Arc::clone(&control_plane.node_info);
+        let reached = (Arc::clone(groups), peers.clone());
         let heartbeat =
             LeaseRenewer::new(ctx.clone(), node_info, reached, Arc::clone(&control_plane.grantor), targets);
         let until = leaving.clone();
         tasks.spawn(async move {
             until.run_until_cancelled(heartbeat.run()).await;
         });
-        let (rejoining, until, local) = (ctx.clone(), leaving.clone(), Arc::clone(local));
+        let rejoining = ctx.clone();
+        let until = leaving.clone();
+        let local = Arc::clone(local);
         let health = self.health.clone();
         tasks.spawn(async move {
             until.run_until_cancelled(rejoin_when_fenced(&rejoining, &health, || local.fenced())).await;
         });
-        let (bootstrap, grantor) = (Arc::clone(&control_plane.bootstrap), Arc::clone(&control_plane.grantor));
+        let bootstrap = Arc::clone(&control_plane.bootstrap);
+        let grantor = Arc::clone(&control_plane.grantor);
         tasks.spawn(async move { bootstrap.run().await });
         tasks.spawn(async move { grantor.run().await });
-        let (reconciling, led) = (ctx.clone(), Arc::clone(groups));
-        let (every, replace_after) = (config.lease.interval / 2, config.replace_after);
+        let reconciling = ctx.clone();
+        let led = Arc::clone(groups);
+        let every = config.lease.interval / 2;
+        let replace_after = config.replace_after;
         tasks.spawn(async move { reconcile_members(&reconciling, &led, every, replace_after).await });
-        let (gone, led, departed) =
-            (ctx.clone(), Arc::clone(groups), control_plane.bootstrap.departed().clone());
+        let gone = ctx.clone();
+        let led = Arc::clone(groups);
+        let departed = control_plane.bootstrap.departed().clone();
         tasks.spawn(async move {
             if await_departure(&gone, &led).await {
                 departed.cancel();
             }
         });
-        let (control, member) = (Arc::clone(&ctx.control), Arc::clone(membership));
+        let control = Arc::clone(&ctx.control);
+        let member = Arc::clone(membership);
         tasks.spawn(async move { persist_level(&control, &member).await });
-        let (draining, led) = (ctx.clone(), Arc::clone(groups));
+        let draining = ctx.clone();
+        let led = Arc::clone(groups);
         tasks.spawn(async move { yield_while_draining(&draining, &led).await });
-        let (damaged, led, health) = (ctx.clone(), Arc::clone(groups), self.health.clone());
+        let damaged = ctx.clone();
+        let led = Arc::clone(groups);
+        let health = self.health.clone();
         tasks.spawn(async move { yield_while_damaged(&damaged, &led, &health).await });
-        let (full, led) = (ctx.clone(), Arc::clone(groups));
+        let full = ctx.clone();
+        let led = Arc::clone(groups);
         tasks.spawn(async move { yield_while_full(&full, &led).await });
         let rebuild = Arc::clone(&control_plane.rebuild);
         tasks.spawn(async move { rebuild.run().await });
@@ -383,7 +408,8 @@ impl BaseServices {
 
     /// Starts the storage scrub.
     fn scrub(&self, config: &Config, stores: Stores, shard_services: &ShardServices) -> Arc<Scrub> {
-        let (replicas, auditor) = (Arc::clone(&shard_services.replicas), Arc::clone(&shard_services.auditor));
+        let replicas = Arc::clone(&shard_services.replicas);
+        let auditor = Arc::clone(&shard_services.auditor);
         let disk = (stores, self.volume.disk_work.clone());
         let scrub = Arc::new(Scrub::new(self.ctx.clone(), config.scrub, disk, replicas, auditor));
         let running = Arc::clone(&scrub);
@@ -394,14 +420,18 @@ impl BaseServices {
     /// Starts the gRPC server for other nodes.
     fn serve(
         &self,
-        (incoming, relays, inspections): (Incoming, &Arc<Relays>, &Arc<Inspections>),
+        incoming: Incoming,
+        relays: &Arc<Relays>,
+        inspections: &Arc<Inspections>,
         control_plane: &ControlPlane,
         forwarding: &Forwarding,
         shard_services: &ShardServices,
     ) -> BackupCoordinator {
         let Self { ctx, tasks, peers, membership, groups, proposals, .. } = self;
-        let (member, clone_replicas) = (|| Arc::clone(membership), || Arc::clone(&shard_services.replicas));
-        let (bootstrap, led) = (|| Arc::clone(&control_plane.bootstrap), || Arc::clone(groups));
+        let member = || Arc::clone(membership);
+        let clone_replicas = || Arc::clone(&shard_services.replicas);
+        let bootstrap = || Arc::clone(&control_plane.bootstrap);
+        let led = || Arc::clone(groups);
         let disk = (led(), self.volume.clone());
         let shard_handles = Arc::clone(&shard_services.shards);
         let server =
@@ -450,8 +480,9 @@ impl BaseServices {
     ) {
         let Self { ctx, tasks, volume, membership, groups, proposals, broken, .. } = self;
         let ShardServices { shards, replicas, takeovers, .. } = shard_services;
-        let (own, shard_handles, proposal_queues) =
-            (|| Arc::clone(&ctx.own), || Arc::clone(shards), || Arc::clone(proposals));
+        let own = || Arc::clone(&ctx.own);
+        let shard_handles = || Arc::clone(shards);
+        let proposal_queues = || Arc::clone(proposals);
         let batches = Batches::new(
             ctx.clone(),
             proposal_queues(),
@@ -461,8 +492,8 @@ impl BaseServices {
         );
         let group_opener = GroupOpener::new(own(), Arc::clone(groups), tasks.clone(), broken.clone());
         let timing = (config.raft.heartbeat, config.lease.interval);
-        let (checks, expiry) =
-            ((proposal_queues(), Arc::clone(&shard_services.auditor)), config.session_expiry_maximum);
+        let checks = (proposal_queues(), Arc::clone(&shard_services.auditor));
+        let expiry = config.session_expiry_maximum;
         let leader_tasks = LeaderTasks::new(ctx.clone(), checks, outbox, tasks.clone(), timing, expiry);
         let feature_gate = control_plane.feature_gate.clone();
         let opener = ReplicaOpener::new(
@@ -476,7 +507,8 @@ impl BaseServices {
         let reconciler =
             ReplicaReconciler::new(ctx.clone(), disk, Arc::clone(replicas), opener, broken.clone());
         let replica = self.control_replica(control_plane, lanes);
-        let (member, bootstrap) = (Arc::clone(membership), Arc::clone(&control_plane.bootstrap));
+        let member = Arc::clone(membership);
+        let bootstrap = Arc::clone(&control_plane.bootstrap);
         tasks.spawn(async move {
             let formation = member.formed().await;
             batches.start(formation.shards);
@@ -488,14 +520,17 @@ impl BaseServices {
 
     /// Builds the control group's state machine, with the callbacks that run on each new state.
     fn control_replica(&self, control_plane: &ControlPlane, lanes: &Arc<Lanes>) -> ControlReplica {
-        let (lanes, peers) = (Arc::clone(lanes), self.peers.clone());
+        let lanes = Arc::clone(lanes);
+        let peers = self.peers.clone();
         let before = move |control: &Control, _| {
             control.nodes().for_each(|node| peers.learn(node.id, node.incarnation, &node.cluster_addr));
             peers.set_level(control.level());
             lanes.reconcile(control);
         };
-        let (own, lease) = (Arc::clone(&self.ctx.own), Arc::clone(&control_plane.lease));
-        let (known, watermarks) = (LivenessLog::default(), Arc::clone(&control_plane.watermarks));
+        let own = Arc::clone(&self.ctx.own);
+        let lease = Arc::clone(&control_plane.lease);
+        let known = LivenessLog::default();
+        let watermarks = Arc::clone(&control_plane.watermarks);
         let after = move |control: &Control, index| {
             known.follow(control, &own);
             watermarks.follow(control, index);

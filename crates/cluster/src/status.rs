@@ -158,7 +158,8 @@ impl ClusterParts {
         let led = |shard: &u32| self.groups.leads(group_of(*shard));
         let led_states: Vec<_> =
             views.iter().filter(|(shard, _)| led(shard)).map(|(_, view)| view.state()).collect();
-        let (counters, levels) = (self.lanes.counters(), self.feature_gate.levels());
+        let counters = self.lanes.counters();
+        let levels = self.feature_gate.levels();
         let moving: Vec<_> =
             control.placement().iter().filter(|placement| !placement.next.is_empty()).collect();
         let is_incoming = |placement: &&&Placement| !placement.voters.contains(&self.own.id);

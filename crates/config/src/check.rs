@@ -227,7 +227,9 @@ impl Validator<'_> {
     /// An audience is required, and each of several key sources needs its own issuer.
     fn token_claims(&self) -> Result<(), ConfigError> {
         let jwt = &self.config.auth.jwt;
-        let (sources, audiences, issuers) = (jwt.keys.0.len(), &jwt.audience.0, &jwt.issuer.0);
+        let sources = jwt.keys.0.len();
+        let audiences = &jwt.audience.0;
+        let issuers = &jwt.issuer.0;
         if audiences.is_empty() {
             let set_by = if sources > 0 { "auth.jwt.keys" } else { "auth.jwt.secret_file" };
             let problem = "requires auth.jwt.audience, so that tokens for other services are rejected; for tokens without aud, \

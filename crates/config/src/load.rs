@@ -128,7 +128,8 @@ fn unknown_section(origin: &Origin, name: &str) -> ConfigError {
 fn assign<T>(
     target: &mut T,
     keys: &[Key<T>],
-    (section, name): (&str, &str),
+    section: &str,
+    name: &str,
     value: &Value,
     origin: &Origin,
 ) -> Result<(), ConfigError> {
@@ -182,7 +183,7 @@ impl Loader {
                 continue;
             }
             let value = Value::from_toml(value.get_ref());
-            self.set(keys, (section, name.get_ref()), &value, origin)?;
+            self.set(keys, section, name.get_ref(), &value, origin)?;
         }
         Ok(())
     }
@@ -197,7 +198,7 @@ impl Loader {
             for (name, value) in keys {
                 let origin = file.origin(&name.span());
                 let value = Value::from_toml(value.get_ref());
-                assign(&mut listener, LISTENER_KEYS, (LISTENER, name.get_ref()), &value, &origin)?;
+                assign(&mut listener, LISTENER_KEYS, LISTENER, name.get_ref(), &value, &origin)?;
                 self.origins.0.insert(format!("{LISTENER}.{index}.{}", name.get_ref()), origin);
             }
             // Record the table itself, so that an error about an omitted key can point at it.
@@ -232,7 +233,7 @@ impl Loader {
         if section == LISTENER {
             // A loaded configuration always has at least one listener.
             let Some(first) = self.config.listeners.first_mut() else { return Ok(()) };
-            assign(first, LISTENER_KEYS, (section, name), &value, origin)?;
+            assign(first, LISTENER_KEYS, section, name, &value, origin)?;
             self.origins.0.insert(format!("{LISTENER}.0.{name}"), origin.clone());
             return Ok(());
         }
@@ -241,14 +242,15 @@ impl Loader {
             .find(|known| known.name == section)
             .ok_or_else(|| unknown_section(origin, section))?
             .keys;
-        self.set(keys, (section, name), &value, origin.clone())
+        self.set(keys, section, name, &value, origin.clone())
     }
 
     /// Sets a key of a section, which may be given by its deprecated name, and records its origin.
     fn set(
         &mut self,
         keys: &[Key<Config>],
-        (section, name): (&str, &str),
+        section: &str,
+        name: &str,
         value: &Value,
         origin: Origin,
     ) -> Result<(), ConfigError> {
@@ -262,7 +264,7 @@ impl Loader {
             );
             return Err(key_error(&origin, &format!("{section}.{name}"), problem));
         }
-        assign(&mut self.config, keys, (section, name), value, &origin)?;
+        assign(&mut self.config, keys, section, name, value, &origin)?;
         self.config.current_names.record(section, name);
         self.origins.0.insert(full, origin);
         Ok(())

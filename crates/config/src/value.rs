@@ -405,7 +405,8 @@ impl Setting for Seconds {
         let time = time.ok_or_else(|| value.wanted("seconds, like 15 or 0.5"))?;
         let in_range = u64::try_from(time.as_millis()).is_ok_and(|ms| limits.contains(ms));
         self.0 = Some(time).filter(|_| in_range).ok_or_else(|| {
-            let (min, max) = (in_seconds(limits.min), in_seconds(limits.max));
+            let min = in_seconds(limits.min);
+            let max = in_seconds(limits.max);
             format!("{} s is out of range: {min} to {max}", time.as_secs_f64())
         })?;
         Ok(())
@@ -641,7 +642,8 @@ mod tests {
 
     #[test]
     fn seconds_may_have_a_fraction() {
-        let (mut time, limits) = (Seconds(Duration::ZERO), Limits { min: 50, max: 600_000 });
+        let mut time = Seconds(Duration::ZERO);
+        let limits = Limits { min: 50, max: 600_000 };
         for (value, milliseconds) in [
             (Value::Integer(15), 15_000),
             (Value::Decimal("0.3".into()), 300),

@@ -78,7 +78,8 @@ impl<'a> Producer<'a> {
         }
         let client = limited(METADATA_TIMEOUT, builder.build()).await?;
         let client = client.map_err(|error| errors::failure(&error, password.as_ref()))?;
-        let (topics, leaders) = (HashMap::new(), HashMap::new());
+        let topics = HashMap::new();
+        let leaders = HashMap::new();
         let mut producer = Self { settings, client, password, topics, listed: Instant::now(), leaders };
         producer.list_topics().await?;
         Ok(producer)

@@ -78,7 +78,8 @@ impl Bridge<'_> {
 
     /// Uses a connection until it ends. The outer error means that the bridge must stop.
     async fn exchange(&mut self, mut connection: Connection) -> Result<Result<Departure, Failure>, Failure> {
-        let (address, started) = (connection.address, Instant::now());
+        let address = connection.address;
+        let started = Instant::now();
         if connection.unanswered.is_some() {
             self.queues.reports.push(Event::Counted("protocol_downgraded"));
         }
@@ -102,7 +103,8 @@ impl Bridge<'_> {
 
     /// Over MQTT 3.1.1, each SUBSCRIBE replays the retained messages, so it is left out if the session has the filters.
     fn subscriptions(&mut self, connection: &Connection) -> Subscriptions {
-        let (was_subscribed, protocol) = (self.subscribed[connection.address], connection.version.protocol);
+        let was_subscribed = self.subscribed[connection.address];
+        let protocol = connection.version.protocol;
         if was_subscribed && !connection.is_session_present && protocol != Protocol::V31 {
             self.queues.reports.push(Event::Counted("remote_session_lost"));
         }

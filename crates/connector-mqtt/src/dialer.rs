@@ -81,7 +81,8 @@ impl<'a> Dialer<'a> {
     pub(crate) async fn dial(&mut self) -> Result<Connection, Failure> {
         let addresses = &self.settings.addresses;
         let first = if self.settings.prefer_first { 0 } else { self.current };
-        let (mut kind, mut messages) = (FailureKind::Temporary, Vec::new());
+        let mut kind = FailureKind::Temporary;
+        let mut messages = Vec::new();
         self.has_timed_out = false;
         for index in (first..addresses.len()).chain(0..first) {
             match self.negotiate(index).await {
@@ -139,7 +140,8 @@ impl<'a> Dialer<'a> {
         versions: &[Version],
         first_timeout: Duration,
     ) -> Result<(Connection, Vec<Version>), Failure> {
-        let (mut unclear, mut first_failure) = (Vec::new(), None);
+        let mut unclear = Vec::new();
+        let mut first_failure = None;
         for (index, &version) in versions.iter().enumerate() {
             let limit = if index == 0 { first_timeout } else { self.timeout };
             match self.attempt(address, version, limit).await {

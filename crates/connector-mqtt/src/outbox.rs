@@ -128,7 +128,8 @@ impl<'a> Outbox<'a> {
 
     /// Waits for messages from the runtime, and takes all that are available. It is cancel-safe.
     pub(crate) async fn take(&mut self, reports: &mut Reports) -> Result<(), Failure> {
-        let (room, mut messages) = (MAX_INFLIGHT.saturating_sub(self.len()), Vec::new());
+        let room = MAX_INFLIGHT.saturating_sub(self.len());
+        let mut messages = Vec::new();
         if room == 0 {
             return std::future::pending().await;
         }

@@ -44,7 +44,8 @@ mod tests {
     fn a_second_after_a_long_pause_stays_within_both_rates() {
         let limits = Limits::of(Some(Profile::Aws), Profile::Aws.protocol());
         for (size, expected) in [(10, 90..=100), (128 << 10, 3..=4)] {
-            let (mut pacer, start) = (Pacer::default(), Instant::now());
+            let mut pacer = Pacer::default();
+            let start = Instant::now();
             pacer.charge(&limits, size, start);
             let mut sent = 0;
             for now in (60_000..61_000).map(|ms| start + Duration::from_millis(ms)) {

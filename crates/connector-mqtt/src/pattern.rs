@@ -7,7 +7,8 @@ pub(crate) fn overlap(left: &TopicFilter, right: &TopicFilter) -> bool {
     if excludes_dollar(left, right) || excludes_dollar(right, left) {
         return false;
     }
-    let (mut left, mut right) = (left.levels(), right.levels());
+    let mut left = left.levels();
+    let mut right = right.levels();
     loop {
         match (left.next(), right.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
@@ -22,7 +23,8 @@ pub(crate) fn covers(outer: &TopicFilter, inner: &TopicFilter) -> bool {
     if excludes_dollar(outer, inner) {
         return false;
     }
-    let (mut outer, mut inner) = (outer.levels(), inner.levels());
+    let mut outer = outer.levels();
+    let mut inner = inner.levels();
     loop {
         match (outer.next(), inner.next()) {
             (Some("#"), _) | (None, None) => return true,
@@ -53,7 +55,8 @@ mod tests {
             ("#", "$SYS/#", false, false),
         ];
         for (left, right, overlaps, is_covered) in cases {
-            let (left, right) = (TopicFilter::new(left).unwrap(), TopicFilter::new(right).unwrap());
+            let left = TopicFilter::new(left).unwrap();
+            let right = TopicFilter::new(right).unwrap();
             assert_eq!(
                 (overlap(&left, &right), overlap(&right, &left)),
                 (overlaps, overlaps),

@@ -299,7 +299,8 @@ impl Settings {
             self.check_iot_hub_topic(&path, pattern, "events")?;
         }
         for (index, route) in inbound.iter().enumerate() {
-            let (path, pattern) = (format!("in[{index}]"), route.remote.pattern.as_str());
+            let path = format!("in[{index}]");
+            let pattern = route.remote.pattern.as_str();
             self.limits.check_topic(pattern).map_err(|rejection| Invalid::new(&path, rejection.detail))?;
             self.check_iot_hub_topic(&path, pattern, "devicebound")?;
         }

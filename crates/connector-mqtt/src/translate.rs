@@ -64,7 +64,8 @@ impl Translator {
         connection: &Connection,
         sending: Sending,
     ) -> Result<(Packet, usize), Rejection> {
-        let (limits, protocol) = (&connection.limits, connection.version.protocol);
+        let limits = &connection.limits;
+        let protocol = connection.version.protocol;
         let topic = route.remote_topic(message)?;
         limits.check_topic(&topic)?;
         let properties = (protocol == Protocol::V5).then(|| self.outbound_properties(message, sending.age));
@@ -112,7 +113,8 @@ impl Translator {
         })?;
         let mut properties = properties.unwrap_or_default();
         via::append(&mut properties, &self.received);
-        let (topic, qos) = (route.local_topic(topic)?, qos.min(route.qos));
+        let topic = route.local_topic(topic)?;
+        let qos = qos.min(route.qos);
         Ok(Some(Inbound { topic, payload, qos, retain, properties: Some(properties) }))
     }
 }

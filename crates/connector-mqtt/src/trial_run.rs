@@ -100,7 +100,8 @@ async fn publish(
             return Err(lost(ClientError::Unexpected("a packet other than PUBACK")));
         };
         if ack.reason.is_error() {
-            let (remote_topic, reason) = (&*remote_topic, describe(ack.reason));
+            let remote_topic = &*remote_topic;
+            let reason = describe(ack.reason);
             return Err(Failure::configuration(format!(
                 "the broker refused a message on {remote_topic:?}: {reason}"
             )));

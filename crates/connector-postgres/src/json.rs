@@ -29,7 +29,9 @@ impl<'a> Document<'a> {
     pub(crate) fn parse(payload: &'a [u8]) -> Option<Self> {
         let payload = Some(payload).filter(|payload| payload.len() <= MAX_BYTES)?;
         let text = serde_json::from_slice::<&RawValue>(payload).ok()?.get();
-        let (mut rest, mut depth, mut fits_jsonb) = (text.as_bytes(), 0, true);
+        let mut rest = text.as_bytes();
+        let mut depth = 0;
+        let mut fits_jsonb = true;
         while let Some(first) = rest.first() {
             let (length, fits) = match first {
                 b'"' => scan_string(rest),
@@ -66,7 +68,8 @@ fn scan_string(text: &[u8]) -> (usize, bool) {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
         u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
     };
-    let (mut at, mut fits) = (1, true);
+    let mut at = 1;
+    let mut fits = true;
     loop {
         at += match text.get(at) {
             None | Some(b'"') => return (at + 1, fits),
@@ -133,7 +136,8 @@ impl<'de> Visitor<'de> for &Step {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
-        let (mut found, mut index) = (None, 0);
+        let mut found = None;
+        let mut index = 0;
         while let Some(value) = elements.next_element()? {
             found = if self.index == Some(index) { Some(value) } else { found };
             index += 1;

@@ -178,7 +178,8 @@ fn idempotency_key(written: Option<Vec<String>>, layout: &Layout) -> Result<BTre
 }
 
 fn limits(batch: Option<usize>, linger_ms: Option<u64>) -> Result<BatchLimits, Invalid> {
-    let (messages, linger_ms) = (batch.unwrap_or(DEFAULT_BATCH), linger_ms.unwrap_or(DEFAULT_LINGER_MS));
+    let messages = batch.unwrap_or(DEFAULT_BATCH);
+    let linger_ms = linger_ms.unwrap_or(DEFAULT_LINGER_MS);
     if !(1..=MAX_BATCH).contains(&messages) {
         return Err(Invalid::new("batch", format!("expected a number from 1 to {MAX_BATCH}")));
     }

@@ -41,12 +41,14 @@ pub(crate) type Checks = BTreeMap<String, Arc<Checked>>;
 /// Keeps `checks` and this node's report up to date, forever. An entry is replaced only if it has changed.
 pub(crate) async fn check_connectors(cluster: &Cluster, secrets: &Secrets, checks: &watch::Sender<Checks>) {
     let mut topology = cluster.control.watch_topology();
-    let (mut version, mut next_poll) = (0, Instant::now());
+    let mut version = 0;
+    let mut next_poll = Instant::now();
     loop {
         topology.mark_unchanged();
         let connectors = Arc::clone(cluster.control.state().connectors());
         if connectors.version() != version || Instant::now() >= next_poll {
-            let (before, mut after) = (checks.borrow().clone(), Checks::new());
+            let before = checks.borrow().clone();
+            let mut after = Checks::new();
             for record in connectors.iter() {
                 after.insert(record.name.clone(), check(record, before.get(&record.name), secrets).await);
             }
@@ -69,7 +71,8 @@ async fn check(record: &Arc<Connector>, before: Option<&Arc<Checked>>, secrets: 
     let same_version = before.filter(|before| before.record.version == record.version);
     let definition =
         same_version.map_or_else(|| parse_stored(&record.document), |same| same.definition.clone());
-    let (mut problems, mut fingerprint) = (Vec::new(), 0);
+    let mut problems = Vec::new();
+    let mut fingerprint = 0;
     match &definition {
         Err(invalid) => problems.push(format!(
             "this node does not support the definition, probably because it runs another version or build: {invalid}"
@@ -111,7 +114,8 @@ fn problems(checks: &Checks) -> Vec<ConnectorProblem> {
 
 /// Sends a report, unless the control group has it already or would reject it.
 async fn report(cluster: &Cluster, version: u64, problems: Vec<ConnectorProblem>) {
-    let (node, incarnation) = (cluster.own.id, cluster.own.incarnation());
+    let node = cluster.own.id;
+    let incarnation = cluster.own.incarnation();
     let report = ConnectorReport { node, incarnation, version, problems };
     let is_known = cluster.control.state().connectors().report(node) == Some(&report);
     if is_known || cluster.control.level() < CONNECTORS || !cluster.control.is_up(node, incarnation) {

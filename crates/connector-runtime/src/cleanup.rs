@@ -48,7 +48,9 @@ fn is_cleaner(cluster: &Cluster, control: &Control, connector: &Connector) -> bo
 
 /// Returns whether it succeeded. No step has a timeout, because one that took effect late could hit a new session.
 async fn clean_up(cluster: &Cluster, connector: &Connector) -> bool {
-    let (node, incarnation, version) = (cluster.own.id, cluster.own.incarnation(), connector.version);
+    let node = cluster.own.id;
+    let incarnation = cluster.own.incarnation();
+    let version = connector.version;
     let step = |done| Change::Cleanup(ConnectorCleanup { node, incarnation, version, done });
     // After this, every node knows that these workers must not attach again.
     if cluster.change_connector(&connector.name, step(false), "").await.is_err() {

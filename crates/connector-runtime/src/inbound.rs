@@ -106,7 +106,9 @@ impl<'a> Intake<'a> {
 
     /// Publishes waiting messages until the broker is busy. [`finish`](Self::finish) must follow before any wait.
     pub(crate) fn publish(&mut self, attachment: &mut Attachment) {
-        let (now, mut admission, mut taken) = (Instant::now(), attachment.poll_admission(), 0);
+        let now = Instant::now();
+        let mut admission = attachment.poll_admission();
+        let mut taken = 0;
         for Inbound { topic, payload, qos, retain, properties } in &mut self.waiting {
             if admission == Admission::Busy || self.is_halted || self.pending.messages.len() >= MAX_PENDING {
                 break;
@@ -148,7 +150,9 @@ impl<'a> Intake<'a> {
     pub(crate) fn finish(&mut self, attachment: &mut Attachment) -> (u64, Option<Failure>) {
         attachment.take_accepted(&mut self.answers);
         self.pending.answer(self.answers.drain(..).map(|answer| answer.reason));
-        let (mut published, mut skipped, mut failure) = (0, 0, None);
+        let mut published = 0;
+        let mut skipped = 0;
+        let mut failure = None;
         while failure.is_none()
             && let Some((topic, outcome)) = self.pending.pop()
         {

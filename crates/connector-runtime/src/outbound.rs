@@ -85,7 +85,7 @@ impl<'a> Outbound<'a> {
             // A short read does not show that the queue is empty, because uncommitted acknowledgements also limit it.
             let is_empty = deliveries.is_empty();
             for delivery in deliveries.drain(..) {
-                self.admit(attachment, &delivery, (now, now_ms));
+                self.admit(attachment, &delivery, now, now_ms);
             }
             self.deliveries = deliveries;
             if is_empty {
@@ -102,7 +102,7 @@ impl<'a> Outbound<'a> {
         Some(message)
     }
 
-    fn admit(&mut self, attachment: &mut Attachment, delivery: &Delivery, (now, now_ms): (Instant, u64)) {
+    fn admit(&mut self, attachment: &mut Attachment, delivery: &Delivery, now: Instant, now_ms: u64) {
         let Delivery { message: source, packet_id, retain, .. } = delivery;
         let position = packet_id.and_then(|packet_id| attachment.position_of(packet_id));
         let mut properties = source.properties().cloned().map(Box::new);
@@ -127,7 +127,8 @@ impl<'a> Outbound<'a> {
             return acknowledge(attachment, *packet_id);
         }
         let bytes = size(&message) * if self.conditions.is_empty() { 1 } else { PARSED_FACTOR };
-        let (message, expires_at) = (Arc::new(message), source.expires_at());
+        let message = Arc::new(message);
+        let expires_at = source.expires_at();
         self.window.push(Unfinished { message, packet_id: *packet_id, expires_at, bytes });
     }
 

@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_node_with_the_files_wins_and_without_one_the_connector_still_has_a_node() {
-        let (mut control, record) = (cluster(), connector("c", 1));
+        let mut control = cluster();
+        let record = connector("c", 1);
         for (node, unsupported) in [(1, true), (2, false), (3, true)] {
             set_report(&mut control, node, Some(unsupported));
         }

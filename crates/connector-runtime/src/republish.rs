@@ -89,7 +89,8 @@ impl Republish {
 
     async fn copy_messages(&self, hop: &ByteString, mut link: Link) -> Result<Infallible, Failure> {
         link.reporter.report(Event::Connected("this cluster".to_owned())).await?;
-        let (mut batch, mut copied) = (Vec::new(), Copied::default());
+        let mut batch = Vec::new();
+        let mut copied = Copied::default();
         loop {
             tokio::select! {
                 1.. = link.outbound.recv_many(&mut batch, MAX_BATCH) => {}
@@ -156,7 +157,8 @@ impl Endpoint for Republish {
     /// Nothing is published, because subscribers could not tell the test message from a real one.
     fn test<'a>(&'a self, context: &'a Context, test: Test) -> BoxFuture<'a, Result<TestReport, Failure>> {
         let describe = |Inbound { topic, payload, .. }| {
-            let (from, payload) = (&*test.message.topic, String::from_utf8_lossy(&payload));
+            let from = &*test.message.topic;
+            let payload = String::from_utf8_lossy(&payload);
             let step = format!("A message on {from:?} would be published to {:?} as {payload}", &*topic);
             TestReport { steps: vec![step], warnings: Vec::new() }
         };

@@ -63,7 +63,8 @@ pub(crate) async fn subscribe(
     existing: &[String],
     wanted: Vec<SubscribeFilter>,
 ) -> bool {
-    let (packet_id, obsolete) = (PacketId::MIN, obsolete(existing, &wanted));
+    let packet_id = PacketId::MIN;
+    let obsolete = obsolete(existing, &wanted);
     if !wanted.is_empty() {
         let request =
             Subscribe { packet_id, subscription_id: None, user: Default::default(), filters: wanted };

@@ -78,7 +78,8 @@ impl Status {
     }
 
     pub(crate) fn connected(&self, remote: &str) {
-        let (remote, mut progress) = (shorten(remote), self.progress());
+        let remote = shorten(remote);
+        let mut progress = self.progress();
         progress.health.set(ConnectorState::Running, self.cluster.now_ms());
         let is_news = progress.logged.take().is_some() || progress.remote.as_ref() != Some(&remote);
         progress.remote = Some(remote.clone());
@@ -90,8 +91,9 @@ impl Status {
 
     /// Records a failure. One that repeats is logged and listed once.
     pub(crate) fn failed(&self, failure: &Failure) {
-        let (at_ms, message, mut progress) =
-            (self.cluster.now_ms(), shorten(&failure.message), self.progress());
+        let at_ms = self.cluster.now_ms();
+        let message = shorten(&failure.message);
+        let mut progress = self.progress();
         let is_temporary = matches!(failure.kind, FailureKind::Temporary | FailureKind::Reconnect);
         progress
             .health
@@ -138,9 +140,12 @@ impl Status {
     /// Records a message that can never be delivered. At most one per minute is logged, without the details, which can
     /// quote its payload.
     pub(crate) fn skipped(&self, topic: &str, rejection: &Rejection) {
-        let (at_ms, reason, mut progress) = (self.cluster.now_ms(), rejection.reason, self.progress());
+        let at_ms = self.cluster.now_ms();
+        let reason = rejection.reason;
+        let mut progress = self.progress();
         *progress.skipped.entry(reason).or_default() += 1;
-        let (topic, detail) = (shorten(topic), shorten(&rejection.detail));
+        let topic = shorten(topic);
+        let detail = shorten(&rejection.detail);
         push_recent(
             &mut progress.recent_skipped,
             SkippedMessage { at_ms, topic, reason: reason.to_owned(), detail },
@@ -191,7 +196,8 @@ impl Status {
         let shard = self.cluster.replicas.get(self.cluster.shard_of(&self.client_id)?)?.state();
         let session = shard.session(&self.client_id)?;
         let ratio = |used: u64, limit: u64| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };
-        let (messages, limit) = (session.queued_messages(), session.queue_limit());
+        let messages = session.queued_messages();
+        let limit = session.queue_limit();
         Some((
             messages,
             ratio(messages, limit.messages).max(ratio(session.queued_bytes(), limit.bytes)).min(1.0),

@@ -76,8 +76,8 @@ impl Supervisor {
         let mut topology = self.broker.cluster().control.watch_topology();
         loop {
             while self.tasks.try_join_next().is_some() {}
-            let (control, checked) =
-                (self.broker.cluster().control.state(), checks.borrow_and_update().clone());
+            let control = self.broker.cluster().control.state();
+            let checked = checks.borrow_and_update().clone();
             self.reconcile(&control, &checked);
             drop(control);
             statuses.send_replace(self.running.values().map(|running| Arc::clone(&running.status)).collect());
@@ -99,7 +99,8 @@ impl Supervisor {
         let is_candidate = control.level() >= CONNECTORS
             && cluster.control.is_up(cluster.own.id, cluster.own.incarnation())
             && !cluster.own.is_draining();
-        let (mut before, seen) = (std::mem::take(&mut self.running), std::mem::take(&mut self.first_seen));
+        let mut before = std::mem::take(&mut self.running);
+        let seen = std::mem::take(&mut self.first_seen);
         // A worker that has panicked is started again.
         before.retain(|_, running| !running.assignment.is_closed());
         for record in control.connectors().iter().filter(|_| is_candidate) {
@@ -108,7 +109,8 @@ impl Supervisor {
             let is_settled = placement::is_settled(control, record) || first_seen.elapsed() >= SETTLE_TIMEOUT;
             let checked = checks.get(&record.name).filter(|checked| checked.record.version == record.version);
             for (index, node) in (0..).zip(placement::place(control, record, |id| cluster.shard_of(id))) {
-                let (key, is_here) = ((record.name.clone(), index), node == cluster.own.id);
+                let key = (record.name.clone(), index);
+                let is_here = node == cluster.own.id;
                 if is_settled && !is_here {
                     continue;
                 }

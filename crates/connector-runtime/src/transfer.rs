@@ -63,10 +63,12 @@ impl Transfer<'_> {
     /// Moves messages until `interrupted` resolves or the session must be given up.
     pub(crate) async fn run(
         &mut self,
-        (definition, context): (&Definition, &Context),
+        definition: &Definition,
+        context: &Context,
         interrupted: impl Future<Output = ()> + Send,
     ) -> Ending {
-        let (mut interrupted, mut backoff) = (interrupted.boxed(), Backoff::default());
+        let mut interrupted = interrupted.boxed();
+        let mut backoff = Backoff::default();
         loop {
             let (link, end) = Link::new(definition.common.on_rejected);
             let mut run = Run { end, events: Vec::new(), connected_at: None, is_finishing: false };
@@ -114,7 +116,8 @@ impl Transfer<'_> {
         delay: impl Future<Output = ()>,
         interrupted: impl Future<Output = ()>,
     ) -> Option<Ending> {
-        let (mut delay, mut interrupted) = (pin!(delay), pin!(interrupted));
+        let mut delay = pin!(delay);
+        let mut interrupted = pin!(interrupted);
         while self.attachment.kicked().is_none() {
             self.offer_backlog(true);
             self.attachment.is_flushed();
@@ -158,7 +161,8 @@ impl Transfer<'_> {
                 return Ok(failure);
             }
             let has_more = fed == Fed::Part || self.intake.can_continue(self.attachment);
-            let (attachment, waiting) = (&*self.attachment, &mut self.intake.waiting);
+            let attachment = &*self.attachment;
+            let waiting = &mut self.intake.waiting;
             // Without a lease the session may have another owner, so the endpoint is not allowed to continue (P3). The
             // attachment signals when the lease is back.
             let running =

@@ -24,7 +24,8 @@ pub(crate) async fn run(
 ) -> Result<Result<TestReport, Failure>, Invalid> {
     let filters = definition.filters();
     let example = filters.first().map_or_else(|| "zwerm/test".to_owned(), |filter| example_topic(&filter.0));
-    let (topic, payload) = (request.topic.as_deref(), request.payload.as_deref());
+    let topic = request.topic.as_deref();
+    let payload = request.payload.as_deref();
     let message = test_message(topic.unwrap_or(&example), payload.unwrap_or(r#"{"test":true}"#), now_ms)?;
     let is_selected = (filters.is_empty() || filters.iter().any(|filter| filter.0.matches(&message.topic)))
         && definition.common.conditions.iter().all(|condition| condition.matches(&message) == Ok(true));

@@ -102,7 +102,7 @@ impl Worker {
         };
         let Attached { mut attachment, session_present, .. } = attached;
         let ending = if is_prepared {
-            self.transfer(&mut attachment, (checked, definition), assignments).await
+            self.transfer(&mut attachment, checked, definition, assignments).await
         } else {
             Ending::Lost
         };
@@ -120,7 +120,8 @@ impl Worker {
         let Some(current) = self.current().filter(|current| current.version == record.version) else {
             return false;
         };
-        let (worker, wanted) = (self.status.index, session::subscriptions(record, definition));
+        let worker = self.status.index;
+        let wanted = session::subscriptions(record, definition);
         let existing: Vec<String> = attached.filters().map(str::to_owned).collect();
         if current.is_ready(worker) && session::has_filters(&existing, &wanted) {
             return true;
@@ -138,10 +139,12 @@ impl Worker {
     async fn transfer(
         &self,
         attachment: &mut Attachment,
-        (checked, definition): (&Checked, &Definition),
+        checked: &Checked,
+        definition: &Definition,
         assignments: &Assignments,
     ) -> Ending {
-        let (cluster, status) = (self.broker.cluster(), &*self.status);
+        let cluster = self.broker.cluster();
+        let status = &*self.status;
         let context = Context {
             name: status.connector.clone(),
             worker: status.index,
@@ -168,7 +171,7 @@ impl Worker {
             status.set(ConnectorState::Unplaced);
         } else {
             status.set(ConnectorState::Starting);
-            return transfer.run((definition, &context), changed(assignments)).await;
+            return transfer.run(definition, &context, changed(assignments)).await;
         }
         transfer.hold(changed(assignments)).await
     }

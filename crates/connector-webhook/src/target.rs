@@ -116,7 +116,8 @@ impl Target {
     pub(crate) fn render(&self, message: &Message) -> Result<Option<Url>, Rejection> {
         let Self::Template { template, .. } = self else { return Ok(None) };
         let invalid = |detail: &str| Rejection::new("invalid_url", detail);
-        let (text, example) = (template.render(message)?, template.example("x"));
+        let text = template.render(message)?;
+        let example = template.example("x");
         if text.len() > MAX_URL_BYTES {
             return Err(invalid("its URL would be longer than 8,000 bytes"));
         }

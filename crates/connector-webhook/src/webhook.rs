@@ -111,7 +111,8 @@ impl Sink for Sender<'_> {
     }
 
     async fn connect(&mut self) -> Result<String, Failure> {
-        let (webhook, secrets) = (self.webhook, self.secrets);
+        let webhook = self.webhook;
+        let secrets = self.secrets;
         let url = webhook.target.load(secrets).await?;
         let mut headers = webhook.headers.load(secrets).await?;
         headers.insert(CONTENT_TYPE, webhook.body.content_type.clone());
@@ -152,8 +153,8 @@ impl Sink for Sender<'_> {
 impl Receiver {
     /// Each attempt has its own timestamp, because receivers reject old ones to prevent replay.
     fn headers_for(&self, id: MessageId, body: &[u8]) -> HeaderMap {
-        let (id, now_s) =
-            (id.to_string(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+        let id = id.to_string();
+        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let signature = self.signer.as_ref().map(|signer| signer.sign(&id, now_s, body));
         let mut headers = self.headers.clone();
         headers.insert("webhook-timestamp", now_s.into());

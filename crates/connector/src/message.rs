@@ -23,7 +23,11 @@ pub struct MessageId(pub u128);
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bits = |shift: u32, width: u32| (self.0 >> shift) as u64 & ((1 << width) - 1);
-        let (a, b, c, d, e) = (bits(96, 32), bits(80, 16), bits(64, 16), bits(48, 16), bits(0, 48));
+        let a = bits(96, 32);
+        let b = bits(80, 16);
+        let c = bits(64, 16);
+        let d = bits(48, 16);
+        let e = bits(0, 48);
         write!(f, "{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
     }
 }

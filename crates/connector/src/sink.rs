@@ -148,7 +148,8 @@ impl<S: Sink> Writer<S> {
 
     /// Sends the batch. A rejected part is halved, and its first half is finished first.
     async fn flush(&mut self) -> Result<(), Failure> {
-        let (messages, items) = (std::mem::take(&mut self.messages), std::mem::take(&mut self.items));
+        let messages = std::mem::take(&mut self.messages);
+        let items = std::mem::take(&mut self.items);
         self.bytes = 0;
         let mut parts = vec![(messages.as_slice(), items.as_slice())];
         while let Some((messages, items)) = parts.pop().filter(|(_, items)| !items.is_empty()) {
@@ -159,8 +160,8 @@ impl<S: Sink> Writer<S> {
                 }
                 (Some(rejection), [message]) => self.reporter.reject(message, rejection).await?,
                 (Some(_), _) => {
-                    let (messages, items) =
-                        (messages.split_at(items.len() / 2), items.split_at(items.len() / 2));
+                    let messages = messages.split_at(items.len() / 2);
+                    let items = items.split_at(items.len() / 2);
                     parts.extend([(messages.1, items.1), (messages.0, items.0)]);
                 }
             }

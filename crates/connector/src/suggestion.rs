@@ -48,7 +48,8 @@ fn is_near(word: &str, known: &str) -> bool {
 
 /// Counts the insertions, deletions, replacements and swaps of neighbors that turn one word into the other.
 fn distance(left: &str, right: &str) -> usize {
-    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let left = left.as_bytes();
+    let right = right.as_bytes();
     let mut rows = vec![(0..=right.len()).collect::<Vec<_>>()];
     for (i, a) in left.iter().enumerate() {
         let mut row = vec![i + 1];

@@ -93,7 +93,9 @@ impl TryFrom<String> for Template {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let (mut parts, mut literal, mut rest) = (Vec::new(), String::new(), text.as_str());
+        let mut parts = Vec::new();
+        let mut literal = String::new();
+        let mut rest = text.as_str();
         while let Some((before, after)) = rest.split_once('{') {
             literal.push_str(before);
             if !after.starts_with(|first: char| first.is_ascii_alphabetic()) {
@@ -181,7 +183,8 @@ impl Template {
     /// becomes part of that string. Elsewhere it becomes a JSON value, and `{payload}` must be JSON itself.
     #[must_use]
     pub fn escaped_as_json(mut self) -> Self {
-        let (mut in_string, mut after_backslash) = (false, false);
+        let mut in_string = false;
+        let mut after_backslash = false;
         for part in &mut self.parts {
             match part {
                 Part::Text(text) => {

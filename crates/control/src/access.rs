@@ -89,7 +89,8 @@ pub async fn change_access(
     old.with(changes.iter().cloned(), origin)?;
     let set = Control::set_access_command(&changes, origin, base, rand::random());
     let set = SetAccess { by: by.clone(), ..set };
-    let (bytes, level) = (set.encoded_len(), set.required_level());
+    let bytes = set.encoded_len();
+    let level = set.required_level();
     wait_for_level(control, level).await?;
     if bytes > MAX_COMMAND_BYTES {
         return Err(AccessError::TooLarge { bytes });

@@ -104,9 +104,11 @@ impl Bootstrap {
         feature_gate: FeatureGate,
         config: BootstrapConfig,
     ) -> Self {
-        let (discovered, status, cluster_mismatch) =
-            (DiscoveredPeers::default(), Mutex::default(), Mutex::default());
-        let (departed, greeted) = (CancellationToken::new(), CancellationToken::new());
+        let discovered = DiscoveredPeers::default();
+        let status = Mutex::default();
+        let cluster_mismatch = Mutex::default();
+        let departed = CancellationToken::new();
+        let greeted = CancellationToken::new();
         Self {
             ctx,
             node_info,
@@ -247,7 +249,8 @@ impl Bootstrap {
         if fresh.first().map(|node| node.id) != Some(self.ctx.own.id) {
             return "all nodes discovered; waiting for the node with the smallest ID to bootstrap the cluster".to_owned();
         }
-        let (shards, replicas) = (self.config.shards, self.config.replicas);
+        let shards = self.config.shards;
+        let replicas = self.config.replicas;
         let level = match levels::initial_level(&fresh, replicas) {
             Ok(level) => level,
             Err(reason) => return reason,

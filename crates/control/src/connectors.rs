@@ -36,7 +36,8 @@ pub enum ConnectorRefusal {
 pub async fn change_connector(
     control: &ControlView,
     proposals: &ProposalRouter,
-    (name, change): (&str, Change),
+    name: &str,
+    change: Change,
     by: &str,
 ) -> Result<(), ConnectorRefusal> {
     wait_for_level(control, CONNECTORS).await?;

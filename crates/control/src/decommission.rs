@@ -92,7 +92,8 @@ fn check_remaining_nodes(control: &Control, id: NodeId) -> Result<(), LeaveError
 /// down first.
 pub async fn await_departure(ctx: &NodeContext, groups: &Groups) -> bool {
     let group = groups.control().await;
-    let (mut applied, mut status) = (ctx.control.applied(), group.watch());
+    let mut applied = ctx.control.applied();
+    let mut status = group.watch();
     loop {
         let control = ctx.control.state();
         let own = ctx.own.id;

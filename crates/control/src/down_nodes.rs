@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn new_leader_waits_for_nodes_that_restart_late() {
-        let (start, control) = (Instant::now(), control(4, &[4], &[]));
+        let start = Instant::now();
+        let control = control(4, &[4], &[]);
         let long = 10 * 3_600_000;
         let mut absence = DownNodeTracker::new(HOUR);
         assert!(absence.nodes_to_replace(&control, long, start).is_empty(), "not the leader");

@@ -100,7 +100,8 @@ impl Groups {
         poll_interval: Duration,
     ) -> (Self, RoundQueue) {
         let (rounds, queue) = RouteRounds::new();
-        let (gates, control) = (Mutex::default(), watch::Sender::default());
+        let gates = Mutex::default();
+        let control = watch::Sender::default();
         (Self { ctx, host, newest, heartbeats, poll_interval, gates, control, rounds }, queue)
     }
 
@@ -266,7 +267,8 @@ impl Groups {
                 "the leader changed before all nodes had applied the command".to_owned(),
             ));
         }
-        let (outcome, leader) = (Outcome::Committed.into(), self.ctx.own.id);
+        let outcome = Outcome::Committed.into();
+        let leader = self.ctx.own.id;
         Ok(ProposeReply { outcome, leader, reply: proposed.reply })
     }
 
@@ -285,7 +287,8 @@ impl Groups {
     fn stamp(&self, group: GroupId, command: Bytes) -> Result<Result<Stamped, Bytes>, ProposalError> {
         let malformed = |error: prost::DecodeError| ProposalError(format!("malformed command: {error}"));
         let unknown = || ProposalError("this version of zwerm does not support the command".to_owned());
-        let (now_ms, known) = (self.ctx.now_ms(), self.ctx.control.level());
+        let now_ms = self.ctx.now_ms();
+        let known = self.ctx.control.level();
         if group == CONTROL {
             let command = ControlCommand::decode(command).map_err(malformed)?;
             let needs = command.required_level().ok_or_else(unknown)?;
@@ -333,7 +336,8 @@ mod tests {
     /// Returns the groups of node 1, which has opened the control group and does not lead it. For `before`, see
     /// [`ControlReplica::new`].
     async fn opened(before: OnControl) -> Groups {
-        let (own, clock) = (LocalNode::new(1, "n1".to_owned(), 1), Clock::new(Arc::new(|| 1)));
+        let own = LocalNode::new(1, "n1".to_owned(), 1);
+        let clock = Clock::new(Arc::new(|| 1));
         let ctx = NodeContext { own: Arc::new(own), control: Arc::default(), clock: Arc::new(clock) };
         let ceiling = FeatureGate::new(Levels { oldest: 1, newest: NEWEST }, CancellationToken::new());
         let replica = ControlReplica::new(ceiling, Arc::clone(&ctx.control), before, Box::new(|_, _| ()));
@@ -347,7 +351,8 @@ mod tests {
         let group = groups.get(CONTROL).unwrap();
         group.initialize([1].into()).await.unwrap();
         group.watch().wait_for(|status| status.leader == Some(1)).await.unwrap();
-        let (name, cluster_addr) = ("n1".to_owned(), "n1:1".to_owned());
+        let name = "n1".to_owned();
+        let cluster_addr = "n1:1".to_owned();
         let nodes = vec![Node { id: 1, name, cluster_addr, newest_level: NEWEST, ..Node::default() }];
         let placement = vec![Placement { voters: vec![1], ..Placement::default() }];
         let form =

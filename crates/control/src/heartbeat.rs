@@ -119,7 +119,8 @@ impl LeaseRenewer {
         beats: &mpsc::Sender<Heartbeat>,
         mut grants: impl Stream<Item = Result<Grant, CallError>> + Unpin,
     ) -> Result<(), CallError> {
-        let (mut schedule, mut sent) = (HeartbeatSchedule::new(self), PendingHeartbeats::default());
+        let mut schedule = HeartbeatSchedule::new(self);
+        let mut sent = PendingHeartbeats::default();
         loop {
             // Both branches are cancel safe.
             tokio::select! {
@@ -223,7 +224,8 @@ impl<'a> HeartbeatSchedule<'a> {
             _ = self.applied.changed() => false,
             () = async { drop(self.awaited.wait_for(|awaited| *awaited > sent_awaited).await) } => false,
         };
-        let (applied, waited_for) = (*self.applied.borrow_and_update(), *self.awaited.borrow());
+        let applied = *self.applied.borrow_and_update();
+        let waited_for = *self.awaited.borrow();
         // A node that waited for the last entry probably waits for this one too. Saying so now saves a second report.
         let is_waiting = waited_for > 0 && waited_for >= self.sent_applied;
         let awaited = sent_awaited.max(waited_for).max(if is_waiting { applied } else { 0 });
@@ -278,7 +280,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_is_measured_from_before_the_heartbeat_was_sent() {
-        let (lease, mut sent) = (Lease::default(), PendingHeartbeats::default());
+        let lease = Lease::default();
+        let mut sent = PendingHeartbeats::default();
         for sequence in 1..=3 {
             sent.record(&beat(sequence, 1));
             tokio::time::advance(TTL / 4).await;
@@ -318,7 +321,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_incarnation_that_was_declared_down_never_has_a_lease_again() {
         let (mut control, own) = one_node();
-        let (lease, mut sent) = (Lease::default(), PendingHeartbeats::default());
+        let lease = Lease::default();
+        let mut sent = PendingHeartbeats::default();
         let incarnation = own.incarnation();
         lease.follow(&control, &own);
         sent.record(&beat(1, incarnation));

@@ -86,7 +86,7 @@ impl Seen {
     }
 
     /// Returns the index that all nodes have applied if it has risen above `known`. `control` covers at least `index`.
-    fn advance(&mut self, (control, index): (&Control, u64), known: u64) -> Option<u64> {
+    fn advance(&mut self, control: &Control, index: u64, known: u64) -> Option<u64> {
         while let Some(id) = self.slowest.last() {
             if control.node(*id).is_some_and(|node| node.up && self.applied_by(node) <= known) {
                 return None;
@@ -110,7 +110,8 @@ impl HeartbeatTable {
     pub(crate) fn record(
         &self,
         control: impl Fn() -> (Arc<Control>, u64),
-        (node, incarnation): (NodeId, u64),
+        node: NodeId,
+        incarnation: u64,
         applied: u64,
     ) -> Option<u64> {
         let mut seen = self.seen.lock();
@@ -124,7 +125,7 @@ impl HeartbeatTable {
             seen.by_node.insert(node, heartbeat);
         }
         let known = *self.applied.borrow();
-        let advanced = seen.advance((&control, index), known);
+        let advanced = seen.advance(&control, index, known);
         if let Some(advanced) = advanced {
             self.applied.send_replace(advanced);
         }
@@ -207,7 +208,8 @@ impl HeartbeatTable {
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RouteBarrier) {
             return group.is_leader();
         }
-        let (mut applied, mut role) = (self.applied.subscribe(), group.role());
+        let mut applied = self.applied.subscribe();
+        let mut role = group.role();
         role.mark_unchanged();
         loop {
             if !group.is_leader() {
@@ -253,7 +255,8 @@ mod tests {
     fn control_of(ids: &[NodeId]) -> Control {
         let node =
             |id: &NodeId| Node { id: *id, incarnation: 1, name: id.to_string(), up: true, ..Node::default() };
-        let (nodes, placement) = (ids.iter().map(node).collect(), place(ids, 1, 3, &[]));
+        let nodes = ids.iter().map(node).collect();
+        let placement = place(ids, 1, 3, &[]);
         let form = Bootstrap { cluster_id: "c".into(), nodes, shards: 1, placement, ..Bootstrap::default() };
         let mut control = Control::new();
         control.apply(&ControlCommand { at_ms: 1, ..ControlCommand::from(Command::Bootstrap(form)) });
@@ -267,16 +270,17 @@ mod tests {
 
     /// Returns the expiry of the lease granted for a heartbeat that was sent at `sent` and received now.
     fn grant(leader: &HeartbeatTable, confirmed: LeaderConfirmation, sent: Instant) -> Option<Instant> {
-        leader.record(|| (Arc::new(control()), 0), (1, 1), 0)?;
+        leader.record(|| (Arc::new(control()), 0), 1, 1, 0)?;
         leader.grantable_ttl(Some(confirmed), LEASE.ttl).map(|ttl| sent + ttl)
     }
 
     #[test]
     fn waiters_wake_only_when_the_slowest_node_advances() {
-        let (reports, control) = (HeartbeatTable::default(), Arc::new(control_of(&[1, 2, 3])));
+        let reports = HeartbeatTable::default();
+        let control = Arc::new(control_of(&[1, 2, 3]));
         let mut advanced = reports.watch_applied();
         let mut record = |node, applied| {
-            let min_applied_index = reports.record(|| (Arc::clone(&control), 12), (node, 1), applied);
+            let min_applied_index = reports.record(|| (Arc::clone(&control), 12), node, 1, applied);
             let woken = advanced.has_changed().unwrap();
             advanced.mark_unchanged();
             (min_applied_index.unwrap(), woken)
@@ -292,11 +296,11 @@ mod tests {
     #[test]
     fn a_round_of_reports_scans_the_nodes_once_in_any_order() {
         let ids: Vec<NodeId> = (1..=100).collect();
-        let (table, control) = (HeartbeatTable::default(), Arc::new(control_of(&ids)));
+        let table = HeartbeatTable::default();
+        let control = Arc::new(control_of(&ids));
         for (round, stride) in (1..).zip([1, 99, 37, 1]) {
             for (position, id) in ids.iter().enumerate() {
-                let applied =
-                    table.record(|| (Arc::clone(&control), round), (id * stride % 100 + 1, 1), round);
+                let applied = table.record(|| (Arc::clone(&control), round), id * stride % 100 + 1, 1, round);
                 assert_eq!(applied, Some(if position == 99 { round } else { round - 1 }));
             }
         }
@@ -305,9 +309,10 @@ mod tests {
 
     #[test]
     fn barrier_waits_for_a_silent_node_until_it_is_down_and_never_passes_the_local_state() {
-        let (table, mut control) = (HeartbeatTable::default(), control_of(&[1, 2]));
+        let table = HeartbeatTable::default();
+        let mut control = control_of(&[1, 2]);
         let record = |control: &Control, index, node, applied| {
-            table.record(|| (Arc::new(control.clone()), index), (node, 1), applied)
+            table.record(|| (Arc::new(control.clone()), index), node, 1, applied)
         };
         assert_eq!([record(&control, 5, 2, 5), record(&control, 6, 1, 6)], [Some(0), Some(5)]);
         assert_eq!(record(&control, 7, 1, 7), Some(5));
@@ -323,7 +328,7 @@ mod tests {
         let down = Command::NodeDown(NodeDown { id: 1, incarnation: 1 });
         control.apply(&ControlCommand { at_ms: 2, ..ControlCommand::from(down) });
         let control = Arc::new(control);
-        assert_eq!(HeartbeatTable::default().record(|| (Arc::clone(&control), 0), (1, 1), 0), None);
+        assert_eq!(HeartbeatTable::default().record(|| (Arc::clone(&control), 0), 1, 1, 0), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -358,12 +363,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn new_leader_waits_for_leases_of_the_old_leader() {
         let control = control();
-        let (old, new) = (HeartbeatTable::default(), HeartbeatTable::default());
+        let old = HeartbeatTable::default();
+        let new = HeartbeatTable::default();
         // The worst case: the new leader is elected right after the old one queried its quorum.
         old.begin_term(1);
         let last = confirmed(1);
         let since = new.begin_term(2);
-        let (mut until, mut grants) = (Instant::now(), 0);
+        let mut until = Instant::now();
+        let mut grants = 0;
         while new.mark_silent(&control, since, &LEASE).is_empty() {
             // Node 1 and the old leader are partitioned from the rest, and keep renewing for as long as they may.
             if let Some(end) = grant(&old, last, Instant::now()) {
@@ -385,7 +392,7 @@ mod tests {
         let control = control();
         let leader = HeartbeatTable::default();
         leader.begin_term(1);
-        leader.record(|| (Arc::new(self::control()), 7), (1, 1), 7);
+        leader.record(|| (Arc::new(self::control()), 7), 1, 1, 7);
         tokio::time::advance(LEASE.ttl).await;
         // Another node led in between and may have granted leases just now.
         let since = leader.begin_term(3);

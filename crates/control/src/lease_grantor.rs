@@ -166,7 +166,8 @@ impl LeaseGrantor {
     /// Handles a heartbeat. Returns a grant, or `None` if this node cannot grant a lease now.
     pub(crate) async fn handle_heartbeat(&self, beat: Heartbeat) -> Option<Grant> {
         let info = beat.node?;
-        let (id, incarnation) = (info.id, info.incarnation);
+        let id = info.id;
+        let incarnation = info.incarnation;
         let group = self.groups.get(CONTROL)?;
         if !group.is_leader() {
             return None;
@@ -190,7 +191,7 @@ impl LeaseGrantor {
             }
             self.groups.propose_control(Command::NodeUp(NodeUp { node: Some(fresh) })).await;
         }
-        let min_applied_index = self.record((id, incarnation), beat.applied)?;
+        let min_applied_index = self.record(id, incarnation, beat.applied)?;
         let ttl = self.heartbeats.grantable_ttl(group.confirmed(), self.lease.ttl)?;
         let ttl_ms = u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX);
         let now_ms = if control.level() >= CLUSTER_TIME { self.ctx.now_ms() } else { 0 };

@@ -243,7 +243,9 @@ mod tests {
             newest_level,
             ..NodeInfo::default()
         };
-        let (before, now, later) = (node("before", 0, 0), node("now", 1, 2), node("later", 2, 3));
+        let before = node("before", 0, 0);
+        let now = node("now", 1, 2);
+        let later = node("later", 2, 3);
         for (nodes, replicas, level) in [
             (vec![before.clone(), now.clone()], 3, Ok(1)),
             (vec![now.clone(), later.clone()], 5, Ok(2)),

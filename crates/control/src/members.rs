@@ -43,7 +43,8 @@ pub async fn reconcile_members(
     let mut down_nodes = DownNodeTracker::new(replace_after);
     let mut tick = tokio::time::interval(min_interval);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut status, mut control) = (group.watch(), ctx.control.watch_topology());
+    let mut status = group.watch();
+    let mut control = ctx.control.watch_topology();
     loop {
         tick.tick().await;
         // An error means that the group is closed: the node is stopping.
@@ -188,7 +189,8 @@ fn moves(control: &Control, gone: &BTreeSet<NodeId>) -> Vec<(u32, u64, Vec<NodeI
     if !control.nodes().any(|node| stays(&node)) {
         return Vec::new();
     }
-    let (members, zones) = (Zones::of(control.nodes().filter(stays)), Zones::of(control.nodes()));
+    let members = Zones::of(control.nodes().filter(stays));
+    let zones = Zones::of(control.nodes());
     let is_up = |node: NodeId| control.node(node).is_some_and(|node| node.up);
     let is_stuck = |placement: &Placement| !placement.next.iter().all(|node| is_up(*node));
     let target = place_in_zones(&members, control.shards(), control.replicas(), control.placement());

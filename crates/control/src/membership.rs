@@ -84,7 +84,8 @@ impl Membership {
         volume: Volume,
         cluster_id: Arc<OnceLock<String>>,
     ) -> Self {
-        let (formation, formed) = (OnceLock::new(), Notify::new());
+        let formation = OnceLock::new();
+        let formed = Notify::new();
         let accepting = tokio::sync::Mutex::default();
         Self { ctx, levels, peers, volume, cluster_id, formation, formed, accepting }
     }

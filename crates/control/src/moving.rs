@@ -39,7 +39,8 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Carries out the moves of one shard whenever this node leads it, until the group is closed.
 pub async fn move_shard(ctx: &NodeContext, proposals: &ProposalRouter, group: &Group) {
-    let (mut role, mut control) = (group.role(), ctx.control.watch_topology());
+    let mut role = group.role();
+    let mut control = ctx.control.watch_topology();
     let shard = shard_of_group(group.id());
     loop {
         let placement = ctx.control.state().placement_of(shard).cloned();

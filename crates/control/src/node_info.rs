@@ -41,7 +41,8 @@ impl NodeInfoSource {
     /// Returns this node's current metadata.
     #[must_use]
     pub fn node_info(&self) -> NodeInfo {
-        let (own, level) = (&self.ctx.own, self.membership.level());
+        let own = &self.ctx.own;
+        let level = self.membership.level();
         NodeInfo {
             id: own.id,
             name: own.name.clone(),

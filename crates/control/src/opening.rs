@@ -60,7 +60,8 @@ impl GroupOpener {
     pub async fn open(
         &self,
         id: GroupId,
-        (machine, initial_role): (Box<dyn Machine>, InitialRole),
+        machine: Box<dyn Machine>,
+        initial_role: InitialRole,
         voters: BTreeSet<NodeId>,
         watching: CancellationToken,
     ) -> Group {
@@ -80,7 +81,8 @@ impl GroupOpener {
         if id == CONTROL {
             self.groups.set_control(group.clone());
         }
-        let (mut role, broken) = (group.role(), self.broken.clone());
+        let mut role = group.role();
+        let broken = self.broken.clone();
         self.tasks.spawn(async move {
             // An error means that the group was closed, for example at shutdown.
             let ended = watching.run_until_cancelled(role.wait_for(Option::is_none)).await;
@@ -128,7 +130,8 @@ impl LivenessLog {
             if known.insert(node.id, now) == Some(now) {
                 continue;
             }
-            let (name, incarnation) = (node.name.as_str(), node.incarnation);
+            let name = node.name.as_str();
+            let incarnation = node.incarnation;
             if node.up {
                 tracing::info!(node = name, incarnation, "node is up");
             } else if node.id != own.id || !own.is_draining_or_stopping() {

@@ -37,7 +37,8 @@ pub(crate) fn place_in_zones(
     replicas: u32,
     current: &[Placement],
 ) -> Vec<Placement> {
-    let (nodes, replicas) = (&zones.nodes(), usize::try_from(replicas).unwrap_or(usize::MAX));
+    let nodes = &zones.nodes();
+    let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
     let limit = zones.limit(replicas);
     let choose = |shard| zones.choose(&by_score(nodes, shard), replicas, limit);
     let mut sets: Vec<Vec<NodeId>> = (0..shards).map(choose).collect();
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn new_node_moves_only_the_shards_it_gains() {
-        let (before, after) = (place(&[1, 2, 3, 4], 64, 3, &[]), place(&[1, 2, 3, 4, 5], 64, 3, &[]));
+        let before = place(&[1, 2, 3, 4], 64, 3, &[]);
+        let after = place(&[1, 2, 3, 4, 5], 64, 3, &[]);
         for (old, new) in before.iter().zip(&after) {
             let stayed = new.voters.iter().filter(|node| old.voters.contains(node)).count();
             assert!(stayed == 3 || (stayed == 2 && new.voters.contains(&5)), "{old:?} {new:?}");
@@ -292,7 +294,8 @@ mod tests {
                     let from = if current.len() == shards as usize { current } else { Vec::new() };
                     let placement = place(&nodes, shards, replicas, &from);
                     let loads = loads(&nodes, &placement);
-                    let (max_load, min_load) = (loads.iter().max().unwrap(), loads.iter().min().unwrap());
+                    let max_load = loads.iter().max().unwrap();
+                    let min_load = loads.iter().min().unwrap();
                     assert!(max_load - min_load <= 1, "{seed} {count} {shards}: {loads:?}");
                     let voters = nodes.len().min(replicas as usize);
                     let distinct = |shard: &Placement| {

@@ -18,7 +18,8 @@ pub fn quorum_health(control: &Control) -> QuorumHealth {
     let is_up = |id: &&u64| control.node(**id).is_some_and(|node| node.up);
     let mut margins = QuorumHealth::default();
     for Placement { voters, .. } in control.placement() {
-        let (up, majority) = (voters.iter().filter(is_up).count(), voters.len() / 2 + 1);
+        let up = voters.iter().filter(is_up).count();
+        let majority = voters.len() / 2 + 1;
         margins.unavailable += u32::from(up < majority);
         margins.at_minimum_quorum += u32::from(up == majority);
     }

@@ -44,7 +44,8 @@ impl RollbackDetector {
     /// Returns the sync positions to send to `peer`.
     #[must_use]
     pub fn progress_for(&self, peer: NodeId) -> SyncProgress {
-        let (own, seen) = (self.log.position(), self.seen.lock().get(&peer).copied().unwrap_or_default());
+        let own = self.log.position();
+        let seen = self.seen.lock().get(&peer).copied().unwrap_or_default();
         SyncProgress {
             opened: own.opened,
             synced: own.synced,
@@ -69,8 +70,8 @@ impl RollbackDetector {
         let Some(SyncProgress { opened, synced, peer_opened, peer_synced }) = progress else {
             return self.is_trusted();
         };
-        let (own, reported) =
-            (self.log.position(), SyncPosition { opened: peer_opened, synced: peer_synced });
+        let own = self.log.position();
+        let reported = SyncPosition { opened: peer_opened, synced: peer_synced };
         let reached = if reported.opened == own.opened { own.synced } else { own.opened };
         if own.opened > 0 && reached < reported.synced {
             let cause = format!(
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn power_loss_is_not_a_rollback() {
-        let (disk, peer) = (new_disk(), start(&new_disk()));
+        let disk = new_disk();
+        let peer = start(&new_disk());
         for entries in [0, 3, 0, 1] {
             let node = start(&disk);
             acknowledge(&node, entries);
@@ -145,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_rollback_is_found_even_after_the_node_has_written_more_than_it_lost() {
-        let (disk, peer) = (new_disk(), start(&new_disk()));
+        let disk = new_disk();
+        let peer = start(&new_disk());
         let node = start(&disk);
         let snapshot = Arc::new(disk.copy());
         acknowledge(&node, 1);
@@ -159,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_resumed_with_its_memory_stops_at_the_first_call() {
-        let (disk, peer) = (new_disk(), start(&new_disk()));
+        let disk = new_disk();
+        let peer = start(&new_disk());
         let resumed = start(&Arc::new(disk.copy()));
         let node = start(&disk);
         acknowledge(&node, 1);

@@ -94,9 +94,11 @@ pub(crate) async fn run_rounds(
 /// Groups the queued commands into rounds, and calls `run` for each.
 async fn pace<F: Future<Output = ()>>(RoundQueue(mut queue): RoundQueue, run: impl Fn(Vec<Proposal>) -> F) {
     let mut running = FuturesUnordered::new();
-    let (mut started_at, mut ended_at) = (Instant::now(), Instant::now());
+    let mut started_at = Instant::now();
+    let mut ended_at = Instant::now();
     // Whether the last round served several clients, and how many rounds in a row followed or overlapped such a round.
-    let (mut was_shared, mut busy_rounds) = (false, 0_u32);
+    let mut was_shared = false;
+    let mut busy_rounds = 0_u32;
     loop {
         // Both branches are cancel safe.
         let first = tokio::select! {
@@ -120,7 +122,8 @@ async fn pace<F: Future<Output = ()>>(RoundQueue(mut queue): RoundQueue, run: im
                 sleep_until((started_at + ROUND_INTERVAL).max(ended_at + ROUND_GAP)).await;
             }
         }
-        let (mut bytes, mut round) = (first.command.len(), vec![first]);
+        let mut bytes = first.command.len();
+        let mut round = vec![first];
         while bytes < MAX_ROUND_BYTES
             && let Ok(next) = queue.try_recv()
         {
@@ -143,7 +146,8 @@ async fn commit(ctx: &NodeContext, group: &Group, mut round: Vec<Proposal>) -> O
     }
     let commands = round.iter().map(|proposal| proposal.command.clone()).collect();
     // No command was admitted above the cluster's level, so a node that supports it can apply them all.
-    let (at_ms, level) = (ctx.now_ms(), level_to_wire(level));
+    let at_ms = ctx.now_ms();
+    let level = level_to_wire(level);
     let batch = ControlCommand { at_ms, level, command: Some(Command::RouteBatch(RouteBatch { commands })) };
     let proposed = group.propose(batch.encode_to_vec().into()).await;
     let replies =
@@ -178,7 +182,9 @@ mod tests {
     /// millisecond, and applied everywhere `apply_time` later. Returns the rounds, the commands and the longest wait.
     async fn load(proposers: u64, apply_time: Duration) -> (u32, u32, Duration) {
         let (rounds, queue) = RouteRounds::new();
-        let (count, commands, longest) = (Cell::new(0), Cell::new(0), Cell::new(Duration::ZERO));
+        let count = Cell::new(0);
+        let commands = Cell::new(0);
+        let longest = Cell::new(Duration::ZERO);
         let run = |round: Vec<Proposal>| {
             count.set(count.get() + 1);
             async move {
@@ -189,7 +195,10 @@ mod tests {
                 tokio::time::sleep(apply_time).await;
             }
         };
-        let (end, rounds, commands, longest) = (Instant::now() + SECOND, &rounds, &commands, &longest);
+        let end = Instant::now() + SECOND;
+        let rounds = &rounds;
+        let commands = &commands;
+        let longest = &longest;
         let proposer = |id: u64| async move {
             let command = Bytes::from(id.to_be_bytes().to_vec());
             while Instant::now() < end {

@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn version_is_covered_once_all_nodes_applied_its_entry() {
-        let (settled, mut control) = (RouteWatermarks::default(), control());
+        let settled = RouteWatermarks::default();
+        let mut control = control();
         for (index, version) in [(10, 3), (12, 4)] {
             publish(&mut control, version);
             settled.follow(&control, index);
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn version_already_applied_elsewhere_is_covered_immediately() {
-        let (settled, mut control) = (RouteWatermarks::default(), control());
+        let settled = RouteWatermarks::default();
+        let mut control = control();
         settled.record_applied(20);
         publish(&mut control, 3);
         settled.follow(&control, 15);
@@ -142,7 +144,8 @@ mod tests {
 
     #[test]
     fn pending_versions_are_bounded_and_the_newest_are_kept() {
-        let (settled, mut control) = (RouteWatermarks::default(), control());
+        let settled = RouteWatermarks::default();
+        let mut control = control();
         let last = 3 * MAX_PENDING_VERSIONS as u64;
         for version in 1..=last {
             publish(&mut control, version);

@@ -139,8 +139,10 @@ impl RoutePublisher {
     /// Creates a publisher with no routes.
     #[must_use]
     pub fn new(ctx: NodeContext, proposals: Arc<ProposalRouter>, retry: Duration) -> Self {
-        let (routed, dirty) = (BTreeMap::new(), BTreeMap::new());
-        let (connected, waiting) = (BTreeMap::new(), Vec::new());
+        let routed = BTreeMap::new();
+        let dirty = BTreeMap::new();
+        let connected = BTreeMap::new();
+        let waiting = Vec::new();
         Self {
             ctx,
             proposals,
@@ -249,7 +251,8 @@ impl RoutePublisher {
 
     /// Publishes the first `count` dirty routes. Returns `false` if publishing has to start over.
     async fn send_chunk(&mut self, count: usize, full: bool) -> bool {
-        let (own, incarnation) = (Arc::clone(&self.ctx.own), self.incarnation);
+        let own = Arc::clone(&self.ctx.own);
+        let incarnation = self.incarnation;
         self.version += 1;
         let outcome = tokio::select! {
             outcome = self.propose_chunk(count, full) => outcome,
@@ -289,7 +292,9 @@ impl RoutePublisher {
 
     /// Encodes the first `count` dirty routes for a table with this key.
     fn encode(&self, count: usize, full: bool, key: Option<RouteKey>) -> Routes {
-        let (mut set, mut added, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut set = Vec::new();
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
         for (filter, &interest) in self.dirty.iter().take(count) {
             match key.and_then(|key| key.compact(filter, interest)) {
                 Some(route) => {

@@ -33,7 +33,9 @@ const MIN_VOTERS: usize = 3;
 pub async fn wait_safe_to_stop(ctx: &NodeContext, groups: &Groups, lease: &Lease, grace: Duration) -> bool {
     ctx.own.set_stopping();
     let started = Instant::now();
-    let (mut order, mut leased, mut logged) = (ShutdownOrder::default(), started, None);
+    let mut order = ShutdownOrder::default();
+    let mut leased = started;
+    let mut logged = None;
     let mut topology = ctx.control.watch_topology();
     loop {
         if lease.is_valid() {
@@ -267,7 +269,8 @@ pub(crate) mod tests {
         assert_eq!(second.before, BTreeSet::from([3]), "node 1 announced later");
         // Of two announcements seen at the same time, exactly one goes first.
         let both = control(3, &[], &[1, 2]);
-        let (mut one, mut two) = (ShutdownOrder::default(), ShutdownOrder::default());
+        let mut one = ShutdownOrder::default();
+        let mut two = ShutdownOrder::default();
         assert!(one.is_announced(&both, 1) && two.is_announced(&both, 2));
         assert_eq!((one.before, two.before), (BTreeSet::new(), BTreeSet::from([1])));
     }

@@ -37,7 +37,8 @@ impl Zones {
 
     /// Returns the smallest number of nodes per domain that suffices to choose `count` nodes, or all if there are fewer.
     pub(crate) fn limit(&self, count: usize) -> usize {
-        let (sizes, count) = (self.sizes(), count.min(self.0.len()));
+        let sizes = self.sizes();
+        let count = count.min(self.0.len());
         let suffices = |limit: &usize| sizes.values().map(|size| size.min(limit)).sum::<usize>() >= count;
         (1..count).find(suffices).unwrap_or(count)
     }

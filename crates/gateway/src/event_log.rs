@@ -164,7 +164,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_client_has_its_own_allowance() {
-        let (mut minute, start) = (Window::default(), Instant::now());
+        let mut minute = Window::default();
+        let start = Instant::now();
         let count = |minute: &mut Window, key: &str, now| minute.count(key, now);
         let first = (0..20).filter(|_| count(&mut minute, "loud", start).0).count();
         assert_eq!(first, MAX_LINES_PER_CLIENT as usize);
@@ -179,7 +180,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn untracked_clients_share_one_allowance() {
-        let (mut minute, now) = (Window::default(), Instant::now());
+        let mut minute = Window::default();
+        let now = Instant::now();
         let logged = (0..10 * MAX_TRACKED_CLIENTS).filter(|n| minute.count(n, now).0).count();
         assert_eq!(
             (logged, minute.lines.len()),

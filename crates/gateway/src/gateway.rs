@@ -175,7 +175,8 @@ impl Gateway {
         self.addresses.push(bind.clone());
         let stop = shutdown.child_token();
         if let Some(certificates) = handshake.certificates.clone() {
-            let (interval, counters) = (connections.0.config.file_interval, Arc::clone(&self.counters));
+            let interval = connections.0.config.file_interval;
+            let counters = Arc::clone(&self.counters);
             let count = move |is_used| counters.certificates_reloaded(is_used);
             self.tasks.spawn(watch_and_count(
                 certificates,
@@ -222,7 +223,8 @@ impl Gateway {
     ) where
         A::Stream: Link + AsyncRead + Unpin + Sync,
     {
-        let (handshake, connections) = (Arc::new(handshake), connections.clone());
+        let handshake = Arc::new(handshake);
+        let connections = connections.clone();
         let serve =
             move |stream, peer, stop| Arc::clone(&handshake).serve(connections.clone(), stream, peer, stop);
         self.tasks.spawn(listener.run(serve, stop));

@@ -187,9 +187,10 @@ impl HttpAddress {
 /// Shows `host:port`, after `https://` if TLS is used.
 impl fmt::Display for HttpAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, url) = (if self.has_tls() { "https://" } else { "" }, &self.url.0);
-        let (host, port) =
-            (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+        let scheme = if self.has_tls() { "https://" } else { "" };
+        let url = &self.url.0;
+        let host = url.host_str().unwrap_or_default();
+        let port = url.port_or_known_default().unwrap_or_default();
         write!(f, "{scheme}{host}:{port}")
     }
 }

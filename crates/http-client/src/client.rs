@@ -131,7 +131,8 @@ pub async fn send_for_status(
 ) -> Result<(StatusCode, HeaderMap, Option<Bytes>), HttpError> {
     let deadline = tokio::time::Instant::now() + timeout;
     let response = with_timeout(timeout, request.send()).await?;
-    let (status, headers) = (response.status(), response.headers().clone());
+    let status = response.status();
+    let headers = response.headers().clone();
     let read = tokio::time::timeout_at(deadline, read_response(response, max_bytes)).await;
     Ok((status, headers, read.ok().and_then(Result::ok).map(|(_, body)| body)))
 }

@@ -49,7 +49,8 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()
 /// Starts a server that runs until the returned set is dropped.
 async fn server(tls: Option<TlsAcceptor>) -> (SocketAddr, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (at, mut task) = (listener.local_addr().unwrap(), JoinSet::new());
+    let at = listener.local_addr().unwrap();
+    let mut task = JoinSet::new();
     task.spawn(async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {

@@ -90,8 +90,8 @@ impl Entry {
             client_id: as_pattern(&clients.client_id),
             ..clients.clone()
         };
-        let (anyone, everything) =
-            (ClientMatch::default(), AclItem { subject: Subject::Everything, ..item.clone() });
+        let anyone = ClientMatch::default();
+        let everything = AclItem { subject: Subject::Everything, ..item.clone() };
         let wider = [(item, &similar), (item, &anyone), (&everything, &similar), (&everything, &anyone)];
         role.append(
             wider.into_iter().find_map(|(item, clients)| checked(item, clients).ok()).unwrap_or_default(),

@@ -20,7 +20,8 @@ pub(super) struct Imported {
 impl Imported {
     pub(super) fn load(dir: TempDir) -> Self {
         let read = |name: &str| fs::read_to_string(dir.path().join("new").join(name)).unwrap();
-        let (text, report) = (read("policy.toml"), read("report.txt"));
+        let text = read("policy.toml");
+        let report = read("report.txt");
         let policy = Policy::read(&[File { name: "policy.toml", text: &text }], &Policy::default());
         Self { policy: policy.unwrap().policy, report, dir }
     }

@@ -89,7 +89,8 @@ impl OutputDir {
         self.is_new = false;
         self.new_subdirs.clear();
         while let Some(name) = self.staged.last() {
-            let (from, to) = (self.staged_path(name), self.path.join(name));
+            let from = self.staged_path(name);
+            let to = self.path.join(name);
             if from.exists() {
                 fs::rename(&from, &to).with_context(|| format!("failed to write {}", to.display()))?;
             } else {

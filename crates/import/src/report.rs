@@ -88,7 +88,8 @@ impl Report {
         quote: impl Into<String>,
         explanation: impl Into<String>,
     ) {
-        let (quote, explanation) = (quote.into(), explanation.into());
+        let quote = quote.into();
+        let explanation = explanation.into();
         self.notes.push(Note { severity, location: location.clone(), quote, explanation });
     }
 

@@ -66,7 +66,9 @@ impl ShardRead for LongestQueues {
     }
 
     async fn read(self, snapshots: Snapshots) -> Result<Self::Reply, String> {
-        let (mut backlogs, mut loaded_bytes, mut reply_bytes) = (Vec::new(), 0, 0);
+        let mut backlogs = Vec::new();
+        let mut loaded_bytes = 0;
+        let mut reply_bytes = 0;
         for (mut backlog, view, oldest) in snapshots.scan(move |shards| longest(shards, self.limit)).await? {
             // The age is optional, so a message that cannot be read does not fail the list.
             if let Some(number) = oldest.filter(|_| loaded_bytes < MAX_LOADED_BYTES)

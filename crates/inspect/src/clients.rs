@@ -39,7 +39,8 @@ pub(crate) async fn clients(
     local: &Arc<Local>,
     query: ClientsQuery,
 ) -> Result<Page<ClientRow>, ControlError> {
-    let (size, control) = (page_size(query.limit), local.cluster().control.state());
+    let size = page_size(query.limit);
+    let control = local.cluster().control.state();
     let mut scan = first_scan(&control, &query)?;
     let depends_on_owners = query.user.is_some() || scan.min_queued > 0;
     if depends_on_owners {
@@ -161,7 +162,8 @@ async fn connections_of(
 }
 
 fn chunks(ids: &[&str]) -> Vec<Vec<String>> {
-    let (mut chunks, mut bytes) = (Vec::<Vec<String>>::new(), 0);
+    let mut chunks = Vec::<Vec<String>>::new();
+    let mut bytes = 0;
     for id in ids {
         let size = json_len(id);
         bytes += size;
@@ -181,7 +183,8 @@ fn chunks(ids: &[&str]) -> Vec<Vec<String>> {
 pub(crate) async fn client(local: &Arc<Local>, id: String) -> Result<ClientDetail, ControlError> {
     let StoredClient { client, will_topic, queue_limit_messages, queue_limit_bytes } =
         lookup(local, &id).await?;
-    let (mut live, mut missing) = (None, Vec::new());
+    let mut live = None;
+    let mut missing = Vec::new();
     if client.connected {
         let query = Connections { client_ids: vec![id.clone()], with_subscriptions: true };
         match ask(local, client.node, query).await {

@@ -77,8 +77,11 @@ fn live_client(local: &Local, connection: &LiveConnection, with_subscriptions: b
 }
 
 fn describe(local: &Local, connection: &LiveConnection) -> Connection {
-    let (identity, info) = (connection.identity(), connection.info());
-    let (totals, rates, backlog) = (connection.totals(), connection.rates(false), connection.backlog());
+    let identity = connection.identity();
+    let info = connection.info();
+    let totals = connection.totals();
+    let rates = connection.rates(false);
+    let backlog = connection.backlog();
     let address = identity.address.map(|address| match info.map_or(0, |info| info.port) {
         0 => address.to_canonical().to_string(),
         port => SocketAddr::new(address.to_canonical(), port).to_string(),

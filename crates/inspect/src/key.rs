@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn an_abbreviation_is_short_and_follows_its_key() {
         assert_eq!(Key::new(["a", "b"]).abbreviated(), None);
-        let (long, slashes) = ("é".repeat(30_000), "/".repeat(60_000));
+        let long = "é".repeat(30_000);
+        let slashes = "/".repeat(60_000);
         for key in [Key::new([&*long]), Key::new(["ab", &long, "c"]), Key::new(slashes.split('/'))] {
             let short = key.abbreviated().unwrap();
             assert!(short > key && short.to_cursor("list").len() < 2 * MAX_SHORT_BYTES);

@@ -15,7 +15,8 @@ pub(crate) struct Leading<T> {
 impl<T: Serialize> Leading<T> {
     /// Takes up to `limit` items, as long as they fit a reply. The first one is always taken.
     pub(crate) fn take(all: impl IntoIterator<Item = T>, limit: usize) -> Self {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for item in all {
             bytes += json_len(&item) + 1;
             if items.len() == limit || (bytes > MAX_ITEM_BYTES && !items.is_empty()) {

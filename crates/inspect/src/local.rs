@@ -41,7 +41,8 @@ impl Local {
 
     /// Converts an instant of this node to cluster time, in milliseconds since the Unix epoch.
     pub(crate) fn time_of(&self, instant: Instant) -> u64 {
-        let (now, now_ms) = (Instant::now(), self.cluster().now_ms());
+        let now = Instant::now();
+        let now_ms = self.cluster().now_ms();
         let ms = |from, to: Instant| u64::try_from(to.duration_since(from).as_millis()).unwrap_or(u64::MAX);
         now_ms.saturating_sub(ms(instant, now)).saturating_add(ms(now, instant))
     }

@@ -173,7 +173,8 @@ async fn next_body(replies: &mut InspectReplies) -> Result<bytes::Bytes, Failure
 
 /// Returns the members of the cluster, sorted by name. This node is included even before it has joined.
 fn members(local: &Local) -> Vec<NodeRef> {
-    let (control, own) = (local.cluster().control.state(), local.cluster().own.id);
+    let control = local.cluster().control.state();
+    let own = local.cluster().own.id;
     let others = control.nodes().filter(|node| node.id != own).map(|node| (node.id, node.name.as_str()));
     let mut nodes: Vec<NodeRef> = others
         .chain([(own, local.name())])

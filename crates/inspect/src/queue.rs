@@ -27,14 +27,16 @@ pub(crate) async fn queue(
     id: String,
     query: QueueQuery,
 ) -> Result<Page<QueuedMessage>, ControlError> {
-    let (size, with_payload) = (page_size(query.limit), query.payload == Some(true));
+    let size = page_size(query.limit);
+    let with_payload = query.payload == Some(true);
     let (in_mailbox, after) = match Key::from_cursor(LIST, query.after.as_deref())? {
         Some(key) => (key.part(0) == MAILBOX, key.part(1).parse().map_err(|_| invalid_cursor())?),
         None => (false, 0),
     };
     let cursor = |part: &str, position: u64| Key::new([part, &position.to_string()]);
     let client = lookup(local, &id).await?.client;
-    let (mut items, mut coverage) = (Vec::new(), Coverage::default());
+    let mut items = Vec::new();
+    let mut coverage = Coverage::default();
     if !in_mailbox {
         let list = ListQueue { client_id: id.clone(), after, limit: size, with_payload };
         let stored = read_one(local, &id, list, &mut coverage).await?;
@@ -45,7 +47,8 @@ pub(crate) async fn queue(
     }
     let mut next = None;
     if client.connected {
-        let (after, room) = (if in_mailbox { after } else { 0 }, size.saturating_sub(items.len()));
+        let after = if in_mailbox { after } else { 0 };
+        let room = size.saturating_sub(items.len());
         // Even a page that is full needs to know whether the mailbox has a message.
         let list = MailboxMessages { client_id: id, topic: None, after, limit: room.max(1), with_payload };
         match ask(local, client.node, list).await {
@@ -74,13 +77,15 @@ pub(crate) async fn find(
     if search.first_live.is_some() || !client.connected {
         return Ok(search);
     }
-    let (topic, limit) = (Some(topic.to_owned()), MAX_PAGE_SIZE as usize);
+    let topic = Some(topic.to_owned());
+    let limit = MAX_PAGE_SIZE as usize;
     let list = MailboxMessages { client_id: client.id, topic, after: 0, limit, with_payload: false };
     let Ok(mailbox) = ask(local, client.node, list).await else {
         return Ok(QueueSearch { complete: false, ..search });
     };
     search.complete &= !mailbox.has_more;
-    let (stored_count, now_ms) = (search.scanned, local.cluster().now_ms());
+    let stored_count = search.scanned;
+    let now_ms = local.cluster().now_ms();
     for message in mailbox.items {
         search.scanned = stored_count + message.position;
         if search.record(message.position.saturating_sub(1), message, now_ms).is_break() {

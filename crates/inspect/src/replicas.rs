@@ -109,12 +109,14 @@ impl<R: ShardRead> Query for ReadShards<R> {
     type Reply = Result<ShardsRead<R::Reply>, String>;
 
     async fn answer(self, local: &Arc<Local>) -> Self::Reply {
-        let (cluster, patience) = (local.cluster(), self.read.catch_up());
+        let cluster = local.cluster();
+        let patience = self.read.catch_up();
         if !patience.is_zero() {
             // Without a leader, a slightly stale answer is more useful than none.
             drop(tokio::time::timeout(patience, cluster.retained.catch_up_shards(&self.shards)).await);
         }
-        let (mut applied, mut shards) = (Vec::new(), Vec::new());
+        let mut applied = Vec::new();
+        let mut shards = Vec::new();
         for shard in self.shards {
             if let Some(view) = cluster.replicas.readable(shard) {
                 applied.push((shard, *view.applied().borrow()));
@@ -197,7 +199,8 @@ async fn read_shards<R: ShardRead>(
     read: R,
     coverage: &mut Coverage,
 ) -> Vec<R::Reply> {
-    let (mut replies, mut attempts) = (Vec::new(), Attempts::default());
+    let mut replies = Vec::new();
+    let mut attempts = Attempts::default();
     loop {
         let plan = attempts.plan(local, &unread);
         if plan.is_empty() {
@@ -238,7 +241,8 @@ impl Attempts {
     /// Assigns each shard to a replica that was not tried yet. It prefers this node, and then nodes that are asked
     /// anyway, because each node builds up to a whole page.
     fn plan(&mut self, local: &Local, shards: &[u32]) -> BTreeMap<u64, Vec<u32>> {
-        let (control, own) = (local.cluster().control.state(), local.cluster().own.id);
+        let control = local.cluster().control.state();
+        let own = local.cluster().own.id;
         let mut plan = BTreeMap::<u64, Vec<u32>>::new();
         for &shard in shards {
             let voters = control.placement_of(shard).into_iter().flat_map(|placement| &placement.voters);

@@ -87,7 +87,9 @@ impl Unsized {
         run: &mut Run<T>,
         row_of: fn(&mut T) -> Option<&mut RetainedRow>,
     ) -> Result<(), String> {
-        let (mut pending, mut loaded, mut count) = (self.0.into_iter().peekable(), 0, 0);
+        let mut pending = self.0.into_iter().peekable();
+        let mut loaded = 0;
+        let mut count = 0;
         for item in &mut run.items {
             if loaded >= MAX_LOADED_BYTES {
                 break;
@@ -171,11 +173,12 @@ pub(crate) async fn retained(
     local: &Arc<Local>,
     query: RetainedQuery,
 ) -> Result<Page<RetainedRow>, ControlError> {
-    let (size, filter) = (page_size(query.limit), query.filter.unwrap_or_else(|| "#".to_owned()));
+    let size = page_size(query.limit);
+    let filter = query.filter.unwrap_or_else(|| "#".to_owned());
     parse_filter(&filter)?;
     let after = Key::from_cursor(LIST, query.after.as_deref())?;
-    let (scan, mut coverage) =
-        (ScanRetained { filter, after, limits: Limits::for_page(size) }, Coverage::default());
+    let scan = ScanRetained { filter, after, limits: Limits::for_page(size) };
+    let mut coverage = Coverage::default();
     let (items, next) = read_run(local, scan, &mut coverage).await.into_page(size);
     Ok(coverage.page(LIST, items, next))
 }

@@ -77,7 +77,8 @@ impl ScanLevel {
     /// Describes one name, counting at most `max_counted` messages below it.
     fn branch(&self, snapshots: &Snapshots, name: &str, max_counted: usize, pending: &mut Unsized) -> Branch {
         let topic = format!("{}{name}", self.prefix);
-        let (mut message, mut counted) = (None, 0);
+        let mut message = None;
+        let mut counted = 0;
         for shard in &snapshots.shards {
             let entries = shard.state.retained_from(&topic, snapshots.now_ms);
             let mut subtree = entries.take_while(|(name, _)| is_within(name, &topic)).peekable();
@@ -131,7 +132,8 @@ pub(crate) async fn retained_tree(
     query: RetainedTreeQuery,
 ) -> Result<Page<TopicLevel>, ControlError> {
     query.under.as_deref().filter(|under| !under.is_empty()).map(parse_topic).transpose()?;
-    let (size, prefix) = (page_size(query.limit), query.under.map(|under| under + "/").unwrap_or_default());
+    let size = page_size(query.limit);
+    let prefix = query.under.map(|under| under + "/").unwrap_or_default();
     let after = Key::from_cursor(LIST, query.after.as_deref())?;
     let scan = ScanLevel { prefix: prefix.clone(), after, limits: Limits::for_page(size) };
     let mut coverage = Coverage::default();

@@ -91,7 +91,8 @@ impl<T: Keyed + Serialize> Run<T> {
         key: impl Fn(&E) -> Key,
         mut select: impl FnMut(&E) -> Option<T>,
     ) -> Self {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         let mut entries = entries.enumerate().peekable();
         while let Some((index, entry)) = entries.next() {
             if let Some(item) = select(&entry) {
@@ -130,7 +131,8 @@ impl<T: Keyed> Run<T> {
         };
         let horizon = runs.iter().filter_map(Self::horizon).min();
         let keyed = runs.into_iter().map(|run| run.items.into_iter().map(|item| (item.key(), item)));
-        let (mut items, mut last) = (Vec::<T>::new(), None);
+        let mut items = Vec::<T>::new();
+        let mut last = None;
         for (key, item) in merge_sorted(keyed) {
             if horizon.as_ref().is_some_and(|horizon| key > *horizon) {
                 break;
@@ -235,7 +237,9 @@ mod tests {
 
     /// Reads all pages through their cursors, and returns the items and the length of the longest cursor.
     fn list(sources: &[BTreeSet<String>], size: usize, scanned: usize) -> (Vec<Counted>, usize) {
-        let (mut all, mut cursor, mut longest) = (Vec::new(), None::<String>, 0);
+        let mut all = Vec::new();
+        let mut cursor = None::<String>;
+        let mut longest = 0;
         for _ in 0..=sources.iter().map(BTreeSet::len).sum() {
             let after = Key::from_cursor("test", cursor.as_deref()).unwrap();
             let scan = |source: &BTreeSet<String>| {

@@ -80,7 +80,8 @@ pub(crate) async fn serve(local: Arc<Local>, stop: CancellationToken) {
 }
 
 fn start_query<Q: Query>(local: &Arc<Local>, json: &[u8]) -> serde_json::Result<InspectReplies> {
-    let (local, query) = (Arc::clone(local), serde_json::from_slice::<Q>(json)?);
+    let local = Arc::clone(local);
+    let query = serde_json::from_slice::<Q>(json)?;
     let reply = async move {
         answer_in_turn(&local, query).await.map_or_else(|| empty(Outcome::Busy), |answer| encode(&answer))
     };

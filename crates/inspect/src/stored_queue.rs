@@ -28,7 +28,8 @@ async fn walk(
     mut after: u64,
     mut visit: impl FnMut(&Queued, &Message) -> ControlFlow<()>,
 ) -> Result<Option<u64>, String> {
-    let (mut scanned, mut bytes) = (0, 0);
+    let mut scanned = 0;
+    let mut bytes = 0;
     loop {
         // The latest state is used, because the messages that were acknowledged meanwhile are deleted.
         let batch: Vec<Queued> =
@@ -97,7 +98,8 @@ impl ShardRead for ListQueue {
 
     async fn read(self, snapshots: Snapshots) -> Result<QueuePart, String> {
         let Some(shard) = snapshots.shards.first() else { return Ok(QueuePart::default()) };
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         let visit = |queued: &Queued, message: &Message| {
             let item = row(queued, message, self.with_payload);
             bytes += json_len(&item) + 1;

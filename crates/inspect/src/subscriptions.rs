@@ -121,7 +121,8 @@ pub(crate) async fn subscriptions(
     }
     topic.as_deref().map(parse_topic).transpose()?;
     filter.as_deref().map(parse_filter).transpose()?;
-    let (size, after) = (page_size(limit), Key::from_cursor(LIST, after.as_deref())?);
+    let size = page_size(limit);
+    let after = Key::from_cursor(LIST, after.as_deref())?;
     let scan = ScanSubscriptions { topic, filter, after, ..ScanSubscriptions::new(Limits::for_page(size)) };
     let mut coverage = Coverage::default();
     let (stored, (mut runs, missing)) =
@@ -167,7 +168,8 @@ pub(crate) async fn group_members(local: &Arc<Local>, filter: &str) -> (Vec<Stri
         ..ScanSubscriptions::new(Limits::for_page(size))
     };
     let (live, missing) = live_runs(local, &scan).await;
-    let (mut found, mut coverage) = (Vec::new(), Coverage::default());
+    let mut found = Vec::new();
+    let mut coverage = Coverage::default();
     coverage.add_missing(missing);
     for _ in 0..MAX_MEMBER_SCANS {
         let run = read_run(local, scan.clone(), &mut coverage).await;

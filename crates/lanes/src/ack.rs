@@ -259,7 +259,8 @@ mod tests {
         let bells = [Notifier::new(), Notifier::new(), Notifier::new()];
         let notified = || bells.each_ref().map(|notifier| notifier.wait().now_or_never().is_some());
         let waiters = [0, 0, 1, 2].map(|notifier| AckWaiter::new(bells[notifier].clone()));
-        let (elsewhere, mut batch) = (waiters[3].guard(), WakeBatch::default());
+        let elsewhere = waiters[3].guard();
+        let mut batch = WakeBatch::default();
         waiters.iter().for_each(|waiter| batch.accept(waiter.guard()));
         assert_eq!(waiters.each_ref().map(AckWaiter::is_complete), [true, true, true, false]);
         assert_eq!(notified(), [false; 3]);
@@ -278,7 +279,8 @@ mod tests {
     async fn dropping_the_last_guard_notifies() {
         let notifier = Notifier::new();
         let waiter = AckWaiter::new(notifier.clone());
-        let (first, second) = (waiter.guard(), waiter.guard());
+        let first = waiter.guard();
+        let second = waiter.guard();
         drop(first);
         assert!(!waiter.is_complete());
         drop(second);
@@ -289,7 +291,8 @@ mod tests {
     #[test]
     fn one_rejection_fails_the_waiter() {
         let waiter = AckWaiter::new(Notifier::new());
-        let (accepting, refusing) = (waiter.guard(), waiter.guard());
+        let accepting = waiter.guard();
+        let refusing = waiter.guard();
         refusing.reject();
         drop(accepting);
         assert!(waiter.is_complete() && waiter.has_failed());

@@ -83,7 +83,8 @@ impl InDoubtDeliveries {
     /// have been sent there. The node is queried when it returns.
     pub fn add_from_outbox(
         &self,
-        (node, incarnation): (NodeId, u64),
+        node: NodeId,
+        incarnation: u64,
         sent: bool,
         group: TopicFilter,
         body: Body,
@@ -191,7 +192,8 @@ mod tests {
             properties: None,
             payload: Bytes::new(),
         };
-        let (group, body) = (TopicFilter::new(group).unwrap(), Body::encode(&record.outgoing()));
+        let group = TopicFilter::new(group).unwrap();
+        let body = Body::encode(&record.outgoing());
         InDoubtDelivery { sequence: 0, group, body, received_at: Instant::now(), sent: true }
     }
 

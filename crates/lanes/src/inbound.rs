@@ -148,7 +148,9 @@ impl InboundState {
     fn producer(&self, inbound: &dyn Inbound, from: NodeId) -> Arc<Mutex<Producer>> {
         let mut producers = self.producers.lock();
         let fresh = || {
-            let (pending, receiver, notifier) = (VecDeque::new(), inbound.receiver(), Notifier::new());
+            let pending = VecDeque::new();
+            let receiver = inbound.receiver();
+            let notifier = Notifier::new();
             Arc::new(Mutex::new(Producer {
                 incarnations: (0, 0),
                 stream: 0,
@@ -172,10 +174,12 @@ impl InboundState {
         &self,
         inbound: &dyn Inbound,
         from: NodeId,
-        (first, current): (u64, u64),
+        first: u64,
+        current: u64,
         request: &SettleRequest,
     ) -> Result<SettleReply, Status> {
-        let (sender, receiver) = (request.incarnation, request.receiver_incarnation);
+        let sender = request.incarnation;
+        let receiver = request.receiver_incarnation;
         let has_ended = receiver < current || (receiver == current && self.closed.load(Ordering::Acquire));
         if !has_ended {
             return Err(Status::failed_precondition("this incarnation has not ended"));
@@ -285,7 +289,8 @@ impl Producer {
 
     fn deliver(&mut self, batch: ForwardBatch, times: Times) -> Result<Vec<u64>, Status> {
         let mut runs = Vec::new();
-        let (mut sequence, mut is_awaited) = (batch.first_sequence, false);
+        let mut sequence = batch.first_sequence;
+        let mut is_awaited = false;
         let mut records = batch.records;
         while !records.is_empty() {
             let (delta, record) =
@@ -416,14 +421,15 @@ mod tests {
     ) -> Vec<u32> {
         let queries = queries.to_vec();
         let request = SettleRequest { incarnation, receiver_incarnation: 20, queries };
-        let reply = state.settle(inbound, 7, (19, 22), &request).unwrap();
+        let reply = state.settle(inbound, 7, 19, 22, &request).unwrap();
         assert!(!reply.died);
         reply.missing
     }
 
     #[test]
     fn an_ended_lane_reports_its_progress_and_is_fenced() {
-        let (state, inbound) = (InboundState::default(), FakeInbound::default());
+        let state = InboundState::default();
+        let inbound = FakeInbound::default();
         {
             let producer = state.producer(&inbound, 7);
             let mut producer = producer.lock();
@@ -453,8 +459,8 @@ mod tests {
 
     #[test]
     fn a_missing_outbox_message_is_returned_to_only_one_sender() {
-        let (state, inbound) =
-            (InboundState::default(), FakeInbound(Mutex::new(vec![Origin { shard: 1, sequence: 8 }])));
+        let state = InboundState::default();
+        let inbound = FakeInbound(Mutex::new(vec![Origin { shard: 1, sequence: 8 }]));
         let doubts = [doubt(0, 8), doubt(0, 9)];
         assert_eq!(missing(&state, &inbound, 5, &doubts), [1]);
         assert_eq!(missing(&state, &inbound, 5, &doubts), [1], "a repeated query gets the same reply");
@@ -466,10 +472,11 @@ mod tests {
 
     #[test]
     fn a_restarted_process_reports_death_and_a_live_incarnation_rejects_the_query() {
-        let (state, inbound) = (InboundState::default(), FakeInbound::default());
+        let state = InboundState::default();
+        let inbound = FakeInbound::default();
         let asks = |receiver_incarnation| {
             let request = SettleRequest { incarnation: 5, receiver_incarnation, queries: vec![doubt(1, 0)] };
-            state.settle(&inbound, 7, (19, 22), &request)
+            state.settle(&inbound, 7, 19, 22, &request)
         };
         assert!(asks(18).unwrap().died);
         assert!(asks(22).is_err());

@@ -69,10 +69,13 @@ impl Lane {
         peer: NodeId,
         incarnation: u64,
         limits: LaneLimits,
-        (counters, in_doubt): (Arc<LaneCounters>, Arc<InDoubtDeliveries>),
+        counters: Arc<LaneCounters>,
+        in_doubt: Arc<InDoubtDeliveries>,
     ) -> Self {
         let state = State { next_sequence: 1, ..State::default() };
-        let (queued, capacity, is_connected) = (Notify::new(), Notify::new(), AtomicBool::new(false));
+        let queued = Notify::new();
+        let capacity = Notify::new();
+        let is_connected = AtomicBool::new(false);
         Self {
             peer,
             incarnation,
@@ -151,7 +154,7 @@ impl Lane {
         body: Body,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), LaneFull> {
-        self.enqueue(qos, (target, false), body, guard)
+        self.enqueue(qos, target, false, body, guard)
     }
 
     /// Like [`push`](Self::push), for a QoS 2 outbox message that a previous shard leader may already have sent to the
@@ -165,13 +168,14 @@ impl Lane {
         body: Body,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), LaneFull> {
-        self.enqueue(QoS::ExactlyOnce, (target, true), body, guard)
+        self.enqueue(QoS::ExactlyOnce, target, true, body, guard)
     }
 
     fn enqueue(
         &self,
         qos: QoS,
-        (target, sent): (&Target, bool),
+        target: &Target,
+        sent: bool,
         body: Body,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), LaneFull> {
@@ -185,7 +189,8 @@ impl Lane {
             return Ok(());
         }
         let received_at = Instant::now();
-        let (target, guard) = (target.clone(), guard());
+        let target = target.clone();
+        let guard = guard();
         if state.closed {
             drop(state);
             self.release_for_lost_peer(Entry { sequence: 0, target, body, guard, qos, received_at, sent });
@@ -414,7 +419,7 @@ mod tests {
     use zwerm_wire::{TopicFilter, TopicName};
 
     fn lane(messages: usize) -> Lane {
-        Lane::new(7, 1, LaneLimits { messages, bytes: 1 << 20 }, (Arc::default(), Arc::default()))
+        Lane::new(7, 1, LaneLimits { messages, bytes: 1 << 20 }, Arc::default(), Arc::default())
     }
 
     fn sender() -> Sender {
@@ -455,7 +460,8 @@ mod tests {
 
     #[test]
     fn a_full_lane_drops_qos_0_and_rejects_qos_1() {
-        let (lane, waiter) = (lane(1), AckWaiter::new(Notifier::new()));
+        let lane = lane(1);
+        let waiter = AckWaiter::new(Notifier::new());
         assert_eq!(push(&lane, QoS::AtLeastOnce, &waiter), Ok(()));
         assert_eq!(push(&lane, QoS::AtMostOnce, &waiter), Ok(()));
         assert_eq!(push(&lane, QoS::AtLeastOnce, &waiter), Err(LaneFull));
@@ -465,7 +471,8 @@ mod tests {
 
     #[test]
     fn guards_are_held_until_their_range_is_acknowledged() {
-        let (lane, waiter) = (lane(10), AckWaiter::new(Notifier::new()));
+        let lane = lane(10);
+        let waiter = AckWaiter::new(Notifier::new());
         for _ in 0..3 {
             push(&lane, QoS::AtLeastOnce, &waiter).unwrap();
         }
@@ -480,7 +487,8 @@ mod tests {
 
     #[test]
     fn unacknowledged_records_are_resent_before_new_ones() {
-        let (lane, waiter) = (lane(10), AckWaiter::new(Notifier::new()));
+        let lane = lane(10);
+        let waiter = AckWaiter::new(Notifier::new());
         push(&lane, QoS::AtLeastOnce, &waiter).unwrap();
         push(&lane, QoS::AtMostOnce, &waiter).unwrap();
         push(&lane, QoS::ExactlyOnce, &waiter).unwrap();
@@ -492,7 +500,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_timestamps_its_qos_0_messages_and_limits_their_time_span() {
-        let (lane, waiter) = (lane(100), AckWaiter::new(Notifier::new()));
+        let lane = lane(100);
+        let waiter = AckWaiter::new(Notifier::new());
         let several = record(QoS::AtMostOnce, None);
         for _ in 0..2 {
             post(&lane, &several);
@@ -510,8 +519,8 @@ mod tests {
 
     /// Posts up to `max` QoS 1 messages, as many as fit.
     fn post_awaited(lane: &Lane, max: usize) -> AckWatermark {
-        let ((progress, advance), record) =
-            (AckWatermark::new(Notifier::new()), record(QoS::AtLeastOnce, None));
+        let (progress, advance) = AckWatermark::new(Notifier::new());
+        let record = record(QoS::AtLeastOnce, None);
         let mut run = ForwardRun::default();
         run.begin(lane.capacity(), advance);
         while run.len() < max && !run.is_full() {
@@ -555,7 +564,9 @@ mod tests {
     /// Returns the sequence numbers of the next batch, as the receiver computes them.
     fn next_sequences(lane: &Lane) -> Option<Vec<u64>> {
         let batch = lane.next_batch(&sender())?;
-        let (mut records, mut sequence, mut seen) = (batch.records, batch.first_sequence, Vec::new());
+        let mut records = batch.records;
+        let mut sequence = batch.first_sequence;
+        let mut seen = Vec::new();
         while !records.is_empty() {
             let (delta, _) = take_record(&mut records).unwrap();
             sequence += delta;
@@ -567,7 +578,8 @@ mod tests {
     #[test]
     fn order_is_preserved_across_qos_levels() {
         use QoS::{AtLeastOnce, AtMostOnce};
-        let (lane, waiter) = (lane(10_000), AckWaiter::new(Notifier::new()));
+        let lane = lane(10_000);
+        let waiter = AckWaiter::new(Notifier::new());
         for qos in [AtMostOnce, AtMostOnce, AtLeastOnce, AtMostOnce, AtMostOnce, AtLeastOnce] {
             push(&lane, qos, &waiter).unwrap();
         }
@@ -594,8 +606,9 @@ mod tests {
         }
         let mut counts = Vec::new();
         while let Some(batch) = lane.next_batch(&sender()) {
-            let (mut records, mut sequences, mut sequence) =
-                (batch.records, Vec::new(), batch.first_sequence);
+            let mut records = batch.records;
+            let mut sequences = Vec::new();
+            let mut sequence = batch.first_sequence;
             assert!(records.len() <= BATCH_BYTES + 32, "{} bytes", records.len());
             while !records.is_empty() {
                 let (delta, _) = take_record(&mut records).unwrap();
@@ -610,7 +623,8 @@ mod tests {
 
     #[test]
     fn a_large_sequence_gap_starts_a_new_batch() {
-        let (lane, waiter) = (lane(10_000), AckWaiter::new(Notifier::new()));
+        let lane = lane(10_000);
+        let waiter = AckWaiter::new(Notifier::new());
         push(&lane, QoS::AtLeastOnce, &waiter).unwrap();
         for _ in 0..200 {
             push(&lane, QoS::AtMostOnce, &waiter).unwrap();
@@ -624,7 +638,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn time_in_the_lane_is_subtracted_from_the_expiry_also_on_resend() {
-        let (lane, target) = (lane(10), Target { plain: true, groups: Vec::new() });
+        let lane = lane(10);
+        let target = Target { plain: true, groups: Vec::new() };
         let record = record(QoS::AtLeastOnce, Some(5_000));
         lane.push(QoS::AtLeastOnce, &target, Body::encode(&record.outgoing()), || None).unwrap();
         for left in [4_000, 3_000] {
@@ -638,7 +653,8 @@ mod tests {
 
     #[test]
     fn closing_releases_everything() {
-        let (lane, waiter) = (lane(10), AckWaiter::new(Notifier::new()));
+        let lane = lane(10);
+        let waiter = AckWaiter::new(Notifier::new());
         push(&lane, QoS::AtLeastOnce, &waiter).unwrap();
         push(&lane, QoS::AtLeastOnce, &waiter).unwrap();
         lane.next_batch(&sender()).unwrap();
@@ -651,7 +667,8 @@ mod tests {
     /// Closes a lane that holds a message for a group. Returns whether its guard was rejected, and the number of
     /// in-doubt deliveries.
     fn close_with_message(qos: QoS, origin: Option<Origin>, is_sent: bool) -> (bool, usize) {
-        let (lane, waiter) = (lane(10), AckWaiter::new(Notifier::new()));
+        let lane = lane(10);
+        let waiter = AckWaiter::new(Notifier::new());
         let target = Target { plain: true, groups: vec![TopicFilter::new("$share/g/t").unwrap().into()] };
         let record = Record { target: target.clone(), origin, ..record(qos, None) };
         lane.push(qos, &target, Body::encode(&record.outgoing()), || Some(waiter.guard())).unwrap();
@@ -666,7 +683,8 @@ mod tests {
 
     #[test]
     fn records_rejected_by_a_newer_incarnation_are_not_in_doubt() {
-        let (lane, waiter) = (lane(10), AckWaiter::new(Notifier::new()));
+        let lane = lane(10);
+        let waiter = AckWaiter::new(Notifier::new());
         let target = Target { plain: false, groups: vec![TopicFilter::new("$share/g/t").unwrap().into()] };
         let body =
             Body::encode(&Record { target: target.clone(), ..record(QoS::ExactlyOnce, None) }.outgoing());

@@ -79,7 +79,8 @@ pub(crate) struct Qos0Batch {
 
 impl Qos0Batch {
     fn has_capacity(&self, run: &ForwardRun, now: Instant) -> bool {
-        let (count, bytes) = (self.run.len() + run.len(), self.run.bytes() + run.bytes());
+        let count = self.run.len() + run.len();
+        let bytes = self.run.bytes() + run.bytes();
         count <= BATCH_RECORDS && bytes <= BATCH_BYTES && now - self.received_at < MAX_BATCH_SPAN
     }
 }
@@ -201,7 +202,10 @@ impl State {
     /// Moves the first item into a batch. Returns false if the batch is full or the queue is empty.
     pub(crate) fn fill(&mut self, batch: &mut BatchBuilder) -> bool {
         let Some(next) = self.queue.pop_front_if(|next| batch.has_capacity(next)) else { return false };
-        let (first, last, count, bytes) = (next.first(), next.last(), next.count(), next.bytes());
+        let first = next.first();
+        let last = next.last();
+        let count = next.count();
+        let bytes = next.bytes();
         batch.received_at = batch.received_at.or(next.received_at());
         let delta = first - batch.last.unwrap_or(first);
         let awaits_ack = match next {
@@ -248,7 +252,9 @@ impl State {
         if from < to && !is_fully_acked(to - 1) {
             to -= 1;
         }
-        let (before, mut count, mut bytes) = (released.len(), 0, 0);
+        let before = released.len();
+        let mut count = 0;
+        let mut bytes = 0;
         released.extend(self.inflight.drain(from..to));
         for sent in released.iter().skip(before) {
             (count, bytes) = (count + sent.count(), bytes + sent.bytes());

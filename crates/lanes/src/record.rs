@@ -459,7 +459,8 @@ mod tests {
     #[test]
     fn waiting_time_is_subtracted_from_the_expiry() {
         for (waited_ms, left) in [(0, 1_500), (1, 1_499), (400, 1_100), (1_501, 0)] {
-            let (mut out, record) = (BytesMut::new(), record());
+            let mut out = BytesMut::new();
+            let record = record();
             put_record(3, &record.target, waited_ms, &Body::encode(&record.outgoing()), &mut out);
             assert!(out.len() <= record_len(&record.target, &Body::encode(&record.outgoing())));
             let taken = take_record(&mut out.freeze());

@@ -102,7 +102,7 @@ impl ForwardRun {
             self.capacity_hint = self.records.len();
             std::mem::take(&mut self.records).freeze()
         };
-        let batch = UnackedBatch::new((first, self.count), records, watermark);
+        let batch = UnackedBatch::new(first, self.count, records, watermark);
         self.clear();
         Some(batch)
     }

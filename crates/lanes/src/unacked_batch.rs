@@ -20,7 +20,7 @@ pub(crate) struct UnackedBatch {
 }
 
 impl UnackedBatch {
-    pub(crate) fn new((first, count): (u64, usize), records: Bytes, watermark: WatermarkWriter) -> Self {
+    pub(crate) fn new(first: u64, count: usize, records: Bytes, watermark: WatermarkWriter) -> Self {
         let mut batch = Self { first, count, records, missing: SmallVec::new(), watermark };
         batch.reset_acks();
         batch
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn the_watermark_covers_only_the_contiguous_acknowledged_prefix() {
         let (progress, watermark) = AckWatermark::new(Notifier::new());
-        let mut batch = UnackedBatch::new((10, 5), Bytes::new(), watermark);
+        let mut batch = UnackedBatch::new(10, 5, Bytes::new(), watermark);
         let is_accepted = || (0..5).filter(|at| progress.has_reached(*at)).count();
         for ((from, to), accepted) in
             [((12, 12), 0), ((1, 10), 1), ((14, 20), 1), ((11, 11), 3), ((30, 40), 3)]

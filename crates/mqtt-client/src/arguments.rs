@@ -193,13 +193,14 @@ impl ConnectArguments {
         let port = self.port.or(url.and_then(|url| url.port)).unwrap_or(if with_tls { 8883 } else { 1883 });
         let tls = if with_tls { Some(self.tls.connector()?) } else { None };
         let tracer = self.debug.then(|| PacketTracer { id: connect.client_id.to_string() });
-        open((host, port), tls, tracer, connect).await
+        open(host, port, tls, tracer, connect).await
     }
 }
 
 /// Connects to a host and port, and waits for a successful CONNACK.
 pub(super) async fn open(
-    (host, port): (&str, u16),
+    host: &str,
+    port: u16,
     tls: Option<TlsConnector>,
     tracer: Option<PacketTracer>,
     connect: Connect,

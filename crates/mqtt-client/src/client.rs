@@ -247,7 +247,8 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
         if self.input.capacity() - self.input.len() < MIN_READ_BYTES {
             self.input.reserve(READ_BUFFER_BYTES);
         }
-        let (has_output, is_writing) = (!self.output.is_empty(), !self.output.is_empty() || self.needs_flush);
+        let has_output = !self.output.is_empty();
+        let is_writing = !self.output.is_empty() || self.needs_flush;
         let write = async {
             if has_output {
                 self.writer.write_buf(&mut self.output).await.map(drop)

@@ -259,7 +259,8 @@ fn quoted(text: &str) -> String {
 /// Returns a JSON payload without whitespace between its tokens, or `None` if the payload is not JSON.
 fn as_json(payload: &[u8]) -> Option<String> {
     serde_json::from_slice::<IgnoredAny>(payload).ok()?;
-    let (mut in_string, mut escapes) = (false, false);
+    let mut in_string = false;
+    let mut escapes = false;
     let keep = |c: &char| {
         let keep = in_string || !c.is_ascii_whitespace();
         in_string ^= *c == '"' && !escapes;

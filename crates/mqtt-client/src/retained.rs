@@ -102,7 +102,7 @@ async fn connect(
     };
     let connector = if url.tls { Some(tls.connector()?) } else { None };
     let port = url.port.unwrap_or(if url.tls { 8883 } else { 1883 });
-    open((&url.host, port), connector, None, connect).await
+    open(&url.host, port, connector, None, connect).await
 }
 
 /// Subscribes at `source` and republishes its retained messages at `target`. Returns the number of messages copied.
@@ -129,7 +129,8 @@ where
     }))?;
     let mut outgoing = Outgoing::new(connack);
     // `last` is the time of the SUBACK or the latest retained message, and is `None` until the SUBACK arrives.
-    let (mut last, mut copied) = (None, 0);
+    let mut last = None;
+    let mut copied = 0;
     loop {
         let is_idle = last.is_some_and(|last: Instant| last.elapsed() >= IDLE_TIMEOUT);
         if is_idle && outgoing.is_done() {

@@ -157,7 +157,8 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
         _ = signals.next() => {}
         () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
             if let Some(count) = arguments.count {
-                let (seconds, seen) = (timeout.unwrap_or_default().as_secs(), subscriber.printed);
+                let seconds = timeout.unwrap_or_default().as_secs();
+                let seen = subscriber.printed;
                 subscriber.client.finish().await?;
                 bail!("timed out: received {seen} of {count} messages within {seconds} s");
             }

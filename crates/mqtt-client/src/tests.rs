@@ -447,7 +447,8 @@ fn publish_with_retain(qos: QoS, id: u16, topic: &str, retain: bool) -> Packet {
 
 #[tokio::test(start_paused = true)]
 async fn retained_messages_are_copied_unchanged() {
-    let ((ours, mut old), (theirs, mut new)) = (connection(), connection());
+    let (ours, mut old) = connection();
+    let (theirs, mut new) = connection();
     let copying = async {
         let (source, _) = Client::connect(ours, connect(Protocol::V5), None).await.unwrap();
         let (target, consent) = Client::connect(theirs, connect(Protocol::V5), None).await.unwrap();

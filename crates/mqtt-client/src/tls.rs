@@ -59,7 +59,8 @@ impl TlsArguments {
             .with_custom_certificate_verifier(Arc::new(Verifier { verifier, any_name: self.insecure }));
         let config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
-                let (chain, key) = (certificates("--cert", cert)?, private_key("--key", key)?);
+                let chain = certificates("--cert", cert)?;
+                let key = private_key("--key", key)?;
                 builder.with_client_auth_cert(chain, key).context("--cert and --key")?
             }
             _ => builder.with_no_client_auth(),
@@ -158,7 +159,8 @@ mod tests {
             std::fs::write(&path, format!("\u{feff}{}", made.cert.pem())).unwrap();
             (made, path)
         };
-        let ((made, known), (_, unknown)) = (make("known.pem"), make("unknown.pem"));
+        let (made, known) = make("known.pem");
+        let (_, unknown) = make("unknown.pem");
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
         let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()

@@ -60,7 +60,8 @@ impl MessageSpan {
     /// Adds a step. One that exceeds [`MAX_EVENTS`] still affects the span's times and status.
     pub(crate) fn add(&mut self, record: &Record) {
         let Some(name) = event_name(record.step) else { return };
-        let (span, time) = (&mut self.span, unix_nanos(record.at));
+        let span = &mut self.span;
+        let time = unix_nanos(record.at);
         // Different threads record the steps, and the wall clock can go backwards.
         span.start_time_unix_nano = span.start_time_unix_nano.min(time);
         span.end_time_unix_nano = span.end_time_unix_nano.max(time);

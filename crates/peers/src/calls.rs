@@ -170,7 +170,7 @@ impl std::fmt::Debug for Peers {
 
 impl Peers {
     /// Creates an empty address book for a node that supports feature levels up to `level`.
-    pub fn new((node, level): (NodeId, Level), cluster: Arc<OnceLock<String>>, dial: Arc<dyn Dial>) -> Self {
+    pub fn new(node: NodeId, level: Level, cluster: Arc<OnceLock<String>>, dial: Arc<dyn Dial>) -> Self {
         Self {
             dial,
             caller: Caller { node, level, cluster, target: None },
@@ -270,10 +270,14 @@ impl Peers {
             .initial_stream_window_size(windows.stream)
             .initial_connection_window_size(windows.connection)
             .max_frame_size(MAX_FRAME);
-        let (dial, address, cancel) = (Arc::clone(&self.dial), address.to_owned(), cancel.clone());
+        let dial = Arc::clone(&self.dial);
+        let address = address.to_owned();
+        let cancel = cancel.clone();
         let traffic = self.traffic();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-            let (dialed, cancel, writes) = (dial.dial(address.clone()), cancel.clone(), traffic.writes());
+            let dialed = dial.dial(address.clone());
+            let cancel = cancel.clone();
+            let writes = traffic.writes();
             async move {
                 let dialed = cancel.run_until_cancelled(dialed).await;
                 let stream = dialed.unwrap_or_else(|| Err(io::ErrorKind::ConnectionAborted.into()))?;
@@ -517,7 +521,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_calls_do_not_block_heartbeats() {
         let (dialed, mut connections) = mpsc::channel(8);
-        let peers = Peers::new((1, 1), Arc::default(), Arc::new(BlackHole(dialed)));
+        let peers = Peers::new(1, 1, Arc::default(), Arc::new(BlackHole(dialed)));
         peers.learn(2, 1, "node:7100");
         let call = |bytes| {
             let peers = peers.clone();
@@ -537,7 +541,7 @@ mod tests {
         const NODE: NodeId = 2;
         let incarnation = |start: u64| start << 20;
         let (dialed, mut connections) = mpsc::channel(8);
-        let peers = Peers::new((1, 1), Arc::default(), Arc::new(BlackHole(dialed)));
+        let peers = Peers::new(1, 1, Arc::default(), Arc::new(BlackHole(dialed)));
         peers.learn(NODE, incarnation(1), "node:7100");
         let call = |peers: Peers| async move { peers.kick(NODE, KickRequest::default()).await };
         let waiting = tokio::spawn(call(peers.clone()));

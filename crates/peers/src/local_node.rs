@@ -39,7 +39,8 @@ impl LocalNode {
     pub fn new(id: NodeId, name: String, start: u64) -> Self {
         let boot_incarnation = start << REJOIN_BITS;
         let current = watch::Sender::new(boot_incarnation);
-        let (draining, stopping) = (watch::Sender::new(false), AtomicBool::new(false));
+        let draining = watch::Sender::new(false);
+        let stopping = AtomicBool::new(false);
         let (damaged, full) = Default::default();
         Self { id, name, boot_incarnation, current, draining, stopping, damaged, full }
     }

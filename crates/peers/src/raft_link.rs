@@ -112,7 +112,8 @@ impl RaftLink {
         let (calls, receiver) = mpsc::channel(QUEUE_CAPACITY);
         // Boxed so that this rarely used future does not enlarge that of every call.
         let opening = Box::pin(async {
-            let (mut client, calls) = (self.client.clone(), Coalesced::new(ReceiverStream::new(receiver)));
+            let mut client = self.client.clone();
+            let calls = Coalesced::new(ReceiverStream::new(receiver));
             match self.rpc {
                 Rpc::Raft => client.raft(calls).await,
                 Rpc::Batches => client.batches(calls).await,

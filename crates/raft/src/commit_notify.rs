@@ -33,7 +33,8 @@ type Append = AppendEntriesRequest<Types>;
 pub(crate) fn piggyback_commits(
     appends: impl Stream<Item = Append> + Unpin,
     busy_after: u32,
-    (pacing, follower): (Arc<Pacing>, NodeId),
+    pacing: Arc<Pacing>,
+    follower: NodeId,
 ) -> impl Stream<Item = Append> {
     let appends = Appends { appends: appends.fuse(), busy_after, busy_streak: 0, pacing, follower };
     futures::stream::unfold(appends, |mut appends| async { Some((appends.next().await?, appends)) })
@@ -98,7 +99,8 @@ mod tests {
                 Vec::from_iter((step == 'e').then_some(Entry { log_id, payload: EntryPayload::Blank }));
             Some(Append { vote: Vote::new(1, 1), prev_log_id: None, leader_commit: None, entries })
         };
-        let (appends, started_at) = (futures::stream::iter(script.chars()).filter_map(step), Instant::now());
+        let appends = futures::stream::iter(script.chars()).filter_map(step);
+        let started_at = Instant::now();
         let describe = |append: Append| {
             format!(
                 "{}{}",
@@ -106,7 +108,7 @@ mod tests {
                 started_at.elapsed().as_millis()
             )
         };
-        piggyback_commits(Box::pin(appends), 2, (Arc::default(), 2))
+        piggyback_commits(Box::pin(appends), 2, Arc::default(), 2)
             .map(describe)
             .collect::<Vec<_>>()
             .await

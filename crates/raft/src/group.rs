@@ -88,12 +88,17 @@ impl Group {
         id: GroupId,
         node: NodeId,
         raft: Raft,
-        (status, role): (watch::Receiver<GroupStatus>, watch::Receiver<Option<Role>>),
-        (config, server): (&Config, Server),
+        status: watch::Receiver<GroupStatus>,
+        role: watch::Receiver<Option<Role>>,
+        config: &Config,
+        server: Server,
         pacing: Arc<Pacing>,
     ) -> Self {
-        let (timeout, transfer) = (config.propose_timeout, LeaderTransfer::new(config.election_max));
-        let (writes, reads, local_reads) = (Rounds::default(), Rounds::default(), Rounds::sequential());
+        let timeout = config.propose_timeout;
+        let transfer = LeaderTransfer::new(config.election_max);
+        let writes = Rounds::default();
+        let reads = Rounds::default();
+        let local_reads = Rounds::sequential();
         let inner = Inner {
             id,
             node,
@@ -203,7 +208,7 @@ impl Group {
             Some(at) => {
                 let group = self.clone();
                 let read = |_| async move { group.read_index(ReadPolicy::ReadIndex.into()).await }.boxed();
-                self.inner.reads.join((), (at, usize::MAX), read).1.await?
+                self.inner.reads.join((), at, usize::MAX, read).1.await?
             }
             None => self.read_index(ReadPolicy::ReadIndex.into()).await?,
         };
@@ -226,7 +231,7 @@ impl Group {
         let confirm = |readers: Vec<bool>| {
             async move { with_timeout(LOCAL_READ_TIMEOUT, group.confirm_locally(readers.contains(&true))).await? }.boxed()
         };
-        self.inner.local_reads.join(may_wait, (Instant::now(), 1), confirm).1.await
+        self.inner.local_reads.join(may_wait, Instant::now(), 1, confirm).1.await
     }
 
     async fn confirm_locally(&self, may_wait: bool) -> Result<u64, ProposeError> {

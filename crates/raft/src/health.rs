@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_and_a_failed_sync_are_not_damage() {
-        let (health, memory) = (Health::default(), Arc::new(MemoryEngine::new()));
+        let health = Health::default();
+        let memory = Arc::new(MemoryEngine::new());
         let engine = health.observe(Stores::single(memory.clone())).log;
         memory.fail_next_sync();
         assert!(engine.sync().is_err());

@@ -127,8 +127,10 @@ impl Host {
         let writer = Writer::start(log, &config.disk_work)
             .map_err(|source| StoreError::Io { action: "start the log writer", source })?;
         let groups = RwLock::new(Groups { known, ..Groups::default() });
-        let (config, writer) = (Arc::new(config), Arc::new(writer));
-        let (rounds, ticker) = ((config.first_heartbeat, config.heartbeat), Mutex::default());
+        let config = Arc::new(config);
+        let writer = Arc::new(writer);
+        let rounds = (config.first_heartbeat, config.heartbeat);
+        let ticker = Mutex::default();
         let total = HostBytes::default();
         let inner =
             Arc::new(Inner { node, config, openraft, disk, logs, network, writer, total, groups, ticker });
@@ -208,7 +210,8 @@ impl Host {
         let log_size = Arc::new(LogSizeTracker::new(config, total.clone()));
         let snapshots = Arc::new(snapshots);
         let replica = Replica::new(machine, disk.clone(), Arc::clone(&snapshots), Arc::clone(&log_size));
-        let (network, peers_config) = (Arc::clone(network), Arc::clone(config));
+        let network = Arc::clone(network);
+        let peers_config = Arc::clone(config);
         let pacing = Arc::<Pacing>::default();
         let peers = PeerFactory {
             node: *node,
@@ -229,8 +232,8 @@ impl Host {
             StatusReporter { id, raft: raft.clone(), status: sender, role: role_sender, log_size, release };
         let reporter = tokio::spawn(reporter.run());
         let receiver = SnapshotReceiver::new(disk.clone(), Arc::clone(&snapshots));
-        let server = Server::new(raft.clone(), id, config, (receiver, incoming));
-        let group = Group::new(id, *node, raft, (status, role), (config, server), pacing);
+        let server = Server::new(raft.clone(), id, config, receiver, incoming);
+        let group = Group::new(id, *node, raft, status, role, config, server, pacing);
         Ok(OpenGroup { group, reporter, snapshots })
     }
 
@@ -240,11 +243,14 @@ impl Host {
         parts: PartFinder,
     ) -> Result<(LogStore, SnapshotStore), HostError> {
         let Inner { config, disk, logs, writer, .. } = self.inner.as_ref();
-        let (cache, request) = (config.log_cache_bytes, config.max_request_bytes);
-        let (state, logs, writer) = (disk.engine(), logs.clone(), Arc::clone(writer));
+        let cache = config.log_cache_bytes;
+        let request = config.max_request_bytes;
+        let state = disk.engine();
+        let logs = logs.clone();
+        let writer = Arc::clone(writer);
         let open = move |_: &dyn Engine| {
             let snapshots = SnapshotStore::open(id.0, state)?;
-            let log = LogStore::open((id.0, parts), logs, writer, cache, request)?;
+            let log = LogStore::open(id.0, parts, logs, writer, cache, request)?;
             if let Some(purged) = log.purged().filter(|purged| !snapshots.includes(*purged)) {
                 let index = purged.index;
                 let problem = format!(

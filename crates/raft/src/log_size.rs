@@ -93,7 +93,8 @@ impl LogSizeTracker {
 
     /// Records an applied entry.
     pub(crate) fn add(&self, index: u64, bytes: usize) {
-        let (bytes, mut before) = (bytes as u64, 0);
+        let bytes = bytes as u64;
+        let mut before = 0;
         self.total.0.send_if_modified(|total| {
             before = std::mem::replace(total, *total + bytes);
             before / self.step != *total / self.step
@@ -196,7 +197,10 @@ mod tests {
     fn fill(config: &Config) -> (u64, u64, u64) {
         let config = Config { snapshot_after_entries: 100, ..config.clone() };
         let tracker = LogSizeTracker::new(&config, HostBytes::default());
-        let (mut snapshots, mut written, mut longest, mut last) = (0, 0, 0, 0);
+        let mut snapshots = 0;
+        let mut written = 0;
+        let mut longest = 0;
+        let mut last = 0;
         for index in 1..=100_000 {
             tracker.add(index, 1_000);
             if tracker.is_snapshot_due() {

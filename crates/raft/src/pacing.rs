@@ -93,7 +93,8 @@ impl Pacing {
     /// Returns when to confirm the leadership for a read, or `None` for now.
     pub(crate) fn next_confirmation(&self) -> Option<Instant> {
         let mut state = self.state.lock();
-        let ((interval, _), now) = (state.paced()?, Instant::now());
+        let (interval, _) = state.paced()?;
+        let now = Instant::now();
         let at = match state.confirmation {
             Some(planned) if planned > now => planned,
             Some(last) => now.max(last + interval),

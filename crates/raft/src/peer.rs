@@ -95,7 +95,8 @@ impl Peer {
                 return Err(NetworkError::from_string(reason).into());
             }
             Err(_) => {
-                let (id, target) = (self.node, self.target);
+                let id = self.node;
+                let target = self.target;
                 return Err(Timeout { action, id, target, timeout }.into());
             }
         };
@@ -134,7 +135,8 @@ impl Peer {
             let page = records.page(from.to_vec(), self.config.max_request_bytes).await;
             let page = page.map_err(|error| NetworkError::new(&error))?;
             let Some(to) = page.next.map(Bytes::from) else { return Ok(None) };
-            let (vote, to_) = (Some(vote.into()), to.clone());
+            let vote = Some(vote.into());
+            let to_ = to.clone();
             let page = proto::RecordPage { vote, from, to: to_, records: page.records };
             match self.send_page(page).await? {
                 record_reply::Result::Next(next) if next == to => from = to,
@@ -179,8 +181,10 @@ impl Peer {
         meta: &SnapshotMeta,
         snapshot: &SnapshotData,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let (total, len) = (snapshot.len(), self.config.max_request_bytes);
-        let (mut offset, mut reader) = (0, snapshot.reader());
+        let total = snapshot.len();
+        let len = self.config.max_request_bytes;
+        let mut offset = 0;
+        let mut reader = snapshot.reader();
         loop {
             let read = self.disk.run(move |_| Ok((reader.next_bytes(len)?, reader))).await;
             let (data, rest) = read.map_err(|error| NetworkError::new(&error))?;
@@ -283,7 +287,7 @@ impl RaftNetworkV2<Types> for Peer {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let appends =
-            piggyback_commits(appends, self.config.busy_after, (Arc::clone(&self.pacing), self.target));
+            piggyback_commits(appends, self.config.busy_after, Arc::clone(&self.pacing), self.target);
         stream_append_sequential(self, Box::pin(appends), option)
     }
 

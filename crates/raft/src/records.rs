@@ -51,7 +51,8 @@ fn read_page(
     end: &[u8],
     max_bytes: usize,
 ) -> Result<Page, StoreError> {
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     loop {
         let found = engine.scan(&from, end, SCAN_RECORDS, false)?;
         if found.is_empty() {
@@ -230,7 +231,8 @@ mod tests {
     #[tokio::test]
     async fn pages_carry_everything_across_records_of_any_size() {
         for size in [1, 300, 1_900, 2_500, 200_000] {
-            let (sender, receiver) = (filled(1..40, size), Arc::new(MemoryEngine::new()));
+            let sender = filled(1..40, size);
+            let receiver = Arc::new(MemoryEngine::new());
             send(&outgoing(&sender), &mut incoming(&receiver, 0), usize::MAX).await;
             assert!(all(&receiver) == all(&sender), "{size}");
         }
@@ -238,8 +240,10 @@ mod tests {
 
     #[tokio::test]
     async fn transfer_skips_local_records_and_resumes_after_an_interruption() {
-        let (sender, receiver) = (filled(1..100, 300), filled(1..50, 300));
-        let (from, mut to) = (outgoing(&sender), incoming(&receiver, 50));
+        let sender = filled(1..100, 300);
+        let receiver = filled(1..50, 300);
+        let from = outgoing(&sender);
+        let mut to = incoming(&receiver, 50);
         assert_eq!(ask(&mut to).await, MessageLog::key_from(GROUP, 50));
         let whole = send(&from, &mut incoming(&Arc::new(MemoryEngine::new()), 50), usize::MAX).await;
         assert_eq!(send(&from, &mut to, 3).await, 3);
@@ -252,8 +256,10 @@ mod tests {
 
     #[tokio::test]
     async fn duplicate_or_misplaced_page_is_ignored() {
-        let (sender, receiver) = (filled(1..20, 300), Arc::new(MemoryEngine::new()));
-        let (from, mut to) = (outgoing(&sender), incoming(&receiver, 0));
+        let sender = filled(1..20, 300);
+        let receiver = Arc::new(MemoryEngine::new());
+        let from = outgoing(&sender);
+        let mut to = incoming(&receiver, 0);
         let start = ask(&mut to).await;
         let first = from.page(start.to_vec(), 2_000).await.unwrap();
         let second = from.page(first.next.clone().unwrap(), 2_000).await.unwrap();

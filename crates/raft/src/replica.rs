@@ -79,8 +79,9 @@ impl Replica {
         if self.snapshots.covers(&meta) {
             return Ok(());
         }
-        let (store, names, keys) =
-            (Arc::clone(&self.snapshots), self.machine.record_filter(), self.records.clone());
+        let store = Arc::clone(&self.snapshots);
+        let names = self.machine.record_filter();
+        let keys = self.records.clone();
         let keep = move |engine: &dyn Engine| {
             if let Some(keys) = keys {
                 records::sweep(engine, &keys, &names)?;
@@ -204,7 +205,8 @@ impl SnapshotBuilder {
         let serialize = self.serialize.lock().take();
         let serialize = serialize.ok_or_else(|| io::Error::other("the snapshot was already built"))?;
         let serialize = serialize.map_err(io::Error::other)?;
-        let (store, meta) = (Arc::clone(&self.snapshots), self.meta.clone());
+        let store = Arc::clone(&self.snapshots);
+        let meta = self.meta.clone();
         let build = move |_: &dyn Engine| {
             let data = write(&store, serialize)?;
             store.save(&meta, &data)?;

@@ -47,7 +47,8 @@ impl<T: Send + 'static, R: Clone + Send + Sync + 'static> Rounds<T, R> {
     pub(crate) fn join(
         &self,
         item: T,
-        (deadline, enough): (Instant, usize),
+        deadline: Instant,
+        enough: usize,
         run: impl FnOnce(Vec<T>) -> BoxFuture<'static, R> + Send + 'static,
     ) -> (usize, Shared<BoxFuture<'static, R>>) {
         let mut open = self.open.lock();
@@ -60,8 +61,10 @@ impl<T: Send + 'static, R: Clone + Send + Sync + 'static> Rounds<T, R> {
             }
             return (round.items.len() - 1, result);
         }
-        let (slot, full) = (Arc::clone(&self.open), Arc::new(Notify::new()));
-        let (filled, turn) = (Arc::clone(&full), self.turn.clone());
+        let slot = Arc::clone(&self.open);
+        let full = Arc::new(Notify::new());
+        let filled = Arc::clone(&full);
+        let turn = self.turn.clone();
         let round = async move {
             if enough > 1 {
                 let _either = timeout_at(deadline, filled.notified()).await;
@@ -91,34 +94,38 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_starts_when_it_is_full_or_due_and_survives_its_first_caller() {
-        let (rounds, began) = (Rounds::default(), Instant::now());
+        let rounds = Rounds::default();
+        let began = Instant::now();
         let join = |item, enough| {
-            rounds.join(item, (Instant::now() + WAIT, enough), |items: Vec<char>| async { items }.boxed())
+            rounds.join(item, Instant::now() + WAIT, enough, |items: Vec<char>| async { items }.boxed())
         };
-        let ((_, mut first), (position, second)) = (join('a', 3), join('b', 3));
+        let (_, mut first) = join('a', 3);
+        let (position, second) = join('b', 3);
         assert!(futures::poll!(&mut first).is_pending());
         drop(first);
         assert_eq!((position, second.await, began.elapsed()), (1, vec!['a', 'b'], WAIT));
         assert!(!rounds.is_open());
 
         drop(join('x', 3));
-        let ((_, first), _) = (join('c', 3), join('d', 1));
+        let (_, first) = join('c', 3);
+        let _ = join('d', 1);
         assert_eq!((first.await, began.elapsed()), (vec!['c', 'd'], WAIT), "x was abandoned");
     }
 
     #[tokio::test(start_paused = true)]
     async fn sequential_callers_share_the_next_round_but_never_one_that_has_begun() {
-        let (rounds, began) = (Rounds::sequential(), Instant::now());
+        let rounds = Rounds::sequential();
+        let began = Instant::now();
         let call = async |item: u32| {
             tokio::time::sleep(WAIT * item / 10).await;
             let run = |items: Vec<u32>| tokio::time::sleep(WAIT).map(|()| items).boxed();
-            (rounds.join(item, (Instant::now(), 1), run).1.await, began.elapsed())
+            (rounds.join(item, Instant::now(), 1, run).1.await, began.elapsed())
         };
         let results = futures::future::join_all((0..4).map(call)).await;
         assert_eq!(results[0], (vec![0], WAIT));
         assert_eq!(results[1..], vec![(vec![1, 2, 3], 2 * WAIT); 3]);
 
-        let (_, mut abandoned) = rounds.join(9, (Instant::now(), 1), |_| std::future::pending().boxed());
+        let (_, mut abandoned) = rounds.join(9, Instant::now(), 1, |_| std::future::pending().boxed());
         assert!(futures::poll!(&mut abandoned).is_pending());
         drop(abandoned);
         assert_eq!(call(0).await, (vec![0], 3 * WAIT), "an abandoned round gives up its turn");

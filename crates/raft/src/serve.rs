@@ -75,10 +75,12 @@ impl Server {
         raft: Raft,
         group: GroupId,
         config: &Config,
-        (snapshot, records): (SnapshotReceiver, Option<records::RecordReceiver>),
+        snapshot: SnapshotReceiver,
+        records: Option<records::RecordReceiver>,
     ) -> Self {
         let incoming = tokio::sync::Mutex::new(SnapshotTransfer { snapshot, records });
-        let (health, timeout) = (config.health.clone(), config.snapshot_chunk_timeout);
+        let health = config.health.clone();
+        let timeout = config.snapshot_chunk_timeout;
         Self { raft, group, health, timeout, tick_state: TickState::new(), incoming }
     }
 
@@ -197,11 +199,13 @@ impl Server {
         let result = match self.raft.handle_transfer_leader(request).await? {
             Ok(()) => transfer_reply::Result::Accepted(proto::Empty {}),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                let (expected, actual) = (Some(expected.into()), Some(actual.into()));
+                let expected = Some(expected.into());
+                let actual = Some(actual.into());
                 transfer_reply::Result::VoteChanged(proto::VoteChanged { expected, actual })
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                let (expected, actual) = (proto::log_id(expected), proto::log_id(actual));
+                let expected = proto::log_id(expected);
+                let actual = proto::log_id(actual);
                 transfer_reply::Result::LogNotFlushed(proto::LogNotFlushed { expected, actual })
             }
         };

@@ -50,7 +50,8 @@ impl SnapshotStore {
         let store =
             Arc::new(ChunkStore::open(group, engine, found.as_ref().map(|(record, _)| record.number))?);
         let current = found.map(|(proto::SnapshotRecord { number, bytes, chunks: count, .. }, meta)| {
-            let (store, is_recorded) = (Arc::clone(&store), AtomicBool::new(true));
+            let store = Arc::clone(&store);
+            let is_recorded = AtomicBool::new(true);
             CurrentSnapshot { chunks: Arc::new(Chunks { store, number, count, bytes, is_recorded }), meta }
         });
         Ok(Self { chunks: store, current: Mutex::new(current) })
@@ -77,7 +78,8 @@ impl SnapshotStore {
 
     /// Writes the chunks of a state while it is being encoded. They are kept only if they are then [saved](Self::save).
     pub(crate) fn write(&self, encode: SnapshotEncoder) -> Result<SnapshotData, StoreError> {
-        let (mut draft, mut written) = (self.draft(), Ok(()));
+        let mut draft = self.draft();
+        let mut written = Ok(());
         let header = encode(&mut |piece| {
             if written.is_ok() {
                 written = draft.write(piece);
@@ -122,7 +124,8 @@ impl SnapshotStore {
         {
             return Ok(Arc::clone(chunks));
         }
-        let (mut reader, mut draft) = (data.reader(), self.draft());
+        let mut reader = data.reader();
+        let mut draft = self.draft();
         loop {
             let piece = reader.next_piece(usize::MAX)?;
             if piece.is_empty() {
@@ -139,8 +142,8 @@ impl SnapshotStore {
         {
             return Ok(());
         }
-        let (engine, Chunks { number, count, bytes, is_recorded, .. }) =
-            (&self.chunks.engine, new.chunks.as_ref());
+        let engine = &self.chunks.engine;
+        let Chunks { number, count, bytes, is_recorded, .. } = new.chunks.as_ref();
         // Sync the chunks before writing the record that refers to them, because only a sync orders commits on disk.
         // The snapshot's state machine records were committed before this, so it makes them durable too.
         engine.sync()?;
@@ -180,7 +183,8 @@ mod tests {
     }
 
     fn chunks(engine: &dyn Engine) -> usize {
-        let (from, to) = ([RaftSnapshotChunk::PREFIX], [RaftSnapshotChunk::PREFIX + 1]);
+        let from = [RaftSnapshotChunk::PREFIX];
+        let to = [RaftSnapshotChunk::PREFIX + 1];
         engine.scan(&from, &to, usize::MAX, false).unwrap().len()
     }
 
@@ -221,7 +225,8 @@ mod tests {
     #[test]
     fn chunks_are_written_while_the_state_is_encoded_and_the_header_last() {
         let engine = Arc::new(MemoryEngine::new());
-        let (store, watched) = (SnapshotStore::open(7, engine.clone()).unwrap(), engine.clone());
+        let store = SnapshotStore::open(7, engine.clone()).unwrap();
+        let watched = engine.clone();
         let encode: SnapshotEncoder = Box::new(move |out| {
             for piece in 0..80 {
                 out(&vec![piece; 50_000]);

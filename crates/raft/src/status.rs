@@ -106,7 +106,8 @@ pub(crate) struct StatusReporter {
 impl StatusReporter {
     /// Runs until the group has stopped.
     pub(crate) async fn run(self) {
-        let (mut metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut metrics = self.raft.metrics();
+        let mut server = self.raft.server_metrics();
         let mut aged = self.log_size.watch_total();
         // The highest purge index requested. openraft may defer a purge while it replicates those entries.
         let mut requested = 0;
@@ -115,7 +116,9 @@ impl StatusReporter {
         let mut requested_at = None;
         loop {
             let status = from_metrics(self.id, &metrics.borrow_and_update());
-            let (running, purged, snapshot) = (status.running, status.purged, status.snapshot);
+            let running = status.running;
+            let purged = status.purged;
+            let snapshot = status.snapshot;
             let replicated = status.matched.values().copied().min().unwrap_or(status.last_log);
             (self.release)(replicated.min(status.applied).saturating_sub(SPARE_ENTRIES));
             let position = Some((snapshot, status.applied));

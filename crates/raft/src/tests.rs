@@ -250,7 +250,8 @@ async fn concurrent_proposals_of_many_groups_share_syncs() {
     }
     with_timeout("all proposals are committed", work.join_all()).await;
     let after = node.host.flush_stats();
-    let (syncs, proposals) = (after.syncs - before.syncs, u64::from(GROUPS) * 50);
+    let syncs = after.syncs - before.syncs;
+    let proposals = u64::from(GROUPS) * 50;
     // How many proposals share a sync depends on the hardware. `log::store` tests the exact behavior.
     assert!(syncs * 2 < proposals, "{syncs} syncs for {proposals} proposals");
     for (_, view) in node.groups.values() {
@@ -280,7 +281,8 @@ async fn followers_apply_right_after_the_leader_and_not_at_the_next_heartbeat() 
         lags.push(start.elapsed());
     }
     lags.sort_unstable();
-    let (median, worst) = (lags[lags.len() / 2], lags[lags.len() - 1]);
+    let median = lags[lags.len() / 2];
+    let worst = lags[lags.len() - 1];
     println!("both followers applied {median:?} (median), {worst:?} (worst) after propose returned");
     assert!(median < Duration::from_millis(200), "{lags:?}");
     cluster.shutdown().await;

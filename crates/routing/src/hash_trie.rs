@@ -56,7 +56,8 @@ impl<T> HashTrie<T> {
             return entries.iter().find(|entry| *entry.text == *text.as_bytes()).map(|entry| &entry.value);
         }
         let hash = hash(text);
-        let (mut node, mut depth) = (self, 0);
+        let mut node = self;
+        let mut depth = 0;
         while let Self::Branch(children) = node {
             node = &children[slot(hash, depth)];
             depth += BITS;

@@ -52,7 +52,8 @@ impl<'a> Step<'a> {
 
 /// Returns whether the rest of a filter matches the rest of a topic name. The caller has already applied the `$` rule.
 pub(crate) fn tail_matches(filter: &str, topic: &str) -> bool {
-    let (mut filter, mut topic) = (Some(filter), Some(topic));
+    let mut filter = Some(filter);
+    let mut topic = Some(topic);
     loop {
         (filter, topic) = match (filter.map(split_level), topic.map(split_level)) {
             (Some(("#", _)), _) | (None, None) => return true,

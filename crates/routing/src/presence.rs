@@ -104,7 +104,9 @@ mod tests {
 
     #[test]
     fn events_are_wanted_until_their_last_route_is_gone() {
-        let (node, shard, all) = (Destination::Node(1), Destination::Shard(0), filter("$events/#"));
+        let node = Destination::Node(1);
+        let shard = Destination::Shard(0);
+        let all = filter("$events/#");
         let mut table = RouteTable::new();
         table.set(node, &all, Interest::new(1));
         table.set(node, &all, Interest::new(2));

@@ -130,7 +130,9 @@ impl<V: Clone> RetainedIndex<V> {
     /// Returns the part of [`iter`](Self::iter) that starts at `from`, which does not have to be a stored or even a valid
     /// topic. It does not visit the earlier topics.
     pub fn iter_from(&self, from: &str) -> RetainedMatches<'_, V> {
-        let (mut stack, mut path, pattern) = (Vec::new(), Some((&*self.root, Some(from), 0)), Pattern::All);
+        let mut stack = Vec::new();
+        let mut path = Some((&*self.root, Some(from), 0));
+        let pattern = Pattern::All;
         while let Some((node, rest, depth)) = path.take() {
             match step(rest, depth) {
                 TopicStep::Here => stack.push(Frame::Visit(Visit { node, pattern, depth })),

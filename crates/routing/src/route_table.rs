@@ -77,7 +77,8 @@ impl RouteTable {
         if self.key.is_some() {
             return;
         }
-        let (mut compact, mut text) = (Vec::with_capacity(self.len()), Vec::new());
+        let mut compact = Vec::with_capacity(self.len());
+        let mut text = Vec::new();
         for (&destination, routes) in &self.by_destination {
             for (filter, &interest) in routes {
                 match key.compact(filter, interest) {

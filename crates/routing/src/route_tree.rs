@@ -73,7 +73,8 @@ impl RouteTree {
 
     /// Returns the entries with this hash.
     pub(crate) fn get(&self, hash: u64) -> impl Iterator<Item = Entry> {
-        let (mut node, mut depth) = (self, 0);
+        let mut node = self;
+        let mut depth = 0;
         let entries = loop {
             match node {
                 Self::Branch(children) => (node, depth) = (&children[child(hash, depth)], depth + BITS),
@@ -193,7 +194,8 @@ mod tests {
             mask in prop::sample::select(vec![0, 1, 0xff, 0xf << 60, u64::MAX]),
             steps in prop::collection::vec((0_u8..4, any::<u64>(), 0_u16..3), 0..1_500),
         ) {
-            let (mut tree, mut model) = (RouteTree::default(), Vec::<Entry>::new());
+            let mut tree = RouteTree::default();
+            let mut model = Vec::<Entry>::new();
             for (action, random, slot) in steps {
                 let mut entry = Entry { hash: random & mask, slot, tag: 0 };
                 if action > 0 {
@@ -206,7 +208,8 @@ mod tests {
                 }
                 prop_assert!(tree.get(entry.hash).eq(model.iter().copied().filter(|other| other.hash == entry.hash)));
             }
-            let (snapshot, mut removed) = (tree.clone(), Vec::new());
+            let snapshot = tree.clone();
+            let mut removed = Vec::new();
             tree.remove_slot(0, &mut |entry| removed.push(entry));
             let (gone, kept): (Vec<Entry>, Vec<Entry>) = model.iter().partition(|entry| entry.slot == 0);
             prop_assert_eq!((&removed, &listed(&tree)), (&gone, &kept));

@@ -43,7 +43,9 @@ impl Shape {
         if !filter.contains(['+', '#']) {
             return Some(Self::EXACT);
         }
-        let (mut singles, mut levels, mut multi) = (0_u16, 0_u16, 0);
+        let mut singles = 0_u16;
+        let mut levels = 0_u16;
+        let mut multi = 0;
         for level in filter.split('/') {
             match level {
                 "#" => multi = MULTI,
@@ -106,7 +108,8 @@ pub(crate) struct Levels<'a> {
 impl<'a> Levels<'a> {
     pub(crate) fn new(text: &'a str) -> Self {
         let text = text.as_bytes();
-        let (mut ends, mut count) = ([text.len(); MAX_PREFIX_LEVELS], 1);
+        let mut ends = [text.len(); MAX_PREFIX_LEVELS];
+        let mut count = 1;
         for (end, separator) in ends.iter_mut().zip(memchr::memchr_iter(b'/', text)) {
             *end = separator;
             count += 1;
@@ -169,7 +172,8 @@ impl RouteKey {
     pub(crate) fn hash(&self, shape: Shape, text: &Levels<'_>) -> u64 {
         let mut hasher = siphash(self.key);
         hasher.write(&shape.0.to_le_bytes());
-        let (mut start, mut singles) = (0, shape.singles());
+        let mut start = 0;
+        let mut singles = shape.singles();
         while singles != 0 {
             let level = singles.trailing_zeros() as usize;
             hasher.write(text.between(start, text.end_of(level) + usize::from(level > 0)));
@@ -212,7 +216,8 @@ impl CompactRoute {
     }
 
     pub(crate) fn interest(self) -> Interest {
-        let (only_qos0, queues_qos0) = (self.tag & ONLY_QOS0 != 0, self.tag & QUEUES_QOS0 != 0);
+        let only_qos0 = self.tag & ONLY_QOS0 != 0;
+        let queues_qos0 = self.tag & QUEUES_QOS0 != 0;
         Interest { only_qos0, queues_qos0, ..Interest::new(1) }
     }
 

@@ -104,7 +104,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
         Q: Ord + ?Sized,
     {
-        let (range, list) = ((from, Bound::Unbounded), self.slice());
+        let range = (from, Bound::Unbounded);
+        let list = self.slice();
         if let Form::Many(map) = &self.0 {
             return Iter::Range(map.range::<_, Q>(range));
         }

@@ -128,7 +128,7 @@ impl App {
         let unstarted = UnstartedBroker::new(settings::broker(&config));
         let sizing = Sizing::for_dir(&config.node.data_dir);
         let (cluster, outbox) = Cluster::start(
-            sizing.cluster(settings::cluster(&config, (identity.id, identity.incarnation))),
+            sizing.cluster(settings::cluster(&config, identity.id, identity.incarnation)),
             stores.0.clone(),
             security.dial(),
             security.incoming(peers),
@@ -195,16 +195,20 @@ impl App {
             Arc::new(View::new((&identity, &config), services, gateway_stats, peers, storage, lifecycle));
         let spans = span_export::spawn(&config, &broker, view.span_counters(), &stop)?;
         let sampler = view.spawn_sampler(&stop);
-        let (control, sockets, files) = (drainer.clone(), socketio.sockets(), gateway.files());
+        let control = drainer.clone();
+        let sockets = socketio.sockets();
+        let files = gateway.files();
         let connectors = view.connectors.clone();
         let components =
             Components { broker: broker.clone(), view: view.clone(), control, connectors, sockets, files };
         let server = AdminServer::start(http, components, &config, &stop)?;
         let sys_task = spawn_sys_publisher(&config, &broker, view, gateway.counters(), &stop);
-        let (draining, until) = (Arc::clone(&drainer), stop.clone());
+        let draining = Arc::clone(&drainer);
+        let until = stop.clone();
         let draining = tokio::spawn(async move { draining.run(until).await });
         let memory_watcher = memory.map(|all| memory::watch(gateway.memory_pressure(), all, stop.clone()));
-        let (mut left, mut failed) = (false, None);
+        let mut left = false;
+        let mut failed = None;
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
             record_membership(&mut identity, &config, &cluster_id)?;
             (left, failed) = serve(&config, &cluster, &drainer, &shutdown, cluster_id).await;
@@ -312,13 +316,15 @@ fn spawn_reloader(
     let files = gateway.files();
     let peers = peers.watched().map(|own| watch(own, FILE_POLL_INTERVAL, files.clone(), stop.clone()));
     let policy = policy.map(|(own, broker)| {
-        let (watched, until) = (Arc::clone(&own), stop.clone());
+        let watched = Arc::clone(&own);
+        let until = stop.clone();
         let watching = watch(watched, FILE_POLL_INTERVAL, files.clone(), stop.clone());
         async move { tokio::join!(watching, until.run_until_cancelled(apply(&own, &broker))) }
     });
     let keys = keys.map(|keys| keys.run(files.clone(), stop.clone()));
-    let (peers, policy, keys) =
-        (OptionFuture::from(peers), OptionFuture::from(policy), OptionFuture::from(keys));
+    let peers = OptionFuture::from(peers);
+    let policy = OptionFuture::from(policy);
+    let keys = OptionFuture::from(keys);
     let on_sighup = reload_on_sighup(files, hangups, stop.clone());
     tokio::spawn(async move {
         tokio::join!(peers, policy, keys, on_sighup);

@@ -103,7 +103,8 @@ impl Credentials for StoredCredentials {
                 SessionOrigin::TokenFile(mac) => Origin::TokenFileMac(Bytes::copy_from_slice(&mac)),
                 SessionOrigin::Local => Origin::Local(true),
             });
-            let (hash, role) = (Bytes::copy_from_slice(&hash), role_record(role).into());
+            let hash = Bytes::copy_from_slice(&hash);
+            let role = role_record(role).into();
             let session = DashboardSession { hash, name, role, created_ms: 0, expires_ms, origin };
             self.change(Change::AddSession(session), String::new()).await
         })
@@ -152,7 +153,8 @@ fn login_session(session: &DashboardSession) -> Option<LoginSession> {
         Origin::TokenFileMac(mac) => SessionOrigin::TokenFile(mac[..].try_into().ok()?),
         Origin::Local(_) => SessionOrigin::Local,
     };
-    let (name, role) = (session.name.clone(), role_from_record(session.role()));
+    let name = session.name.clone();
+    let role = role_from_record(session.role());
     Some(LoginSession { name, role, expires_ms: session.expires_ms, origin })
 }
 

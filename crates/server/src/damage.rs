@@ -81,7 +81,8 @@ pub(crate) fn damaged_copy(dir: &Path) -> PathBuf {
 
 /// Moves the database into [`damaged_copy`], in place of an earlier copy. It can be repeated after an interruption.
 pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
-    let (database, copy) = (dir.join(DATABASE_DIR), damaged_copy(dir));
+    let database = dir.join(DATABASE_DIR);
+    let copy = damaged_copy(dir);
     if database.exists() {
         ignore_missing(fs::remove_dir_all(&copy))?;
         fs::create_dir(&copy)?;

@@ -68,7 +68,8 @@ pub(crate) struct Drainer {
 
 impl Drainer {
     pub(crate) fn new(broker: Broker, accept_gate: AcceptGate, rate: NonZeroU32) -> Self {
-        let (options, state) = (watch::Sender::default(), watch::Sender::default());
+        let options = watch::Sender::default();
+        let state = watch::Sender::default();
         Self { broker, accept_gate, rate, options, state, is_shutting_down: AtomicBool::new(false) }
     }
 

@@ -328,7 +328,8 @@ impl Drop for PreparedDataDir {
 /// # Errors
 /// Fails if the file cannot be written.
 pub(crate) fn write_new(dir: &Path, id: u64, cluster_id: &str) -> Result<(), IdentityError> {
-    let (id, cluster_id) = (format!("{id:016x}"), Some(cluster_id.to_owned()));
+    let id = format!("{id:016x}");
+    let cluster_id = Some(cluster_id.to_owned());
     write(dir, &Record { format: FORMAT, id, name: String::new(), incarnation: 0, cluster_id, left: false })
 }
 
@@ -503,7 +504,8 @@ mod tests {
     fn id_persists_and_incarnation_increases() {
         let dir = tempfile::tempdir().unwrap();
         let first = open_or_create(dir.path(), "node-1").unwrap();
-        let (id, incarnation) = (first.id, first.incarnation);
+        let id = first.id;
+        let incarnation = first.incarnation;
         assert_eq!(
             fs::read_to_string(dir.path().join(PID_FILE)).unwrap(),
             format!("{}\n", std::process::id())

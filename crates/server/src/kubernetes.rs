@@ -241,7 +241,8 @@ impl Api {
         let address = self.address();
         let invalid_response =
             |problem| KubernetesError::InvalidResponse { address: address.clone(), problem };
-        let (url, token) = (format!("https://{address}/{path}"), self.account_file("token")?);
+        let url = format!("https://{address}/{path}");
+        let token = self.account_file("token")?;
         let request = self.client()?.get(url).header(ACCEPT, "application/json").bearer_auth(token.trim());
         let (code, body) =
             zwerm_http_client::send(request, MAX_RESPONSE, timeout).await.map_err(|error| match error {

@@ -116,8 +116,8 @@ mod tests {
         let total = Some(8_000_000 << 10);
         assert_eq!(limit_of(&[MACHINE]), total);
         let own = ("proc/self/cgroup", "0::/a/b\n");
-        let (unlimited, above) =
-            (("sys/fs/cgroup/a/b/memory.max", "max\n"), ("sys/fs/cgroup/a/memory.max", "268435456\n"));
+        let unlimited = ("sys/fs/cgroup/a/b/memory.max", "max\n");
+        let above = ("sys/fs/cgroup/a/memory.max", "268435456\n");
         assert_eq!(limit_of(&[MACHINE, own, unlimited]), total);
         assert_eq!(limit_of(&[MACHINE, own, unlimited, above]), Some(256 << 20));
         // A container sees its own group at the top.
@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn usage_of_this_process_is_below_its_limit() {
-        let (used, total) = (process::memory().unwrap(), limit(0).unwrap());
+        let used = process::memory().unwrap();
+        let total = limit(0).unwrap();
         assert!(used > 100_000 && used < total, "{used} of {total}");
     }
 }

@@ -31,7 +31,8 @@ pub(crate) async fn resolve(
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> anyhow::Result<String> {
     let variable = |name| environment(name).unwrap_or_default().to_string_lossy().into_owned();
-    let (labeled, host) = (variable(ZONE_VARIABLE), variable(HOST_VARIABLE));
+    let labeled = variable(ZONE_VARIABLE);
+    let host = variable(HOST_VARIABLE);
     let zone = if !configured.is_empty() {
         configured.to_owned()
     } else if !labeled.is_empty() || host.is_empty() {

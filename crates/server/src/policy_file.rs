@@ -113,7 +113,7 @@ fn read(path: &Path, listeners: &[String]) -> anyhow::Result<(Texts, Vec<String>
     // The files must be valid on their own, so that they mean the same in every cluster.
     let empty = Policy::default();
     let new = policy(&texts, &empty)?.policy;
-    let warnings = validate((&empty, &new), &empty.changes_to(&new, true), listeners);
+    let warnings = validate(&empty, &new, &empty.changes_to(&new, true), listeners);
     let mut warnings = warnings.map_err(|error| anyhow!("{}, {error}", path.display()))?;
     warnings.extend(new.unreachable_rules().map(|idle| idle.to_string()));
     Ok((texts, warnings))
@@ -162,7 +162,8 @@ fn policy(texts: &Texts, base: &Policy) -> Result<ParsedPolicy, PolicyError> {
 /// Applies the newest files to the cluster whenever they change, and opens the gate. It never returns.
 pub(crate) async fn apply(file: &PolicyFile, broker: &Broker) {
     let cluster = broker.cluster();
-    let (mut newest, mut control) = (file.newest.subscribe(), cluster.control.applied());
+    let mut newest = file.newest.subscribe();
+    let mut control = cluster.control.applied();
     let mut logged = None;
     loop {
         wait_until_current(cluster).await;
@@ -203,7 +204,9 @@ pub(crate) async fn wait_until_current(cluster: &Cluster) {
 
 async fn propose(texts: &Texts, broker: &Broker, state_path: &Path) -> anyhow::Result<()> {
     let cluster = broker.cluster();
-    let (digest, seen, access) = (digest(texts), seen(state_path)?, cluster.control.access());
+    let digest = digest(texts);
+    let seen = seen(state_path)?;
+    let access = cluster.control.access();
     // If this cluster's policy has never been changed, the recorded digest is from another cluster.
     if seen.as_deref() == Some(&*digest) && access.version > 0 {
         return Ok(());
@@ -217,7 +220,9 @@ async fn propose(texts: &Texts, broker: &Broker, state_path: &Path) -> anyhow::R
     } else {
         let changes = changes(texts, &access.policy, cluster.control.level())?;
         if !changes.is_empty() {
-            let (base, origin, by) = (access.version, Origin::File, "file".to_owned());
+            let base = access.version;
+            let origin = Origin::File;
+            let by = "file".to_owned();
             broker.change_access(ChangeAccess { changes, base, origin, by }).await?;
         }
     }

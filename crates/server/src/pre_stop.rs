@@ -57,7 +57,8 @@ pub(crate) async fn run(config: &Config, cluster: &Cluster) -> bool {
 /// or `None` if the node remains a member.
 async fn leave_if_scaled_in(config: &Config, cluster: &Cluster) -> Option<bool> {
     let stateful_set = config.cluster.kubernetes_statefulset.as_deref()?;
-    let (started, grace) = (Instant::now(), Duration::from_secs(config.cluster.leave_grace));
+    let started = Instant::now();
+    let grace = Duration::from_secs(config.cluster.leave_grace);
     let api = Api::from_pod_environment(|name| std::env::var_os(name));
     if !is_scaled_in(api, stateful_set, &config.node.name, RetryPolicy::for_leave_grace(grace)).await {
         return None;

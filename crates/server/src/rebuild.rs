@@ -23,7 +23,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn await_admission(config: &Config, damage: Damage) -> anyhow::Result<()> {
     let dir = &config.node.data_dir;
     let _lock = identity::lock(dir)?;
-    let (cause, shown) = (&damage.cause, dir.display());
+    let cause = &damage.cause;
+    let shown = dir.display();
     if damage.diverged {
         bail!(
             "{cause}. Other nodes were rolled back, and {shown} may hold the only copy of acknowledged messages, so it was not \
@@ -31,7 +32,7 @@ pub(crate) async fn await_admission(config: &Config, damage: Damage) -> anyhow::
         );
     }
     let (predecessor, cluster_id) = identity::peek(dir).unzip();
-    let mut successor = settings::cluster(config, (identity::new_id(), 0));
+    let mut successor = settings::cluster(config, identity::new_id(), 0);
     successor.peers = with_peers(&successor.peers, &damage.peers);
     let dial = PeerSecurity::dial_only(&config.cluster)?;
     let client = RebuildClient::new(&successor, predecessor, cluster_id.flatten(), dial);

@@ -19,7 +19,8 @@ pub(crate) fn require(
     if is_required {
         broker.policy_gate().close();
     }
-    let (broker, stop) = (broker.clone(), stop.clone());
+    let broker = broker.clone();
+    let stop = stop.clone();
     async move {
         if is_required {
             stop.run_until_cancelled(open_when_applied(&broker)).await;
@@ -28,7 +29,8 @@ pub(crate) fn require(
 }
 
 async fn open_when_applied(broker: &Broker) {
-    let (cluster, gate) = (broker.cluster(), broker.policy_gate());
+    let cluster = broker.cluster();
+    let gate = broker.policy_gate();
     wait_until_current(cluster).await;
     let is_applied = || !cluster.control.access().policy.is_initial();
     if !is_applied() {

@@ -27,7 +27,7 @@ const MAX_UNWRITTEN_BYTES: usize = 512 << 10;
 const HTTPS: &str = "https://";
 
 /// Returns the configuration of the cluster crate. `start` is the incarnation.
-pub(crate) fn cluster(config: &Config, (id, start): (u64, u64)) -> zwerm_cluster::Config {
+pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Config {
     // Other nodes display this address, so prefer a TCP listener to a Unix socket.
     let by_address = config.listeners.iter().find(|listener| listener.bind.tcp().is_some());
     let mqtt_addr = by_address.or(config.listeners.first()).map(|listener| listener.bind.to_string());

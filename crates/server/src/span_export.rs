@@ -27,6 +27,7 @@ pub(crate) fn spawn(
     stop: &CancellationToken,
 ) -> anyhow::Result<Option<JoinHandle<()>>> {
     let Some(collector) = collector(config)? else { return Ok(None) };
-    let (trace, node_name) = (broker.tracer().follow_sampled(), broker.cluster().own.name.clone());
+    let trace = broker.tracer().follow_sampled();
+    let node_name = broker.cluster().own.name.clone();
     Ok(Some(tokio::spawn(zwerm_otlp::export(trace, collector, node_name, counters, stop.clone()))))
 }

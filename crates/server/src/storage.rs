@@ -29,7 +29,8 @@ pub(crate) async fn open(
         journals: Sizing::for_dir(&config.node.data_dir)
             .journals(JournalConfig::new(rand::random(), settings::sync_mode(config))),
     };
-    let (dir, levels) = (config.node.data_dir.clone(), Levels::up_to(config.cluster.max_level));
+    let dir = config.node.data_dir.clone();
+    let levels = Levels::up_to(config.cluster.max_level);
     let expected = identity.cluster_id().filter(|_| !identity.is_rejoining()).map(str::to_owned);
     let open = move || {
         let syncs = SyncTimers::default();

@@ -31,7 +31,8 @@ pub(crate) async fn publish_sys(
 ) {
     let mut publisher = SysPublisher::new(&broker);
     let mut loads = Loads::default();
-    let (mut maximum, mut heap_maximum) = (0, 0);
+    let mut maximum = 0;
+    let mut heap_maximum = 0;
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = Instant::now();
@@ -68,7 +69,8 @@ fn values(status: &NodeStatus, broker: &Broker, gateway: &Counters, maximum: u64
     let sum = |of: fn(&zwerm_api_types::GroupRow) -> Option<u64>| -> u64 {
         status.groups.iter().filter_map(of).sum()
     };
-    let (sessions, totals) = (&status.sessions, &status.totals);
+    let sessions = &status.sessions;
+    let totals = &status.totals;
     let offline = sum(|group| group.offline);
     let stored = sum(|group| group.queued_messages);
     let up = status.nodes.iter().filter(|node| node.state == zwerm_api_types::NodeState::Up).count();

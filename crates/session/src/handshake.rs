@@ -88,7 +88,8 @@ impl Session {
     fn connack_properties(&mut self, attached: Attached) -> ConnAckProperties {
         let (authentication_method, authentication_data) = self.take_connack_auth();
         let limits = &*self.limits;
-        let (granted, requested) = (attached.session_expiry, self.client.requested_expiry);
+        let granted = attached.session_expiry;
+        let requested = self.client.requested_expiry;
         ConnAckProperties {
             session_expiry: (granted != requested).then_some(granted),
             receive_maximum: Some(limits.receive_maximum).filter(|max| max.get() < DEFAULT_RECEIVE_MAXIMUM),

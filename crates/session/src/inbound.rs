@@ -58,7 +58,8 @@ impl Inbound {
     }
 
     pub(crate) fn insert(&mut self, packet_id: PacketId, state: InboundIdState) {
-        let (message, pending) = (state.is_message(), state.is_pending());
+        let message = state.is_message();
+        let pending = state.is_pending();
         let previous = self.states.insert(packet_id, state);
         self.uncount(previous.as_ref());
         self.messages += u16::from(message);

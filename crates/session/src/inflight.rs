@@ -195,7 +195,9 @@ mod tests {
             start in prop_oneof![1..100_u16, 65_400..=u16::MAX],
             steps in prop::collection::vec((0..4_u8, prop_oneof![8 => 0..12_u16, 1 => any::<u16>()]), 0..600),
         ) {
-            let (mut table, mut model, mut last) = (InflightTable::default(), BTreeMap::new(), start);
+            let mut table = InflightTable::default();
+            let mut model = BTreeMap::new();
+            let mut last = start;
             for (value, (operation, distance)) in steps.into_iter().enumerate() {
                 let earlier = id(last.wrapping_sub(distance).max(1));
                 match operation {

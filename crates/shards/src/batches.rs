@@ -127,7 +127,8 @@ impl Batches {
 
     /// Proposes a batch until it is committed. Returns the follow-up jobs that release abandoned claims.
     async fn propose(&self, shard: u32, jobs: Vec<Job>, sequence: u64, pace: Duration) -> Vec<Job> {
-        let (mut commands, mut answers) = (Vec::with_capacity(jobs.len()), Vec::with_capacity(jobs.len()));
+        let mut commands = Vec::with_capacity(jobs.len());
+        let mut answers = Vec::with_capacity(jobs.len());
         for Job { command, responder, .. } in jobs {
             commands.push(ShardCommand { command: Some(command), at_ms: 0 });
             answers.push(responder);
@@ -158,7 +159,8 @@ impl Batches {
             );
         }
         self.shards.counters.dropped_full.fetch_add(dropped(&replies), Ordering::Relaxed);
-        let (mut replies, mut wakes) = (replies.into_iter(), WakeBatch::default());
+        let mut replies = replies.into_iter();
+        let mut wakes = WakeBatch::default();
         answers
             .into_iter()
             .filter_map(|responder| {
@@ -194,7 +196,8 @@ impl Batches {
             return Some(Job::new(Command::Release(release), Responder::Discard));
         };
         let request = KickRequest { client_id: release.client_id.clone(), epoch, incarnation, node };
-        let (takeover, releasing) = (self.takeovers.take_over(request), Arc::clone(&self.shards));
+        let takeover = self.takeovers.take_over(request);
+        let releasing = Arc::clone(&self.shards);
         self.tasks.spawn(async move {
             // Until the takeover is complete, new claimants must go through this node, because only it has a record of
             // the previous connection.

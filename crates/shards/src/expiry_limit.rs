@@ -28,7 +28,8 @@ pub(crate) async fn limit_expiry(
     if maximum_s == u32::MAX {
         return;
     }
-    let (mut role, shard) = (group.role(), shard_of_group(group.id()));
+    let mut role = group.role();
+    let shard = shard_of_group(group.id());
     let mut is_current = false;
     loop {
         let leads = group.is_leader();

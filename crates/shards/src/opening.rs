@@ -45,18 +45,19 @@ impl ReplicaOpener {
         is_voter: bool,
     ) -> (Arc<ShardView>, CancellationToken) {
         let shard = placement.shard;
-        let (id, volume) = (group_of(shard), &self.volume);
+        let id = group_of(shard);
+        let volume = &self.volume;
         let messages = MessageStore::new(id, Arc::clone(&volume.engine), volume.disk_work.clone());
         let view = Arc::new(ShardView::new(messages));
         let losses = LossReporter::new(shard, Arc::clone(&self.shards.counters));
         let replica = ShardReplica::new(self.feature_gate.clone(), id, volume, Arc::clone(&view), losses);
         // A replica that is added later gets the voters from the leader.
         let initial_voters = if placement.moved { &[][..] } else { &placement.voters };
-        let (initial_voters, supervision) =
-            (initial_voters.iter().copied().collect(), CancellationToken::new());
+        let initial_voters = initial_voters.iter().copied().collect();
+        let supervision = CancellationToken::new();
         let standing = if is_voter { InitialRole::Voter } else { InitialRole::Learner };
         let group =
-            self.opening.open(id, (Box::new(replica), standing), initial_voters, supervision.clone()).await;
+            self.opening.open(id, Box::new(replica), standing, initial_voters, supervision.clone()).await;
         if let Some(client) = self.shards.client(shard).cloned() {
             self.leader_tasks.spawn(group, Arc::clone(&view), client);
         }

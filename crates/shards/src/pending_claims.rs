@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn waiter_waits_only_for_earlier_claims() {
         let pending = Arc::new(PendingClaims::default());
-        let (first, second) = (pending.begin("c"), pending.begin("c"));
+        let first = pending.begin("c");
+        let second = pending.begin("c");
         assert!(!first.is_awaited());
         let mut over = Box::pin(pending.wait_completed("c"));
         assert!(over.as_mut().now_or_never().is_none());

@@ -413,7 +413,8 @@ impl ShardQueue {
     /// Returns the queued jobs up to the limits `commands` and `bytes`, but at least one if there is one.
     pub(crate) fn take(&self, commands: usize, bytes: usize) -> Vec<Job> {
         let mut state = self.0.state.lock();
-        let (mut jobs, mut taken) = (Vec::<Job>::new(), 0);
+        let mut jobs = Vec::<Job>::new();
+        let mut taken = 0;
         while let Some(job) = state.jobs.front() {
             if !jobs.is_empty() && (jobs.len() >= commands || taken + job.len > bytes) {
                 break;
@@ -477,7 +478,8 @@ mod tests {
     #[test]
     fn queue_is_bounded_and_reserves_capacity_for_priority_commands() {
         for (size, capacity) in [(1, 2_048), (1 << 20, 8), (64 << 20, 1)] {
-            let ((client, queue), waiter) = (proposal_queue(), AckWaiter::new(Notifier::new()));
+            let (client, queue) = proposal_queue();
+            let waiter = AckWaiter::new(Notifier::new());
             for _ in 0..capacity {
                 assert_eq!(try_submit(&client, MESSAGE_LIMITS, size, &waiter), Ok(()));
             }
@@ -493,7 +495,8 @@ mod tests {
 
     #[tokio::test]
     async fn capacity_waiter_wakes_when_space_is_freed_or_the_queue_closes() {
-        let ((client, queue), waiter) = (proposal_queue(), AckWaiter::new(Notifier::new()));
+        let (client, queue) = proposal_queue();
+        let waiter = AckWaiter::new(Notifier::new());
         try_submit(&client, MESSAGE_LIMITS, MESSAGE_LIMITS.bytes, &waiter).unwrap();
         let mut room = std::pin::pin!(client.wait_capacity());
         assert!(futures::poll!(&mut room).is_pending());
@@ -509,7 +512,8 @@ mod tests {
 
     #[test]
     fn batch_respects_its_limits_but_has_at_least_one_job() {
-        let ((client, queue), waiter) = (proposal_queue(), AckWaiter::new(Notifier::new()));
+        let (client, queue) = proposal_queue();
+        let waiter = AckWaiter::new(Notifier::new());
         for size in [10, 20, 5_000, 30] {
             try_submit(&client, MESSAGE_LIMITS, size, &waiter).unwrap();
         }
@@ -528,7 +532,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_of_joins_fills_until_it_is_due_or_full_or_a_message_arrives() {
-        let ((client, queue), wait) = (proposal_queue(), std::time::Duration::from_millis(10));
+        let (client, queue) = proposal_queue();
+        let wait = std::time::Duration::from_millis(10);
         let submit = |command| client.try_submit(PRIORITY_LIMITS, || command, || None).unwrap();
         let claim = || Command::Claim(Claim::default());
         for (more, waited) in [
@@ -539,7 +544,8 @@ mod tests {
         ] {
             submit(claim());
             assert!(queue.wait_for_jobs().await);
-            let (began, count) = (Instant::now(), more.len() + 1);
+            let began = Instant::now();
+            let count = more.len() + 1;
             let arrive = async {
                 tokio::time::sleep(wait / 2).await;
                 more.into_iter().for_each(submit);
@@ -560,7 +566,8 @@ mod tests {
             (Some(ignored), Some(reason)),
             (None, Some(Refusal::Unspecified)),
         ] {
-            let ((client, queue), waiter) = (proposal_queue(), AckWaiter::new(Notifier::new()));
+            let (client, queue) = proposal_queue();
+            let waiter = AckWaiter::new(Notifier::new());
             try_submit(&client, MESSAGE_LIMITS, 1, &waiter).unwrap();
             let Some(Job { responder: Responder::Completion(done), .. }) = queue.take(1, 1).pop() else {
                 panic!()
@@ -574,7 +581,8 @@ mod tests {
 
     #[test]
     fn closing_the_queue_rejects_queued_commands() {
-        let ((client, queue), waiter) = (proposal_queue(), AckWaiter::new(Notifier::new()));
+        let (client, queue) = proposal_queue();
+        let waiter = AckWaiter::new(Notifier::new());
         try_submit(&client, MESSAGE_LIMITS, 1, &waiter).unwrap();
         drop(queue);
         assert!(waiter.is_complete() && waiter.has_failed());

@@ -124,7 +124,8 @@ impl ReadIndex {
     pub async fn run(&self, queue: &mut ReadQueue) {
         let mut waiting: BTreeMap<u32, Vec<Waiter>> = BTreeMap::new();
         let mut inflight: BTreeSet<u32> = BTreeSet::new();
-        let (mut queries, mut following) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut queries = FuturesUnordered::new();
+        let mut following = FuturesUnordered::new();
         let mut received = Vec::new();
         loop {
             // All branches are cancel safe. A branch with no pending futures is skipped.

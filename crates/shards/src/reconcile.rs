@@ -108,7 +108,8 @@ impl ReplicaReconciler {
     /// Follows the placement until the node shuts down.
     pub async fn run(&self) {
         let mut applied = self.context.control.watch_topology();
-        let (mut open, mut seen) = (Open::new(), BTreeMap::new());
+        let mut open = Open::new();
+        let mut seen = BTreeMap::new();
         loop {
             let control = self.context.control.state();
             for placement in control.placement() {

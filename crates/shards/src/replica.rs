@@ -144,7 +144,8 @@ impl ShardView {
 
     fn publish(&self, state: Shard, index: u64) {
         let leader_work = |state: &Shard| (state.next_due_ms(), state.routes_version());
-        let (now, has_outbox) = (leader_work(&state), state.outbox_len() > 0);
+        let now = leader_work(&state);
+        let has_outbox = state.outbox_len() > 0;
         let before = self.state.swap(Arc::new(state));
         self.applied.send_replace(index);
         if has_outbox || now != leader_work(&before) {
@@ -252,7 +253,8 @@ impl ShardReplica {
         if self.view.pin.below() > 0 || self.engine.get(&mark)?.is_none() {
             return Ok(());
         }
-        let (mut keys, names) = (MessageLog::keys(self.group), self.record_filter());
+        let mut keys = MessageLog::keys(self.group);
+        let names = self.record_filter();
         loop {
             let page = self.engine.scan(&keys.start, &keys.end, SWEEP_PAGE_SIZE, false)?;
             let Some((last, _)) = page.last() else { break };
@@ -286,7 +288,8 @@ impl ShardReplica {
 
     /// Reclaims space immediately, because the next commit may be far off.
     fn free(&mut self) {
-        let (machine, pinned_below) = (&self.machine, self.pinned_below.unwrap_or_default());
+        let machine = &self.machine;
+        let pinned_below = self.pinned_below.unwrap_or_default();
         let freed = self.log.free(|number| number < pinned_below || machine.references_message(number));
         self.check(freed);
     }
@@ -371,19 +374,21 @@ impl Machine for ShardReplica {
     }
 
     fn records(&self) -> Option<Records> {
-        let (group, view) = (self.group, Arc::clone(&self.view));
+        let group = self.group;
+        let view = Arc::clone(&self.view);
         let next = move || MessageLog::key_from(group, view.state().next_message());
         let view = Arc::clone(&self.view);
         let is_complete: CompletenessCheck = Arc::new(move |from| {
-            let (view, from) =
-                (Arc::clone(&view), ShardMessage::parse_prefix(from).map_or(0, |key| key.number));
+            let view = Arc::clone(&view);
+            let from = ShardMessage::parse_prefix(from).map_or(0, |key| key.number);
             Box::pin(async move { is_complete(&view, from).await })
         });
         Some(Records { keys: MessageLog::keys(group), next: Arc::new(next), is_complete })
     }
 
     fn record_filter(&self) -> RecordFilter {
-        let (machine, pinned_below) = (self.machine.clone(), self.view.pin.below());
+        let machine = self.machine.clone();
+        let pinned_below = self.view.pin.below();
         Box::new(move |key, value| {
             let is_new = |number: u64| number >= machine.next_message();
             let is_referenced =

@@ -49,7 +49,8 @@ impl Replicas {
     #[must_use]
     pub fn readable(&self, shard: u32) -> Option<Arc<ShardView>> {
         let control = self.context.control.state();
-        let (own, voters) = (self.context.own.id, &control.placement_of(shard)?.voters);
+        let own = self.context.own.id;
+        let voters = &control.placement_of(shard)?.voters;
         let has_other =
             || voters.iter().any(|id| *id != own && control.node(*id).is_some_and(|node| node.up));
         let view = self.get(shard).filter(|_| voters.contains(&own) && self.groups.is_running(shard))?;

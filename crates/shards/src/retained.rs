@@ -101,7 +101,9 @@ impl Retained {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn look_up(&self, filters: &[TopicFilter]) -> Vec<Found> {
-        let (mut found, mut bytes, mut rest) = (Vec::with_capacity(filters.len()), 0, filters);
+        let mut found = Vec::with_capacity(filters.len());
+        let mut bytes = 0;
+        let mut rest = filters;
         while !rest.is_empty() && bytes < MAX_FOUND_BYTES && self.membership.level() >= RETAINED_LOOKUPS {
             let (lookup, later) = rest.split_at(lookup_len(rest));
             let Some(matches) = self.lookups.look_up(lookup.to_vec()).await else { break };

@@ -82,9 +82,10 @@ impl Publisher<'_> {
     /// Publishes the changes that the table lacks, if any.
     async fn publish(&mut self, control: &Control, state: &Shard) {
         let Some(difference) = self.difference(control, state) else { return };
-        let parts = difference
-            .changes
-            .commands((self.shard, difference.base, state.routes_version()), |sizes| chunk_len(sizes));
+        let parts =
+            difference
+                .changes
+                .commands(self.shard, difference.base, state.routes_version(), |sizes| chunk_len(sizes));
         let commands = difference.base + parts.len() as u64;
         for routes in parts {
             if !self.send(routes).await {

@@ -101,7 +101,8 @@ impl SpaceLimit {
 
     /// Follows the flags of this node and of the others until the node stops.
     pub(crate) async fn follow(&self, context: &NodeContext) {
-        let (mut own, mut topology) = (context.own.watch_full(), context.control.watch_topology());
+        let mut own = context.own.watch_full();
+        let mut topology = context.control.watch_topology();
         loop {
             let is_full = *own.borrow_and_update();
             self.set_full(full_shards(&context.control.state(), context.own.id, is_full));

@@ -171,7 +171,8 @@ impl Takeovers {
             drop(claim_guard);
             match claimed.previous {
                 Some(previous) => {
-                    let (node, epoch) = ((previous.node, previous.incarnation), previous.epoch);
+                    let node = (previous.node, previous.incarnation);
+                    let epoch = previous.epoch;
                     self.close_connection(node, &claim.client_id, epoch.saturating_add(1)).await;
                     claim.ended = epoch;
                 }
@@ -191,7 +192,8 @@ impl Takeovers {
     /// it. The returned future resolves when it is closed. The takeover proceeds even if the future is dropped.
     pub fn close_connection(
         self: &Arc<Self>,
-        (node, incarnation): (NodeId, u64),
+        node: NodeId,
+        incarnation: u64,
         client_id: &str,
         epoch: u64,
     ) -> impl Future<Output = ()> + Send + use<> {
@@ -211,7 +213,8 @@ impl Takeovers {
         request: KickRequest,
     ) -> impl Future<Output = ()> + Send + use<> {
         let over = CancellationToken::new();
-        let (client_id, epoch) = (request.client_id.clone(), request.epoch);
+        let client_id = request.client_id.clone();
+        let epoch = request.epoch;
         let pending = PendingTakeover { epoch, done: over.clone() };
         self.pending.lock().entry(client_id.clone()).or_default().push(pending);
         let guard = TakeoverGuard { takeovers: Arc::clone(self), client_id, done: over.clone() };
@@ -224,7 +227,8 @@ impl Takeovers {
 
     /// Closes a client's older connections on this node, and waits for the takeovers that they started.
     async fn close_local(&self, request: &KickRequest) {
-        let (client_id, epoch) = (&request.client_id, request.epoch);
+        let client_id = &request.client_id;
+        let epoch = request.epoch;
         self.connections.kick(client_id, epoch);
         let ended = async {
             self.pending_claims.wait_completed(client_id).await;

@@ -32,7 +32,8 @@ fn without_lone_surrogates(json: &str) -> Cow<'_, str> {
         let digits = json.get(at..at + ESCAPE_LENGTH)?.strip_prefix("\\u")?;
         u16::from_str_radix(digits, 16).ok()
     };
-    let (mut repaired, mut at) = (Cow::Borrowed(json), 0);
+    let mut repaired = Cow::Borrowed(json);
+    let mut at = 0;
     while let Some(byte) = json.as_bytes().get(at) {
         if *byte != b'\\' {
             at += 1;

@@ -135,7 +135,8 @@ impl Encoder {
     }
 
     fn finish(self) -> Option<Bytes> {
-        let (mut bytes, mut copied) = (Vec::with_capacity(self.scalars.len() + self.headers.len()), 0);
+        let mut bytes = Vec::with_capacity(self.scalars.len() + self.headers.len());
+        let mut copied = 0;
         for (offset, header) in self.headers {
             bytes.extend_from_slice(self.scalars.get(copied..offset)?);
             header.write(&mut bytes)?;
@@ -170,7 +171,8 @@ fn next_token<'a>(json: &mut &'a str) -> Option<&'a str> {
 /// Converts valid JSON, and replaces its placeholders with their attachments. A lone surrogate becomes U+FFFD, because strings
 /// are UTF-8 in MessagePack. Returns `None` if a placeholder has no attachment, or if there are too many placeholders.
 pub(crate) fn from_json(mut json: &str, attachments: &[Bytes]) -> Option<Bytes> {
-    let (mut encoder, mut previous) = (Encoder::default(), "");
+    let mut encoder = Encoder::default();
+    let mut previous = "";
     while let Some(token) = next_token(&mut json) {
         match token {
             "[" | "{" => encoder.begin(token == "{"),

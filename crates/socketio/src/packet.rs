@@ -297,7 +297,7 @@ fn plain(kind: &str, namespace: &Namespace, json: &str) -> ByteString {
 #[must_use]
 pub fn event(namespace: &Namespace, event: &Event, last: Option<&str>) -> ByteString {
     let Event { name, arguments, ack } = event;
-    let mut text = head(("2", "5"), namespace, *ack, (arguments, 64));
+    let mut text = head("2", "5", namespace, *ack, arguments, 64);
     push_quoted(name, &mut text);
     if !arguments.list().is_empty() {
         text.push(',');
@@ -314,7 +314,7 @@ pub fn event(namespace: &Namespace, event: &Event, last: Option<&str>) -> ByteSt
 /// Encodes the acknowledgement of a client's event.
 #[must_use]
 pub fn ack(namespace: &Namespace, number: u64, arguments: &Arguments) -> ByteString {
-    let mut text = head(("3", "6"), namespace, Some(number), (arguments, 1));
+    let mut text = head("3", "6", namespace, Some(number), arguments, 1);
     text.push_str(arguments.list());
     text.push(']');
     text.into()
@@ -327,10 +327,12 @@ pub(crate) fn digits(number: u64) -> usize {
 
 /// Encodes the packet up to the opening bracket, reserving capacity for the arguments and `more` extra bytes.
 fn head(
-    (kind, with_attachments): (&str, &str),
+    kind: &str,
+    with_attachments: &str,
     namespace: &Namespace,
     number: Option<u64>,
-    (arguments, more): (&Arguments, usize),
+    arguments: &Arguments,
+    more: usize,
 ) -> String {
     use std::fmt::Write as _;
     let (name, comma) = namespace.prefix();
@@ -374,7 +376,8 @@ mod tests {
     #[test]
     fn names_are_quoted_as_json() {
         for letter in '\0'..='\u{2030}' {
-            let (name, mut packet) = (format!("a{letter}"), String::new());
+            let name = format!("a{letter}");
+            let mut packet = String::new();
             push_quoted(&name, &mut packet);
             assert_eq!(packet, quoted(&name));
         }
@@ -495,7 +498,8 @@ mod tests {
 
     #[test]
     fn server_packets_are_encoded_as_client_libraries_expect() {
-        let (main, chat) = (Namespace::main(), Namespace::new("/chat").unwrap());
+        let main = Namespace::main();
+        let chat = Namespace::new("/chat").unwrap();
         assert_eq!(connected(&main, "{\"sid\":\"a\"}"), "0{\"sid\":\"a\"}");
         assert_eq!(connected(&chat, "{\"sid\":\"a\"}"), "0/chat,{\"sid\":\"a\"}");
         assert_eq!((disconnected(&main), disconnected(&chat)), ("1".into(), "1/chat,".into()));

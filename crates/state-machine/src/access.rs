@@ -72,7 +72,8 @@ impl Control {
         access.policy = Arc::new(policy.map_err(|_| Refusal::Invalid)?);
         access.version += 1;
         if !set.by.is_empty() && !what.is_empty() {
-            let (version, by) = (access.version, set.by.clone());
+            let version = access.version;
+            let by = set.by.clone();
             access.audit.push(AccessChanged { version, at_ms: now_ms, by, what });
         }
         access.recent.push(set.id);

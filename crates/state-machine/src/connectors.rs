@@ -202,7 +202,8 @@ impl Connectors {
         };
         let connector =
             Arc::make_mut(self.records.get_mut(name).filter(is_current).ok_or(Refusal::StaleVersion)?);
-        let (cleaner, incarnation) = (connector.cleaner, connector.cleaner_incarnation);
+        let cleaner = connector.cleaner;
+        let incarnation = connector.cleaner_incarnation;
         if cleaner != cleanup.node && incarnation_of(cleaner) == Some(incarnation) {
             return Err(Refusal::Busy);
         }

@@ -86,7 +86,8 @@ impl Control {
     pub fn read_snapshot(bytes: &mut dyn std::io::Read) -> Result<Self, SnapshotError> {
         let mut control = Self::new();
         let mut generation = 0;
-        let (mut routes, mut compact) = (Vec::new(), Vec::new());
+        let mut routes = Vec::new();
+        let mut compact = Vec::new();
         let mut access = Access::default();
         let mut credentials = Credentials::default();
         let mut connectors = Connectors::default();
@@ -107,7 +108,8 @@ impl Control {
                 }
                 Some(Record::Route(RouteRecord { node, route })) => {
                     let route = route.ok_or(NO_ROUTE)?;
-                    let (interest, connected) = (route_interest(&route), connected_members(&route));
+                    let interest = route_interest(&route);
+                    let connected = connected_members(&route);
                     routes.push((Destination::Node(node), filter(&route.filter)?, interest, connected));
                 }
                 Some(Record::ShardRoute(ShardRouteRecord { shard, route })) => {

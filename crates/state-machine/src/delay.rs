@@ -32,7 +32,8 @@ impl Delayed {
     /// Removes the first due message, and returns its number and size.
     fn take_due(&mut self, now_ms: u64) -> Option<(u64, u32)> {
         let (first, bytes) = self.0.get_min().filter(|((due_ms, _), _)| *due_ms <= now_ms)?;
-        let (first, bytes) = (*first, *bytes);
+        let first = *first;
+        let bytes = *bytes;
         self.0.remove(&first);
         Some((first.1, bytes))
     }

@@ -45,7 +45,8 @@ fn status(name: &str, payload: &'static str) -> Message {
 
 impl Replica {
     fn apply(&mut self, command: Command) -> Reply {
-        let (command, mut reply) = (ShardCommand { at_ms: NOW_MS, command: Some(command) }, None);
+        let command = ShardCommand { at_ms: NOW_MS, command: Some(command) };
+        let mut reply = None;
         let info = measure(|| {
             reply = self.shard.apply(&command).reply;
             drop(self.shard.take_effects());
@@ -89,7 +90,8 @@ impl Replica {
     fn command(&mut self, name: &str, epoch: u64) {
         let message = Message { topic: format!("cmnd/{name}/power"), qos: 1, ..Message::default() };
         self.apply(Command::Enqueue(Enqueue { message: Some(message), plain: true, ..Enqueue::default() }));
-        let (client_id, done) = (name.to_owned(), vec![1]);
+        let client_id = name.to_owned();
+        let done = vec![1];
         self.apply(Command::Acknowledge(Acknowledge { client_id, epoch, done, received: Vec::new() }));
     }
 
@@ -97,7 +99,8 @@ impl Replica {
     fn each(&mut self, title: &str, mut act: impl FnMut(&mut Self, &str)) -> u64 {
         self.allocated = (0, 0);
         (0..DEVICES).for_each(|device| act(self, &name(device)));
-        let (count, bytes) = (self.allocated.0 / DEVICES, self.allocated.1 / DEVICES);
+        let count = self.allocated.0 / DEVICES;
+        let bytes = self.allocated.1 / DEVICES;
         println!("{title}: {count} allocations of {bytes} B in total");
         bytes
     }

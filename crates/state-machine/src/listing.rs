@@ -36,7 +36,8 @@ impl Shard {
     /// queued messages of the shard are accounted for.
     #[must_use]
     pub fn longest_queues(&self, count: usize) -> Vec<&Session> {
-        let (mut longest, mut unseen) = (Vec::<&Session>::new(), self.queued_messages());
+        let mut longest = Vec::<&Session>::new();
+        let mut unseen = self.queued_messages();
         let mut sessions = self.sessions.values().filter(|session| session.queued_messages() > 0);
         while unseen > 0
             && let Some(session) = sessions.next()

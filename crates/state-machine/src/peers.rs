@@ -74,7 +74,8 @@ impl Peers {
         let Some(peer) = self.0.get(&batch.producer_node).filter(|_| batch.sequence > 0) else {
             return BatchStatus::New;
         };
-        let (this, last) = ((batch.producer_incarnation, batch.sequence), (peer.producer, peer.sequence));
+        let this = (batch.producer_incarnation, batch.sequence);
+        let last = (peer.producer, peer.sequence);
         match this.cmp(&last) {
             std::cmp::Ordering::Greater => BatchStatus::New,
             std::cmp::Ordering::Equal => BatchStatus::Duplicate(Arc::clone(&peer.replies)),

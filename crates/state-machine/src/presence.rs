@@ -219,7 +219,8 @@ impl Shard {
             protocol: &presence.protocol,
             session_present: resumed,
         };
-        let (client, node) = (&*claim.client_id, non_empty(&presence.node));
+        let client = &*claim.client_id;
+        let node = non_empty(&presence.node);
         self.append_event(&Event { client, node, at_ms, epoch: self.epoch, details }.message());
     }
 
@@ -228,7 +229,8 @@ impl Shard {
         &mut self,
         client: &str,
         entry: &Entry,
-        (reason, is_requested): (&str, bool),
+        reason: &str,
+        is_requested: bool,
         at_ms: u64,
     ) {
         let is_reported = match entry.visibility {
@@ -241,7 +243,8 @@ impl Shard {
             && !(reason == DisconnectReason::NodeLost.name()
                 && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReportLostClients));
         if is_reported {
-            let (node, epoch) = (self.peers.name(entry.owner.node), entry.owner.epoch);
+            let node = self.peers.name(entry.owner.node);
+            let epoch = entry.owner.epoch;
             let event = Event { client, node, at_ms, epoch, details: Details::Disconnected { reason } };
             self.append_event(&event.message());
         }

@@ -56,7 +56,8 @@ impl Shard {
         positions.truncate(if is_connected { positions.len().div_ceil(2) } else { max_messages });
 
         self.queued.subtract(session.queue.usage());
-        let (mut moved, mut bytes) = (Vec::new(), 0);
+        let mut moved = Vec::new();
+        let mut bytes = 0;
         positions.retain(|position| {
             let removed = (bytes < max_bytes).then(|| session.queue.finish(*position)).flatten();
             bytes += removed.as_ref().map_or(0, |removed| u64::from(removed.bytes));

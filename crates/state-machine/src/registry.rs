@@ -150,12 +150,13 @@ impl Shard {
         if entry.owner.epoch != release.epoch || !entry.owner.connected {
             return Err(Refusal::StaleEpoch);
         }
-        let (client, mut entry) = (client.clone(), Entry::clone(entry));
+        let client = client.clone();
+        let mut entry = Entry::clone(entry);
         let presence = release.presence.as_ref();
         self.peers.learn_name(entry.owner.node, presence);
         // Only the release of an abandoned claim gives no reason for an announced connection.
         let reason = presence.map_or(DisconnectReason::ConnectFailed.name(), |presence| &presence.reason);
-        self.report_disconnected(&release.client_id, &entry, (reason, presence.is_some()), now_ms);
+        self.report_disconnected(&release.client_id, &entry, reason, presence.is_some(), now_ms);
         if !release.fire_will {
             entry.discard_will();
         }

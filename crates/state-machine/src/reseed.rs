@@ -44,7 +44,7 @@ impl Control {
             return self.published(shard).version == 0;
         }
         let difference = RouteDifference::from_table(&self.routes, shard, state.routes());
-        let commands = difference.commands((shard, self.published(shard).commands, version), |_| MAX_ROUTES);
+        let commands = difference.commands(shard, self.published(shard).commands, version, |_| MAX_ROUTES);
         commands.into_iter().all(|routes| self.apply_at(Command::ShardRoutes(routes), now_ms))
     }
 
@@ -162,7 +162,8 @@ mod tests {
         assert_eq!((published.version, published.started), (shard.routes_version(), shard.routes_version()));
         assert_eq!(control.published(0), RouteProgress::default());
         let set = vec![ShardRoute { filter: "t/#".to_owned(), ..ShardRoute::default() }];
-        let (base, version) = (published.commands, published.version + 1);
+        let base = published.commands;
+        let version = published.version + 1;
         assert!(control.apply_at(
             Command::ShardRoutes(ShardRoutes { shard: 1, base, version, more: false, set, compact: None }),
             51
@@ -175,7 +176,8 @@ mod tests {
         apply(&mut shard, 1_000, claim("away", 1, 60));
         apply(&mut shard, 1_000, release("away", 1));
         // The backup was taken at 2 s and is restored a day later.
-        let (day, backup) = (86_400_000, 2_000);
+        let day = 86_400_000;
+        let backup = 2_000;
         shard.postpone_expiry(day);
         apply(&mut shard, backup + day, ShardCommandKind::Tick(Tick {}));
         assert_eq!((shard.sessions(), shard.outbox_len()), (1, 0));

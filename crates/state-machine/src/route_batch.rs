@@ -36,7 +36,8 @@ mod tests {
     fn batch_equals_its_route_changes_and_ignores_everything_else() {
         let node = Node { id: 9, incarnation: 1, ..Node::default() };
         let mut separate = Control::reseed("c", 1, node, 1).unwrap();
-        let (mut batched, incarnation) = (separate.clone(), separate.node(9).unwrap().incarnation);
+        let mut batched = separate.clone();
+        let incarnation = separate.node(9).unwrap().incarnation;
         let routes = |version, filter: &str| {
             let set = vec![Route { filter: format!("$share/g/{filter}"), members: 1, ..Route::default() }];
             let routes = Routes { node: 9, incarnation, version, set, ..Routes::default() };

@@ -86,7 +86,8 @@ impl RouteDifference {
             }
         }
         compact.sort_unstable();
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
         let mut present = table.compact_routes_of(shard).into_iter().peekable();
         for route in compact {
             removed.extend(std::iter::from_fn(|| present.next_if(|other| *other < route)));
@@ -104,10 +105,14 @@ impl RouteDifference {
     /// Compact routes are removed last, so a route whose QoS flags change is never missing between two commands.
     pub fn commands(
         &self,
-        (shard, base, version): (u32, u64, u64),
+        shard: u32,
+        base: u64,
+        version: u64,
         fitting: impl Fn(&mut dyn Iterator<Item = usize>) -> usize,
     ) -> Vec<ShardRoutes> {
-        let (mut text, mut added, mut removed) = (&self.text[..], &self.added[..], &self.removed[..]);
+        let mut text = &self.text[..];
+        let mut added = &self.added[..];
+        let mut removed = &self.removed[..];
         let mut commands = Vec::new();
         loop {
             let compact = std::iter::repeat_n(CompactRoute::BYTES, added.len() + removed.len());

@@ -147,7 +147,8 @@ impl Shard {
         let mut touched = std::mem::take(&mut self.touched);
         touched.sort_unstable();
         touched.dedup();
-        let (overflowed, expired) = (std::mem::take(&mut self.overflowed), std::mem::take(&mut self.expired));
+        let overflowed = std::mem::take(&mut self.overflowed);
+        let expired = std::mem::take(&mut self.expired);
         Effects { stored, deleted, touched, overflowed, expired }
     }
 

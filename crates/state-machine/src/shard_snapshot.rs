@@ -89,7 +89,8 @@ impl Shard {
     /// Returns a [`SnapshotError`] if the bytes are invalid or cannot be read.
     pub fn read_snapshot(bytes: &mut dyn std::io::Read) -> Result<Self, SnapshotError> {
         let mut shard = Self::new();
-        let (mut routes_version, mut routes) = (0, 0);
+        let mut routes_version = 0;
+        let mut routes = 0;
         for record in snapshot::read::<ShardRecord>(SHARD, bytes)? {
             let record = record?.record.ok_or(damaged("unknown record type"))?;
             match &record {

@@ -64,7 +64,8 @@ pub fn split_values(
 
 /// Returns the ranges into which `len` bytes are split.
 fn chunk_ranges(len: usize, part_ranges: impl IntoIterator<Item = Range<usize>>) -> Vec<Range<usize>> {
-    let (mut cuts, mut at) = (Vec::new(), 0);
+    let mut cuts = Vec::new();
+    let mut at = 0;
     let ends = part_ranges.into_iter().flat_map(|range| [range.start, range.end]).chain([len]);
     for end in ends {
         while at < end {

@@ -104,7 +104,8 @@ fn behaves_like_a_map<E: Engine>(make: &impl Fn() -> E) {
     });
     runner
         .run(&strategy, |(batches, from, to, limit, reverse)| {
-            let (engine, mut model) = (make(), BTreeMap::new());
+            let engine = make();
+            let mut model = BTreeMap::new();
             for writes in batches {
                 let mut batch = Batch::new();
                 for (key, value) in writes {

@@ -82,8 +82,9 @@ fn journals(dir: &Path, ballast: Option<&Ballast>, syncs: &SyncTimers) -> Result
         let journal = SegmentDir::open(&dir.join(name))?.with_ballast(ballast.cloned());
         Ok::<_, StoreError>(Arc::new(journal.with_timer(Arc::clone(timer))))
     };
-    let (log, chunks, queues) =
-        (open(LOG_DIR, &syncs.log)?, open(CHUNKS_DIR, &syncs.snapshots)?, open(QUEUES_DIR, &syncs.queues)?);
+    let log = open(LOG_DIR, &syncs.log)?;
+    let chunks = open(CHUNKS_DIR, &syncs.snapshots)?;
+    let queues = open(QUEUES_DIR, &syncs.queues)?;
     Ok(Files { log, chunks, queues, watermark: None })
 }
 

@@ -95,7 +95,8 @@ impl HistogramSnapshot {
             return None;
         }
         let rank = q.clamp(0.0, 1.0) * count as f64;
-        let (mut lower, mut below) = (Duration::ZERO, 0);
+        let mut lower = Duration::ZERO;
+        let mut below = 0;
         for (upper, total) in self.cumulative() {
             if total > below && total as f64 >= rank {
                 let fraction = (rank - below as f64) / (total - below) as f64;
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn snapshots_can_be_subtracted_and_added() {
-        let (earlier, added) = (recorded(&[(50, 3)]), recorded(&[(50, 1), (3_000, 2)]));
+        let earlier = recorded(&[(50, 3)]);
+        let added = recorded(&[(50, 1), (3_000, 2)]);
         let later: HistogramSnapshot = [earlier, added].into_iter().sum();
         assert_eq!(later, recorded(&[(50, 4), (3_000, 2)]));
         assert_eq!(later.since(&earlier), added);

@@ -263,7 +263,8 @@ impl Engine for SledEngine {
 
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
         batch.check()?;
-        let (bytes, mut writes) = (batch.bytes(), sled::Batch::default());
+        let bytes = batch.bytes();
+        let mut writes = sled::Batch::default();
         for write in batch.into_writes() {
             match write {
                 Write::Put { key, value } => writes.insert(key, value.as_ref()),

@@ -94,7 +94,8 @@ impl SplitEngine {
 
     /// Splits a batch into one for the database and one for each journal.
     fn split(&self, batch: Batch) -> Result<(Batch, [Batch; 3]), StoreError> {
-        let (mut small, mut large) = (Batch::new(), JournalKind::ALL.map(|_| Batch::new()));
+        let mut small = Batch::new();
+        let mut large = JournalKind::ALL.map(|_| Batch::new());
         let journaled_from =
             if self.is_space_scarce.load(Ordering::Relaxed) { 1 } else { self.journaled_from };
         // The journals that earlier writes of this batch put each key in.
@@ -144,7 +145,8 @@ fn merge<T>(
     limit: usize,
     reverse: bool,
 ) -> impl Iterator<Item = (Bytes, T)> {
-    let (mut small, mut large) = (small.into_iter().peekable(), large.into_iter().peekable());
+    let mut small = small.into_iter().peekable();
+    let mut large = large.into_iter().peekable();
     let next = move || {
         let is_large = match (small.peek(), large.peek()) {
             (Some((small, _)), Some((large, _))) => {
@@ -342,8 +344,10 @@ mod tests {
 
     #[test]
     fn message_rewritten_in_chunks_is_read_in_its_latest_form() {
-        let (engine, key) = (engine(), ShardMessage::key(MessageKey { group: 1, number: 7, chunk: 0 }));
-        let (whole, piece) = (vec![0; 9_000], vec![1; 20]);
+        let engine = engine();
+        let key = ShardMessage::key(MessageKey { group: 1, number: 7, chunk: 0 });
+        let whole = vec![0; 9_000];
+        let piece = vec![1; 20];
         for value in [&whole, &piece, &whole] {
             put(&engine, &key, value);
             assert_eq!(engine.get(&key).unwrap().unwrap(), *value);
@@ -359,7 +363,8 @@ mod tests {
 
     #[test]
     fn shrunk_value_stays_in_its_journal_and_deletion_covers_all_stores() {
-        let (engine, key) = (engine(), [ShardMessage::PREFIX, 7]);
+        let engine = engine();
+        let key = [ShardMessage::PREFIX, 7];
         put(&engine, &key, &[1; 5_000]);
         put(&engine, &key, &[2; 5]);
         assert!(engine.database.get(&key).unwrap().is_none());

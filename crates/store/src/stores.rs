@@ -133,7 +133,8 @@ impl Stores {
         let config = JournalConfig { is_rarely_synced: true, spare_files: 0, ..config };
         let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
         let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
-        let (journaled_from, is_space_scarce) = (config.journaled_from, false.into());
+        let journaled_from = config.journaled_from;
+        let is_space_scarce = false.into();
         let state = SplitEngine {
             database: state,
             chunks,
@@ -304,7 +305,8 @@ mod tests {
 
     #[test]
     fn the_log_and_all_queues_have_one_copy_of_a_large_message() {
-        let (state, disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+        let state = Arc::new(MemoryEngine::new());
+        let disk = Disks::default();
         let stores = open(&state, &disk, true).unwrap();
         let message = |number: u8| Bytes::from(vec![number; 30_000]);
         let key = |group, first_index| RaftLog::key(LogKey { group, first_index, chunk: 1 });
@@ -344,9 +346,11 @@ mod tests {
 
     #[test]
     fn small_queued_messages_do_not_pin_the_log_and_are_reclaimed() {
-        let (state, disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+        let state = Arc::new(MemoryEngine::new());
+        let disk = Disks::default();
         let stores = open(&state, &disk, true).unwrap();
-        let (mut queue, log) = (MessageLog::new(1, Arc::clone(&stores.state)), disk.0.bytes());
+        let mut queue = MessageLog::new(1, Arc::clone(&stores.state));
+        let log = disk.0.bytes();
         for number in 1..=1_000 {
             queue.store([(number, vec![7; 1_000].into())]);
             queue.commit(|_| true).unwrap();
@@ -363,7 +367,8 @@ mod tests {
     #[test]
     fn state_sync_covers_messages_in_every_journal() {
         for is_synced in [false, true] {
-            let (state, disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+            let state = Arc::new(MemoryEngine::new());
+            let disk = Disks::default();
             let engine = open(&state, &disk, true).unwrap().state;
             let messages = [10, 1_000, 9_000].map(|size| Bytes::from(vec![7; size]));
             let mut queue = MessageLog::new(1, Arc::clone(&engine)).with_parts(all_of_it);
@@ -384,7 +389,8 @@ mod tests {
 
     #[test]
     fn format_2_gains_a_queue_journal_that_is_then_required() {
-        let (state, mut disk) = (Arc::new(MemoryEngine::new()), Disks::default());
+        let state = Arc::new(MemoryEngine::new());
+        let mut disk = Disks::default();
         let mut queue = MessageLog::new(1, open(&state, &disk, true).unwrap().log);
         let message = Bytes::from(vec![7; 5_000]);
         queue.store([(1, message.clone())]);
@@ -401,7 +407,8 @@ mod tests {
 
     #[test]
     fn log_is_migrated_when_allowed_and_deleted_from_the_database() {
-        let ((state, log), disk) = (old(MemoryEngine::new()), Disks::default());
+        let (state, log) = old(MemoryEngine::new());
+        let disk = Disks::default();
         let stores = open(&state, &disk, false).unwrap();
         assert!(stores.is_single(), "an older release can read it");
         assert_eq!(format::check(state.as_ref()).unwrap(), 1);
@@ -420,8 +427,8 @@ mod tests {
             for point in 0.. {
                 let fuse = CrashPoint::default();
                 let files = || Arc::new(MemoryDisk::with_crash_point(&fuse));
-                let ((state, log), disk) =
-                    (old(MemoryEngine::with_crash_point(&fuse)), (files(), files(), files()));
+                let (state, log) = old(MemoryEngine::with_crash_point(&fuse));
+                let disk = (files(), files(), files());
                 fuse.crash_after(point);
                 let done = open(&state, &disk, true).is_ok_and(|stores| !stores.is_single());
                 fuse.reset();
@@ -439,7 +446,8 @@ mod tests {
 
     #[test]
     fn log_stays_in_the_database_without_free_space() {
-        let ((state, log), disk) = (old(MemoryEngine::new()), Disks::default());
+        let (state, log) = old(MemoryEngine::new());
+        let disk = Disks::default();
         disk.0.set_full(true);
         let stores = open(&state, &disk, true).unwrap();
         assert!(stores.is_single());

@@ -46,7 +46,8 @@ fn is_valid_signature<'a>(
 
 impl ClientVerifier {
     fn verify(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
-        let (validity, now) = (certificate.validity(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+        let validity = certificate.validity();
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         if now < validity.not_before.timestamp() {
             return Err(CertificateError::NotValidYet);
         }

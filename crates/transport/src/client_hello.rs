@@ -28,8 +28,9 @@ pub(crate) fn is_complete(bytes: &[u8]) -> bool {
 pub(crate) fn max_record_size(hello: &[u8]) -> Option<usize> {
     let mut remaining = hello;
     remaining.split_off(..FIXED_LEN)?;
-    let (_session, _cipher_suites, _compression) =
-        (vector(&mut remaining, 1)?, vector(&mut remaining, 2)?, vector(&mut remaining, 1)?);
+    let _session = vector(&mut remaining, 1)?;
+    let _cipher_suites = vector(&mut remaining, 2)?;
+    let _compression = vector(&mut remaining, 1)?;
     let mut extensions = vector(&mut remaining, 2)?;
     let mut limit = None;
     while let Some(kind) = extensions.split_off(..2) {

@@ -197,8 +197,8 @@ mod tests {
             let certificate = certificate.unwrap();
             let (_, certificate) = X509Certificate::from_der(&certificate).unwrap();
             let key = &certificate.public_key().subject_public_key.data;
-            let (message, signature) =
-                (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+            let message = certificate.tbs_certificate.as_ref();
+            let signature = &certificate.signature_value.data;
             let verify = |message: &[u8], signature: &[u8]| {
                 let right = algorithms.iter().position(|algorithm| {
                     let spki = public_key_to_spki(&algorithm.public_key_alg_id(), key);

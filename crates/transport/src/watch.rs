@@ -112,8 +112,9 @@ pub async fn watch_and_count(
             _ = ticks.tick() => false,
         };
         // Always retry after a failure, because a fix such as `chmod` does not change the compared metadata.
-        let (reading, before, force) =
-            (Arc::clone(&watched), seen.clone(), is_requested || logged_at.is_some());
+        let reading = Arc::clone(&watched);
+        let before = seen.clone();
+        let force = is_requested || logged_at.is_some();
         // The files may be on a slow disk.
         let check = tokio::task::spawn_blocking(move || {
             let now = reading.stamps();
@@ -178,8 +179,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_reload_is_reported_until_it_succeeds() {
-        let (file, files, stop) =
-            (Arc::new(Unchanged::default()), ReloadHandle::default(), CancellationToken::new());
+        let file = Arc::new(Unchanged::default());
+        let files = ReloadHandle::default();
+        let stop = CancellationToken::new();
         let period = Duration::from_secs(2);
         let watching = tokio::spawn(watch(Arc::clone(&file), period, files.clone(), stop.clone()));
         let until = async |problems: &[&str]| {

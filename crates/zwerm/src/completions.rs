@@ -23,7 +23,8 @@ pub(crate) struct Arguments {
 /// Prints the script for `program`.
 pub(crate) fn run(arguments: &Arguments, mut program: Command) -> anyhow::Result<()> {
     // The generator panics if a write fails, so it writes to memory.
-    let (name, mut script) = (program.get_name().to_owned(), Vec::new());
+    let name = program.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut program, name, &mut script);
     zwerm_terminal::print_part(script)
 }

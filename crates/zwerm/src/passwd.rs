@@ -112,7 +112,8 @@ mod tests {
                 Credential::derive(Mechanism::Sha256, password, b"salt", MIN_ITERATIONS).unwrap();
             format!("{name}:{credential}\n")
         };
-        let (anna, ben) = (line("anna", "a"), line("ben", "b"));
+        let anna = line("anna", "a");
+        let ben = line("ben", "b");
         fs::write(&file, format!("# people\n{anna}{ben}")).unwrap();
         let delete = |name: &str| {
             run(&Arguments { file: file.clone(), name: name.into(), delete: true, iterations: ITERATIONS })

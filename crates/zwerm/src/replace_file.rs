@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn symlinks_are_preserved_even_if_dangling() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, file) = (dir.path().join("link"), dir.path().join("real/users"));
+        let link = dir.path().join("link");
+        let file = dir.path().join("real/users");
         fs::create_dir(dir.path().join("real")).unwrap();
         symlink("real/link", &link).unwrap();
         symlink(&file, dir.path().join("real/link")).unwrap();

@@ -18,8 +18,10 @@ use zwerm_tests::get;
 pub(crate) async fn leaders<M: Copy + Debug + Ord>(
     members: impl Iterator<Item = (M, SocketAddr)>,
 ) -> Result<BTreeMap<M, usize>> {
-    let (mut ids, mut leaders) = (BTreeMap::new(), BTreeMap::new());
-    let (mut shards, mut replicas): (BTreeMap<String, Vec<String>>, _) = (BTreeMap::new(), 0);
+    let mut ids = BTreeMap::new();
+    let mut leaders = BTreeMap::new();
+    let mut shards: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut replicas: _ = 0;
     for (member, http) in members {
         let status: Value = serde_json::from_str(&get(http, "/api/v1/status").await?.body)?;
         ids.insert(status.pointer("/node/id").context("the status has no node ID")?.to_string(), member);
@@ -49,7 +51,8 @@ pub(crate) async fn leaders<M: Copy + Debug + Ord>(
         ensure!(voters.len() == expected, "{shard} has {} voters", voters.len());
         ensure!(voters.iter().all(|id| ids.contains_key(id)), "{shard} has a voter that is not a member");
     }
-    let (max, min) = (leaders.values().max(), leaders.values().min());
+    let max = leaders.values().max();
+    let min = leaders.values().min();
     let difference = max.zip(min).map_or(0, |(max, min)| max - min);
     ensure!(difference <= 1, "leaders are not spread evenly: {leaders:?}");
     Ok(leaders)

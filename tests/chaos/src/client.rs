@@ -116,7 +116,8 @@ struct ConnectionRecorder {
 impl Client {
     /// Creates a client that has not connected yet.
     pub(crate) fn new(world: &Rc<World>, options: Options) -> Self {
-        let (world, session) = (Rc::clone(world), Rc::default());
+        let world = Rc::clone(world);
+        let session = Rc::default();
         Self { world, options, library: None, session, connections: Rc::default() }
     }
 
@@ -156,7 +157,8 @@ impl Client {
             is_transient: self.options.clean && self.options.expiry == 0,
             session: Rc::clone(&self.session),
         };
-        let (Options { clean, expiry, will, .. }, number) = (self.options.clone(), recorder.number);
+        let Options { clean, expiry, will, .. } = self.options.clone();
+        let number = recorder.number;
         self.world.record_target(&recorder.id, number, node);
         self.world.record(&recorder.id, number, EventKind::Connect { clean, expiry, will });
         let (events, mut seen) = mpsc::channel(EVENT_CAPACITY);
@@ -221,7 +223,9 @@ impl Connection {
             if self.requests.subscribe(filter, *qos).is_err() {
                 return false;
             }
-            let (filter, qos, retained) = (Arc::clone(filter), *qos, RetainedRead::Always);
+            let filter = Arc::clone(filter);
+            let qos = *qos;
+            let retained = RetainedRead::Always;
             let filter = Filter { filter, qos, no_local: false, retained };
             self.recorder.session.borrow_mut().subscribing.push_back(filter);
         }

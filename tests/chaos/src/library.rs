@@ -256,7 +256,8 @@ fn options_v5(options: &Options, address: SocketAddr) -> v5::MqttOptions {
             correlation_data: None,
             user_properties: Vec::new(),
         };
-        let (topic, payload) = (&*will.topic, will.message.to_string());
+        let topic = &*will.topic;
+        let payload = will.message.to_string();
         raw.set_last_will(p5::LastWill::new(topic, payload, qos_v5(will.qos), will.retain, Some(properties)));
     }
     raw

@@ -82,7 +82,8 @@ impl Network {
     /// The `ip` command fails.
     pub(crate) async fn cut(&mut self, from: Side, to: Side) -> Result<()> {
         self.last_priority += 1;
-        let (rule, address) = (self.last_priority, Self::address(to));
+        let rule = self.last_priority;
+        let address = Self::address(to);
         ip(&format!("-n {ROUTER} rule add pref {rule} iif port{from} to {address} blackhole")).await?;
         self.cuts.push(rule);
         Ok(())

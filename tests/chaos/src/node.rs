@@ -96,7 +96,8 @@ impl Node {
     ) -> Result<Self> {
         fs::create_dir_all(dir.join("data"))?;
         fs::write(dir.join("zwerm.toml"), config)?;
-        let (binary, dir) = (binary.to_owned(), dir.to_owned());
+        let binary = binary.to_owned();
+        let dir = dir.to_owned();
         Ok(Self { side: CLIENTS, binary, dir, environment, child: None, is_member: false })
     }
 

@@ -36,7 +36,8 @@ pub(super) enum Fault {
 
 /// The files below a directory, relative to it. The copy from an earlier rebuild and the ballast are not used by the node.
 pub(super) fn files(dir: &Path) -> Result<Vec<PathBuf>> {
-    let (mut found, mut pending) = (Vec::new(), vec![PathBuf::new()]);
+    let mut found = Vec::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(subdir) = pending.pop() {
         for entry in fs::read_dir(dir.join(&subdir))? {
             let entry = entry?;

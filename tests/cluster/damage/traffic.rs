@@ -35,11 +35,13 @@ impl Traffic {
     ) -> Result<Duration> {
         let mut client =
             Client::connect(Options::new(node, &format!("publisher-{}", node.port()), Version::V5)).await?;
-        let (mut longest, mut sent) = (Duration::ZERO, 0);
+        let mut longest = Duration::ZERO;
+        let mut sent = 0;
         let mut ticker = tokio::time::interval(Duration::from_millis(10));
         while !is_done(sent) {
             ticker.tick().await;
-            let (started, number) = (Instant::now(), self.next.fetch_add(1, Ordering::Relaxed));
+            let started = Instant::now();
+            let number = self.next.fetch_add(1, Ordering::Relaxed);
             client
                 .publish(TOPIC, &payload(number), QoS::One, false)
                 .await

@@ -200,7 +200,9 @@ impl Random {
     }
 
     fn acl(&mut self, denies_subscriptions: bool) -> Value {
-        let (send, receive, pattern) = ("publishClientSend", "publishClientReceive", "subscribePattern");
+        let send = "publishClientSend";
+        let receive = "publishClientReceive";
+        let pattern = "subscribePattern";
         let kind = self.pick(&[send, send, receive, receive, receive, pattern, pattern, "subscribeLiteral"]);
         let allow = self.chance(70) || kind.starts_with("subscribe") && !denies_subscriptions;
         json!({ "acltype": kind, "topic": self.filter(), "priority": self.0.random_range(0..3), "allow": allow })

@@ -111,7 +111,8 @@ fn plugin() -> Result<PathBuf> {
 
 /// The salt and the hash of a password as mosquitto stores them, for 101 iterations.
 pub(super) fn hashed(password: &str) -> (String, String) {
-    let (salt, mut hash) = (b"twelve bytes", [0; 64]);
+    let salt = b"twelve bytes";
+    let mut hash = [0; 64];
     pbkdf2::pbkdf2_hmac::<Sha512>(password.as_bytes(), salt, 101, &mut hash);
     (STANDARD.encode(salt), STANDARD.encode(hash))
 }

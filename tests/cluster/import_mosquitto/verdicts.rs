@@ -28,7 +28,8 @@ struct Verdicts {
 
 #[tokio::test]
 async fn the_import_never_allows_more_than_mosquitto() -> Result<()> {
-    let (mut allowed, mut denied) = (0, 0);
+    let mut allowed = 0;
+    let mut denied = 0;
     for seed in seeds()? {
         let case = case(seed);
         let setup = Setup::new(&case.files)?;
@@ -66,7 +67,7 @@ async fn compare(case: &Case, setup: &Setup) -> Result<Vec<usize>> {
     for (((protection, login), old), new) in clients(case).map(|(_, client)| client).zip(&before).zip(&after)
     {
         check_no_more_allowed(old, new, &report)
-            .and_then(|()| check_no_less_allowed(case, (protection, login), old, new))
+            .and_then(|()| check_no_less_allowed(case, protection, login, old, new))
             .with_context(|| format!("{login:?} at {protection:?}\nmosquitto: {old:?}\nzwerm: {new:?}"))?;
     }
     Ok(after.iter().filter(|new| new.connects).map(|new| new.receives.len()).collect())
@@ -93,7 +94,8 @@ fn check_no_more_allowed(old: &Verdicts, new: &Verdicts, report: &str) -> Result
 /// An import that allowed nothing would satisfy [`check_no_more_allowed`]. Apart from the documented differences, it must allow as much.
 fn check_no_less_allowed(
     case: &Case,
-    (protection, login): (Protection, Login<'_>),
+    protection: Protection,
+    login: Login<'_>,
     old: &Verdicts,
     new: &Verdicts,
 ) -> Result<()> {

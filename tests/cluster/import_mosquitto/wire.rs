@@ -115,7 +115,8 @@ impl Connection {
     }
 
     fn send(&mut self, header: u8, body: &[u8]) -> Result<()> {
-        let (mut packet, mut length) = (vec![header], body.len());
+        let mut packet = vec![header];
+        let mut length = body.len();
         while length >= 0x80 {
             packet.push(u8::try_from(length & 0x7F)? | 0x80);
             length >>= 7;
@@ -140,7 +141,8 @@ impl Connection {
             let mut byte = [0];
             self.socket.read_exact(&mut byte).map(|()| byte[0])
         };
-        let (header, mut length) = (byte()?, 0);
+        let header = byte()?;
+        let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let digit = byte()?;
             length |= usize::from(digit & 0x7F) << shift;

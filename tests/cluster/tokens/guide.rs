@@ -80,7 +80,8 @@ async fn shell(cluster: &Cluster, certificates: &Certificates, script: &str) -> 
 
 #[tokio::test]
 async fn the_keycloak_example_of_the_jwt_guide_works() -> Result<()> {
-    let (dir, key) = (TempDir::new()?, Key::rsa("s")?);
+    let dir = TempDir::new()?;
+    let key = Key::rsa("s")?;
     let certificates = Certificates::generate(dir.path())?;
     let server = Server::start(Some(&certificates), move |request| keycloak(&key, request)).await?;
     let config = block("Setting up Keycloak", "[auth.jwt]", &server.url)?;

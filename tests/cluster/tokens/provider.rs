@@ -80,11 +80,13 @@ impl Server {
         let tls = tls.map(Certificates::rustls_server).transpose()?.map(TlsAcceptor::from);
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
-        let (respond, mut task) = (Arc::new(respond), JoinSet::new());
+        let respond = Arc::new(respond);
+        let mut task = JoinSet::new();
         task.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (tls, respond) = (tls.clone(), Arc::clone(&respond));
+                let tls = tls.clone();
+                let respond = Arc::clone(&respond);
                 connections.spawn(async move {
                     match tls {
                         Some(tls) => exchange(tls.accept(stream).await?, &*respond).await,

@@ -77,7 +77,8 @@ fn anna() -> Value {
 
 #[tokio::test]
 async fn a_token_without_kid_triggers_a_download() -> Result<()> {
-    let (old, mut new) = (Key::ed25519("old")?, Key::ed25519("new")?);
+    let old = Key::ed25519("old")?;
+    let mut new = Key::ed25519("new")?;
     new.header = json!({ "alg": "EdDSA" });
     let (server, keys) = publish_keys(json!([old.jwk])).await?;
     let cluster = node(&[&format!("auth.jwt.keys={}", server.url), "auth.jwt.audience=mqtt"]).await?;
@@ -125,8 +126,10 @@ async fn a_key_withdrawn_from_a_url_loses_its_connections_and_other_keys_keep_th
 
 #[tokio::test]
 async fn an_emptied_key_file_admits_no_token_even_after_a_restart() -> Result<()> {
-    let (dir, key) = (TempDir::new()?, Key::ed25519("only")?);
-    let (file, token) = (dir.path().join("keys.json"), key.token(&anna())?);
+    let dir = TempDir::new()?;
+    let key = Key::ed25519("only")?;
+    let file = dir.path().join("keys.json");
+    let token = key.token(&anna())?;
     fs::write(&file, json!({ "keys": [key.jwk] }).to_string())?;
     let mut cluster = node(&[&format!("auth.jwt.keys={}", file.display()), "auth.jwt.audience=mqtt"]).await?;
     let mut client = expect(&cluster, &token, ACCEPTED).await?;
@@ -141,7 +144,9 @@ async fn an_emptied_key_file_admits_no_token_even_after_a_restart() -> Result<()
 
 #[tokio::test]
 async fn each_of_several_providers_signs_only_for_its_own_issuer() -> Result<()> {
-    let (dir, plant, office) = (TempDir::new()?, Key::ed25519("1")?, Key::ed25519("1")?);
+    let dir = TempDir::new()?;
+    let plant = Key::ed25519("1")?;
+    let office = Key::ed25519("1")?;
     let (server, _keys) = publish_keys(json!([plant.jwk])).await?;
     let file = dir.path().join("office.json");
     fs::write(&file, json!({ "keys": [office.jwk] }).to_string())?;

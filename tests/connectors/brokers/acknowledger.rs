@@ -22,9 +22,12 @@ pub(super) struct Acknowledger {
 impl Acknowledger {
     pub(super) async fn start() -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (address, received, is_reading) =
-            (listener.local_addr()?, watch::Sender::new(0), watch::Sender::new(true));
-        let (counter, gate, mut accepting) = (received.clone(), is_reading.subscribe(), JoinSet::new());
+        let address = listener.local_addr()?;
+        let received = watch::Sender::new(0);
+        let is_reading = watch::Sender::new(true);
+        let counter = received.clone();
+        let gate = is_reading.subscribe();
+        let mut accepting = JoinSet::new();
         accepting.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
@@ -56,7 +59,9 @@ async fn serve(
     let mut input = Vec::with_capacity(256 << 10);
     while stream.read_buf(&mut input).await? > 0 {
         gate.wait_for(|is_reading| *is_reading).await?;
-        let (mut rest, mut replies, mut messages) = (input.as_slice(), Vec::new(), 0);
+        let mut rest = input.as_slice();
+        let mut replies = Vec::new();
+        let mut messages = 0;
         while let Some((header, body, after)) = split_packet(rest) {
             match header >> 4 {
                 // The protocol level follows the name "MQTT".
@@ -82,7 +87,8 @@ async fn serve(
 
 /// Returns the first byte and the body of a complete packet, and what follows it.
 fn split_packet(input: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (mut length, mut index) = (0, 1);
+    let mut length = 0;
+    let mut index = 1;
     loop {
         let byte = *input.get(index)?;
         length |= usize::from(byte & 0x7f) << (7 * (index - 1));

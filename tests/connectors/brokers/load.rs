@@ -28,8 +28,10 @@ impl Load {
     /// Publishes the messages with QoS 1, and waits for all acknowledgements.
     pub(super) async fn publish(self, broker: SocketAddr) -> Result<()> {
         let mut stream = connect(broker, "load-publisher").await?;
-        let (topic, payload) = (string(self.topic), vec![b'x'; self.payload_bytes]);
-        let (mut sent, mut received) = (0, 0);
+        let topic = string(self.topic);
+        let payload = vec![b'x'; self.payload_bytes];
+        let mut sent = 0;
+        let mut received = 0;
         while sent < self.messages {
             let mut batch = Vec::new();
             for _ in 0..BATCH.min(self.messages - sent) {
@@ -87,7 +89,8 @@ fn string(text: &str) -> Vec<u8> {
 
 fn packet(header: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
-    let (mut packet, mut length) = (vec![header], body.len());
+    let mut packet = vec![header];
+    let mut length = body.len();
     while length >= 0x80 {
         packet.push(length as u8 | 0x80);
         length >>= 7;

@@ -36,7 +36,8 @@ pub(crate) struct Remote {
 impl Remote {
     /// Starts a broker and waits until it listens. `configure` writes its files.
     pub(crate) async fn start(configure: impl FnOnce(&Path, &PortBlock) -> Result<Launch>) -> Result<Self> {
-        let (directory, ports) = (TempDir::with_prefix("zwerm-remote-")?, PortBlock::reserve()?);
+        let directory = TempDir::with_prefix("zwerm-remote-")?;
+        let ports = PortBlock::reserve()?;
         let Launch { broker: mut command, companion } = configure(directory.path(), &ports)?;
         let companion = companion.map(|mut command| spawn(&mut command, directory.path())).transpose()?;
         let process = spawn(&mut command, directory.path())?;

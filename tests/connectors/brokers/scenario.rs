@@ -35,13 +35,14 @@ pub(super) struct Streams {
 
 impl Streams {
     pub(super) async fn start(local: &[SocketAddr], remote: SocketAddr, total: u64) -> Result<Self> {
-        Self::start_with(local, (remote, Options::new(remote, HISTORIAN, Version::V311)), total).await
+        Self::start_with(local, remote, Options::new(remote, HISTORIAN, Version::V311), total).await
     }
 
     /// `historian` has the options of the subscriber at the other broker.
     async fn start_with(
         local: &[SocketAddr],
-        (remote, historian): (SocketAddr, Options),
+        remote: SocketAddr,
+        historian: Options,
         total: u64,
     ) -> Result<Self> {
         Ok(Self {
@@ -101,7 +102,8 @@ impl Streams {
 
     /// Checks that both streams have begun, and that messages which were released have yet to arrive.
     pub(super) fn assert_in_mid_stream(&self, event: &str) -> Result<()> {
-        let (outbound, inbound) = (self.remote_subscriber.sequence(), self.local_subscriber.sequence());
+        let outbound = self.remote_subscriber.sequence();
+        let inbound = self.local_subscriber.sequence();
         let progress = format!("{event}: released {}, out {outbound:?}, in {inbound:?}", self.released);
         println!("{progress}");
         let is_under_way = |highest| (1..self.released).contains(&highest);
@@ -151,7 +153,7 @@ async fn run_against(system: &System, remote: &mut Remote) -> Result<()> {
         _ => Options::new(remote.address(), HISTORIAN, Version::V311),
     };
     let streams =
-        Streams::start_with(&survivors, (remote.address(), historian), message_count(20_000)?).await?;
+        Streams::start_with(&survivors, remote.address(), historian, message_count(20_000)?).await?;
     let mut scenario = Scenario { system, cluster, relay, streams };
     let outcome = scenario.stream_through_faults(remote).await;
     let Scenario { cluster, streams, relay: _relay, .. } = scenario;

@@ -49,7 +49,8 @@ impl Site {
 
     /// Sends numbered messages in both directions, while the service first closes the connection and then loses the session.
     async fn exchange_across_reconnects(&self) -> Result<()> {
-        let (nodes, broker) = (self.cluster.mqtt(), &self.broker);
+        let nodes = self.cluster.mqtt();
+        let broker = &self.broker;
         let mut subscriber = Subscriber::start(&nodes, "subscriber", "commands/#").await?;
         let mut publisher = Publisher::start(&nodes, "publisher", "plant/n");
         // With a backlog, only the bridge's own limits hold it back.

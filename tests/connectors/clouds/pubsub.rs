@@ -57,7 +57,8 @@ async fn pubsub_receives_everything_that_it_can_take_across_token_renewals() -> 
     // A revoked token is replaced after a 401 response, and the next ones expire soon.
     server.state().token_lifetime_s = 3;
     server.state().tokens[0] = Instant::now();
-    let (mut last, started) = (600, Instant::now());
+    let mut last = 600;
+    let started = Instant::now();
     let unprompted_renewals = || {
         let state = server.state();
         state.tokens.len() - 1 - state.expired_requests
@@ -94,7 +95,8 @@ async fn pubsub_receives_everything_that_it_can_take_across_token_renewals() -> 
 }
 
 async fn only_what_exceeds_a_limit_is_lost(cluster: &ConnectorCluster, server: &PubSub) -> Result<()> {
-    let (long_name, long_value) = ("n".repeat(257), "v".repeat(1_025));
+    let long_name = "n".repeat(257);
+    let long_value = "v".repeat(1_025);
     let unfit =
         [("mqtt_topic", "forged"), ("googkey", "v"), ("", "v"), (&long_name, "v"), ("n", &long_value)];
     let unfit = unfit.map(|(name, value)| (name.into(), value.into()));

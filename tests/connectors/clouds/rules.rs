@@ -64,7 +64,8 @@ impl Attempt {
     }
 
     fn set_will(&mut self, topic: &str, qos: QoS, delay: usize) {
-        let (topic, delay) = (TopicName::new(topic.to_owned()).unwrap(), delay as u32);
+        let topic = TopicName::new(topic.to_owned()).unwrap();
+        let delay = delay as u32;
         self.connect.will =
             Some(Will { topic, payload: "0".into(), qos, retain: false, delay, properties: None });
     }
@@ -285,7 +286,8 @@ async fn iot_hub_enforces_its_rules() -> Result<()> {
 async fn ibm_mq_and_rsmb_enforce_their_rules() -> Result<()> {
     let login =
         Connect { username: Some(USER.into()), password: Some(PASSWORD.into()), ..connect(V31, "SITE_4") };
-    let (ibm, rsmb) = (Service::new(services::IBM_MQ, login.clone())?, Service::new(services::RSMB, login)?);
+    let ibm = Service::new(services::IBM_MQ, login.clone())?;
+    let rsmb = Service::new(services::RSMB, login)?;
     for service in [&ibm, &rsmb] {
         service.refuses(Rule::Protocol, |a| a.connect.protocol = V5).await?;
         service.refuses(Rule::Protocol, |a| (a.connect.protocol, a.connect.bridge) = (V311, true)).await?;

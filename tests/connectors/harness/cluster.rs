@@ -87,7 +87,8 @@ impl ConnectorCluster {
         let mut changes = Vec::new();
         for definition in toml::from_str::<ConnectorFile>(file)?.connector {
             let name = definition.0.get("name").and_then(|name| name.as_str()).context("no name")?;
-            let (path, body) = (format!("/connectors/{name}"), serde_json::to_string(&definition)?);
+            let path = format!("/connectors/{name}");
+            let body = serde_json::to_string(&definition)?;
             let started = std::time::Instant::now();
             let response = loop {
                 let response = self.request("PUT", &path, &body).await?;

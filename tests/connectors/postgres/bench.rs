@@ -69,7 +69,8 @@ async fn drain_backlog(postgres: &Postgres, cluster: &ConnectorCluster, rows: u3
         let options = Options::new(cluster.mqtt()[0], &format!("sensor-{sensor}"), Version::V311);
         let reading =
             |n: u32| format!(r#"{{"n":{n},"value":{}.{},"unit":"C"}}"#, n % 90, n % 10).into_bytes();
-        let (topic, payloads) = (format!("bench/press-{sensor}/temp"), (0..rows / PUBLISHERS).map(reading));
+        let topic = format!("bench/press-{sensor}/temp");
+        let payloads = (0..rows / PUBLISHERS).map(reading);
         Client::connect(options).await?.publish_all(&topic, payloads, QoS::One).await
     }))
     .await?;

@@ -20,8 +20,9 @@ fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
 
 #[tokio::test]
 async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
-    let (postgres, ports, directory) =
-        (Postgres::start().await?, PortBlock::reserve()?, tempfile::tempdir()?);
+    let postgres = Postgres::start().await?;
+    let ports = PortBlock::reserve()?;
+    let directory = tempfile::tempdir()?;
     let [mqtt, http, peers] = [0, 1, 2].map(|index| ports.port(index));
     let config = directory.path().join("ports.toml");
     let listeners = format!(
@@ -48,7 +49,8 @@ async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
     command.args([&PATIENCE.as_secs().to_string(), "bash", "-c", &script]).current_dir(directory.path());
     command.env_clear().env("PATH", path).env("ZWERM_HTTP", format!("http://127.0.0.1:{http}"));
     let output = command.envs(postgres.environment()).output().await?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{stdout}\n{stderr}");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected = blocks("text").next().context("the guide shows no result")?;

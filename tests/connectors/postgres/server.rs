@@ -78,7 +78,8 @@ impl Postgres {
         let parent = if is_root() { PathBuf::from("/tmp") } else { std::env::temp_dir() };
         let directory = TempDir::with_prefix_in("zwerm-postgres-", parent)?;
         let base = directory.path();
-        let (bin, certificates) = (programs(base).await?, Certificates::generate_for(base, &["127.0.0.1"])?);
+        let bin = programs(base).await?;
+        let certificates = Certificates::generate_for(base, &["127.0.0.1"])?;
         fs::set_permissions(certificates.server().1, fs::Permissions::from_mode(0o600))?;
         fs::write(base.join("pg_hba.conf"), ACCESS_RULES)?;
         if is_root() {

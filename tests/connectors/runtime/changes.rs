@@ -136,8 +136,8 @@ async fn check_workers(nodes: &ConnectorCluster, input: &mut Client) -> Result<(
 async fn changes_take_effect_at_once_and_lose_nothing() -> Result<()> {
     let settings = ["cluster.shards=2", "mqtt.sys_interval=1", "mqtt.session_queue_messages=1000"];
     let nodes = ConnectorCluster::start_with(1, &settings).await?;
-    let (mut input, mut output) =
-        (connect(&nodes, "input").await?, subscriber(&nodes, "output", "out/#").await?);
+    let mut input = connect(&nodes, "input").await?;
+    let mut output = subscriber(&nodes, "output", "out/#").await?;
     check_updates(&nodes, &mut input, &mut output).await.context("updates")?;
     check_rejections(&nodes, &mut input, &mut output).await.context("rejections")?;
     check_loops(&nodes, &mut input).await.context("loops")?;

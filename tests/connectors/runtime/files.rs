@@ -105,7 +105,8 @@ async fn check_own_secrets(nodes: &ConnectorCluster, receiver: &Receiver) -> Res
 }
 
 async fn check_restore(nodes: &mut ConnectorCluster, receiver: &Receiver) -> Result<()> {
-    let (backup, data) = (nodes.secrets_dir().join("backup"), nodes.cluster.node(1).data_dir());
+    let backup = nodes.secrets_dir().join("backup");
+    let data = nodes.cluster.node(1).data_dir();
     zwerm(&[&"ctl", &"backup", &backup, &"--http", &format!("http://{}", nodes.cluster.node(1).http())])
         .await?;
     let archive = String::from_utf8_lossy(&fs::read(&backup)?).into_owned();
@@ -131,7 +132,8 @@ async fn check_restore(nodes: &mut ConnectorCluster, receiver: &Receiver) -> Res
 
 #[tokio::test]
 async fn a_connector_follows_its_files_and_is_restored_paused_without_secrets() -> Result<()> {
-    let ((mut nodes, directories), receiver) = (start().await?, Receiver::start().await?);
+    let (mut nodes, directories) = start().await?;
+    let receiver = Receiver::start().await?;
     check_own_secrets(&nodes, &receiver).await?;
     let mut input = connect(&nodes, "input").await?;
     let change = nodes.apply(&receiver.webhook("hook", "token")).await?.remove(0);

@@ -16,7 +16,8 @@ pub(super) fn verify(token: &[u8]) -> Option<SystemTime> {
     let fields = str::from_utf8(token).ok()?.strip_prefix("SharedAccessSignature ")?;
     let fields: HashMap<_, _> =
         fields.split('&').map(|field| field.split_once('=')).collect::<Option<_>>()?;
-    let (resource, expiry) = (fields.get("sr")?, fields.get("se")?);
+    let resource = fields.get("sr")?;
+    let expiry = fields.get("se")?;
     let signature = BASE64_STANDARD.decode(decode(fields.get("sig")?)?).ok()?;
     let key = hmac::Key::new(hmac::HMAC_SHA256, DEVICE_KEY);
     hmac::verify(&key, format!("{resource}\n{expiry}").as_bytes(), &signature).ok()?;

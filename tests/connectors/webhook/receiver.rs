@@ -111,7 +111,8 @@ impl Receiver {
         };
         let exchanges =
             self.wait_for(&format!("message {last}"), |all| all.last().is_some_and(is_last)).await?;
-        let (mut sequence, mut contents) = (Sequence::default(), HashMap::new());
+        let mut sequence = Sequence::default();
+        let mut contents = HashMap::new();
         for exchange in &exchanges {
             let messages = exchange.messages();
             let whole = (exchange.request.header("webhook-id").to_owned(), Value::from(messages.clone()));

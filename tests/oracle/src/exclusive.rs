@@ -25,7 +25,8 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
 /// Returns whether another client was granted the same filter while the first still believed that it held it.
 fn is_competing(index: &HistoryIndex<'_>, first: &Subscription<'_>, second: &Subscription<'_>) -> bool {
     let (Some((held, _)), Some((granted, _))) = (first.acked, second.acked) else { return false };
-    let (one, other) = (&index.sessions[first.session], &index.sessions[second.session]);
+    let one = &index.sessions[first.session];
+    let other = &index.sessions[second.session];
     one.client != other.client
         && first.full_filter() == second.full_filter()
         && held < granted

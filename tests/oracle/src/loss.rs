@@ -116,7 +116,7 @@ fn lost_in_stream(
         is_guaranteed(published) && (by_now || before_another)
     });
     let lost = required.filter(|publication| !received.all.contains(&(sub.session, *publication)));
-    lost.map(|publication| (publication, violation(index, received, (sub, acked, granted), publication)))
+    lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
 }
 
@@ -158,14 +158,16 @@ fn lost_qos_0(
     });
     let lost = required.map(|(publication, _)| publication);
     let lost = lost.filter(|publication| !received.all.contains(&(sub.session, *publication)));
-    lost.map(|publication| (publication, violation(index, received, (sub, acked, granted), publication)))
+    lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
 }
 
 fn violation(
     index: &HistoryIndex<'_>,
     received: &Received,
-    (sub, acked, granted): (&Subscription<'_>, usize, u8),
+    sub: &Subscription<'_>,
+    acked: usize,
+    granted: u8,
     publication: usize,
 ) -> Violation {
     let published = &index.publications[publication];

@@ -64,7 +64,8 @@ pub(crate) fn check(events: &[Event]) -> Vec<Violation> {
 
 /// Returns the observers, each with the position of its first successful SUBACK.
 fn observers(events: &[Event]) -> BTreeMap<&Arc<str>, usize> {
-    let (mut requests, mut observers) = (HashSet::new(), BTreeMap::new());
+    let mut requests = HashSet::new();
+    let mut observers = BTreeMap::new();
     for (position, Event { client, connection, kind, .. }) in events.iter().enumerate() {
         match kind {
             EventKind::Subscribe { packet_id, filters }

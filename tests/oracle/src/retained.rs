@@ -104,7 +104,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
             values.iter().filter(|(topic, _)| sub.matches(topic) && !wills.contains(*topic))
         {
             let arrivals = by_topic.get(&(sub.session, *topic)).map_or(&[][..], Vec::as_slice);
-            violations.extend(find_missing_value(index, values, (sub, topic), arrivals, due));
+            violations.extend(find_missing_value(index, values, sub, topic, arrivals, due));
         }
     }
     violations.sort_by(|one, other| one.events.cmp(&other.events));
@@ -153,7 +153,7 @@ fn find_stale_value(
             let newer = values.newest_before(index, sub.sent).map(|newest| index.publications[newest].sent);
             let description = format!("retained message {} on {} is stale", value.message, value.topic);
             let events = [Some(value.sent), value.done, newer, Some(sub.sent), other, Some(arrival.event)];
-            return Some(violation(index, (sub, value.message), &description, events));
+            return Some(violation(index, sub, value.message, &description, events));
         }
         if value.retain && newest.is_none_or(|(sent, _)| sent < value.sent) {
             *newest = Some((value.sent, arrival.event));
@@ -184,7 +184,8 @@ fn due(index: &HistoryIndex<'_>, sub: &Subscription<'_>, received: &[&Arrival]) 
 fn find_missing_value(
     index: &HistoryIndex<'_>,
     values: &Values,
-    (sub, topic): (&Subscription<'_>, &str),
+    sub: &Subscription<'_>,
+    topic: &str,
     arrivals: &[&Arrival],
     due: Due,
 ) -> Option<Violation> {
@@ -215,12 +216,13 @@ fn find_missing_value(
         newest.message
     );
     let events = [Some(newest.sent), newest.stored, Some(sub.sent), Some(acked), None, Some(due.by)];
-    Some(violation(index, (sub, newest.message), &description, events))
+    Some(violation(index, sub, newest.message, &description, events))
 }
 
 fn violation(
     index: &HistoryIndex<'_>,
-    (sub, message): (&Subscription<'_>, u64),
+    sub: &Subscription<'_>,
+    message: u64,
     description: &str,
     events: [Option<usize>; 6],
 ) -> Violation {

@@ -40,7 +40,8 @@ pub(crate) fn check(events: &[Event]) -> Vec<Violation> {
             let found = overtaken(step, later).or_else(|| misrouted(step, &steps, later));
             violations.extend(found.map(|(kind, description, mut events)| {
                 events.sort_unstable();
-                let (client, message) = (Arc::clone(socket), step.message);
+                let client = Arc::clone(socket);
+                let message = step.message;
                 let description = format!("message {message} for socket {socket} {description}");
                 Violation {
                     guarantee: Guarantee::P9,
@@ -57,7 +58,8 @@ pub(crate) fn check(events: &[Event]) -> Vec<Violation> {
 }
 
 fn steps_by_socket(events: &[Event]) -> BTreeMap<&Arc<str>, Vec<Step<'_>>> {
-    let (mut confirmed, mut received) = (HashMap::new(), HashMap::new());
+    let mut confirmed = HashMap::new();
+    let mut received = HashMap::new();
     for (position, event) in events.iter().enumerate().rev() {
         match &event.kind {
             EventKind::BackEndConfirmed { message } => confirmed.insert(*message, position),

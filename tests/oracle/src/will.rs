@@ -32,7 +32,8 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
         let arrival = arrivals.first()?;
         let client = Arc::clone(&index.sessions[arrival.session].client);
         let description = format!("{client} received message {message}, which no client published");
-        let (guarantee, events) = (Guarantee::P1, vec![arrival.event]);
+        let guarantee = Guarantee::P1;
+        let events = vec![arrival.event];
         Some(Violation {
             guarantee,
             kind: ViolationKind::Forged,

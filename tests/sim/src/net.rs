@@ -184,7 +184,8 @@ impl Net {
         if state.broken.contains(&(from.min(to), from.max(to))) {
             return None;
         }
-        let (forward, back) = (state.pipe(from, to), state.pipe(to, from));
+        let forward = state.pipe(from, to);
+        let back = state.pipe(to, from);
         let near = Socket { net: self.clone(), incoming: back, outgoing: forward };
         Some((near, Socket { net: self.clone(), incoming: forward, outgoing: back }))
     }

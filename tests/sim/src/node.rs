@@ -148,7 +148,8 @@ impl Node {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let started = runtime.block_on(async { Instant::now() });
-        let (config, process) = (self.config(&mut rng), Arc::<Process>::default());
+        let config = self.config(&mut rng);
+        let process = Arc::<Process>::default();
         let dial = Arc::new(self.net.dialer(self.host));
         match opened {
             Ok(stores) => {
@@ -295,7 +296,8 @@ impl Node {
     }
 
     fn config(&self, rng: &mut Rng) -> zwerm_cluster::Config {
-        let (now_ms, skew_ms) = (Arc::clone(&self.now_ms), Arc::clone(&self.skew_ms));
+        let now_ms = Arc::clone(&self.now_ms);
+        let skew_ms = Arc::clone(&self.skew_ms);
         let clock = move || {
             let now_ms = EPOCH_MS + now_ms.load(Ordering::Relaxed);
             now_ms.saturating_add_signed(skew_ms.load(Ordering::Relaxed))
@@ -402,7 +404,8 @@ impl Node {
         &self,
         change: impl FnOnce(u64) -> ChangeAccess,
     ) -> Option<oneshot::Receiver<Result<u64, AccessError>>> {
-        let (instance, parts) = (self.instance.as_ref()?, self.parts()?);
+        let instance = self.instance.as_ref()?;
+        let parts = self.parts()?;
         let change = change(parts.cluster.control.access_version());
         let (sender, receiver) = oneshot::channel();
         instance.runtime.spawn(async move {

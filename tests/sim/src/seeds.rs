@@ -41,7 +41,9 @@ pub(crate) struct SeedBatch {
 pub(crate) fn run(batch: &SeedBatch, options: &[String]) -> anyhow::Result<bool> {
     let seeds = &batch.seeds;
     let jobs = batch.jobs.or_else(|| thread::available_parallelism().ok().map(usize::from)).unwrap_or(1);
-    let (next, done, failed) = (AtomicU64::new(seeds.start), AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(seeds.start);
+    let done = AtomicU64::new(0);
+    let failed = AtomicU64::new(0);
     let started = Instant::now();
     let worker = || -> anyhow::Result<()> {
         while batch.keep_going || failed.load(Ordering::Relaxed) == 0 {

@@ -66,7 +66,8 @@ pub(crate) struct StorageFault {
 impl StorageFault {
     /// Begins a random fault on a node.
     pub(crate) fn begin(node: &mut Node, now_ms: u64, mut rng: Rng, recorder: &mut Recorder) -> Self {
-        let (host, kind) = (node.host, rng.pick(&KINDS).unwrap_or(Kind::FailSync));
+        let host = node.host;
+        let kind = rng.pick(&KINDS).unwrap_or(Kind::FailSync);
         node.may_be_damaged = true;
         let (phase, pause) = match kind {
             Kind::Running(damage) => {

@@ -100,8 +100,8 @@ pub(crate) fn backlog(seed: u64, offline_ms: (u64, u64)) -> Vec<Client> {
     };
     let plan = Plan { publishing: Some(publishing), ..builder.plan() };
     builder.add("feed", plan);
-    let (subscriptions, behavior) =
-        (vec![builder.subscription("b/#")], Behavior::Disconnects { every_ms: (700, 1_200), offline_ms });
+    let subscriptions = vec![builder.subscription("b/#")];
+    let behavior = Behavior::Disconnects { every_ms: (700, 1_200), offline_ms };
     let plan = Plan {
         protocol: Protocol::V5,
         clean: false,
@@ -163,7 +163,8 @@ pub(crate) fn acl(seed: u64, sessions: Sessions) -> AclWorkload {
     if !rng.percent(ACL_PERCENT) {
         return AclWorkload::default();
     }
-    let (acl_mutator, hijacker_rng) = (AclMutator::new(rng.fork()), rng.fork());
+    let acl_mutator = AclMutator::new(rng.fork());
+    let hijacker_rng = rng.fork();
     let mut builder = WorkloadBuilder { rng, sessions, first_host: FIRST_ACL_HOST, clients: Vec::new() };
     builder.add_acl_clients();
     let owner = builder.clients.iter().find(|client| client.is_durable());

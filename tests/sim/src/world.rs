@@ -230,7 +230,8 @@ impl World {
         let workers =
             if has_workers { workload::workers(config.seed, config.sessions) } else { Workers::default() };
         let topology = config.extended.unwrap_or(Topology::plain(size));
-        let (has_browsers, shared_strategy) = (!web.browsers.is_empty(), workers.strategy);
+        let has_browsers = !web.browsers.is_empty();
+        let shared_strategy = workers.strategy;
         let settings = NodeConfig { topology, has_browsers, shared_strategy, has_low_thresholds: true };
         let mut nodes: Vec<Node> = (1..=topology.nodes).map(|host| Node::new(host, &net, settings)).collect();
         for node in &mut nodes {

@@ -16,7 +16,7 @@ fn from(range: &str) -> BanTarget {
 fn banned(policy: &Policy, client: (&str, Option<&str>, &str)) -> Option<String> {
     let (id, user, from) = client;
     let from: Option<IpAddr> = from.parse().ok();
-    policy.find_ban((id, user, from), 0).map(|(banned, _)| banned.to_string())
+    policy.find_ban(id, user, from, 0).map(|(banned, _)| banned.to_string())
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn ban_expires_while_a_wider_ban_still_applies() {
     let changes = [Change::Ban(one.clone(), ban(Some(1_000))), Change::Ban(from("10.0.0.0/8"), ban(None))];
     let policy = Policy::default().with(changes, Origin::Api).unwrap();
     let on = |now_ms, from: &str| {
-        policy.find_ban(("pump", None, from.parse().ok()), now_ms).map(|(banned, _)| banned.clone())
+        policy.find_ban("pump", None, from.parse().ok(), now_ms).map(|(banned, _)| banned.clone())
     };
     assert_eq!((on(999, ""), on(1_000, "")), (Some(one), None));
     assert_eq!(on(1_000, "10.0.0.1"), Some(from("10.0.0.0/8")));

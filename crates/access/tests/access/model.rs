@@ -27,7 +27,8 @@ struct Model {
 impl Model {
     fn new() -> Self {
         let names = ["a", "xa", "", "$s", "q"];
-        let (mut topics, mut longest) = (Vec::new(), vec![String::new()]);
+        let mut topics = Vec::new();
+        let mut longest = vec![String::new()];
         for level in 0..=MAX_DEPTH {
             let join = |topic: &String, name: &str| {
                 if level == 0 { name.to_owned() } else { format!("{topic}/{name}") }
@@ -121,7 +122,8 @@ fn verdicts_match_an_exhaustive_model() {
             let matched = model.matched(&requested).to_vec();
             let readable =
                 || reads.iter().zip(&matched).filter(|(_, matches)| **matches).map(|(reads, _)| *reads);
-            let (all, some) = (readable().all(|reads| reads), readable().any(|reads| reads));
+            let all = readable().all(|reads| reads);
+            let some = readable().any(|reads| reads);
             let expected = match (all, some) {
                 (true, _) => Verdict::Allowed,
                 (false, true) => Verdict::Filtered,

@@ -195,7 +195,8 @@ fn subscription_is_checked_against_all_topics_it_matches() {
         let text = format!("{text}\n[settings]\nwide_subscriptions = \"{mode}\"");
         AclCompiler::new(Arc::new(read(&text).unwrap())).compile(&ANNA)
     };
-    let (refusing, filtering) = (permit("refuse"), permit("filter"));
+    let refusing = permit("refuse");
+    let filtering = permit("filter");
     for (text, refused, filtered) in [
         ("home/hall/#", Allowed, Allowed),
         ("home/hall/lamp", Allowed, Allowed),

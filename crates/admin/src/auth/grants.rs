@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_caller_that_fills_the_table_displaces_only_its_own_grants() {
-        let (grants, key) = (Grants::default(), |number: usize| hash(&number.to_be_bytes()));
+        let grants = Grants::default();
+        let key = |number: usize| hash(&number.to_be_bytes());
         for number in 0..2 * CAPACITY {
             let credential = if number == 0 { Credential::Local } else { Credential::NamedToken([1; 32]) };
             grants.insert(Grant { hash: key(number), credential, expires_ms: 1 }, 0);

@@ -34,7 +34,8 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(token_file: Option<PathBuf>, credentials: Arc<dyn Credentials>) -> Self {
-        let (codes, local_sessions) = (Grants::default(), Grants::default());
+        let codes = Grants::default();
+        let local_sessions = Grants::default();
         Self { token_file, credentials, codes, local_sessions, file_errors: LogLimit::default() }
     }
 
@@ -129,7 +130,8 @@ impl Guard {
 
     /// Returns the holder of a session, or `None` if the session is unknown or has ended.
     async fn check_session(&self, secret: &[u8]) -> Result<Option<Identity>, Denied> {
-        let (hash, now_ms) = (hash(secret), self.credentials.now_ms());
+        let hash = hash(secret);
+        let now_ms = self.credentials.now_ms();
         if let Some(Grant { credential, expires_ms, .. }) = self.local_sessions.find(&hash, now_ms) {
             let holder = self.resolve(credential).await?;
             return Ok(holder.map(|holder| Identity {
@@ -164,7 +166,8 @@ impl Guard {
     pub(crate) fn issue_code(&self, caller: &Identity) -> Result<LoginCode, Denied> {
         // A session could otherwise renew itself forever.
         let Proof::Credential(credential) = caller.proof else { return Err(Denied::CodeForSession) };
-        let (code, now_ms) = (new_secret(), self.credentials.now_ms());
+        let code = new_secret();
+        let now_ms = self.credentials.now_ms();
         let expires_ms = (now_ms + CODE_LIFETIME_MS).min(caller.expires_ms.unwrap_or(u64::MAX));
         self.codes.insert(Grant { hash: hash(code.as_bytes()), credential, expires_ms }, now_ms);
         Ok(LoginCode { code, role: caller.role, expires_ms })
@@ -180,7 +183,8 @@ impl Guard {
     /// store the session, only this node accepts it, so that operators can still log in during an outage.
     pub(crate) async fn start_session(&self, holder: Identity) -> Result<(String, Identity), Denied> {
         let Proof::Credential(credential) = holder.proof else { return Err(Denied::Token) };
-        let (secret, now_ms) = (new_secret(), self.credentials.now_ms());
+        let secret = new_secret();
+        let now_ms = self.credentials.now_ms();
         let expires_ms = (now_ms + SESSION_LIFETIME_MS).min(holder.expires_ms.unwrap_or(u64::MAX));
         let origin = match credential {
             Credential::NamedToken(_) => SessionOrigin::NamedToken,

@@ -38,7 +38,8 @@ struct IdInQuery {
 
 /// Returns the client that the request names, and the remaining query parameters.
 fn client_id(call: &mut Call) -> Result<(String, QueryString), ApiError> {
-    let (in_path, mut query) = (call.path_parameter()?, call.query_string()?);
+    let in_path = call.path_parameter()?;
+    let mut query = call.query_string()?;
     let id = match query.take("id") {
         None => in_path,
         Some(id) if in_path == ID_IN_QUERY => id,

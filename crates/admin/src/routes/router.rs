@@ -54,7 +54,8 @@ fn build(shared: &Arc<Shared>, routes: impl Iterator<Item = &'static Route>) -> 
     let denials = Arc::new(LogLimit::default());
     let mut by_path = BTreeMap::<_, (MethodRouter, Vec<&str>)>::new();
     for route in routes {
-        let (shared, denials) = (Arc::clone(shared), Arc::clone(&denials));
+        let shared = Arc::clone(shared);
+        let denials = Arc::clone(&denials);
         let handler = async move |Extension(peer): Extension<Peer>, request: Request| {
             dispatch(route, shared, &denials, peer, request).await
         };

@@ -7,7 +7,8 @@ const SAME_ORIGIN: (&str, &str) = ("sec-fetch-site", "same-origin");
 
 #[tokio::test]
 async fn a_local_page_can_read_everything_but_the_access_policy() {
-    let (node, with_file) = (start().await, start_with_token_file().await);
+    let node = start().await;
+    let with_file = start_with_token_file().await;
     for sample in samples().filter(|sample| sample.role != "none") {
         let is_open = sample.role == "read" && sample.method == "GET" && !sample.route.contains("/access");
         let page = [SAME_ORIGIN, ("x-zwerm", "1")];

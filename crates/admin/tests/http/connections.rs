@@ -62,7 +62,8 @@ async fn client_that_does_not_read_is_disconnected() {
     let mut stream = TcpStream::connect(node.server.address()).await.unwrap();
     stream.write_all(b"POST /api/v1/cluster/backup HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     sleep(Duration::from_secs(300)).await;
-    let (mut seen, mut chunk) = (0, vec![0; 1 << 20]);
+    let mut seen = 0;
+    let mut chunk = vec![0; 1 << 20];
     while let Ok(count @ 1..) = stream.read(&mut chunk).await {
         seen += count;
         assert!(seen < 1 << 30, "the server did not close the connection");

@@ -25,7 +25,8 @@ async fn the_name_in_the_body_is_optional_and_must_match_the_path() {
 
 #[tokio::test]
 async fn an_operator_can_pause_and_test_but_not_create_a_table() {
-    let (node, test) = (start().await, format!("{PATH}/test"));
+    let node = start().await;
+    let test = format!("{PATH}/test");
     for (action, is_paused) in [("pause", "true"), ("resume", "false")] {
         assert_eq!(node.call("POST", &format!("{PATH}/{action}"), OPERATOR, "").await.status, 200);
         assert_eq!(*node.connectors.asked.lock(), is_paused);

@@ -52,7 +52,8 @@ impl Credentials for FakeCredentials {
     }
 
     fn add_token(&self, token: NewToken, hash: SecretHash, _by: String) -> ControlFuture<'_, TokenRow> {
-        let (NewToken { name, role, expires_in_s }, created_ms) = (token, self.now_ms());
+        let NewToken { name, role, expires_in_s } = token;
+        let created_ms = self.now_ms();
         let expires_ms = expires_in_s.map(|seconds| created_ms + u64::from(seconds) * 1000);
         self.write(|| {
             Ok(self

@@ -131,7 +131,8 @@ impl NodeControl for FakeNode {
             if !request.force && !self.ready.load(Ordering::Relaxed) {
                 return Err(ControlError::Refused("nobody else is up".into()));
             }
-            let (state, permanent) = (DrainState::Draining, request.permanent);
+            let state = DrainState::Draining;
+            let permanent = request.permanent;
             Ok(Drain { state, permanent, clients_left: 2, groups_led: 1 })
         })
     }
@@ -239,7 +240,8 @@ impl NodeAccess for FakeNode {
 
     fn test(&self, question: AclTestRequest) -> ControlFuture<'_, AclTestResponse> {
         let invalid = || ControlError::Invalid("invalid topic name".into());
-        let (verdict, reason) = (Verdict::Depends, format!("{:?}", question.from));
+        let verdict = Verdict::Depends;
+        let reason = format!("{:?}", question.from);
         let answer = AclTestResponse { verdict, role: None, rule: None, reason, notes: Vec::new() };
         Box::pin(async move { if question.topic.is_empty() { Err(invalid()) } else { Ok(answer) } })
     }

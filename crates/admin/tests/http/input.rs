@@ -42,7 +42,8 @@ async fn an_invalid_parameter_is_named_with_the_cause() {
 
 #[tokio::test]
 async fn only_released_routes_ignore_unknown_parameters() {
-    let (node, released) = (start().await, crate::released::document());
+    let node = start().await;
+    let released = crate::released::document();
     for mut sample in samples() {
         sample.target += if sample.target.contains('?') { "&nonsense=1" } else { "?nonsense=1" };
         let reply = sample.send(&node, &[]).await;
@@ -63,8 +64,8 @@ async fn every_client_id_is_addressable() {
         [("a%2Fb", "a/b"), ("%25", "%"), ("a+b", "a+b"), ("%2E%2E", ".."), ("-", "-"), ("%C3%A9%00", "é\0")];
     let in_query = [("..", ".."), (".", "."), ("a%2Fb", "a/b"), ("-", "-")];
     for mut sample in samples().filter(|sample| sample.route.contains("{id}")) {
-        let (target, separator) =
-            (sample.target.clone(), if sample.target.contains('?') { '&' } else { '?' });
+        let target = sample.target.clone();
+        let separator = if sample.target.contains('?') { '&' } else { '?' };
         let in_path = in_path.map(|(encoded, id)| (target.replace("pump", encoded), id));
         let in_query = in_query
             .map(|(encoded, id)| (format!("{}{separator}id={encoded}", target.replace("pump", "-")), id));

@@ -31,11 +31,13 @@ fn descriptions_contain_no_rustdoc_links() {
 
 #[tokio::test]
 async fn the_document_has_the_same_routes_and_roles_as_the_server() {
-    let (node, document) = (start().await, generate_openapi().unwrap());
+    let node = start().await;
+    let document = generate_openapi().unwrap();
     let listed = node.get("/nowhere", &[]).await.json();
     let listed: BTreeSet<_> = listed["paths"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     assert_eq!(listed, members(&document["paths"]).map(|(path, _)| path.as_str()).collect());
-    let (mut described, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut described = BTreeSet::new();
+    let mut ids = BTreeSet::new();
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {
             assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path} reuses an ID");
@@ -56,7 +58,8 @@ async fn the_document_has_the_same_routes_and_roles_as_the_server() {
 
 #[tokio::test]
 async fn requests_and_responses_conform_to_the_document() {
-    let (node, document) = (start_with_token_file().await, generate_openapi().unwrap());
+    let node = start_with_token_file().await;
+    let document = generate_openapi().unwrap();
     for mut sample in samples().filter(|sample| sample.route != "/api/v1/openapi.json") {
         let operation = &document["paths"][sample.route][sample.method.to_lowercase()];
         if !sample.body.is_empty() {

@@ -41,7 +41,8 @@ async fn backup_is_streamed_or_fails_with_a_reason() {
 #[tokio::test]
 async fn socketio_command_api_requires_write_access() {
     let node = start().await;
-    let (path, hello) = ("/api/v1/socketio/do", "{\"emit\":\"hello\"}");
+    let path = "/api/v1/socketio/do";
+    let hello = "{\"emit\":\"hello\"}";
     let (code, reply) = node.post(path, &[], hello).await;
     assert_eq!((code, &reply["ok"]), (StatusCode::OK, &true.into()));
     let (code, reply) = node.post(path, &[], "{}").await;

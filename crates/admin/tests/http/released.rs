@@ -99,7 +99,8 @@ impl Facts {
 }
 
 fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
-    let (old, new) = (Facts::of(old), Facts::of(new));
+    let old = Facts::of(old);
+    let new = Facts::of(new);
     let is_input = |at: &&String| at.contains(" request");
     // A required field of an input that is itself new does not affect old programs.
     let has_old_parent = |at: &&String| {

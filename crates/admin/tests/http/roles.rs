@@ -9,9 +9,10 @@ const ROLES: [&str; 4] = ["none", "read", "operate", "admin"];
 async fn every_route_admits_exactly_its_role_and_higher_ones() {
     let rank = |role: &str| ROLES.iter().position(|known| *known == role).unwrap();
     let file_token = format!("Bearer {FILE_TOKEN}");
-    let (node, with_file) = (start().await, start_with_token_file().await);
-    let (reader, operator) =
-        (node.login("token", "zwerm_reader").await, node.login("token", "zwerm_operator").await);
+    let node = start().await;
+    let with_file = start_with_token_file().await;
+    let reader = node.login("token", "zwerm_reader").await;
+    let operator = node.login("token", "zwerm_operator").await;
     // The last value is the status with which the caller is denied.
     let callers = [
         (&with_file, &[][..], "none", 401),
@@ -52,7 +53,8 @@ async fn every_route_admits_exactly_its_role_and_higher_ones() {
 
 #[tokio::test]
 async fn an_operator_can_change_only_bans() {
-    let (node, path) = (start().await, "/api/v1/access/change");
+    let node = start().await;
+    let path = "/api/v1/access/change";
     let bans = r#"{"add_ban":{"on":{"user":"a"}}},{"remove_ban":{"user":"b"}}"#;
     let (_, outcome) = node.post(path, OPERATOR, &format!(r#"{{"changes":[{bans}]}}"#)).await;
     assert_eq!(outcome["changed"][0]["name"], "token operator from 127.0.0.1");
@@ -68,7 +70,8 @@ async fn an_operator_can_change_only_bans() {
 
 #[tokio::test]
 async fn a_password_is_rejected_over_plain_http_through_a_proxy() {
-    let (node, path) = (start().await, "/api/v1/access/change");
+    let node = start().await;
+    let path = "/api/v1/access/change";
     let proxied = [ADMIN[0], ("x-forwarded-proto", "https")];
     for change in ["add_user", "change_user"] {
         let body = format!(r#"{{"changes":[{{"{change}":{{"name":"anna","password":"secret"}}}}]}}"#);

@@ -85,7 +85,8 @@ pub(crate) async fn start_in_cluster(credentials: Arc<FakeCredentials>, has_toke
     std::fs::write(dir.path().join("token"), format!("{FILE_TOKEN}\n")).unwrap();
     let settings =
         Settings { token_file: has_token_file.then(|| dir.path().join("token")), ..Settings::default() };
-    let (view, actions) = (Arc::new(FakeNode::new()), ActionLog::new("node-1"));
+    let view = Arc::new(FakeNode::new());
+    let actions = ActionLog::new("node-1");
     let cluster = Arc::new(FakeCluster { actions: actions.clone(), asked: String::new().into() });
     let connectors = Arc::new(FakeConnectors::default());
     let node = Node {
@@ -98,7 +99,8 @@ pub(crate) async fn start_in_cluster(credentials: Arc<FakeCredentials>, has_toke
         credentials: credentials.clone(),
         actions,
     };
-    let (listener, shutdown) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), CancellationToken::new());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let shutdown = CancellationToken::new();
     let server = Server::start(listener, node, settings, shutdown.clone()).unwrap();
     TestServer { view, cluster, connectors, credentials, server, shutdown, dir }
 }

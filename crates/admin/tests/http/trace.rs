@@ -7,7 +7,8 @@ use crate::server::{READER, start};
 
 #[tokio::test]
 async fn accept_selects_json_lines_or_server_sent_events() {
-    let (node, path) = (start().await, "/api/v1/trace?topic=a&seconds=1");
+    let node = start().await;
+    let path = "/api/v1/trace?topic=a&seconds=1";
     let lines = node.get(path, &[("accept", "*/*")]).await;
     assert_eq!(
         (lines.header("content-type"), lines.header("x-accel-buffering")),
@@ -27,7 +28,8 @@ async fn accept_selects_json_lines_or_server_sent_events() {
 
 #[tokio::test]
 async fn a_trace_ends_when_its_token_is_revoked_and_at_shutdown() {
-    let (node, path) = (start().await, "/api/v1/trace?topic=a");
+    let node = start().await;
+    let path = "/api/v1/trace?topic=a";
     let cookie = node.login("token", "zwerm_reader").await;
     let mut local = node.open("GET", path, &[], "").await.into_body();
     assert!(local.frame().await.unwrap().unwrap().into_data().unwrap().starts_with(br#"{"type":"started""#));

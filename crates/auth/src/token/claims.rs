@@ -48,7 +48,8 @@ fn text(value: &Value) -> Option<String> {
 fn find<'a>(claims: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let inner = || {
         name.match_indices('.').find_map(|(at, _)| {
-            let (object, rest) = (name.get(..at)?, name.get(at + 1..)?);
+            let object = name.get(..at)?;
+            let rest = name.get(at + 1..)?;
             find(claims.get(object)?.as_object()?, rest)
         })
     };

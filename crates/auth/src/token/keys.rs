@@ -184,7 +184,8 @@ impl RawJwk {
         let bytes =
             |text: &Option<String>| URL_SAFE_NO_PAD.decode(text.as_deref()?.trim_end_matches('=')).ok();
         let point = |size: usize| {
-            let (x, y) = (bytes(&self.x)?, bytes(&self.y)?);
+            let x = bytes(&self.x)?;
+            let y = bytes(&self.y)?;
             (x.len() == size && y.len() == size).then(|| [&[4], x.as_slice(), y.as_slice()].concat())
         };
         let material = match (self.kty.as_str(), self.crv.as_deref()) {
@@ -205,7 +206,8 @@ fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<Material> {
         let zeros = number.iter().take_while(|byte| **byte == 0).count();
         number.get(zeros..).unwrap_or_default().to_vec()
     };
-    let (modulus, exponent) = (bare(modulus), bare(exponent));
+    let modulus = bare(modulus);
+    let exponent = bare(exponent);
     (modulus.len() >= MIN_MODULUS_BYTES && !exponent.is_empty())
         .then_some(Material::Rsa { modulus, exponent })
 }

@@ -214,8 +214,8 @@ fn tokens_of_the_specifications_are_verified() {
             "hgyY0il_MGCjP0JzlnLWG1PPOt7-09PGcvMg3AIbQR6dWbhijcNR4ki4iylGjg5BhVsPt9g7sVvpAr_MuM0KAg",
         ),
     ] {
-        let (algorithm, signature) =
-            (algorithm::Algorithm::from_name(name).unwrap(), URL_SAFE_NO_PAD.decode(signature).unwrap());
+        let algorithm = algorithm::Algorithm::from_name(name).unwrap();
+        let signature = URL_SAFE_NO_PAD.decode(signature).unwrap();
         assert!(material.verify(algorithm, signed.as_bytes(), &signature), "{name}");
         assert!(!material.verify(algorithm, &signed.as_bytes()[1..], &signature), "{name}");
     }
@@ -247,7 +247,8 @@ fn algorithm_confusion_and_alg_none_are_rejected() {
 
 #[test]
 fn a_key_is_found_by_its_id_and_its_purpose() {
-    let (one, other) = (Signer::p256(), Signer::p256());
+    let one = Signer::p256();
+    let other = Signer::p256();
     let jwk = |signer: &Signer, more: Value| {
         let mut jwk = signer.jwk();
         jwk.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -327,7 +328,8 @@ fn the_audience_may_be_in_another_claim_or_unchecked() {
 
 #[test]
 fn unknown_entries_of_a_key_set_are_ignored() {
-    let (signer, other) = (Signer::p256(), Signer::ed25519());
+    let signer = Signer::p256();
+    let other = Signer::ed25519();
     let unknown = [
         json!({ "kid": "no kty" }),
         json!({ "kty": "AKP", "alg": "ML-DSA-44", "pub": "AAAA" }),
@@ -343,7 +345,8 @@ fn unknown_entries_of_a_key_set_are_ignored() {
 
 #[test]
 fn a_login_names_its_key_in_any_format() {
-    let (signer, other) = (Signer::rsa(), Signer::p256());
+    let signer = Signer::rsa();
+    let other = Signer::p256();
     let token = signer.token(&json!({ "alg": "RS256" }), &claims());
     let key = check(&token, &set(&[other.jwk(), signer.jwk()])).unwrap().key;
     assert!(Keys::read(RSA_PUBLIC.as_bytes()).unwrap().contains(&key));

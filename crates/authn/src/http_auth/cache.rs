@@ -64,7 +64,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entries_expire_and_the_oldest_is_evicted() {
-        let (mut cache, started) = (ResponseCache::new(Duration::from_secs(60), [7; 32]), Instant::now());
+        let mut cache = ResponseCache::new(Duration::from_secs(60), [7; 32]);
+        let started = Instant::now();
         let keys: Vec<Key> = (0..=MAX_ENTRIES).map(|number| cache.key(&number.to_le_bytes())).collect();
         for key in &keys {
             cache.keep(*key, AuthDecision::Deny, started);

@@ -63,7 +63,8 @@ impl AuthBackend {
     #[must_use]
     pub fn new(transport: Box<dyn AuthTransport>, ttl: Duration) -> Self {
         let cache = Mutex::new(ResponseCache::new(ttl, rand::random()));
-        let (is_down, logged_client_error) = (AtomicBool::new(false), AtomicBool::new(false));
+        let is_down = AtomicBool::new(false);
+        let logged_client_error = AtomicBool::new(false);
         Self {
             transport,
             permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),

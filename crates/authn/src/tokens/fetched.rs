@@ -184,8 +184,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keys_are_fetched_periodically_and_rate_limited() {
-        let (keys, publisher) = (FetchedKeys::new("https://id.example".into()), Publisher::new(a_key()));
-        let (files, stop, first) = (ReloadHandle::default(), CancellationToken::new(), a_key());
+        let keys = FetchedKeys::new("https://id.example".into());
+        let publisher = Publisher::new(a_key());
+        let files = ReloadHandle::default();
+        let stop = CancellationToken::new();
+        let first = a_key();
         publisher.set_response(Ok(first.clone()));
         let test = async {
             assert_eq!(*keys.refresh().await.unwrap(), Keys::read(&first).unwrap());
@@ -227,8 +230,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_step_of_a_rotation_is_followed_even_to_a_set_without_usable_keys() {
-        let (keys, publisher) = (FetchedKeys::new("https://id.example".into()), Publisher::new(a_key()));
-        let (files, stop) = (ReloadHandle::default(), CancellationToken::new());
+        let keys = FetchedKeys::new("https://id.example".into());
+        let publisher = Publisher::new(a_key());
+        let files = ReloadHandle::default();
+        let stop = CancellationToken::new();
         let test = async {
             for withdrawn in [r#"{"keys":[]}"#, r#"{"keys":[{"kty":"unknown"}]}"#] {
                 publisher.set_response(Ok(a_key()));
@@ -245,8 +250,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiters_for_a_hung_provider_are_bounded_in_time_and_number() {
-        let (keys, files, stop) =
-            (FetchedKeys::new("x".into()), ReloadHandle::default(), CancellationToken::new());
+        let keys = FetchedKeys::new("x".into());
+        let files = ReloadHandle::default();
+        let stop = CancellationToken::new();
         let test = async {
             let started = Instant::now();
             let waiting = futures::future::join_all((0..MAX_WAITERS * 2).map(|_| async {

@@ -36,10 +36,10 @@ fn parse_allowlists(lists: &Map<String, Value>) -> Result<Vec<Rule>, String> {
         };
         for topic in topics.as_array().ok_or("pub, sub and all must be lists")? {
             let topic = topic.as_str().ok_or("a topic must be a string")?;
-            all.extend(rules((Effect::Allow, action), &ImportedTopic::from_emqx_or_native(topic), None)?);
+            all.extend(rules(Effect::Allow, action, &ImportedTopic::from_emqx_or_native(topic), None)?);
         }
     }
-    all.extend(rules((Effect::Deny, Action::All), &ImportedTopic::All, None)?);
+    all.extend(rules(Effect::Deny, Action::All, &ImportedTopic::All, None)?);
     Ok(all)
 }
 
@@ -126,7 +126,8 @@ fn unquoted(value: &Value) -> String {
 
 /// Returns the rules that allow or deny an action on a topic.
 fn rules(
-    (effect, action): (Effect, Action),
+    effect: Effect,
+    action: Action,
     topic: &ImportedTopic,
     from: Option<&str>,
 ) -> Result<Vec<Rule>, String> {

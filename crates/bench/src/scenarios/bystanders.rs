@@ -51,8 +51,8 @@ impl Bystanders {
     /// # Errors
     /// Fails if the broker rejects a client.
     pub(super) async fn start(run: &CreditBatch, pairs: u32) -> Result<Self> {
-        let ((period, periods), (connected, is_connected)) =
-            (watch::channel(Period::Before), oneshot::channel());
+        let (period, periods) = watch::channel(Period::Before);
+        let (connected, is_connected) = oneshot::channel();
         let run = run.clone();
         let thread = spawn_blocking(move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -82,12 +82,13 @@ impl Bystanders {
         let times = [("before", self.load_started - self.started), ("during", self.load_started.elapsed())];
         let pairs = self.thread.await?.context("a client that was already connected failed")?;
         let phase = |(index, (name, time)): (usize, (&'static str, Duration))| {
-            let (mut latency, mut count) = (histogram()?, 0);
+            let mut latency = histogram()?;
+            let mut count = 0;
             for (of_pair, messages) in pairs.iter().map(|periods| &periods[index]) {
                 latency.add(of_pair)?;
                 count += messages;
             }
-            Ok(Phase::new((name, "deliveries"), count, time, None, &latency))
+            Ok(Phase::new(name, "deliveries", count, time, None, &latency))
         };
         times.into_iter().enumerate().map(phase).collect()
     }
@@ -102,9 +103,11 @@ async fn run_pairs(
     let pairs = in_parallel(count, CONNECT_CONCURRENCY, |number| Pair::open(run.clone(), number)).await?;
     // The receiver is gone only if the run has already failed.
     connected.send(()).ok();
-    let (mut pairs, now) = (pairs.into_iter(), Instant::now());
+    let mut pairs = pairs.into_iter();
+    let now = Instant::now();
     in_parallel(count, count, |number| {
-        let (pair, periods) = (pairs.next(), periods.clone());
+        let pair = pairs.next();
+        let periods = periods.clone();
         // The pairs are staggered, so that they do not all send at once.
         async move { pair.context("a pair is missing")?.exchange(now + INTERVAL * number / count, periods).await }
     })
@@ -156,7 +159,8 @@ impl Pair {
 
     /// Returns the time from publishing a message to receiving it.
     async fn round_trip(&mut self, sequence: u64) -> Result<Duration> {
-        let (sent, payload) = (Instant::now(), sequence.to_be_bytes());
+        let sent = Instant::now();
+        let payload = sequence.to_be_bytes();
         let receiving = with_timeout(async {
             // QoS 1 allows duplicates of earlier messages.
             loop {

@@ -56,7 +56,8 @@ pub(super) async fn measure(arguments: &Churn, common: &Common) -> Result<Report
     let brokers = run.brokers()?;
     if durable {
         in_parallel(clients, CONNECT_CONCURRENCY, |number| {
-            let (address, client) = (run.endpoints.subscriber(number), run.client("c", number));
+            let address = run.endpoints.subscriber(number);
+            let client = run.client("c", number);
             async move { Connection::open(address, &client).await?.close().await }
         })
         .await?;
@@ -67,10 +68,10 @@ pub(super) async fn measure(arguments: &Churn, common: &Common) -> Result<Report
             "{clients} clients with {} sessions, QoS {qos}",
             if durable { "durable" } else { "transient" }
         ),
-        messages: Some(messages((qos, SIZE), state.published(), state.expected(), &tallies, |publisher| {
+        messages: Some(messages(qos, SIZE, state.published(), state.expected(), &tallies, |publisher| {
             state.sent_by(publisher)
         })),
-        phases: vec![Phase::new(("visit", "visits"), state.published(), time, cpu, &state.latency())],
+        phases: vec![Phase::new("visit", "visits", state.published(), time, cpu, &state.latency())],
         brokers,
         bytes_per_connection: None,
         joins: None,

@@ -39,9 +39,12 @@ pub(super) async fn measure(arguments: &Connect, common: &Common) -> Result<Repo
         connection.close().await?;
     }
 
-    let (resident, cpu, started) = (run.resident()?, run.cpu()?, Instant::now());
+    let resident = run.resident()?;
+    let cpu = run.cpu()?;
+    let started = Instant::now();
     let mut opened = open(&run, "c", connections, at_once, subscribe).await?;
-    let (time, cpu) = (started.elapsed(), run.cpu_since(cpu)?);
+    let time = started.elapsed();
+    let cpu = run.cpu_since(cpu)?;
     if receive {
         deliver_to_each(&run, "c", opened.iter_mut().map(|(connection, _)| connection)).await?;
     }
@@ -63,7 +66,7 @@ pub(super) async fn measure(arguments: &Connect, common: &Common) -> Result<Repo
             }
         ),
         messages: None,
-        phases: vec![Phase::new(("connect", "connections"), u64::from(connections), time, cpu, &latency)],
+        phases: vec![Phase::new("connect", "connections", u64::from(connections), time, cpu, &latency)],
         brokers,
         bytes_per_connection: grown.map(|bytes| bytes / u64::from(connections)),
         joins: None,
@@ -82,7 +85,8 @@ pub(super) async fn open(
     let mut progress = Progress::new(run.quiet);
     in_parallel(count, at_once, |number| {
         progress.update(|| format!("{number} connections opened"));
-        let (address, client) = (run.endpoints.subscriber(number), run.client(kind, number));
+        let address = run.endpoints.subscriber(number);
+        let client = run.client(kind, number);
         let topic = run.topic(format_args!("{kind}/{number}"));
         async move {
             let started = Instant::now();

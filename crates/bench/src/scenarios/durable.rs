@@ -52,7 +52,7 @@ pub(super) async fn measure(arguments: &Durable, common: &Common) -> Result<Repo
     let mut counted = None;
     if arguments.leave.is_none() {
         let sent = |publisher| state.sent_by(publisher);
-        counted = Some(messages((qos, size), state.published(), state.expected(), &tallies, sent));
+        counted = Some(messages(qos, size, state.published(), state.expected(), &tallies, sent));
         delete_sessions(&run, sessions).await?;
     }
     Ok(Report {
@@ -81,16 +81,18 @@ async fn online_phases(
     let state = Arc::clone(workers.state());
     resume(run, arguments, workers).await?;
     state.measure();
-    let (cpu, started) = (run.cpu()?, state.now());
+    let cpu = run.cpu()?;
+    let started = state.now();
     publish(run, arguments, workers).await?;
     workers.wait_published().await?;
     let publishing = state.now().saturating_sub(started);
     workers.wait_drained(stall_timeout).await?;
     let delivering = state.last_received().saturating_sub(started);
-    let (cpu, latency) = (run.cpu_since(cpu)?, state.latency());
+    let cpu = run.cpu_since(cpu)?;
+    let latency = state.latency();
     Ok([
-        Phase::new(("publish", "messages"), state.published(), publishing, None, &histogram()?),
-        Phase::new(("deliver", "deliveries"), state.received(), delivering, cpu, &latency),
+        Phase::new("publish", "messages", state.published(), publishing, None, &histogram()?),
+        Phase::new("deliver", "deliveries", state.received(), delivering, cpu, &latency),
     ])
 }
 
@@ -98,11 +100,13 @@ async fn online_phases(
 async fn queue(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -> Result<Phase> {
     let state = Arc::clone(workers.state());
     let resident = run.settled_resident().await?;
-    let (cpu, started) = (run.cpu()?, state.now());
+    let cpu = run.cpu()?;
+    let started = state.now();
     publish(run, arguments, workers).await?;
     workers.wait_published().await?;
-    let (time, cpu) = (state.now().saturating_sub(started), run.cpu_since(cpu)?);
-    let phase = Phase::new(("queue", "messages"), state.published(), time, cpu, &histogram()?);
+    let time = state.now().saturating_sub(started);
+    let cpu = run.cpu_since(cpu)?;
+    let phase = Phase::new("queue", "messages", state.published(), time, cpu, &histogram()?);
     Ok(phase.with_memory(resident, run.settled_resident().await?))
 }
 
@@ -114,11 +118,12 @@ async fn take(
     workers: &mut Workers,
 ) -> Result<Phase> {
     let state = Arc::clone(workers.state());
-    let (cpu, started) = (run.cpu()?, state.now());
+    let cpu = run.cpu()?;
+    let started = state.now();
     resume(run, arguments, workers).await?;
     workers.wait_drained(stall_timeout).await?;
     let time = state.last_received().saturating_sub(started);
-    Ok(Phase::new(("take", "deliveries"), state.received(), time, run.cpu_since(cpu)?, &histogram()?))
+    Ok(Phase::new("take", "deliveries", state.received(), time, run.cpu_since(cpu)?, &histogram()?))
 }
 
 fn client(run: &CreditBatch, number: u32) -> Client {
@@ -128,7 +133,8 @@ fn client(run: &CreditBatch, number: u32) -> Client {
 /// Creates the sessions and disconnects them.
 async fn subscribe(run: &CreditBatch, sessions: u32, qos: u8) -> Result<()> {
     in_parallel(sessions, CONNECT_CONCURRENCY, |number| {
-        let (address, client) = (run.endpoints.subscriber(number), client(run, number));
+        let address = run.endpoints.subscriber(number);
+        let client = client(run, number);
         let filter = run.topic('+');
         async move {
             let mut session = Connection::open(address, &client).await?;
@@ -143,10 +149,12 @@ async fn subscribe(run: &CreditBatch, sessions: u32, qos: u8) -> Result<()> {
 /// Reconnects the sessions and starts consuming. With `--take` a missing session is not an error, and its messages
 /// count as lost.
 async fn resume(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -> Result<()> {
-    let (sessions, publishers, is_take_only) =
-        (arguments.sessions, arguments.publishers, arguments.take.is_some());
+    let sessions = arguments.sessions;
+    let publishers = arguments.publishers;
+    let is_take_only = arguments.take.is_some();
     let opened = in_parallel(sessions, CONNECT_CONCURRENCY, |number| {
-        let (address, client) = (run.endpoints.subscriber(number), client(run, number));
+        let address = run.endpoints.subscriber(number);
+        let client = client(run, number);
         async move {
             let session = Connection::open(address, &client).await?;
             let is_present = session.session_present || is_take_only;
@@ -179,7 +187,8 @@ async fn publish(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) 
 /// Deletes the persistent sessions by connecting with a clean session.
 async fn delete_sessions(run: &CreditBatch, sessions: u32) -> Result<()> {
     in_parallel(sessions, CONNECT_CONCURRENCY, |number| {
-        let (address, client) = (run.endpoints.subscriber(number), run.client("d", number));
+        let address = run.endpoints.subscriber(number);
+        let client = run.client("d", number);
         async move { Connection::open(address, &client).await?.close().await }
     })
     .await?;

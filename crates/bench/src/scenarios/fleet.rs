@@ -49,19 +49,22 @@ pub(super) async fn measure(arguments: &Fleet, common: &Common) -> Result<Report
     let resident = run.settled_resident().await?;
     let traffic_before = PeerTraffic::scrape(&metrics).await?;
     bystanders.iter_mut().for_each(Bystanders::begin_load);
-    let (cpu, started, mut progress) = (run.cpu()?, Instant::now(), Progress::new(run.quiet));
+    let cpu = run.cpu()?;
+    let started = Instant::now();
+    let mut progress = Progress::new(run.quiet);
     let mut joined = in_parallel(devices, at_once, |number| {
         progress.update(|| format!("{number} of {devices} devices have started to join"));
         device(number).join(offline)
     })
     .await?;
-    let (time, cpu) = (started.elapsed(), run.cpu_since(cpu)?);
+    let time = started.elapsed();
+    let cpu = run.cpu_since(cpu)?;
     drop(progress);
     let latencies = if let Some(bystanders) = bystanders { bystanders.finish().await? } else { Vec::new() };
     let traffic = PeerTraffic::scrape(&metrics).await?.zip(traffic_before);
     let mut latency = histogram()?;
     joined.iter().for_each(|device| latency.saturating_record(device.micros));
-    let phase = Phase::new(("join", "devices"), u64::from(devices), time, cpu, &latency);
+    let phase = Phase::new("join", "devices", u64::from(devices), time, cpu, &latency);
     let phase = phase.with_memory(resident, run.settled_resident().await?);
     let brokers = run.brokers()?;
 
@@ -103,7 +106,8 @@ async fn verify_sample(
         device(number).command(joined[number as usize].connection.take(), patience)
     })
     .await?;
-    let (published, size) = (u64::from(count), u32::try_from(COMMAND.len())?);
+    let published = u64::from(count);
+    let size = u32::try_from(COMMAND.len())?;
     let mut messages = Messages { qos: 1, size, published, expected: published, ..Messages::default() };
     for (number, (connection, payload)) in numbers.into_iter().zip(outcomes) {
         joined[number as usize].connection = Some(connection);
@@ -149,7 +153,8 @@ impl Device {
 
     /// Connects to the node that is `hops` after the device's own. Also returns the number of rejected attempts.
     async fn connect(&self, client: &Client, hops: u32) -> Result<(Connection, u64)> {
-        let (address, mut refused) = (self.run.endpoints.subscriber(self.number + hops), 0);
+        let address = self.run.endpoints.subscriber(self.number + hops);
+        let mut refused = 0;
         let unavailable = Rejected(ConnectReturnCode::ServiceUnavailable);
         loop {
             match Connection::open(address, client).await {
@@ -163,7 +168,8 @@ impl Device {
     }
 
     async fn join(self, offline: bool) -> Result<Joined> {
-        let (started, status) = (Instant::now(), self.status_topic());
+        let started = Instant::now();
+        let status = self.status_topic();
         let client =
             Client { will: Some(LastWill::new(&status, "offline", QoS::AtLeastOnce, true)), ..self.client() };
         let (mut connection, refused) = self.connect(&client, 0).await?;
@@ -185,7 +191,8 @@ impl Device {
         online: Option<Connection>,
         patience: Duration,
     ) -> Result<(Connection, Option<Vec<u8>>)> {
-        let (address, client) = (self.run.endpoints.publisher(self.number), self.client());
+        let address = self.run.endpoints.publisher(self.number);
+        let client = self.client();
         let mut sender = Connection::open(address, &self.run.client("c", self.number)).await?;
         sender.publish(&format!("cmnd/{}/power", client.id), COMMAND, false).await?;
         sender.close().await?;

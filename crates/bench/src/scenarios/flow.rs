@@ -43,7 +43,8 @@ struct Flow<'a> {
 
 pub(super) async fn pub_sub(arguments: &PubSub, common: &Common) -> Result<Report> {
     let PubSub { pairs, traffic } = arguments;
-    let (publishers, subscribers) = (*pairs, *pairs);
+    let publishers = *pairs;
+    let subscribers = *pairs;
     Flow { name: "pub-sub", publishers, subscribers, topology: Topology::Paired, traffic, common }
         .measure()
         .await
@@ -51,7 +52,8 @@ pub(super) async fn pub_sub(arguments: &PubSub, common: &Common) -> Result<Repor
 
 pub(super) async fn fan_out(arguments: &FanOut, common: &Common) -> Result<Report> {
     let FanOut { publishers, subscribers, traffic } = arguments;
-    let (publishers, subscribers) = (*publishers, *subscribers);
+    let publishers = *publishers;
+    let subscribers = *subscribers;
     Flow { name: "fan-out", publishers, subscribers, topology: Topology::All, traffic, common }
         .measure()
         .await
@@ -59,13 +61,15 @@ pub(super) async fn fan_out(arguments: &FanOut, common: &Common) -> Result<Repor
 
 pub(super) async fn fan_in(arguments: &FanIn, common: &Common) -> Result<Report> {
     let FanIn { publishers, subscribers, traffic } = arguments;
-    let (publishers, subscribers) = (*publishers, *subscribers);
+    let publishers = *publishers;
+    let subscribers = *subscribers;
     Flow { name: "fan-in", publishers, subscribers, topology: Topology::All, traffic, common }.measure().await
 }
 
 pub(super) async fn shared(arguments: &Shared, common: &Common) -> Result<Report> {
     let Shared { publishers, subscribers, traffic } = arguments;
-    let (publishers, subscribers) = (*publishers, *subscribers);
+    let publishers = *publishers;
+    let subscribers = *subscribers;
     Flow { name: "shared", publishers, subscribers, topology: Topology::Shared, traffic, common }
         .measure()
         .await
@@ -73,7 +77,8 @@ pub(super) async fn shared(arguments: &Shared, common: &Common) -> Result<Report
 
 impl Flow<'_> {
     async fn measure(&self) -> Result<Report> {
-        let (warm_up, time) = (self.traffic.warm_up()?, self.traffic.time()?);
+        let warm_up = self.traffic.warm_up()?;
+        let time = self.traffic.time()?;
         let window =
             self.traffic.window(if self.topology == Topology::Paired { 1 } else { self.publishers })?;
         let run = CreditBatch::prepare(self.common).await?;
@@ -87,7 +92,8 @@ impl Flow<'_> {
             warm_up.is_zero() || workers.is_publishing(),
             "all messages were published before the warm-up ended"
         );
-        let (published, received) = (state.published(), state.received());
+        let published = state.published();
+        let received = state.received();
         let cpu = run.cpu()?;
         state.measure();
         let from = state.measured_from();
@@ -109,13 +115,14 @@ impl Flow<'_> {
         let none = histogram()?;
         let sent = state.published() - published;
         let delivered = state.received() - received;
-        phases.push(Phase::new(("publish", "messages"), sent, publishing, None, &none));
-        phases.push(Phase::new(("deliver", "deliveries"), delivered, delivering, cpu, &latency));
+        phases.push(Phase::new("publish", "messages", sent, publishing, None, &none));
+        phases.push(Phase::new("deliver", "deliveries", delivered, delivering, cpu, &latency));
         Ok(Report {
             scenario: self.name,
             load: self.load(window),
             messages: Some(messages(
-                (self.traffic.qos, self.traffic.size),
+                self.traffic.qos,
+                self.traffic.size,
                 state.published(),
                 state.expected(),
                 &tallies,
@@ -140,7 +147,8 @@ impl Flow<'_> {
         let Traffic { rate, messages, .. } = *self.traffic;
         let qos = self.traffic.qos();
         let subscribers = in_parallel(self.subscribers, CONNECT_CONCURRENCY, |number| {
-            let (address, client) = (run.endpoints.subscriber(number), run.client("s", number));
+            let address = run.endpoints.subscriber(number);
+            let client = run.client("s", number);
             let filter = self.filter(run, number);
             async move {
                 let mut connection = Connection::open(address, &client).await?;
@@ -158,7 +166,8 @@ impl Flow<'_> {
             workers.subscribe(connection, tally, credit);
         }
         let publishers = in_parallel(self.publishers, CONNECT_CONCURRENCY, |number| {
-            let (address, client) = (run.endpoints.publisher(number), run.client("p", number));
+            let address = run.endpoints.publisher(number);
+            let client = run.client("p", number);
             async move { Connection::open(address, &client).await }
         })
         .await?;

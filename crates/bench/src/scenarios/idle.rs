@@ -60,10 +60,13 @@ impl Idle {
             anyhow::Ok(opened.into_iter().map(|(connection, _)| connection).collect::<Vec<Connection>>())
         };
         close(opened(WARM_UP, "w").await?, CONNECT_CONCURRENCY).await?;
-        let (resident, cpu, started) = (run.settled_resident().await?, run.cpu()?, Instant::now());
+        let resident = run.settled_resident().await?;
+        let cpu = run.cpu()?;
+        let started = Instant::now();
         self.connections.extend(opened(count, "i").await?);
-        let (time, cpu) = (started.elapsed(), run.cpu_since(cpu)?);
-        let phase = Phase::new(("idle", "connections"), u64::from(count), time, cpu, &histogram()?);
+        let time = started.elapsed();
+        let cpu = run.cpu_since(cpu)?;
+        let phase = Phase::new("idle", "connections", u64::from(count), time, cpu, &histogram()?);
         self.phases.push(phase.with_memory(resident, run.settled_resident().await?));
         Ok(())
     }
@@ -72,9 +75,12 @@ impl Idle {
         let holders = FILTER_CONNECTIONS.min(count);
         let connections = open(run, "f", holders, CONNECT_CONCURRENCY, false).await?;
         let mut connections = connections.into_iter().map(|(connection, _)| connection);
-        let (resident, cpu, started) = (run.settled_resident().await?, run.cpu()?, Instant::now());
+        let resident = run.settled_resident().await?;
+        let cpu = run.cpu()?;
+        let started = Instant::now();
         let held = in_parallel(holders, holders, |number| {
-            let (run, connection) = (run.clone(), connections.next());
+            let run = run.clone();
+            let connection = connections.next();
             async move {
                 let Some(mut connection) = connection else { return Ok(None) };
                 for filters in filter_batches(count, holders, number) {
@@ -85,9 +91,10 @@ impl Idle {
             }
         })
         .await?;
-        let (time, cpu) = (started.elapsed(), run.cpu_since(cpu)?);
+        let time = started.elapsed();
+        let cpu = run.cpu_since(cpu)?;
         self.connections.extend(held.into_iter().flatten());
-        let phase = Phase::new(("filters", "filters"), u64::from(count), time, cpu, &histogram()?);
+        let phase = Phase::new("filters", "filters", u64::from(count), time, cpu, &histogram()?);
         self.phases.push(phase.with_memory(resident, run.settled_resident().await?));
         Ok(())
     }

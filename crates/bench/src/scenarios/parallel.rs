@@ -21,7 +21,8 @@ where
     let mut next = 0;
     loop {
         while next < count && tasks.len() < at_once as usize {
-            let (number, future) = (next, work(next));
+            let number = next;
+            let future = work(next);
             tasks.spawn(async move { (number, future.await) });
             next += 1;
         }

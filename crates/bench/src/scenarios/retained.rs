@@ -30,27 +30,32 @@ pub(super) async fn measure(arguments: &Retained, common: &Common) -> Result<Rep
     let state = Arc::new(RunState::new(publishers, subscribers)?);
     let none = histogram()?;
 
-    let (cpu, started) = (run.cpu()?, state.now());
+    let cpu = run.cpu()?;
+    let started = state.now();
     store(&run, arguments, &state, Template::numbered).await?;
-    let (storing, store_cpu) = (state.now().saturating_sub(started), run.cpu_since(cpu)?);
+    let storing = state.now().saturating_sub(started);
+    let store_cpu = run.cpu_since(cpu)?;
 
     let readers = in_parallel(subscribers, CONNECT_CONCURRENCY, |number| {
-        let (address, client) = (run.endpoints.subscriber(number), run.client("s", number));
+        let address = run.endpoints.subscriber(number);
+        let client = run.client("s", number);
         async move { Connection::open(address, &client).await }
     })
     .await?;
     let mut workers = Workers::new(&state, run.quiet);
-    let (cpu, started) = (run.cpu()?, state.now());
+    let cpu = run.cpu()?;
+    let started = state.now();
     for mut reader in readers {
         reader.queue_subscribe(&run.topic('#'), to_qos(qos))?;
         workers.subscribe(reader, Tally::new(0, publishers), false);
     }
     workers.wait_drained(common.stall_timeout(qos)).await?;
-    let (reading, read_cpu) = (state.last_received().saturating_sub(started), run.cpu_since(cpu)?);
+    let reading = state.last_received().saturating_sub(started);
+    let read_cpu = run.cpu_since(cpu)?;
     let delivered = state.received();
     let tallies = workers.end().await?;
 
-    let messages = messages((qos, size), state.published(), state.expected(), &tallies, |publisher| {
+    let messages = messages(qos, size, state.published(), state.expected(), &tallies, |publisher| {
         state.sent_by(publisher)
     });
     let brokers = run.brokers()?;
@@ -65,8 +70,8 @@ pub(super) async fn measure(arguments: &Retained, common: &Common) -> Result<Rep
         ),
         messages: Some(messages),
         phases: vec![
-            Phase::new(("store", "messages"), u64::from(topics), storing, store_cpu, &none),
-            Phase::new(("read", "deliveries"), delivered, reading, read_cpu, &none),
+            Phase::new("store", "messages", u64::from(topics), storing, store_cpu, &none),
+            Phase::new("read", "deliveries", delivered, reading, read_cpu, &none),
         ],
         brokers,
         bytes_per_connection: None,

@@ -30,7 +30,8 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn new(state: &Arc<RunState>, quiet: bool) -> Self {
-        let (publishers, subscribers) = (JoinSet::new(), JoinSet::new());
+        let publishers = JoinSet::new();
+        let subscribers = JoinSet::new();
         Self { state: Arc::clone(state), publishers, subscribers, progress: Progress::new(quiet) }
     }
 

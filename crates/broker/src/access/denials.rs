@@ -98,13 +98,17 @@ impl DenialHistory {
     /// Records a denial. `reason` is not called if it repeats a recent denial of the same client.
     pub(crate) fn record(
         &self,
-        (now_ms, version): (u64, u64),
-        (client, identity): (&str, &Identity),
-        (operation, topic): (DeniedOperation, &str),
+        now_ms: u64,
+        version: u64,
+        client: &str,
+        identity: &Identity,
+        operation: DeniedOperation,
+        topic: &str,
         reason: impl FnOnce() -> String,
     ) {
-        let (client_id, topic) = (AclDenial::truncate(client), AclDenial::truncate(topic));
-        if merge_repeat(&mut self.entries.lock(), (now_ms, version), (client_id, operation, topic)) {
+        let client_id = AclDenial::truncate(client);
+        let topic = AclDenial::truncate(topic);
+        if merge_repeat(&mut self.entries.lock(), now_ms, version, client_id, operation, topic) {
             return;
         }
         let denial = AclDenial {
@@ -138,8 +142,11 @@ impl DenialHistory {
 /// Merges a denial into a recent identical entry, which becomes the newest. Returns false if there is none.
 fn merge_repeat(
     entries: &mut VecDeque<AclDenial>,
-    (now_ms, version): (u64, u64),
-    (client_id, what, topic): (&str, DeniedOperation, &str),
+    now_ms: u64,
+    version: u64,
+    client_id: &str,
+    what: DeniedOperation,
+    topic: &str,
 ) -> bool {
     let is_same = |entry: &AclDenial| {
         (entry.version, entry.operation) == (version, what)
@@ -173,9 +180,7 @@ mod tests {
         let refusals = DenialHistory::default();
         let identity = Identity { user: Some("anna".into()), ..Identity::default() };
         let note = |now_ms, id: &str, topic: &str, reason: &str| {
-            refusals.record((now_ms, 1), (id, &identity), (DeniedOperation::Publish, topic), || {
-                reason.to_owned()
-            });
+            refusals.record(now_ms, 1, id, &identity, DeniedOperation::Publish, topic, || reason.to_owned());
         };
         for now_ms in 0..5 {
             note(now_ms, "loud", "a", "no rule allows it");

@@ -51,7 +51,9 @@ impl Broker {
     #[must_use]
     pub fn estimate_receive(
         &self,
-        (client_id, user_hash, address): (&str, u64, Option<IpAddr>),
+        client_id: &str,
+        user_hash: u64,
+        address: Option<IpAddr>,
         topic: &TopicName,
     ) -> Option<AclDecision> {
         let policy = Arc::clone(&self.cluster().control.access().policy);

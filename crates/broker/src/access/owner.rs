@@ -37,7 +37,8 @@ pub(crate) async fn release_client_ids(cluster: &Cluster, tasks: &Tasks, users: 
         return;
     }
     let users: Vec<u64> = users.iter().map(|user| user_hash(user)).collect();
-    let (cluster, (done, released)) = (cluster.clone(), oneshot::channel::<()>());
+    let cluster = cluster.clone();
+    let (done, released) = oneshot::channel::<()>();
     tasks.spawn(async move {
         if let Err(error) = cluster.shards.disown(&users).await {
             tracing::warn!(

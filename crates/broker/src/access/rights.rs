@@ -87,7 +87,7 @@ impl ClientPermissions {
     }
 
     /// Counts and records a denied or revoked subscription.
-    pub(crate) fn record_denied_filter(&self, (rules, now_ms): (&Rules, u64), filter: &TopicFilter) {
+    pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter) {
         rules.counters.denied_subscribe.add(1);
         let explain = || self.query(rules, |acl| acl.explain_subscription(filter).reason);
         self.record_denial(rules, now_ms, (DeniedOperation::Subscribe, filter.as_str()), explain);
@@ -96,9 +96,11 @@ impl ClientPermissions {
     /// Counts and records a denied publish or will.
     pub(crate) fn record_denied_topic(
         &self,
-        (rules, now_ms): (&Rules, u64),
+        rules: &Rules,
+        now_ms: u64,
         what: DeniedOperation,
-        (topic, retain): (&TopicName, bool),
+        topic: &TopicName,
+        retain: bool,
     ) {
         let counters = &rules.counters;
         if what == DeniedOperation::Will { &counters.denied_will } else { &counters.denied_publish }.add(1);

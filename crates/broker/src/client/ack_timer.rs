@@ -97,7 +97,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_message_is_recorded_once_with_the_wait_of_its_turn() {
-        let (mut timer, histograms) = (AckTimer::default(), <[Histogram; 2]>::default());
+        let mut timer = AckTimer::default();
+        let histograms = <[Histogram; 2]>::default();
         let ids = |ids: &[u16]| ids.iter().map(|id| PacketId::new(*id).unwrap()).collect::<Vec<_>>();
         let turns: [(&[u16], &[u16], &[u16]); 4] =
             [(&[1, 2], &[3], &[]), (&[4], &[], &[1]), (&[5], &[], &[2, 4, 5]), (&[], &[], &[3])];

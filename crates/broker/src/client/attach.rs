@@ -78,7 +78,8 @@ pub(crate) struct Claims {
 
 impl Claims {
     pub(crate) fn new(context: Arc<ClientContext>, config: &Config, partitioned: Arc<AtomicBool>) -> Self {
-        let (session_queue, timeout) = (config.session_queue, config.attach_timeout);
+        let session_queue = config.session_queue;
+        let timeout = config.attach_timeout;
         Self { context, session_queue, timeout, partitioned, next_key: AtomicU64::new(1) }
     }
 
@@ -147,8 +148,7 @@ impl Claims {
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
         let will_record = will.map(|will| self.will_record(will, &permissions));
-        let claim =
-            self.new_claim((&client_id, connect, resume_only), (&permissions, will_record), incarnation);
+        let claim = self.new_claim(&client_id, connect, resume_only, &permissions, will_record, incarnation);
         let TakeoverResult { claimed, waited_for_previous, claim_guard } =
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
@@ -197,11 +197,12 @@ impl Claims {
 
     /// Builds the connection's state from the shard's reply.
     fn open_session(&self, connect: &Connect, owned: ConnectionIds, claimed: Claimed) -> Attached {
-        let (cluster, mailbox) = (&self.context.cluster, &owned.mailbox);
+        let cluster = &self.context.cluster;
+        let mailbox = &owned.mailbox;
         let resumed = claimed.resumed.unwrap_or_default();
         let durable = cluster.shard_of(mailbox.client_id()).filter(|_| claimed.durable).map(|shard| {
-            let (session, user) =
-                ((mailbox.client_id(), owned.epoch, shard), mailbox.permissions().identity().user.clone());
+            let session = (mailbox.client_id(), owned.epoch, shard);
+            let user = mailbox.permissions().identity().user.clone();
             Box::new(Durable::new(cluster, session, user, mailbox.notifier(), &resumed))
         });
         let is_durable = durable.is_some();
@@ -294,8 +295,11 @@ impl Claims {
     /// Builds the claim, which is sent when it is first polled.
     fn new_claim(
         &self,
-        (client_id, connect, resume_only): (&ByteString, &Connect, bool),
-        (permissions, will): (&ClientPermissions, Option<records::Will>),
+        client_id: &ByteString,
+        connect: &Connect,
+        resume_only: bool,
+        permissions: &ClientPermissions,
+        will: Option<records::Will>,
         incarnation: u64,
     ) -> PendingClaim {
         let cluster = &self.context.cluster;
@@ -391,7 +395,7 @@ impl Claims {
             self.context
                 .cluster
                 .takeovers
-                .close_connection((previous.node, previous.incarnation), client_id, claimed.epoch)
+                .close_connection(previous.node, previous.incarnation, client_id, claimed.epoch)
                 .boxed()
         };
         previous.map(take_over)
@@ -433,8 +437,9 @@ struct PendingClaim {
 
 impl PendingClaim {
     fn new(context: &Arc<ClientContext>, claim: Claim) -> Self {
-        let (client_id, resume_only, cluster) =
-            (claim.client_id.clone(), claim.continues, context.cluster.clone());
+        let client_id = claim.client_id.clone();
+        let resume_only = claim.continues;
+        let cluster = context.cluster.clone();
         let reply = async move { cluster.takeovers.acquire(&cluster.shards, claim).await };
         Self { context: Arc::clone(context), client_id, resume_only, reply: Some(Box::pin(reply)) }
     }
@@ -456,8 +461,9 @@ impl Future for PendingClaim {
 impl Drop for PendingClaim {
     fn drop(&mut self) {
         let Some(reply) = self.reply.take() else { return };
-        let (context, client_id, resume_only) =
-            (Arc::clone(&self.context), std::mem::take(&mut self.client_id), self.resume_only);
+        let context = Arc::clone(&self.context);
+        let client_id = std::mem::take(&mut self.client_id);
+        let resume_only = self.resume_only;
         self.context.tasks.spawn(async move {
             let Ok(TakeoverResult { claimed, claim_guard, .. }) = reply.await else { return };
             let (fire_will, expiry_s) = abandoned_attach_outcome(claimed.session_present, resume_only);

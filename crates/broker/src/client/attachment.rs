@@ -126,7 +126,9 @@ impl Attachment {
     /// Publishes a message. The outcome of a QoS 1 or 2 message is returned by [`take_accepted`](Self::take_accepted).
     /// That call also flushes the batch to local subscribers, so it must come before any wait.
     pub fn publish(&mut self, publish: Publish, now: Instant) -> Admission {
-        let (token, qos, is_resent) = (publish.packet_id, publish.qos, publish.dup);
+        let token = publish.packet_id;
+        let qos = publish.qos;
+        let is_resent = publish.dup;
         // The session resolves topic aliases, so a PUBLISH without a topic never gets here.
         let Some(message) = Message::from_publish(publish, self.client_id().clone(), now) else {
             return self.poll_admission();
@@ -140,7 +142,7 @@ impl Attachment {
             timer.start(qos, packet_id, now);
         }
         match authorizer.check(context, mailbox, &message) {
-            PublishDecision::Allow => self.publish_allowed(message, (token, qos), is_resent, is_traced),
+            PublishDecision::Allow => self.publish_allowed(message, token, qos, is_resent, is_traced),
             PublishDecision::Deny => self.reject(&message, token, ReasonCode::NotAuthorized),
             PublishDecision::Disconnect => {
                 self.record_rejection(&message, ReasonCode::NotAuthorized);
@@ -163,7 +165,8 @@ impl Attachment {
     fn publish_allowed(
         &mut self,
         message: Message,
-        (token, qos): (Option<PacketId>, QoS),
+        token: Option<PacketId>,
+        qos: QoS,
         is_resent: bool,
         is_traced: bool,
     ) -> Admission {
@@ -236,7 +239,8 @@ impl Attachment {
     fn pipeline(&mut self) -> &mut Pipeline<PacketId> {
         let Ownership { context, mailbox, incarnation, epoch, .. } = &self.ownership;
         self.pipeline.get_or_insert_with(|| {
-            let (local, cluster) = (Arc::clone(&context.local), context.cluster.clone());
+            let local = Arc::clone(&context.local);
+            let cluster = context.cluster.clone();
             let pipeline = Pipeline::new(local, cluster, mailbox.notifier().clone(), Some(*incarnation));
             Box::new(pipeline.for_connection(
                 *epoch,
@@ -404,7 +408,8 @@ impl Attachment {
         #[cfg(feature = "sabotage")]
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RoomsBeforeEvents) {
             let Ownership { context, mailbox, .. } = &self.ownership;
-            let (local, notifier) = (Arc::clone(&context.local), mailbox.notifier().clone());
+            let local = Arc::clone(&context.local);
+            let notifier = mailbox.notifier().clone();
             let mut unused = Pipeline::<()>::new(local, context.cluster.clone(), notifier, None);
             return unused.reserve_barrier(Change::Exclusive).wait();
         }
@@ -551,7 +556,7 @@ impl Attachment {
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<PendingChange>> {
         let Ownership { context, epoch, .. } = &self.ownership;
-        context.subscription_events.watch(kind, (self.client_id(), self.identity(), *epoch), filters)
+        context.subscription_events.watch(kind, self.client_id(), self.identity(), *epoch, filters)
     }
 
     /// Delays a reply, even a rejection, until this node holds its lease, because the client may have another owner by
@@ -561,7 +566,8 @@ impl Attachment {
         reply: impl Future<Output = A> + Send + 'static,
     ) -> BoxFuture<'static, A> {
         let Ownership { context, incarnation, .. } = &self.ownership;
-        let (context, incarnation) = (Arc::clone(context), *incarnation);
+        let context = Arc::clone(context);
+        let incarnation = *incarnation;
         async move {
             let reply = reply.await;
             if is_serving(&context.cluster.lease, incarnation) {

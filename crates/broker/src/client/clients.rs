@@ -89,7 +89,8 @@ impl Clients {
     pub(crate) fn attach(
         &self,
         client_id: &ByteString,
-        (epoch, is_awaited): (u64, bool),
+        epoch: u64,
+        is_awaited: bool,
         mailbox: &Arc<Mailbox>,
     ) -> Registered {
         let mut registered = Registered::Superseded;
@@ -224,11 +225,13 @@ mod tests {
 
     #[test]
     fn newer_connection_closes_the_older_one() {
-        let (clients, id) = (Clients::default(), ByteString::from("c"));
-        let (old, new) = (mailbox(), mailbox());
+        let clients = Clients::default();
+        let id = ByteString::from("c");
+        let old = mailbox();
+        let new = mailbox();
         for (epoch, mailbox, how) in [(1, &old, Registered::Active), (2, &new, Registered::ReplacedOlder)] {
             clients.begin_attach(&id);
-            assert_eq!(clients.attach(&id, (epoch, false), mailbox), how);
+            assert_eq!(clients.attach(&id, epoch, false, mailbox), how);
         }
         assert_eq!(old.kicked(), Some(ReasonCode::SessionTakenOver));
         assert_eq!(new.kicked(), None);
@@ -246,36 +249,42 @@ mod tests {
 
     #[test]
     fn kick_that_overtakes_its_claim_still_applies() {
-        let (clients, id, late) = (Clients::default(), ByteString::from("c"), mailbox());
+        let clients = Clients::default();
+        let id = ByteString::from("c");
+        let late = mailbox();
         clients.begin_attach(&id);
         clients.kick("c", 7);
-        assert_eq!(clients.attach(&id, (6, false), &late), Registered::Superseded);
+        assert_eq!(clients.attach(&id, 6, false, &late), Registered::Superseded);
         assert!(clients.0.lock().is_empty());
     }
 
     #[test]
     fn awaited_connection_is_registered_and_then_closed() {
-        let (clients, id, late) = (Clients::default(), ByteString::from("c"), mailbox());
+        let clients = Clients::default();
+        let id = ByteString::from("c");
+        let late = mailbox();
         clients.begin_attach(&id);
         clients.kick("c", 7);
-        assert_eq!(clients.attach(&id, (6, true), &late), Registered::Closing);
+        assert_eq!(clients.attach(&id, 6, true, &late), Registered::Closing);
         assert_eq!(late.kicked(), Some(ReasonCode::SessionTakenOver));
         let mut ended = clients.wait_closed("c", 7).unwrap();
         assert!(ended.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Empty));
         // The newer connection is already registered, so the older one is rejected.
         let newer = mailbox();
         clients.begin_attach(&id);
-        assert_eq!(clients.attach(&id, (8, true), &newer), Registered::Active);
+        assert_eq!(clients.attach(&id, 8, true, &newer), Registered::Active);
         clients.begin_attach(&id);
-        assert_eq!(clients.attach(&id, (7, true), &mailbox()), Registered::Superseded);
+        assert_eq!(clients.attach(&id, 7, true, &mailbox()), Registered::Superseded);
         assert_eq!(newer.kicked(), None);
     }
 
     #[test]
     fn kick_does_not_affect_its_own_epoch() {
-        let (clients, id, owner) = (Clients::default(), ByteString::from("c"), mailbox());
+        let clients = Clients::default();
+        let id = ByteString::from("c");
+        let owner = mailbox();
         clients.begin_attach(&id);
-        assert_eq!(clients.attach(&id, (7, false), &owner), Registered::Active);
+        assert_eq!(clients.attach(&id, 7, false, &owner), Registered::Active);
         clients.kick("c", 7);
         assert_eq!(owner.kicked(), None);
     }

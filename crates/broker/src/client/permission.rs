@@ -61,7 +61,7 @@ impl PublishAuthorizer {
         let decision = if self.is_closed {
             PublishDecision::Disconnect
         } else {
-            self.check_rules(version, (context, mailbox), message)
+            self.check_rules(version, context, mailbox, message)
         };
         if decision == PublishDecision::Disconnect && !std::mem::replace(&mut self.is_closed, true) {
             mailbox.kick(
@@ -78,11 +78,14 @@ impl PublishAuthorizer {
     fn check_rules(
         &mut self,
         version: u64,
-        (context, mailbox): (&ClientContext, &Mailbox),
+        context: &ClientContext,
+        mailbox: &Mailbox,
         message: &Message,
     ) -> PublishDecision {
-        let (rules, permissions) = (&*context.local.rules, mailbox.permissions());
-        let (topic, retain) = (message.topic(), message.retain());
+        let rules = &*context.local.rules;
+        let permissions = mailbox.permissions();
+        let topic = message.topic();
+        let retain = message.retain();
         if reserved(mailbox.client_id(), topic).is_none() {
             let result = permissions
                 .query(rules, |acl| (acl.may_publish(topic, retain), acl.may_publish_everything()));
@@ -99,9 +102,11 @@ impl PublishAuthorizer {
             }
         }
         permissions.record_denied_topic(
-            (rules, context.cluster.now_ms()),
+            rules,
+            context.cluster.now_ms(),
             DeniedOperation::Publish,
-            (topic, retain),
+            topic,
+            retain,
         );
         if rules.disconnects_on_denial() { PublishDecision::Disconnect } else { PublishDecision::Deny }
     }

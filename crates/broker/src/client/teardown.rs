@@ -134,8 +134,9 @@ impl Ownership {
         if self.mailbox.kicked() != Some(ReasonCode::NotAuthorized) {
             return Vec::new();
         }
-        let (rules, now_ms) = (&*self.context.local.rules, self.context.cluster.now_ms());
-        revoked(self.mailbox.permissions(), (rules, now_ms), filters)
+        let rules = &*self.context.local.rules;
+        let now_ms = self.context.cluster.now_ms();
+        revoked(self.mailbox.permissions(), rules, now_ms, filters)
     }
 }
 

@@ -225,7 +225,8 @@ impl Activity {
 
     /// Counts dropped messages, and returns whether they are the first for this reason.
     pub(crate) fn record_drops(&self, reason: DropReason, count: u64, last_topic: &str) -> bool {
-        let (last_at, last_topic) = (Instant::now(), AclDenial::truncate(last_topic));
+        let last_at = Instant::now();
+        let last_topic = AclDenial::truncate(last_topic);
         let mut details = self.details.lock();
         let all = &mut details.get_or_insert_default().drops;
         let Some(drops) = all.iter_mut().find(|drops| drops.reason == reason) else {
@@ -244,7 +245,8 @@ impl Activity {
     /// Returns the rates since a recent measurement, or else since the client connected at `since`. Measuring only on
     /// request keeps the clock off the publish path. With `keep`, this measurement is a starting point for later ones.
     pub(crate) fn rates(&self, since: Instant, keep: bool) -> MessageRates {
-        let (now, Turn { received, sent, .. }) = (Instant::now(), self.totals());
+        let now = Instant::now();
+        let Turn { received, sent, .. } = self.totals();
         let mut details = self.details.lock();
         if keep {
             let checkpoints = &mut details.get_or_insert_default().checkpoints;
@@ -270,7 +272,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rates_are_recent_once_they_have_been_measured() {
-        let (activity, since) = (Activity::default(), Instant::now());
+        let activity = Activity::default();
+        let since = Instant::now();
         activity.report(Turn { sent: 1_000, ..Turn::default() });
         tokio::time::advance(Duration::from_secs(100)).await;
         assert_eq!(activity.rates(since, true), MessageRates { received: 0.0, sent: 10.0, is_recent: false });

@@ -95,12 +95,14 @@ impl LocalBatch {
     pub(crate) fn add(
         &mut self,
         targets: &Arc<Targets>,
-        (message, number): (Arc<Message>, u64),
+        message: Arc<Message>,
+        number: u64,
         Receivers { plain: is_plain, members }: Receivers,
     ) {
         self.targets.get_or_insert_with(|| Arc::clone(targets));
         let plain = if is_plain { targets.local.len() } else { 0 };
-        let (remaining, at) = (plain + members.len(), self.messages.len());
+        let remaining = plain + members.len();
+        let at = self.messages.len();
         for &(group, member) in members.iter() {
             self.picked.push(MemberPick { group, member, message: at });
         }
@@ -147,7 +149,8 @@ mod tests {
     use crate::delivery::subscriptions::Subscriber;
 
     fn message(text: &'static str) -> Arc<Message> {
-        let (topic, payload) = (TopicName::new("t").unwrap(), Bytes::from_static(text.as_bytes()));
+        let topic = TopicName::new("t").unwrap();
+        let payload = Bytes::from_static(text.as_bytes());
         Arc::new(Message::plain("publisher".into(), topic, (QoS::AtLeastOnce, false), payload))
     }
 
@@ -202,13 +205,14 @@ mod tests {
             (3, "d", receivers(true, None)),
         ] {
             assert!(bundle.accepts(&targets));
-            bundle.add(&targets, (message(text), number), to);
+            bundle.add(&targets, message(text), number, to);
         }
         assert!(!bundle.accepts(&Arc::default()));
         bundle.flush(&local, &mut |_| None);
 
         let [one, other, first, second] = &mailboxes[..] else { panic!("expected four clients") };
-        let (one, other) = (taken(one), taken(other));
+        let one = taken(one);
+        let other = taken(other);
         assert_eq!((texts(&one), texts(&other)), (vec!["a", "b", "d"], vec!["a", "b", "d"]));
         let mut members = [taken(first), taken(second)];
         members.sort_by_key(Vec::len);
@@ -225,7 +229,7 @@ mod tests {
         let (local, mailboxes, targets) = subscribed(&["$share/g/t", "$share/g/t"], 10);
         let mut bundle = LocalBatch::spare();
         for (number, text) in [(0, "a"), (1, "b")] {
-            bundle.add(&targets, (message(text), number), receivers(false, Some(0)));
+            bundle.add(&targets, message(text), number, receivers(false, Some(0)));
         }
         let picked = Arc::clone(&targets.groups[0].local[0].subscriber.mailbox);
         picked.close();
@@ -241,7 +245,7 @@ mod tests {
         mailboxes[0].kick(ReasonCode::SessionTakenOver);
         let mut bundle = LocalBatch::spare();
         for (number, text) in [(0, "a"), (1, "b")] {
-            bundle.add(&targets, (message(text), number), receivers(false, Some(0)));
+            bundle.add(&targets, message(text), number, receivers(false, Some(0)));
         }
         bundle.flush(&local, &mut |_| None);
         assert!(local.redispatch_queue.take().is_none(), "nothing is redispatched");
@@ -255,9 +259,10 @@ mod tests {
         let (local, mailboxes, targets) = subscribed(&["t"], 2);
         let mut bundle = LocalBatch::spare();
         for (number, text) in [(5, "a"), (6, "b"), (7, "c"), (8, "d")] {
-            bundle.add(&targets, (message(text), number), receivers(true, None));
+            bundle.add(&targets, message(text), number, receivers(true, None));
         }
-        let (ack_waiter, mut requested) = (AckWaiter::new(Notifier::new()), Vec::new());
+        let ack_waiter = AckWaiter::new(Notifier::new());
+        let mut requested = Vec::new();
         bundle.flush(&local, &mut |number| {
             requested.push(number);
             Some(ack_waiter.guard())

@@ -19,7 +19,8 @@ pub(super) struct CacheAdmissionFilter {
 impl CacheAdmissionFilter {
     /// Records a hash, and returns whether it was probably seen before.
     pub(super) fn check_and_insert(&mut self, hash: u64) -> bool {
-        let (word, bit) = ((hash / 64) as usize % WORDS, 1 << (hash % 64));
+        let word = (hash / 64) as usize % WORDS;
+        let bit = 1 << (hash % 64);
         let Some(word) = self.bits.get_mut(word) else { return false };
         if *word & bit != 0 {
             return true;
@@ -43,7 +44,8 @@ mod tests {
 
     #[test]
     fn detects_repeats_with_few_false_positives() {
-        let (mut once, hasher) = (CacheAdmissionFilter::default(), FixedState::default());
+        let mut once = CacheAdmissionFilter::default();
+        let hasher = FixedState::default();
         let topics = |from: u32| (from..from + 100).map(|topic| hasher.hash_one(topic));
         let mut known = || topics(0).filter(|hash| once.check_and_insert(*hash)).count();
         assert!(known() < 20);

@@ -66,8 +66,8 @@ impl Candidate {
             Destination::Node(node) => (node, location),
             Destination::Shard(shard) => (u64::from(shard), None),
         };
-        let (id, reliable) =
-            (affinity(location_id, u64::from(number)), location.filter(|_| !interest.only_qos0));
+        let id = affinity(location_id, u64::from(number));
+        let reliable = location.filter(|_| !interest.only_qos0);
         Self { id, is_listed: false, live, queues_qos0: interest.queues_qos0, reliable, is_busy: false }
     }
 }

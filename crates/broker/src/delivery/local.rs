@@ -308,7 +308,8 @@ impl LocalSessions {
 
     /// Removes the deliveries that the client may no longer receive, because the policy changed while they were queued.
     fn withhold(&self, mailbox: &Mailbox, from: usize, taken: &mut Vec<Delivery>) {
-        let (rules, permissions) = (&*self.rules, mailbox.permissions());
+        let rules = &*self.rules;
+        let permissions = mailbox.permissions();
         let is_denied = |delivery: &mut Delivery| !permissions.may_receive(delivery.message.topic(), rules);
         let refused: Vec<Delivery> = taken.extract_if(from.., is_denied).collect();
         if refused.is_empty() {

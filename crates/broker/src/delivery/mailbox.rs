@@ -204,7 +204,8 @@ impl Mailbox {
         }
         // Wake the connection when it becomes congested. It then keeps reading even under backpressure, because the
         // clients it waits for may be waiting for it.
-        let (was_empty, was_over) = (queue.items.is_empty(), queue.idle_since.is_some());
+        let was_empty = queue.items.is_empty();
+        let was_over = queue.idle_since.is_some();
         queue.allowed_by = if was_empty { allowed_by } else { queue.allowed_by.min(allowed_by) };
         let mut slow = None;
         for (delivery, number) in deliveries {
@@ -343,7 +344,8 @@ impl Mailbox {
         let max_count = if self.kicked().is_some() { 0 } else { max.min(queue.items.len()) };
         into.reserve(max_count);
         let allowed_by = queue.allowed_by;
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < max_count
             && bytes < MAX_TAKE_BYTES
             && let Some(Queued { delivery, size, ack_guard }) = queue.items.pop_front()
@@ -464,7 +466,8 @@ mod tests {
     use crate::delivery::AckCollector;
 
     fn delivery(qos: QoS, text: &'static str, retain: bool) -> Delivery {
-        let (topic, payload) = (TopicName::new("t").unwrap(), Bytes::from_static(text.as_bytes()));
+        let topic = TopicName::new("t").unwrap();
+        let payload = Bytes::from_static(text.as_bytes());
         let message = Arc::new(Message::plain("p".into(), topic, (qos, retain), payload));
         let subscription_ids = SmallVec::new();
         Delivery { message, qos, retain, subscription_ids, dup: false, packet_id: None, group: None }
@@ -531,7 +534,8 @@ mod tests {
     #[test]
     fn large_qos_0_messages_respect_the_byte_limit() {
         let limits = QueueLimits { messages: 100, bytes: 20, stall_timeout: Duration::from_secs(1) };
-        let (mailbox, notifier) = (Mailbox::new(limits, Notifier::new()), Notifier::new());
+        let mailbox = Mailbox::new(limits, Notifier::new());
+        let notifier = Notifier::new();
         let mut acks = AckCollector::new(&notifier);
         for _ in 0..10 {
             push(&mailbox, delivery(QoS::AtMostOnce, "1", false), &mut acks);

@@ -99,7 +99,8 @@ mod tests {
     use super::*;
 
     fn item(number: usize) -> Redispatch {
-        let (topic, payload) = (TopicName::new("t").unwrap(), Bytes::from(number.to_string()));
+        let topic = TopicName::new("t").unwrap();
+        let payload = Bytes::from(number.to_string());
         let message = Arc::new(Message::plain("p".into(), topic, (QoS::AtLeastOnce, false), payload));
         Redispatch { message, group: TopicFilter::new("$share/g/t").unwrap(), ack_guard: None }
     }

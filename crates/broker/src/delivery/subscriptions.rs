@@ -224,7 +224,8 @@ impl Subscriptions {
         from: SessionKey,
         limit: usize,
     ) -> (Vec<(TopicFilter, Arc<Subscriber>)>, Option<SessionKey>) {
-        let (table, mut page) = (self.table.lock(), Vec::new());
+        let table = self.table.lock();
+        let mut page = Vec::new();
         let mut last = from;
         for (key, filter) in table.by_session.range((from, None)..) {
             if page.len() >= limit && *key != last {
@@ -373,13 +374,17 @@ mod tests {
 
     #[test]
     fn the_route_of_a_filter_follows_its_subscribers() {
-        let (table, mailbox) = (Subscriptions::default(), mailbox());
+        let table = Subscriptions::default();
+        let mailbox = mailbox();
         let filters = ["a", "a/#", "$share/g/a", "$share/h/a"].map(|text| TopicFilter::new(text).unwrap());
         let mut model: [BTreeMap<SessionKey, bool>; 4] = Default::default();
         for step in 0..2_000_u64 {
             let random = stable_id(&step.to_string());
-            let (at, key, action) = (random as usize % 4, random / 4 % 3, random / 12 % 4);
-            let (filter, subscribers) = (&filters[at], &mut model[at]);
+            let at = random as usize % 4;
+            let key = random / 4 % 3;
+            let action = random / 12 % 4;
+            let filter = &filters[at];
+            let subscribers = &mut model[at];
             if action < 2 {
                 let is_new = table.add(filter, subscriber(key, action == 1, &mailbox));
                 assert_eq!(is_new, subscribers.insert(key, action == 1).is_none());
@@ -397,7 +402,8 @@ mod tests {
     #[test]
     fn a_filter_of_one_client_is_small() {
         const CLIENTS: u64 = 2_000;
-        let (table, mailbox) = (Subscriptions::default(), mailbox());
+        let table = Subscriptions::default();
+        let mailbox = mailbox();
         let info = allocation_counter::measure(|| {
             for key in 0..CLIENTS {
                 let name = format!("device-{:012x}", stable_id(&key.to_string()) >> 16);

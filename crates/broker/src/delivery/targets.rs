@@ -55,7 +55,8 @@ impl LocalTarget {
     }
 
     fn merges_with(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.subscriber, &other.subscriber);
+        let ours = &self.subscriber;
+        let theirs = &other.subscriber;
         // No Local and Retain As Published are per subscription, so copies that differ in them are not merged.
         self.has_same_client(other)
             && ours.options.no_local == theirs.options.no_local
@@ -157,7 +158,8 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(overlapping: Overlapping, cluster: Option<Cluster>, rules: Arc<Rules>) -> Self {
-        let (local, routes) = (Matches::new(), Matches::new());
+        let local = Matches::new();
+        let routes = Matches::new();
         Self {
             overlapping,
             cluster,
@@ -289,7 +291,8 @@ impl Resolver {
     /// Returns the other nodes and the shards with non-shared subscribers, without duplicates.
     fn remote_targets(&self) -> (Nodes, Shards) {
         let own = self.cluster.as_ref().map(|cluster| cluster.own.id);
-        let (mut nodes, mut shards) = (Nodes::new(), Shards::new());
+        let mut nodes = Nodes::new();
+        let mut shards = Shards::new();
         for &(destination, interest) in &self.routes.plain {
             match destination {
                 Destination::Node(node) if Some(node) != own => {

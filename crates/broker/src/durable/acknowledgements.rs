@@ -89,8 +89,8 @@ impl Acknowledgements {
     pub(super) fn flush(&mut self, owner: &Owner) {
         self.blocked = false;
         while !(self.done.is_empty() && self.received.is_empty()) {
-            let (done, received) =
-                (self.done.len().min(MAX_POSITIONS), self.received.len().min(MAX_POSITIONS));
+            let done = self.done.len().min(MAX_POSITIONS);
+            let received = self.received.len().min(MAX_POSITIONS);
             // A command with only completions need not wake the connection, as long as the limit is far off.
             let is_awaited = received > 0
                 || !self.withheld.is_empty()

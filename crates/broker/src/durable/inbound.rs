@@ -100,7 +100,9 @@ impl Inbound {
 }
 
 fn submit(owner: &Owner, packet_id: PacketId, step: &Step, ack_waiter: &AckWaiter) -> Result<(), ShardError> {
-    let (client_id, epoch, packet_id) = (owner.client_id.to_string(), owner.epoch, packet_id.get().into());
+    let client_id = owner.client_id.to_string();
+    let epoch = owner.epoch;
+    let packet_id = packet_id.get().into();
     let ack_guard = || ack_waiter.guard();
     match step {
         Step::Receive(message) => {

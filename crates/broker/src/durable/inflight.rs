@@ -36,7 +36,8 @@ impl InflightPositions {
     /// Returns the in-flight position with this packet ID.
     pub(crate) fn position_of(&self, packet_id: PacketId) -> Option<u64> {
         let oldest = *self.0.first()?;
-        let (wanted, first) = (u64::from(packet_id.get()) - 1, oldest.saturating_sub(1) % PACKET_IDS);
+        let wanted = u64::from(packet_id.get()) - 1;
+        let first = oldest.saturating_sub(1) % PACKET_IDS;
         let position = oldest + (wanted + PACKET_IDS - first) % PACKET_IDS;
         self.0.contains(&position).then_some(position)
     }

@@ -42,7 +42,8 @@ impl Reassignments {
         };
         let (sender, receiver) = oneshot::channel();
         self.reply = Some(receiver);
-        let (cluster, notifier) = (owner.cluster.clone(), owner.notifier.clone());
+        let cluster = owner.cluster.clone();
+        let notifier = owner.notifier.clone();
         tasks.spawn(async move {
             let positions = match cluster.shards.reassign(command).await {
                 Ok(positions) => positions,

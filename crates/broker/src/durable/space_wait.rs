@@ -48,7 +48,8 @@ impl SpaceWait {
 
     /// Passes messages on, or rejects them, up to the first one that has to wait.
     pub(super) fn admit(&mut self, owner: &Owner, local: &LocalSessions, inbound: &mut Inbound) {
-        let (cluster, space) = (&owner.cluster, &owner.cluster.shards.space);
+        let cluster = &owner.cluster;
+        let space = &owner.cluster.shards.space;
         let mut resolver = local.resolver(Some(cluster.clone()));
         while let Some((packet_id, arrival, can_reject)) = self.arrivals.pop_front() {
             let full = arrival.as_ref().ok().and_then(|message| {

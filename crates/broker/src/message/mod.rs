@@ -95,7 +95,7 @@ impl Message {
         let Publish { qos, retain, topic, properties, payload, .. } = publish;
         let expiry = properties.as_ref().and_then(|properties| properties.message_expiry);
         let expires_at = expiry.and_then(|seconds| now.checked_add(Duration::from_secs(u64::from(seconds))));
-        Some(Self::new(publisher, topic?, (qos, retain), payload, properties, expires_at))
+        Some(Self::new(publisher, topic?, qos, retain, payload, properties, expires_at))
     }
 
     /// Creates a message without properties or expiry.
@@ -119,7 +119,7 @@ impl Message {
                 Some(properties)
             }
         };
-        let message = Self::new(publisher, topic, (qos, retain), payload, properties, expires_at);
+        let message = Self::new(publisher, topic, qos, retain, payload, properties, expires_at);
         match (origin, version) {
             (None, 0) => message,
             _ => message.with_extras(|extras| (extras.origin, extras.version) = (origin, version)),
@@ -138,9 +138,11 @@ impl Message {
             0 => now.checked_sub(EXPIRED_BACKDATE).or(Some(now)),
             _ => now.checked_add(Duration::from_millis(ms)),
         });
-        let (topic, qos) = (message::topic(record)?, message::qos(record)?);
+        let topic = message::topic(record)?;
+        let qos = message::qos(record)?;
         let publisher = record.publisher.as_str().into();
-        let (flags, payload) = ((qos, record.retain), record.payload.clone());
+        let flags = (qos, record.retain);
+        let payload = record.payload.clone();
         let message = Self::new(publisher, topic, flags, payload, properties, expires_at);
         Ok(match record.version {
             0 => message,
@@ -169,7 +171,8 @@ impl Message {
     pub(crate) fn new(
         publisher: ByteString,
         topic: TopicName,
-        (qos, retain): (QoS, bool),
+        qos: QoS,
+        retain: bool,
         payload: Bytes,
         properties: Option<Box<MessageProperties>>,
         expires_at: Option<Instant>,

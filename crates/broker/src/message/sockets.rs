@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn socket_topic_encodes_its_location() {
-        let (node, session) = (Some(Addressee::Node(7)), Some(Addressee::Session(R)));
+        let node = Some(Addressee::Node(7));
+        let session = Some(Addressee::Session(R));
         for (text, expected) in [
             (format!("$io/main/to/{T}/hello"), node),
             (format!("$io/chat/to/{T}/+/+"), node),
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn matching_topics_have_the_addressee_of_the_filter() {
-        let (mut texts, mut deepest) = (Vec::new(), vec!["$io".to_owned(), "+".to_owned()]);
+        let mut texts = Vec::new();
+        let mut deepest = vec!["$io".to_owned(), "+".to_owned()];
         for _ in 0..5 {
             let below = |text| ["to", T, R, "", "+", "#"].map(|level| format!("{text}/{level}"));
             deepest = deepest.iter().flat_map(below).collect();

@@ -42,7 +42,8 @@ fn plain(destination: Destination) -> PlainDestination {
 /// Adds a group to the target for this destination and incarnation.
 pub(super) fn add_group(
     destinations: &mut Destinations,
-    (destination, picked): (Destination, Option<PickedIncarnation>),
+    destination: Destination,
+    picked: Option<PickedIncarnation>,
     group: GroupTarget,
 ) {
     let found = destinations.iter_mut().find(|entry| (entry.0, entry.2) == (destination, picked));

@@ -65,7 +65,8 @@ impl Pipelines<'_> {
     /// Returns the pipeline of a shard, or the redispatch pipeline for `None`. A shard's pipeline stalls when its
     /// incarnation ends, until the shard restarts publishing. The redispatch pipeline outlives incarnations.
     fn pipeline(&mut self, shard: Option<u32>) -> &mut Pipeline<OutboxConfirmation> {
-        let (cluster, local) = (self.cluster, self.local);
+        let cluster = self.cluster;
+        let local = self.local;
         let incarnation = shard.map(|_| cluster.own.incarnation());
         let notifier = &self.notifier;
         let new = || Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), incarnation);
@@ -113,7 +114,7 @@ impl Pipelines<'_> {
             OutboxTarget::All => None,
             OutboxTarget::Groups(groups) => Some(groups),
         };
-        pipeline.admit_from_outbox(message, (only, picks), OutboxConfirmation::Shard(published));
+        pipeline.admit_from_outbox(message, only, picks, OutboxConfirmation::Shard(published));
     }
 
     fn redispatch(&mut self, item: Redispatch) {

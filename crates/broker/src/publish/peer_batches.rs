@@ -114,7 +114,7 @@ impl PeerBatches {
     }
 
     /// Adds a [fire-and-forget](Message::is_fire_and_forget) message.
-    pub(super) fn add(&mut self, lanes: &Lanes, (node, target): (NodeId, &Target), message: &Message) {
+    pub(super) fn add(&mut self, lanes: &Lanes, node: NodeId, target: &Target, message: &Message) {
         let to = self.batch_for(node);
         if to.watermark.is_some() {
             to.flush(lanes);
@@ -125,8 +125,10 @@ impl PeerBatches {
     /// Adds a message that the node has to acknowledge. Returns `None` if the lane is full or gone.
     fn add_awaited(
         &mut self,
-        (lanes, notifier): (&Lanes, &Notifier),
-        (node, target): (NodeId, &Target),
+        lanes: &Lanes,
+        notifier: &Notifier,
+        node: NodeId,
+        target: &Target,
         message: &Message,
     ) -> Option<BatchPosition> {
         let to = self.batch_for(node);
@@ -152,13 +154,13 @@ impl PeerBatches {
         }
         if message.is_fire_and_forget() {
             for (node, _) in &targets.nodes {
-                self.add(lanes, (*node, &PLAIN), message);
+                self.add(lanes, *node, &PLAIN, message);
             }
             return true;
         }
         let [(node, interest)] = targets.nodes[..] else { return targets.nodes.is_empty() };
         if wants(interest, message.qos()) {
-            *position = self.add_awaited((lanes, notifier), (node, &PLAIN), message);
+            *position = self.add_awaited(lanes, notifier, node, &PLAIN, message);
             return position.is_some();
         }
         true

@@ -67,7 +67,8 @@ impl Picks {
         message: &Message,
         (targets, only): (&Targets, Option<&[TopicFilter]>),
     ) -> Vec<Picked> {
-        let (own, lanes) = (&cluster.own, &cluster.lanes);
+        let own = &cluster.own;
+        let lanes = &cluster.lanes;
         let mut missing = Vec::new();
         for group in targets.groups.iter().filter(|group| is_selected(group, only) && !self.has(group)) {
             // Avoid unreachable nodes, even in favor of an offline persistent member. A pick for a node that has failed
@@ -102,7 +103,8 @@ impl Picks {
         mut picked: Vec<Picked>,
         ack_waiter: &AckWaiter,
     ) -> Result<(), ShardError> {
-        let (sequence, picks) = (origin.sequence, picked.iter().map(Picked::record).collect());
+        let sequence = origin.sequence;
+        let picks = picked.iter().map(Picked::record).collect();
         cluster.shards.pick(origin.shard, || records::Pick { sequence, picks }, || ack_waiter.guard())?;
         self.recorded.append(&mut picked);
         Ok(())
@@ -111,12 +113,15 @@ impl Picks {
     /// Dispatches a message to its picked destinations, which deduplicate it.
     pub(super) fn dispatch(
         &self,
-        (cluster, local): (&Cluster, &LocalSessions),
-        (notifier, picker): (&Notifier, &mut Picker),
+        cluster: &Cluster,
+        local: &LocalSessions,
+        notifier: &Notifier,
+        picker: &mut Picker,
         message: &Arc<Message>,
         targets: &Targets,
     ) -> PriorDeliveries {
-        let (mut destinations, mut acks) = (Destinations::new(), AckCollector::new(notifier));
+        let mut destinations = Destinations::new();
+        let mut acks = AckCollector::new(notifier);
         let own = &cluster.own;
         for Picked { group: filter, location } in &self.recorded {
             let group = targets.groups.iter().find(|group| group.filter == *filter);
@@ -126,7 +131,8 @@ impl Picks {
                 let member = picked.map_or(0, |picked| picked.member);
                 add_group(
                     &mut destinations,
-                    (destination, picked_incarnation),
+                    destination,
+                    picked_incarnation,
                     GroupTarget { filter: filter.clone(), member },
                 );
             };

@@ -128,7 +128,8 @@ impl<T> Pipeline<T> {
         notifier: Notifier,
         incarnation: Option<u64>,
     ) -> Self {
-        let (resolver, picker) = (local.resolver(Some(cluster.clone())), local.picker());
+        let resolver = local.resolver(Some(cluster.clone()));
+        let picker = local.picker();
         Self {
             local,
             cluster,
@@ -181,7 +182,7 @@ impl<T> Pipeline<T> {
                 Stage::done(ReasonCode::Success)
             }
             Ok(targets) => {
-                self.dispatch::<false, _>(message, &targets, (None, &NO_PICKS), PriorDeliveries::default())
+                self.dispatch::<false, _>(message, &targets, None, &NO_PICKS, PriorDeliveries::default())
             }
             Err(reason) => Stage::done(reason),
         };
@@ -197,7 +198,8 @@ impl<T> Pipeline<T> {
     /// Like [`admit`](Self::admit), but without its fast path, which neither traces messages nor treats retransmissions
     /// differently. `is_resent` is true if the client marked the message as one.
     pub(crate) fn admit_slowly(&mut self, message: Message, token: Option<T>, is_resent: bool) {
-        let (size, stage) = (message.size(), Stage::new(Arc::new(message)));
+        let size = message.size();
+        let stage = Stage::new(Arc::new(message));
         self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
     }
 
@@ -262,10 +264,12 @@ impl<T> Pipeline<T> {
     pub(crate) fn admit_from_outbox(
         &mut self,
         message: Arc<Message>,
-        (only, recorded): (Option<Vec<TopicFilter>>, Vec<Picked>),
+        only: Option<Vec<TopicFilter>>,
+        recorded: Vec<Picked>,
         token: T,
     ) {
-        let (picks, size) = (Picks { maybe_sent: !recorded.is_empty(), recorded }, message.size());
+        let picks = Picks { maybe_sent: !recorded.is_empty(), recorded };
+        let size = message.size();
         let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::new(message) };
         let selection = Selection { only: only.map(Into::into), picks }.boxed();
         self.push(Pending { selection, ..Pending::new(Some(token), stage, size) });
@@ -276,7 +280,7 @@ impl<T> Pipeline<T> {
         let size = message.size();
         // A QoS 2 message sent to a node that then fails is not sent to another member, so commit it to a shard first.
         let stage = if message.qos() == QoS::ExactlyOnce {
-            Stage::ToRedispatch(Box::new((message, group.clone())))
+            Stage::ToRedispatch(Box::new(message, group.clone()))
         } else {
             Stage::ToRoute(message)
         };
@@ -492,7 +496,8 @@ impl<T> Pipeline<T> {
     /// Submits retained and delayed messages to their shards in order, without waiting for earlier ones to commit.
     fn store(&mut self) {
         let end = if self.checks_space() { self.check_unrouted() } else { self.pending.len() };
-        let (node, incarnation) = (self.cluster.own.id, self.incarnation.unwrap_or_default());
+        let node = self.cluster.own.id;
+        let incarnation = self.incarnation.unwrap_or_default();
         let persist = PersistStage {
             cluster: &self.cluster,
             counters: &self.local.counters,
@@ -630,14 +635,9 @@ impl<T> Pipeline<T> {
         let prior = if picks.recorded.is_empty() {
             PriorDeliveries::default()
         } else {
-            picks.dispatch(
-                (&self.cluster, &self.local),
-                (&self.notifier, &mut self.picker),
-                &message,
-                &targets,
-            )
+            picks.dispatch(&self.cluster, &self.local, &self.notifier, &mut self.picker, &message, &targets)
         };
-        self.dispatch::<true, _>(message, &targets, (only, picks), prior)
+        self.dispatch::<true, _>(message, &targets, only, picks, prior)
     }
 
     /// Returns the targets of a message, or the reason code for its publisher if it goes nowhere.
@@ -669,7 +669,8 @@ impl<T> Pipeline<T> {
         &mut self,
         message: M,
         targets: &Arc<Targets>,
-        (only, picks): (Option<&[TopicFilter]>, &Picks),
+        only: Option<&[TopicFilter]>,
+        picks: &Picks,
         PriorDeliveries { mut destinations, ack_waiter }: PriorDeliveries,
     ) -> Stage {
         let borrowed: &Message = message.borrow();
@@ -696,7 +697,7 @@ impl<T> Pipeline<T> {
                 Location::Local(member) => receivers.members.push((at, member)),
                 Location::Remote(destination) => {
                     let group = GroupTarget { filter: group.filter.clone(), member: pick.member };
-                    add_group(&mut destinations, (destination, None), group);
+                    add_group(&mut destinations, destination, None, group);
                 }
             }
         }
@@ -733,7 +734,7 @@ impl<T> Pipeline<T> {
         let batched = plain.into_iter().flat_map(|targets| plain_nodes(targets, message));
         let mut all = batched.map(|entry| entry.0).chain(destinations.iter().map(|entry| entry.0));
         let number = self.first + self.routed as u64;
-        trace_route((&self.local.tracer, &self.cluster), (message, number), &mut all, &mut self.traced);
+        trace_route(&self.local.tracer, &self.cluster, message, number, &mut all, &mut self.traced);
     }
 
     fn remote_dispatch(&mut self) -> RemoteDispatch<'_> {
@@ -749,6 +750,6 @@ impl<T> Pipeline<T> {
         }
         let number = self.first + self.routed as u64;
         let local_batch = self.local_batch.get_or_insert_with(LocalBatch::spare);
-        local_batch.add(targets, (message, number), receivers);
+        local_batch.add(targets, message, number, receivers);
     }
 }

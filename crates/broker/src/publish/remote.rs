@@ -71,18 +71,18 @@ impl RemoteDispatch<'_> {
             }
             full = match *destination {
                 Destination::Node(node) if is_fire_and_forget => {
-                    self.batches.add(&self.cluster.lanes, (node, target), &message);
+                    self.batches.add(&self.cluster.lanes, node, target, &message);
                     None
                 }
                 Destination::Node(node)
                     if target.groups.is_empty() || message.qos() == QoS::AtMostOnce || picked.is_some() =>
                 {
-                    self.push_to_lane((node, *picked), (target, is_sole), &message, || acks.ack_guard())
+                    self.push_to_lane(node, *picked, target, is_sole, &message, || acks.ack_guard())
                 }
                 Destination::Node(node) => {
                     let ack_waiter = AckWaiter::new(self.notifier.clone());
                     let full =
-                        self.push_to_lane((node, None), (target, is_sole), &message, || ack_waiter.guard());
+                        self.push_to_lane(node, None, target, is_sole, &message, || ack_waiter.guard());
                     if full.is_none() {
                         let groups = target.groups.iter().map(|group| group.filter.clone());
                         routed.record_shared(&message, ack_waiter, groups.collect());
@@ -145,8 +145,10 @@ impl RemoteDispatch<'_> {
     /// so it is held in doubt until its outcome is known.
     fn push_to_lane(
         &self,
-        (node, picked): (NodeId, Option<PickedIncarnation>),
-        (target, is_sole): (&Target, bool),
+        node: NodeId,
+        picked: Option<PickedIncarnation>,
+        target: &Target,
+        is_sole: bool,
         message: &Message,
         mut ack_guard: impl FnMut() -> AckGuard,
     ) -> Option<FullQueue> {
@@ -158,7 +160,8 @@ impl RemoteDispatch<'_> {
                 for group in &target.groups {
                     let body = message.body(false, Instant::now);
                     self.cluster.in_doubt.add_from_outbox(
-                        (node, incarnation),
+                        node,
+                        incarnation,
                         maybe_sent,
                         group.filter.clone(),
                         body,

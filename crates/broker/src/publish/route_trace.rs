@@ -18,8 +18,10 @@ pub(super) struct Uncommitted(VecDeque<(u64, Message, Vec<u32>)>);
 #[cold]
 #[inline(never)]
 pub(super) fn trace_route(
-    (tracer, cluster): (&Tracer, &Cluster),
-    (message, number): (&Message, u64),
+    tracer: &Tracer,
+    cluster: &Cluster,
+    message: &Message,
+    number: u64,
     destinations: &mut dyn Iterator<Item = Destination>,
     uncommitted: &mut Option<Box<Uncommitted>>,
 ) {

@@ -30,7 +30,8 @@ impl Subscribing {
     }
 
     fn may_subscribe(&self, filter: &TopicFilter) -> bool {
-        let (rules, permissions) = (&*self.rules, self.mailbox.permissions());
+        let rules = &*self.rules;
+        let permissions = self.mailbox.permissions();
         if rules.version() == 0 {
             return true;
         }
@@ -46,7 +47,7 @@ impl Subscribing {
                 }
                 return true;
             }
-            Some(Verdict::Denied) => permissions.record_denied_filter((rules, self.cluster.now_ms()), filter),
+            Some(Verdict::Denied) => permissions.record_denied_filter(rules, self.cluster.now_ms(), filter),
             // The client is no longer allowed to be connected.
             None => drop(self.mailbox.kick(ReasonCode::NotAuthorized)),
         }

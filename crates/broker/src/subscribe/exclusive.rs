@@ -111,7 +111,8 @@ impl Subscribing {
 
     /// Unsubscribes from exclusive filters, and then releases them.
     async fn unsubscribe_and_release(self, filters: Vec<TopicFilter>) -> Vec<ReasonCode> {
-        let (cluster, owner) = (self.cluster.clone(), holder(self.client_id(), self.epoch));
+        let cluster = self.cluster.clone();
+        let owner = holder(self.client_id(), self.epoch);
         let reasons = self.unsubscribe_any(filters.clone()).await;
         // If unsubscribing failed, a persistent session may still have the filter, so it is not released.
         let removed = filters.into_iter().zip(&reasons).filter(|(_, reason)| !reason.is_error());
@@ -143,7 +144,8 @@ pub(super) fn merge_reasons(
     first: Vec<ReasonCode>,
     second: Vec<ReasonCode>,
 ) -> Vec<ReasonCode> {
-    let (mut first, mut second) = (first.into_iter(), second.into_iter());
+    let mut first = first.into_iter();
+    let mut second = second.into_iter();
     let next = |is_first: &bool| if *is_first { first.next() } else { second.next() };
     order.iter().map(next).map(|reason| reason.unwrap_or(ReasonCode::UnspecifiedError)).collect()
 }
@@ -155,7 +157,8 @@ mod tests {
     #[test]
     fn reason_codes_follow_the_order_of_the_filters() {
         use ReasonCode as R;
-        let (first, second) = (vec![R::QuotaExceeded, R::GrantedQoS1], vec![R::GrantedQoS2]);
+        let first = vec![R::QuotaExceeded, R::GrantedQoS1];
+        let second = vec![R::GrantedQoS2];
         let reasons = merge_reasons(&[true, false, true, false], first, second);
         assert_eq!(reasons, [R::QuotaExceeded, R::GrantedQoS2, R::GrantedQoS1, R::UnspecifiedError]);
     }

@@ -239,7 +239,8 @@ impl Replay {
     /// Reads all matching messages. The first go into the head, and the rest are queued as the client takes them.
     async fn run(mut self, retained: &Retained, caught_up: &CaughtUp) {
         if !self.found.is_nothing() {
-            let (filter, found) = (self.filter.clone(), std::mem::take(&mut self.found));
+            let filter = self.filter.clone();
+            let found = std::mem::take(&mut self.found);
             let (into, batches) = mpsc::channel::<RetainedMessages>(READ_AHEAD_BATCHES);
             let read = async {
                 let read = retained.cluster.retained.read(&filter, found, caught_up, &into).await;

@@ -14,7 +14,8 @@ use crate::access::{ClientPermissions, Rules};
 /// Returns the revoked filters among those of a client, and records each as a denial.
 pub(crate) fn revoked<'a>(
     permissions: &ClientPermissions,
-    (rules, now_ms): (&Rules, u64),
+    rules: &Rules,
+    now_ms: u64,
     filters: impl IntoIterator<Item = &'a TopicFilter>,
 ) -> Vec<TopicFilter> {
     if rules.version() == 0 {
@@ -26,7 +27,7 @@ pub(crate) fn revoked<'a>(
             && permissions.query(rules, |acl| acl.subscription(filter)) == Some(Verdict::Denied)
     };
     let revoked: Vec<TopicFilter> = filters.into_iter().filter(is_revoked).cloned().collect();
-    revoked.iter().for_each(|filter| permissions.record_denied_filter((rules, now_ms), filter));
+    revoked.iter().for_each(|filter| permissions.record_denied_filter(rules, now_ms, filter));
     revoked
 }
 

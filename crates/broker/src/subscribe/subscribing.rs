@@ -197,7 +197,8 @@ impl Subscribing {
 
     /// Subscribes a persistent session. The reply waits until all retained messages are committed to its queue.
     async fn subscribe_durable(self, requests: Vec<FilterRequest>, barrier: BarrierGuard) -> Vec<ReasonCode> {
-        let (client_id, epoch) = (self.client_id().to_string(), self.epoch);
+        let client_id = self.client_id().to_string();
+        let epoch = self.epoch;
         let replay = requests.iter().any(|request| request.replay_guard.is_some());
         let shard = self.cluster.shard_of(&client_id).map(Destination::Shard);
         let implied = |filter| shard.is_some_and(|shard| is_implied(&self.cluster, filter, shard));
@@ -295,7 +296,7 @@ impl Subscribing {
     async fn remove_revoked(&self, subscriptions: &[Subscription]) -> Vec<TopicFilter> {
         let filters = subscriptions.iter().filter_map(|record| TopicFilter::new(record.filter.as_str()).ok());
         let filters: Vec<TopicFilter> = filters.collect();
-        let revoked = revoked(self.mailbox.permissions(), (&self.rules, self.cluster.now_ms()), &filters);
+        let revoked = revoked(self.mailbox.permissions(), &self.rules, self.cluster.now_ms(), &filters);
         remove_revoked(&self.cluster, holder(self.client_id(), self.epoch), revoked.clone()).await;
         revoked
     }
@@ -303,7 +304,8 @@ impl Subscribing {
     /// Publishes this node's route for each filter, and waits only briefly for every node to apply it. A failed node
     /// blocks that until it is declared down, and these routes carry only QoS 0 for a persistent session.
     async fn route_with_timeout(&self, filters: Vec<TopicFilter>, barrier: Option<BarrierSlot>) {
-        let (routing, (done, routed)) = (self.clone(), oneshot::channel());
+        let routing = self.clone();
+        let (done, routed) = oneshot::channel();
         self.tasks.spawn(async move {
             routing.route(filters).await;
             drop(barrier);
@@ -324,7 +326,8 @@ impl Subscribing {
                 drop(route(&self.cluster, &self.subscriptions, filter).await);
             }
             if self.is_durable {
-                let (client_id, epoch) = (self.client_id().to_string(), self.epoch);
+                let client_id = self.client_id().to_string();
+                let epoch = self.epoch;
                 let filters = filters.iter().map(ToString::to_string).collect();
                 let unsubscribe = records::Unsubscribe { client_id, epoch, filters };
                 match self.cluster.shards.unsubscribe(unsubscribe).await {

@@ -20,8 +20,9 @@ impl TraceParent {
     fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('-');
         let [version] = hex(fields.next()?)?;
-        let (trace_id, parent_id, [flags]) =
-            (hex(fields.next()?)?, hex(fields.next()?)?, hex(fields.next()?)?);
+        let trace_id = hex(fields.next()?)?;
+        let parent_id = hex(fields.next()?)?;
+        let [flags] = hex(fields.next()?)?;
         // Later versions may append fields.
         let is_complete = version != 0xff && (version > 0 || fields.next().is_none());
         let is_valid = is_complete && trace_id != [0; 16] && parent_id != [0; 8];
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn only_valid_values_are_parsed() {
-        let (trace, span) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+        let trace = "0af7651916cd43dd8448eb211c80319c";
+        let span = "b7ad6b7169203331";
         let parent = TraceParent::parse(&format!("00-{trace}-{span}-01")).unwrap();
         assert_eq!((parent.trace_id[0], parent.parent_id[7], parent.sampled), (0x0a, 0x31, true));
         for (text, sampled) in [

@@ -130,7 +130,8 @@ fn excerpt(message: &Message) -> Message {
             kept.map(|(name, value)| (ByteString::from(&**name), ByteString::from(&**value))).collect();
         Box::new(MessageProperties { user, ..MessageProperties::default() })
     };
-    let (publisher, topic) = (ByteString::from(&**message.publisher()), message.topic().detached());
+    let publisher = ByteString::from(&**message.publisher());
+    let topic = message.topic().detached();
     let flags = (message.qos(), message.retain());
     Message::new(publisher, topic, flags, payload, message.properties().map(context), None)
 }

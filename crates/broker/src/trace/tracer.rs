@@ -87,7 +87,8 @@ impl Tracer {
 
     fn add(self: &Arc<Self>, selection: Selection, allowance: u64, excess: Excess) -> Trace {
         let (sender, records) = mpsc::channel(BUFFERED_RECORDS);
-        let (allowance, skipped) = (allowance.into(), 0.into());
+        let allowance = allowance.into();
+        let skipped = 0.into();
         let watcher = Arc::new(Watcher { selection, excess, allowance, skipped, records: sender });
         self.replace(self.watchers.load().iter().chain([&watcher]).cloned().collect());
         Trace { tracer: Arc::clone(self), watcher, records }
@@ -168,7 +169,8 @@ mod tests {
     use crate::message::Message;
 
     fn publish(tracer: &Tracer, count: usize) {
-        let (topic, payload) = (TopicName::new("t").unwrap(), vec![7; 1_000].into());
+        let topic = TopicName::new("t").unwrap();
+        let payload = vec![7; 1_000].into();
         let message = Message::plain("p".into(), topic, (QoS::AtMostOnce, false), payload);
         for _ in 0..count {
             tracer.record(Observation::of_message(Step::Published, &message));

@@ -235,7 +235,8 @@ async fn policy_change_applies_to_connected_clients_and_queued_messages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_and_exclusive_subscriptions_are_revoked() {
     let world = Brokers::formed(Config::default()).await;
-    let (shared, exclusive) = ("$share/g/t", "$exclusive/t");
+    let shared = "$share/g/t";
+    let exclusive = "$exclusive/t";
     let mut publisher = world.client(1, "publisher").await;
     let mut members = [world.client(1, "member").await, world.durable(2, "durable").await];
     for (member, filter) in members.iter_mut().zip([shared, exclusive]) {

@@ -69,7 +69,8 @@ async fn routes_convert_while_devices_join_and_no_message_is_lost() {
     world.kill(3).await;
     until("the old node is declared down", || !world.cluster(1).control.is_up(3, incarnation)).await;
     world.ready().await;
-    let (brokers, is_done) = ([world.app(1).clone(), world.app(2).clone()], Cell::new(false));
+    let brokers = [world.app(1).clone(), world.app(2).clone()];
+    let is_done = Cell::new(false);
     let upgrade = async {
         until("several devices have joined", || world.cluster(2).control.routes().len() >= 12).await;
         assert!(world.cluster(2).control.routes().key().is_none());

@@ -66,8 +66,8 @@ async fn cost_of_rules() {
             denials.chain(["{ allow = \"all\", topic = \"plant/#\" }".to_owned()]).collect();
         world.set_policy(&format!("[role.everyone]\nrules = [{}]", rules.join(", "))).await;
     }
-    let (mut publisher, mut subscriber) =
-        (world.client(1, "publisher").await, world.client(1, "subscriber").await);
+    let mut publisher = world.client(1, "publisher").await;
+    let mut subscriber = world.client(1, "subscriber").await;
     subscriber.subscribe(vec![sub_filter("plant/#", QoS::AtMostOnce)], 0).await;
     // Start instrumentation only now, because the setup would take too long under callgrind.
     let process = std::process::id().to_string();

@@ -52,7 +52,8 @@ async fn publish_once(world: &Brokers, payload: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_client_is_rejected_on_any_node_until_the_first_unsubscribes() {
     let world = Brokers::formed(Config::default()).await;
-    let (mut one, mut two) = (world.client(1, "one").await, world.client(2, "two").await);
+    let mut one = world.client(1, "one").await;
+    let mut two = world.client(2, "two").await;
     let mut plain = world.client(2, "plain").await;
     plain.subscribe(vec![sub_filter("t/#", QoS::AtLeastOnce)], 0).await;
     one.acquire().await;
@@ -270,7 +271,8 @@ async fn requests_of_a_connection_apply_in_order() {
         for kept in [true, false] {
             let mut requests = Vec::new();
             for step in 0..if kept { 5 } else { 6 } {
-                let (packet_id, user) = (1.try_into().unwrap(), Vec::new());
+                let packet_id = 1.try_into().unwrap();
+                let user = Vec::new();
                 requests.push(if step % 2 == 0 {
                     let filters = vec![sub_filter(FILTER, QoS::AtLeastOnce)];
                     client.attachment.subscribe(Subscribe { packet_id, subscription_id: None, user, filters })

@@ -93,7 +93,8 @@ async fn sockets_have_routes_at_an_older_feature_level() {
     let mut world = Brokers::new(3);
     world.max_level = Some(2);
     world.form(&Config::default()).await;
-    let (transient, recoverable) = (transient_socket(1, 7), recoverable_socket(&[7; 32]));
+    let transient = transient_socket(1, 7);
+    let recoverable = recoverable_socket(&[7; 32]);
     let _transient = listen(world.client(1, &transient).await, &transient).await;
     let _recoverable = listen(world.durable(3, &recoverable).await, &recoverable).await;
     let shard = world.cluster(2).shard_of(&recoverable).unwrap();

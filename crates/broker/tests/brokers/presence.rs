@@ -47,7 +47,8 @@ async fn connections_of_the_broker_itself_produce_no_events() {
     let cluster = world.cluster(2);
     let fence = (0..).map(|number| format!("fence{number}"));
     let mut fence = fence.filter(|id| cluster.shard_of(id) == cluster.shard_of("$connector/c"));
-    let (id, last) = (fence.next().unwrap(), fence.next().unwrap());
+    let id = fence.next().unwrap();
+    let last = fence.next().unwrap();
     let connector =
         soon("a connector attaches", world.app(2).attach_connector("$connector/c", true, false)).await;
     soon("it detaches", connector.unwrap().attachment.detach(Detach::default())).await;

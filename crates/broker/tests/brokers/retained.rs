@@ -21,7 +21,8 @@ async fn a_subscription_right_after_the_acknowledgement_gets_the_value_on_any_no
     let world = Brokers::formed(Config::default()).await;
     let mut publisher = world.client(1, "publisher").await;
     for round in 0..60 {
-        let (topic, value) = (format!("r/{}", round % 5), round.to_string());
+        let topic = format!("r/{}", round % 5);
+        let value = round.to_string();
         let reason = publisher.publish_accepted(retained(&topic, &value, round + 1)).await;
         assert_eq!(reason, ReasonCode::Success);
         let mut subscriber = world.client(u64::from(round) % 3 + 1, "subscriber").await;

@@ -141,7 +141,8 @@ async fn qos_2_without_a_local_member_is_committed_before_it_is_confirmed() {
         properties: None,
         payload: Bytes::from_static(b"x"),
     };
-    let (notifier, lane) = (Notifier::new(), world.cluster(1).lanes.get(3).unwrap());
+    let notifier = Notifier::new();
+    let lane = world.cluster(1).lanes.get(3).unwrap();
     let waiter = AckWaiter::new(notifier.clone());
     lane.push(QoS::ExactlyOnce, &target, Body::encode(&record.outgoing()), || Some(waiter.guard())).unwrap();
     lane.wake();

@@ -135,8 +135,8 @@ async fn clients_cannot_publish_to_sys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bridge_can_publish_its_connection_state() {
-    let (world, state) =
-        (Brokers::formed(Config::default()).await, "$SYS/broker/connection/edge.bridge/state");
+    let world = Brokers::formed(Config::default()).await;
+    let state = "$SYS/broker/connection/edge.bridge/state";
     let mut watcher = world.client(2, "watcher").await;
     subscribe(&mut watcher, "$SYS/broker/connection/#").await;
     let bridge = Connect { will: Some(Will { retain: true, ..will(state) }), ..connect("bridge") };

@@ -89,7 +89,8 @@ pub fn inspect(from: impl Read) -> Result<Summary, ArchiveError> {
 /// Validates an archive and passes its contents to `visitor`.
 pub(super) fn read(from: impl Read, visitor: &mut impl ArchiveVisitor) -> Result<Summary, ArchiveError> {
     let mut reader = Reader::begin(from)?;
-    let (at, first) = (reader.at(), reader.next()?);
+    let at = reader.at();
+    let first = reader.next()?;
     let Chunk::Head(head) = first else { return Err(misplaced(at)) };
     visitor.head(&head)?;
     let mut summary = Summary {
@@ -156,7 +157,8 @@ fn read_shard(
     summary.count(&state);
     visitor.shard(shard, &state)?;
     // All messages before the number `next_number` have been seen.
-    let (mut next_number, mut count) = (0, 0);
+    let mut next_number = 0;
+    let mut count = 0;
     loop {
         let at = reader.at();
         let damaged = |what| ArchiveError::Damaged { at, what };

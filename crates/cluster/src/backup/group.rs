@@ -20,7 +20,9 @@ pub(super) fn write_group(
     for part in state.chunks(PAGE_BYTES) {
         out.write_all(&writer.state(part))?;
     }
-    let (mut page, mut bytes, mut count) = (Messages::default(), 0, 0);
+    let mut page = Messages::default();
+    let mut bytes = 0;
+    let mut count = 0;
     let mut messages = messages.into_iter().peekable();
     while let Some(message) = messages.next().transpose()? {
         (bytes, count) = (bytes + message.message.len(), count + 1);

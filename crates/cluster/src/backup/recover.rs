@@ -70,7 +70,7 @@ pub fn recover(
         version: version.to_owned(),
         messages: surveys.iter().map(|survey| survey.messages).sum(),
     };
-    write(&stores, (&head, &control), &surveys, out, progress)?;
+    write(&stores, &head, &control, &surveys, out, progress)?;
     let policy = &control.access().policy;
     Ok(Report {
         is_shard_count_estimated: control_report.is_incomplete() && stores.shards.is_none(),
@@ -85,7 +85,8 @@ pub fn recover(
 
 fn write(
     stores: &Stores,
-    (head, control): (&Head, &Control),
+    head: &Head,
+    control: &Control,
     surveys: &[Survey],
     out: &mut impl Write,
     progress: &mut dyn FnMut(Progress),

@@ -151,7 +151,8 @@ impl BackupServer {
             }
             left = now;
         }
-        let (engine, mark) = (Arc::clone(&self.volume.engine), PinnedSpace::key(group_of(shard).0));
+        let engine = Arc::clone(&self.volume.engine);
+        let mark = PinnedSpace::key(group_of(shard).0);
         let unmark = move || {
             let mut batch = Batch::new();
             batch.delete(mark);

@@ -245,16 +245,18 @@ async fn publish_qos2(world: &Cluster, node: NodeId, (client, epoch): (&str, u64
     let message = Message { topic: "t".to_owned(), payload: payload.into(), qos: 2, ..Message::default() };
     let client_id = client.to_owned();
     let receive = || Receive { client_id, epoch, packet_id: id, message: Some(message) };
-    let (cluster, waiter) = (world.cluster(node), AckWaiter::new(Notifier::new()));
+    let cluster = world.cluster(node);
+    let waiter = AckWaiter::new(Notifier::new());
     cluster.shards.receive(cluster.shard_of(client).unwrap(), receive, || waiter.guard()).unwrap();
     until("PUBREC", || waiter.is_complete()).await;
     assert_eq!(waiter.refusal(), None);
-    complete(world, node, (client, epoch), id).await;
+    complete(world, node, client, epoch, id).await;
 }
 
-async fn complete(world: &Cluster, node: NodeId, (client, epoch): (&str, u64), id: u32) {
+async fn complete(world: &Cluster, node: NodeId, client: &str, epoch: u64, id: u32) {
     let complete = || Complete { client_id: client.to_owned(), epoch, packet_id: id };
-    let (cluster, waiter) = (world.cluster(node), AckWaiter::new(Notifier::new()));
+    let cluster = world.cluster(node);
+    let waiter = AckWaiter::new(Notifier::new());
     cluster.shards.complete(cluster.shard_of(client).unwrap(), complete, || waiter.guard()).unwrap();
     until("PUBCOMP", || waiter.is_complete()).await;
 }
@@ -325,7 +327,8 @@ async fn backup_is_consistent_across_shards_despite_delayed_links() {
     let mut found = None;
     until("a publisher whose shard another node leads", || {
         let other = (0..20).map(|number| format!("p{number}")).find_map(|publisher| {
-            let (from, to) = (leader_of(&world, &publisher)?, leader_of(&world, CLIENT)?);
+            let from = leader_of(&world, &publisher)?;
+            let to = leader_of(&world, CLIENT)?;
             (from != to).then_some((publisher, from, to))
         });
         found = other;
@@ -335,7 +338,8 @@ async fn backup_is_consistent_across_shards_despite_delayed_links() {
     let (publisher, from, to) = found.unwrap();
     let requester = (1..=3).find(|node| ![from, to].contains(node)).unwrap();
     let owner = (publisher.as_str(), claim_as(&world, from, &publisher).await.epoch);
-    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     let load = async {
         for number in (0_u32..).take_while(|_| !stop.load(Ordering::SeqCst)) {
             publish_qos2(&world, from, owner, number % 1_000 + 1, number.to_string()).await;
@@ -361,8 +365,8 @@ async fn backup_is_consistent_across_shards_despite_delayed_links() {
             // The link from the requesting node to one of the leaders works only intermittently.
             let flaky_link = async {
                 while !ended.load(Ordering::SeqCst) {
-                    let (one, other) =
-                        (address(requester), address(if taken.len() % 2 == 0 { from } else { to }));
+                    let one = address(requester);
+                    let other = address(if taken.len() % 2 == 0 { from } else { to });
                     world.net.stall(&one, &other);
                     tokio::time::sleep(Duration::from_millis(60)).await;
                     world.net.heal(&one, &other);
@@ -398,7 +402,8 @@ async fn truncated_or_corrupt_archive_is_rejected() {
     for cut in cuts {
         let mut flipped = bytes.clone();
         flipped[cut] ^= 0x10;
-        let (short, flipped) = (inspect(&bytes[..cut]).unwrap_err(), inspect(&flipped[..]).unwrap_err());
+        let short = inspect(&bytes[..cut]).unwrap_err();
+        let flipped = inspect(&flipped[..]).unwrap_err();
         assert!(matches!(short, ArchiveError::Truncated { .. } | ArchiveError::NotAnArchive), "{short}");
         assert!(!matches!(flipped, ArchiveError::Read(_) | ArchiveError::Store(_)), "{flipped}");
     }

@@ -20,7 +20,8 @@ impl Disk {
 
     /// Returns the number of stored message records.
     pub fn messages(&self) -> usize {
-        let (from, to) = ([ShardMessage::PREFIX], [ShardMessage::PREFIX + 1]);
+        let from = [ShardMessage::PREFIX];
+        let to = [ShardMessage::PREFIX + 1];
         self.engine.scan(&from, &to, usize::MAX, false).unwrap().len()
     }
 }

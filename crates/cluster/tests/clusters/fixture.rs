@@ -187,7 +187,8 @@ impl<A> World<A> {
             keep_entries: self.snapshot_entries / 10,
             ..defaults.raft
         };
-        let (true_clock, skew_ms) = (Arc::clone(&defaults.clock), self.clock_skews.get(&node).copied());
+        let true_clock = Arc::clone(&defaults.clock);
+        let skew_ms = self.clock_skews.get(&node).copied();
         let config = Config {
             clock: Arc::new(move || true_clock().saturating_add_signed(skew_ms.unwrap_or_default())),
             raft,

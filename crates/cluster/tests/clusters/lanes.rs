@@ -14,16 +14,18 @@ use crate::recorder::App;
 
 /// Forwards one QoS 1 message and returns the waiter for its acknowledgement.
 pub fn forward(world: &World<App>, from: NodeId, to: NodeId, payload: &str) -> AckWaiter {
-    forward_with(world, (from, to), payload, (QoS::AtLeastOnce, Vec::new()))
+    forward_with(world, from, to, payload, QoS::AtLeastOnce, Vec::new())
 }
 
 /// Forwards one message to the given shared subscriptions, or to plain subscriptions if `groups` is empty. Returns the
 /// waiter for its acknowledgement.
 fn forward_with(
     world: &World<App>,
-    (from, to): (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
     payload: &str,
-    (qos, groups): (QoS, Vec<TopicFilter>),
+    qos: QoS,
+    groups: Vec<TopicFilter>,
 ) -> AckWaiter {
     let target = Target { plain: groups.is_empty(), groups: groups.into_iter().map(Into::into).collect() };
     let record = Record {
@@ -113,7 +115,7 @@ async fn lane_to_a_partitioned_peer_is_released_when_it_is_down_and_reset_on_rej
 
 fn forward_shared_qos2(world: &World<App>, to: NodeId, payload: &str) -> AckWaiter {
     let group = TopicFilter::new("$share/g/t").unwrap();
-    forward_with(world, (1, to), payload, (QoS::ExactlyOnce, vec![group]))
+    forward_with(world, 1, to, payload, QoS::ExactlyOnce, vec![group])
 }
 
 fn returned(world: &World<App>, node: NodeId) -> Vec<String> {

@@ -162,7 +162,8 @@ async fn new_cluster_uses_the_configured_replicas_and_the_common_level() {
     for number in 0..16 {
         let client_id = format!("meanwhile-{number}");
         let cluster = world.cluster(1);
-        let (node, incarnation) = (cluster.own.id, cluster.own.incarnation());
+        let node = cluster.own.id;
+        let incarnation = cluster.own.incarnation();
         let claim = Claim { client_id, node, incarnation, expiry_s: 3_600, ..Claim::default() };
         soon("a claim", cluster.shards.claim(claim)).await.unwrap();
     }

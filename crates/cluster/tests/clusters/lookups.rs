@@ -13,13 +13,14 @@ use crate::retained::{read_as_of, retain};
 
 /// Reads a filter as a subscription does. Returns the topics and payloads, sorted by topic.
 async fn subscribe(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String, String)> {
-    let (retained, filter) = (&world.cluster(node).retained, TopicFilter::new(filter).unwrap());
+    let retained = &world.cluster(node).retained;
+    let filter = TopicFilter::new(filter).unwrap();
     let found = soon("a lookup", retained.look_up(std::slice::from_ref(&filter))).await.remove(0);
     if found.is_nothing() {
         return Vec::new();
     }
     let caught_up = retained.catch_up(iter::once((&filter, &found))).await;
-    read_as_of(world, node, (&filter, found), &caught_up).await
+    read_as_of(world, node, &filter, found, &caught_up).await
 }
 
 /// Returns how many calls of these kinds a node has sent.

@@ -27,7 +27,8 @@ pub struct Load {
 
 impl Load {
     pub fn start(cluster: &Cluster) -> Self {
-        let (stop, read) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let read = Arc::<AtomicU64>::default();
         let session = |number| {
             let ends = (Arc::clone(&stop), Arc::clone(&read));
             tokio::spawn(run_session(cluster.clone(), format!("client-{number}"), ends))
@@ -73,7 +74,9 @@ async fn run_session(
     soon("a subscription", cluster.shards.subscribe(subscribe)).await.unwrap();
     let notifier = Notifier::new();
     let mut reader = cluster.queues.open(&client_id, epoch, notifier.clone());
-    let (mut sent, mut read, mut position) = (0_u64, 0_u64, 0);
+    let mut sent = 0_u64;
+    let mut read = 0_u64;
+    let mut position = 0;
     let waiter = AckWaiter::new(Notifier::new());
     loop {
         let ends = stop.load(Ordering::SeqCst);
@@ -267,7 +270,8 @@ async fn wiped_node_at_the_same_address_never_answers_for_its_predecessor() {
     let mut world = Nodes::formed().await;
     let load = Load::start(world.cluster(1));
     load.wait_for_progress().await;
-    let (mut id, mut other) = (3, 2);
+    let mut id = 3;
+    let mut other = 2;
     for new in 10..14 {
         let NodeAddress { name, address, .. } = world.address_of(id);
         world.kill(id).await;

@@ -22,7 +22,8 @@ const SYNC: Duration = Duration::from_millis(10);
 const CONCURRENCY: u64 = 100;
 
 async fn start() -> World<App> {
-    let (mut world, began) = (World::new(NODES), Instant::now());
+    let mut world = World::new(NODES);
+    let began = Instant::now();
     for node in 1..=NODES {
         let config = Config {
             shards: 16,
@@ -31,8 +32,10 @@ async fn start() -> World<App> {
             clock: Arc::new(move || 1_000_000 + u64::try_from(began.elapsed().as_millis()).unwrap()),
             ..config(node, 1, NODES)
         };
-        let (dial, incoming) = (Arc::new(world.net.dialer(&address(node))), world.net.listen(&address(node)));
-        let ((callbacks, app), stores) = (parts(), Stores::single(Arc::new(MemoryEngine::new())));
+        let dial = Arc::new(world.net.dialer(&address(node)));
+        let incoming = world.net.listen(&address(node));
+        let (callbacks, app) = parts();
+        let stores = Stores::single(Arc::new(MemoryEngine::new()));
         let (cluster, outbox) = Cluster::start(config, stores, dial, incoming, callbacks).await.unwrap();
         world.nodes.insert(node, Node { app: app(&cluster, outbox), cluster });
     }
@@ -45,7 +48,8 @@ async fn start() -> World<App> {
 /// Claims a new client ID and stores a retained message, with `pause` before each step.
 async fn join(cluster: &Cluster, client_id: String, pause: Duration) {
     sleep(pause).await;
-    let (node, incarnation) = (cluster.own.id, cluster.own.incarnation());
+    let node = cluster.own.id;
+    let incarnation = cluster.own.incarnation();
     let claim = Claim { client_id: client_id.clone(), node, incarnation, ..Claim::default() };
     let claimed = cluster.shards.claim(claim).await.unwrap();
     assert_eq!(claimed.previous, None, "the claim of {client_id} took effect twice");
@@ -79,7 +83,8 @@ fn counts(clusters: &[Cluster]) -> [u64; 3] {
 
 /// Returns the mean time of 20 persistent messages that are sent one at a time.
 async fn message_time(cluster: &Cluster) -> Duration {
-    let (began, shard) = (Instant::now(), cluster.shards.client(0).unwrap());
+    let began = Instant::now();
+    let shard = cluster.shards.client(0).unwrap();
     for _ in 0..20 {
         let message = Some(Message { topic: "steady".to_owned(), ..Message::default() });
         shard.submit(Command::Enqueue(Enqueue { message, ..Enqueue::default() })).await.unwrap();
@@ -95,7 +100,8 @@ async fn a_fleet_shares_appends_and_delays_neither_messages_nor_a_failover() {
 
     let before = counts(&clusters);
     storm(&clusters, "counted", 4).await;
-    let (after, joins) = (counts(&clusters), 4 * CONCURRENCY * NODES);
+    let after = counts(&clusters);
+    let joins = 4 * CONCURRENCY * NODES;
     let [raft, calls, writes] = [0, 1, 2].map(|index| (after[index] - before[index]) * 100 / joins);
     println!("per 100 joins: {raft} Raft calls, {calls} calls and replies, {writes} writes");
     assert!(raft <= 30 && calls <= 200 && writes <= 150, "{raft} {calls} {writes}");

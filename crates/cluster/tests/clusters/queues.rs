@@ -90,7 +90,8 @@ fn message(number: u64) -> Option<Message> {
 
 /// Proposes messages to the shard in order. It waits for capacity, but not for the commit.
 async fn enqueue(world: &Cluster, node: NodeId, numbers: std::ops::Range<u64>, waiter: &AckWaiter) {
-    let (cluster, shard) = (world.cluster(node), shard(world));
+    let cluster = world.cluster(node);
+    let shard = shard(world);
     for number in numbers {
         let enqueue = || Enqueue { message: message(number), plain: true, ..Enqueue::default() };
         while cluster.shards.enqueue(shard, enqueue, || waiter.guard()).is_err() {
@@ -116,7 +117,8 @@ async fn read_until(
 ) {
     const BATCH_SIZE: usize = 32;
     while taken.len() < count {
-        let (before, after) = (taken.len(), taken.last().map_or(0, |last| last.position));
+        let before = taken.len();
+        let after = taken.last().map_or(0, |last| last.position);
         reader.read(after, BATCH_SIZE, taken);
         if taken.len() < before + BATCH_SIZE && taken.len() < count {
             soon("there is more to read", notifier.wait()).await;
@@ -126,7 +128,8 @@ async fn read_until(
 
 /// Reads `count` messages from the start of the queue.
 pub async fn take(world: &Cluster, node: NodeId, epoch: u64, count: usize) -> Vec<QueuedMessage> {
-    let (notifier, mut taken) = (Notifier::new(), Vec::new());
+    let notifier = Notifier::new();
+    let mut taken = Vec::new();
     let mut reader = world.cluster(node).queues.open(CLIENT, epoch, notifier.clone());
     read_until(&mut reader, &notifier, &mut taken, count).await;
     taken
@@ -232,7 +235,8 @@ async fn queue_survives_total_power_loss_and_leader_failure() {
 async fn retry_after_a_lost_response_is_idempotent() {
     let world = Cluster::formed_of(5).await;
     let (hosts, others) = split_by_replica(&world).await;
-    let (publisher, shard) = (others[0], shard(&world));
+    let publisher = others[0];
+    let shard = shard(&world);
     let old = subscribed(&world, publisher).await;
     let leader = leader(&world, hosts[0]).await;
     let followers: Vec<NodeId> = hosts.iter().copied().filter(|node| *node != leader).collect();
@@ -308,14 +312,16 @@ async fn broken_stream_resumes_from_another_replica() {
     let (hosts, others) = split_by_replica(&world).await;
     let reader = others[0];
     let epoch = subscribed(&world, reader).await;
-    let (notifier, mut taken) = (Notifier::new(), Vec::new());
+    let notifier = Notifier::new();
+    let mut taken = Vec::new();
     let mut queue = world.cluster(reader).queues.open(CLIENT, epoch, notifier.clone());
     for (round, node) in (0..15).zip(hosts.iter().cycle()) {
         // The reader is waiting for more messages when its stream breaks.
         let waiting = usize::try_from(round * 20).unwrap();
         read_until(&mut queue, &notifier, &mut taken, waiting).await;
         queue.read(taken.last().map_or(0, |last| last.position), 1, &mut taken);
-        let (one, other) = (crate::fixture::address(reader), crate::fixture::address(*node));
+        let one = crate::fixture::address(reader);
+        let other = crate::fixture::address(*node);
         world.net.cut(&one, &other);
         world.net.heal(&one, &other);
         publish(&world, others[1], round * 20..(round + 1) * 20).await;

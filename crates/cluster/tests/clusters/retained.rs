@@ -26,7 +26,8 @@ fn message(topic: &str, payload: &str) -> Retain {
 
 /// Stores a retained message and waits until it is committed.
 pub async fn retain(world: &World<App>, node: NodeId, topic: &str, payload: &str) {
-    let (notifier, cluster) = (Notifier::new(), world.cluster(node));
+    let notifier = Notifier::new();
+    let cluster = world.cluster(node);
     let waiter = AckWaiter::new(notifier.clone());
     cluster.shards.retain(topic, || message(topic, payload), || waiter.guard()).unwrap();
     soon("the message is committed", notifier.wait()).await;
@@ -56,9 +57,9 @@ pub async fn read(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String
     let mut results = Vec::new();
     for found in [found, Found::default()] {
         let caught_up = soon("replicas catch up", retained.catch_up(iter::once((&filter, &found)))).await;
-        results.push(read_as_of(world, node, (&filter, found), &caught_up).await);
+        results.push(read_as_of(world, node, &filter, found, &caught_up).await);
     }
-    let streamed = read_as_of(world, node, (&filter, Found::default()), &CaughtUp::default()).await;
+    let streamed = read_as_of(world, node, &filter, Found::default(), &CaughtUp::default()).await;
     assert!(results.iter().all(|result| *result == streamed), "{filter} on node {node}");
     streamed
 }
@@ -66,7 +67,8 @@ pub async fn read(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String
 pub async fn read_as_of(
     world: &World<App>,
     node: NodeId,
-    (filter, found): (&TopicFilter, Found),
+    filter: &TopicFilter,
+    found: Found,
     caught_up: &CaughtUp,
 ) -> Vec<(String, String)> {
     let (sender, mut batches) = mpsc::channel(1);
@@ -92,7 +94,8 @@ pub async fn read_as_of(
 async fn committed_message_is_readable_on_every_node() {
     let world = World::formed().await;
     for round in 0..30 {
-        let (topic, value) = (format!("t/{}", round % 7), round.to_string());
+        let topic = format!("t/{}", round % 7);
+        let value = round.to_string();
         retain(&world, round % 3 + 1, &topic, &value).await;
         for node in 1..=3 {
             assert_eq!(read(&world, node, &topic).await, [(topic.clone(), value.clone())]);
@@ -114,7 +117,8 @@ async fn a_replica_that_has_caught_up_is_read_without_the_others() {
         let filters = ["here/7", "here/+"].map(|filter| TopicFilter::new(filter).unwrap());
         // A shard is omitted while its leader is unknown or unconfirmed.
         let all = async {
-            let (cluster, unread) = (world.cluster(node), Found::default());
+            let cluster = world.cluster(node);
+            let unread = Found::default();
             loop {
                 let caught_up = cluster.retained.catch_up(filters.iter().zip(iter::repeat(&unread))).await;
                 if (0..cluster.control.state().shards()).all(|shard| caught_up.has(shard)) {
@@ -126,7 +130,7 @@ async fn a_replica_that_has_caught_up_is_read_without_the_others() {
         let caught_up = soon("replicas catch up", all).await;
         world.isolate(node);
         for (filter, count) in filters.iter().zip([1, 100]) {
-            let read = read_as_of(&world, node, (filter, Found::default()), &caught_up).await;
+            let read = read_as_of(&world, node, filter, Found::default(), &caught_up).await;
             assert_eq!(read.len(), count, "node {node}");
         }
         world.rejoin(node);
@@ -166,7 +170,8 @@ async fn interrupted_read_resumes_without_duplicates() {
     let world = World::formed().await;
     retain_many(&world, "cut", TOPICS).await;
     let (sender, mut batches) = mpsc::channel(1);
-    let (filter, leaders) = (TopicFilter::new("cut/#").unwrap(), CaughtUp::default());
+    let filter = TopicFilter::new("cut/#").unwrap();
+    let leaders = CaughtUp::default();
     let reading = async {
         let read = world.cluster(1).retained.read(&filter, Found::default(), &leaders, &sender).await;
         drop(sender);
@@ -202,7 +207,8 @@ async fn dropping_the_reader_cancels_remote_reads() {
     retain_many(&world, "gone", 4_000).await;
     for _ in 0..3 {
         let (sender, mut batches) = mpsc::channel(1);
-        let (filter, leaders) = (TopicFilter::new("#").unwrap(), CaughtUp::default());
+        let filter = TopicFilter::new("#").unwrap();
+        let leaders = CaughtUp::default();
         let reading = world.cluster(1).retained.read(&filter, Found::default(), &leaders, &sender);
         let leaving = async {
             batches.recv().await.unwrap();

@@ -71,7 +71,8 @@ impl Session {
 
     /// Releases the session as after a lost connection, which triggers the will.
     async fn disconnect_abnormally(&self, world: &World<App>) {
-        let (client_id, epoch) = (self.client_id.clone(), self.epoch);
+        let client_id = self.client_id.clone();
+        let epoch = self.epoch;
         let release = Release { client_id, epoch, fire_will: true, ..Release::default() };
         soon("a release", world.cluster(self.node).shards.release(release)).await.unwrap();
     }
@@ -99,7 +100,8 @@ fn routes_match_shards(world: &World<App>, node: NodeId) -> bool {
 async fn confirmed_shard_route_is_applied_on_every_node() {
     let world = World::formed().await;
     for round in 0..12_u64 {
-        let (owner, text) = (round % 3 + 1, format!("r/{round}/+"));
+        let owner = round % 3 + 1;
+        let text = format!("r/{round}/+");
         let session = Session::claimed(&world, owner, &format!("c{round}"), None).await;
         session.subscribe_routed(&world, &text).await;
         for node in 1..=3 {

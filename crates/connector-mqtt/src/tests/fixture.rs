@@ -91,7 +91,8 @@ impl Fixture {
         let secrets = Secrets::new(directory.path());
         let context = Context { name: "site".to_owned(), worker: 0, cluster_id: "here".to_owned(), secrets };
         let (link, runtime) = Link::new(definition.common.on_rejected);
-        let (endpoint, copy) = (definition.endpoint.clone(), context.clone());
+        let endpoint = definition.endpoint.clone();
+        let copy = context.clone();
         let task = tokio::spawn(async move { endpoint.run(&copy, link).await });
         Self { runtime, listener, definition, context, task, events: Vec::new(), _secrets: directory }
     }

@@ -42,7 +42,8 @@ async fn messages_are_mapped_and_fitted_to_the_limits() {
     let (mut remote, connect) = bridge.incoming().await;
     assert_eq!((connect.clean_start, connect.properties.session_expiry), (false, Some(604_800)));
     remote.connack(Success, false, limits).await;
-    let (first, second) = (remote.publish().await, remote.publish().await);
+    let first = remote.publish().await;
+    let second = remote.publish().await;
     assert_eq!((first.topic.as_deref(), first.qos, first.retain), (Some("site/x"), QoS::AtLeastOnce, false));
     assert_eq!(first.properties, via("a,here"));
     assert_eq!(second.topic.as_deref(), Some("alarms/fire"));
@@ -50,7 +51,8 @@ async fn messages_are_mapped_and_fitted_to_the_limits() {
     for publish in [first, second] {
         remote.send(Packet::PubAck(Ack::success(publish.packet_id.unwrap()))).await;
     }
-    let (parent, last) = (remote.publish().await, remote.publish().await);
+    let parent = remote.publish().await;
+    let last = remote.publish().await;
     assert_eq!(parent.topic.as_deref(), Some("site"));
     assert_eq!((last.topic.as_deref(), last.qos), (Some("other"), QoS::AtMostOnce));
     remote.send(Packet::PubAck(Ack::success(parent.packet_id.unwrap()))).await;

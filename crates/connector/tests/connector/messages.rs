@@ -35,7 +35,8 @@ fn json_is_limited_in_size_and_depth() {
 proptest! {
     #[test]
     fn the_text_of_an_id_keeps_all_bits_and_the_order(first: u128, second: u128) {
-        let (text, other) = (MessageId(first).to_string(), MessageId(second).to_string());
+        let text = MessageId(first).to_string();
+        let other = MessageId(second).to_string();
         prop_assert_eq!(text.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
         prop_assert_eq!(u128::from_str_radix(&text.replace('-', ""), 16), Ok(first));
         prop_assert_eq!(text.cmp(&other), first.cmp(&second));

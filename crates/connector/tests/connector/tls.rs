@@ -49,7 +49,8 @@ fn handshake(
 #[tokio::test]
 async fn the_server_and_its_name_are_verified_and_the_client_certificate_is_sent() {
     let directory = tempfile::tempdir().unwrap();
-    let (server, client) = (identity(&directory, "server"), identity(&directory, "client"));
+    let server = identity(&directory, "server");
+    let client = identity(&directory, "client");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();

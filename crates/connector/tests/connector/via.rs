@@ -31,7 +31,8 @@ fn a_list_that_could_not_be_extended_counts_as_a_loop() {
 proptest! {
     #[test]
     fn a_message_takes_no_hop_twice_and_at_most_eight(route in prop::collection::vec("[a-l]", 0..30)) {
-        let (mut properties, mut taken) = (MessageProperties::default(), Vec::new());
+        let mut properties = MessageProperties::default();
+        let mut taken = Vec::new();
         for hop in &route {
             let expected = taken.contains(&hop) || taken.len() == MAX_HOPS;
             prop_assert_eq!(is_looping(Some(&properties), hop), expected);

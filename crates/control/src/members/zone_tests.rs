@@ -46,7 +46,8 @@ fn staying(control: &Control) -> Zones {
 /// Carries out moves until none is left, and returns the number of replicas that were copied. While all nodes are up, no
 /// replacement may crowd a shard beyond the limit, unless it already was.
 fn settle(control: &mut Control, gone: &BTreeSet<NodeId>) -> usize {
-    let (zones, limit) = (Zones::of(control.nodes()), staying(control).limit(control.replicas() as usize));
+    let zones = Zones::of(control.nodes());
+    let limit = staying(control).limit(control.replicas() as usize);
     let mut copied = 0;
     for _ in 0..2_000 {
         let moves = moves(control, gone);
@@ -68,8 +69,10 @@ fn settle(control: &mut Control, gone: &BTreeSet<NodeId>) -> usize {
 
 /// Checks that each shard is spread as widely as possible, and that no single move would improve the balance.
 fn check_spread(control: &Control) {
-    let (zones, replicas) = (staying(control), control.replicas() as usize);
-    let (limit, members) = (zones.limit(replicas), zones.nodes());
+    let zones = staying(control);
+    let replicas = control.replicas() as usize;
+    let limit = zones.limit(replicas);
+    let members = zones.nodes();
     let mut load: BTreeMap<NodeId, usize> = members.iter().map(|node| (*node, 0)).collect();
     for Placement { voters, .. } in control.placement() {
         assert_eq!(BTreeSet::from_iter(voters).len(), replicas.min(members.len()), "{voters:?}");
@@ -110,7 +113,8 @@ proptest! {
         shards in 1..24_u32,
         replicas in prop::sample::select(vec![1, 3, 3, 5]),
     ) {
-        let (all, none) = (seeded(&layout, seed), BTreeSet::new());
+        let all = seeded(&layout, seed);
+        let none = BTreeSet::new();
         let (first, later) = all.split_at(all.len() - 2);
         let mut control = formed(first.to_vec(), shards, replicas);
         assert_eq!(settle(&mut control, &none), 0, "a new cluster has nothing to move");
@@ -119,7 +123,8 @@ proptest! {
             settle(control, &none);
             check_spread(control);
             voters = settled_voters(control, &none, &voters);
-            let (zones, voters) = (staying(control), Vec::from_iter(voters.iter().copied()));
+            let zones = staying(control);
+            let voters = Vec::from_iter(voters.iter().copied());
             assert!(voters.len() % 2 == 1);
             let has_three_domains = zones.nodes().len() >= 3 && zones.limit(3) == 1;
             assert_eq!(survives(voters.len(), zones.crowding(&voters)), has_three_domains, "{voters:?}");
@@ -145,7 +150,8 @@ proptest! {
 
 #[test]
 fn equal_zones_share_replicas_and_leaders_evenly_and_a_join_moves_little() {
-    let (mut copied, mut needed) = (0, 0);
+    let mut copied = 0;
+    let mut needed = 0;
     for seed in 0..8 {
         let all = seeded("abcabcabcabca", seed);
         let mut control = formed(all[..12].to_vec(), 64, 3);
@@ -177,7 +183,8 @@ fn a_cluster_that_learns_its_zones_keeps_most_replicas() {
 #[test]
 fn a_lost_zone_is_replaced_only_when_it_is_overdue_and_regains_its_share() {
     for seed in 0..8 {
-        let (all, none) = (seeded("aabbcc", seed), BTreeSet::new());
+        let all = seeded("aabbcc", seed);
+        let none = BTreeSet::new();
         let mut control = formed(all.clone(), 16, 3);
         let voters = settled_voters(&control, &none, &none);
         assert!(voters.len() == 5 && survives_any_zone(&control, &voters));

@@ -109,11 +109,15 @@ impl<M: AppFactory> EngineIo<M> {
         route: impl Fn(&Request<Incoming>) -> Route + Send + 'static,
         stop: &CancellationToken,
     ) -> Option<(OnUpgrade, Successor)> {
-        let (state, activity) = (Arc::new(Mutex::new(State::default())), Arc::new(Notify::new()));
-        let (served, shared) = (Arc::clone(self), Arc::clone(&state));
+        let state = Arc::new(Mutex::new(State::default()));
+        let activity = Arc::new(Notify::new());
+        let served = Arc::clone(self);
+        let shared = Arc::clone(&state);
         let service = service_fn(move |request: Request<Incoming>| {
             shared.lock().request = Some((request.uri().clone(), Instant::now()));
-            let (served, shared, route) = (Arc::clone(&served), Arc::clone(&shared), route(&request));
+            let served = Arc::clone(&served);
+            let shared = Arc::clone(&shared);
+            let route = route(&request);
             async move { Ok::<_, Infallible>(served.respond(request, route, &shared).await) }
         });
         let mut http = http1::Builder::new();

@@ -107,7 +107,7 @@ enum Wake<W> {
 }
 
 impl<A: Application> Driver<A> {
-    pub(super) fn new((engine, application): (Engine, A), entry: Entry, calls: Calls) -> Self {
+    pub(super) fn new(engine: Engine, application: A, entry: Entry, calls: Calls) -> Self {
         Self {
             engine,
             application,
@@ -379,11 +379,10 @@ impl<A: Application> Driver<A> {
         let deadlines = [Some(self.engine.deadline().into()), self.application.deadline(), migration];
         let until = deadlines.into_iter().flatten().min();
         let needs_input = !self.readable;
-        let (websocket, candidate) = (self.websocket.as_deref(), self.candidate.as_ref());
-        let (reads, writes) = (
-            websocket.filter(|_| needs_input),
-            websocket.filter(|websocket| websocket.has_buffered_output()),
-        );
+        let websocket = self.websocket.as_deref();
+        let candidate = self.candidate.as_ref();
+        let reads = websocket.filter(|_| needs_input);
+        let writes = websocket.filter(|websocket| websocket.has_buffered_output());
         tokio::select! {
             biased;
             () = stop.cancelled() => Wake::Stop,
@@ -530,7 +529,7 @@ mod tests {
         let started = Instant::now();
         let engine = Engine::new(terms, true, "{}".into(), started.into_std());
         let websocket = Frames::new(Box::new(near), BytesMut::new(), 1_000);
-        let driver = Driver::new((engine, Producer(COUNT)), entry, calls).with_websocket(websocket);
+        let driver = Driver::new(engine, Producer(COUNT), entry, calls).with_websocket(websocket);
         let stop = CancellationToken::new();
         let served = tokio::spawn(Box::new(driver).serve(stop.clone()));
         // Each message has a two-byte frame header and a packet type, like the open packet.

@@ -403,7 +403,7 @@ impl<M: AppFactory> EngineIo<M> {
             supports_binary: introduction.accepts_binary,
         };
         let engine = Engine::new(terms, by_websocket, open.into(), Instant::now().into_std());
-        Driver::new((engine, self.factory.create(introduction)), entry, calls)
+        Driver::new(engine, self.factory.create(introduction), entry, calls)
     }
 
     /// Creates the driver for a connection that migrated from another node.
@@ -421,7 +421,7 @@ impl<M: AppFactory> EngineIo<M> {
             supports_binary: introduction.accepts_binary,
         };
         let engine = Engine::migrated(terms, Instant::now().into_std());
-        Driver::new((engine, self.factory.take_over(introduction, connection)), entry, calls)
+        Driver::new(engine, self.factory.take_over(introduction, connection), entry, calls)
     }
 
     /// Handles one request, including CORS.
@@ -477,7 +477,7 @@ impl<M: AppFactory> EngineIo<M> {
             None => None,
         };
         if query.is_websocket {
-            return self.websocket(&request, (query, known), peer, slot);
+            return self.websocket(&request, query, known, peer, slot);
         }
         match (known, request.method()) {
             (Some(whose), &Method::GET) => whose.forward(&self.hub, PollingRequest::Poll).await,
@@ -489,7 +489,8 @@ impl<M: AppFactory> EngineIo<M> {
                 let (entry, calls) = self.hub.registry.register().ok_or(RequestError::Full)?;
                 let (answer, response_rx) = oneshot::channel();
                 let driver = self.driver(introduction, false, entry, calls).with_poll(answer);
-                let (stop, abort) = (self.hub.stop.child_token(), self.hub.abort.clone());
+                let stop = self.hub.stop.child_token();
+                let abort = self.hub.abort.clone();
                 self.hub
                     .tasks
                     .spawn(async move { abort.run_until_cancelled(Box::new(driver).serve(stop)).await });
@@ -541,7 +542,8 @@ impl<M: AppFactory> EngineIo<M> {
     fn websocket(
         &self,
         request: &Request<Incoming>,
-        (query, owner): (Query, Option<Owner>),
+        query: Query,
+        owner: Option<Owner>,
         peer: Peer,
         slot: &mut UpgradeSlot,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
@@ -577,7 +579,8 @@ impl<M: AppFactory> EngineIo<M> {
 
 /// Reads the body of a request. It may take any time, as long as it keeps arriving.
 async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, RequestError> {
-    let (mut body, mut bytes) = (Limited::new(body, max_bytes), BytesMut::new());
+    let mut body = Limited::new(body, max_bytes);
+    let mut bytes = BytesMut::new();
     while let Some(frame) = timeout(IO_TIMEOUT, body.frame()).await.map_err(|_| RequestError::Bad)? {
         match frame {
             Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),

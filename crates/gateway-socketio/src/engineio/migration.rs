@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn migrates_when_the_client_has_confirmed_and_is_idle() {
         let now = Instant::now();
-        let (mut engine, mut moving) = (engine(now), Migration::new(now));
+        let mut engine = engine(now);
+        let mut moving = Migration::new(now);
         assert!(!moving.is_due(now) && moving.is_due(now + SECOND));
         assert!(!moving.advance(true, &mut engine, now + SECOND) && !engine.has_capacity());
         engine.receive(Packet::Pong("".into()), now.into_std());
@@ -88,7 +89,8 @@ mod tests {
     #[test]
     fn busy_or_slow_client_is_retried_with_backoff() {
         let now = Instant::now();
-        let (mut engine, mut moving) = (engine(now), Migration::new(now));
+        let mut engine = engine(now);
+        let mut moving = Migration::new(now);
         for (is_idle, at, next) in [(false, 1, 3), (true, 3, 5), (true, 5, 9), (false, 9, 17)] {
             assert!(!moving.advance(is_idle, &mut engine, now + at * SECOND));
             assert_eq!(moving.deadline(), now + next * SECOND, "{at}");

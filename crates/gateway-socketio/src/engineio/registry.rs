@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn id_identifies_the_owning_node() {
-        let (here, there) = (Arc::new(ConnectionRegistry::new(7, 1)), ConnectionRegistry::new(u64::MAX, 1));
+        let here = Arc::new(ConnectionRegistry::new(7, 1));
+        let there = ConnectionRegistry::new(u64::MAX, 1);
         let (entry, _calls) = here.register().unwrap();
         assert!(entry.id.len() == 33 && here.find(&entry.id).is_some());
         assert_eq!((here.remote_owner(&entry.id), there.remote_owner(&entry.id)), (None, Some(7)));

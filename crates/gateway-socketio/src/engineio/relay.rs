@@ -157,7 +157,9 @@ async fn carry(
     pieces: mpsc::Sender<RelayPiece>,
     mut answers: Pieces,
 ) -> Option<MigratedSocket> {
-    let (mut pieces, mut output, mut is_open) = (Some(pieces), Output::default(), true);
+    let mut pieces = Some(pieces);
+    let mut output = Output::default();
+    let mut is_open = true;
     while pieces.is_some() || is_open || !output.is_empty() {
         let writes = !output.is_empty() || link.has_buffered_output();
         let step = {

@@ -129,7 +129,8 @@ impl Client {
         for moved in connection.sockets {
             let Some(namespace) = Namespace::new(&moved.namespace) else { continue };
             client.joining.push(namespace.clone());
-            let (context, introduction) = (Arc::clone(&client.context), client.introduction.clone());
+            let context = Arc::clone(&client.context);
+            let introduction = client.introduction.clone();
             let arriving = IncomingMigration { context, introduction, namespace, moved };
             client.queue(Box::pin(async move { Wakeup::Joined(arriving.complete().await) }));
         }
@@ -152,7 +153,8 @@ impl Client {
     }
 
     fn join(&mut self, namespace: Namespace, payload: ByteString) {
-        let (context, introduction) = (Arc::clone(&self.context), self.introduction.clone());
+        let context = Arc::clone(&self.context);
+        let introduction = self.introduction.clone();
         self.joining.push(namespace.clone());
         let joining = NamespaceConnect { context, introduction, namespace, payload };
         self.queue(Box::pin(async move { Wakeup::Joined(joining.join().await) }));
@@ -238,8 +240,8 @@ impl Client {
     /// Looks up the members of a room.
     fn list_members(&mut self, index: usize, room: String, answer: Option<u64>) {
         let (Some(socket), Some(number)) = (self.sockets.get(index), answer) else { return };
-        let (directory, broker) =
-            (Arc::clone(&self.context.shared.extension.directory), self.context.shared.broker.clone());
+        let directory = Arc::clone(&self.context.shared.extension.directory);
+        let broker = self.context.shared.broker.clone();
         let wanted =
             SocketSelector { namespace: socket.namespace.clone(), rooms: vec![room], except: Vec::new() };
         let socket = socket.id.clone();
@@ -412,7 +414,7 @@ impl Application for Client {
                 let now_ms = self.context.shared.broker.cluster().now_ms();
                 socket.dialect = self.decoder.encoding();
                 socket.describe(&self.introduction, self.context.recovery(&self.introduction), engine);
-                socket.begin((&self.context, now_ms), engine, now);
+                socket.begin(&self.context, now_ms, engine, now);
                 self.sockets.push(socket);
                 self.is_arriving &= !self.joining.is_empty();
             }
@@ -469,7 +471,7 @@ impl Application for Client {
         let sockets = self.sockets.iter_mut();
         MovedConnection {
             packed: self.decoder.encoding() == PacketEncoding::MessagePack,
-            sockets: sockets.map(|socket| socket.hand_over((recovery_s, now_ms), engine, now)).collect(),
+            sockets: sockets.map(|socket| socket.hand_over(recovery_s, now_ms, engine, now)).collect(),
             ..MovedConnection::default()
         }
     }

@@ -66,12 +66,13 @@ pub(super) fn error_text(reason: ReasonCode) -> String {
 /// Subscribes. The event with the acknowledgement ID `answer` is acknowledged on completion.
 pub(super) fn subscribe(
     socket: &mut Socket,
-    (filters, subscription_id): (Vec<SubscribeFilter>, Option<NonZeroU32>),
+    filters: Vec<SubscribeFilter>,
+    subscription_id: Option<NonZeroU32>,
     change: Change,
     answer: Option<u64>,
 ) -> PendingChange {
-    let (reason, socket) =
-        (subscribe_all(&mut socket.attachment, filters, subscription_id), socket.id.clone());
+    let reason = subscribe_all(&mut socket.attachment, filters, subscription_id);
+    let socket = socket.id.clone();
     Box::pin(async move { ChangeResult { socket, change, answer, reason: reason.await } })
 }
 
@@ -83,7 +84,8 @@ pub(super) fn unsubscribe(
     answer: Option<u64>,
 ) -> PendingChange {
     let unsubscribe = Unsubscribe { packet_id: PacketId::MIN, user: Vec::new(), filters };
-    let (reasons, socket) = (socket.attachment.unsubscribe(unsubscribe), socket.id.clone());
+    let reasons = socket.attachment.unsubscribe(unsubscribe);
+    let socket = socket.id.clone();
     Box::pin(async move { ChangeResult { socket, change, answer, reason: first_error(&reasons.await) } })
 }
 
@@ -104,7 +106,7 @@ pub(super) fn join(
     let filters: Option<Vec<_>> = rooms.iter().map(|room| socket.topics.room_filter(room)).collect();
     let filters = filters.ok_or(CommandError("room name is too long: the maximum is 256 bytes"))?;
     let filters = filters.into_iter().map(|filter| subscribe_filter(filter, QoS::AtLeastOnce)).collect();
-    Ok(Outcome::Pending(subscribe(socket, (filters, None), Change::Joined(rooms), answer)))
+    Ok(Outcome::Pending(subscribe(socket, filters, None, Change::Joined(rooms), answer)))
 }
 
 /// Executes a command. `Disconnect` and `Who` are rejected, because the caller handles the cases in which they are
@@ -131,7 +133,7 @@ pub(super) fn run(
                 Audience::Rooms(rooms) => Some(rooms.as_slice()),
             };
             let except = (!include_sender).then(|| socket.id.to_string()).into_iter().collect();
-            let publishes = SocketPublish::to_rooms(&socket.topics, rooms, (&name, &arguments), except);
+            let publishes = SocketPublish::to_rooms(&socket.topics, rooms, &name, &arguments, except);
             let publishes: Option<Vec<_>> = publishes.into_iter().collect();
             let publishes = publishes.ok_or(CommandError("name is too long: the maximum is 256 bytes"))?;
             let last = publishes.len().saturating_sub(1);

@@ -152,7 +152,8 @@ fn remote_reports(
     node: NodeId,
     request: RelayRequest,
 ) -> BoxStream<'static, (NodeId, Option<CommandProgress>)> {
-    let (relays, control) = (Arc::clone(&cluster.relays), Arc::clone(&cluster.control));
+    let relays = Arc::clone(&cluster.relays);
+    let control = Arc::clone(&cluster.control);
     let answers = async move {
         let response = relays.send_request(node, request, Bytes::new()).await;
         stream::iter(response.ok().flatten()).flat_map(|(_, answers)| answers)
@@ -189,7 +190,8 @@ mod tests {
     async fn a_socket_that_has_moved_is_awaited_on_its_new_node() {
         let gone = Some(CommandProgress { missing: vec!["s".into()], ..CommandProgress::default() });
         let applied = Some(CommandProgress { applied: vec!["s".into()], ..CommandProgress::default() });
-        let (started, missing) = (Instant::now(), Outcome::Applied { missing: vec!["s".into()] });
+        let started = Instant::now();
+        let missing = Outcome::Applied { missing: vec!["s".into()] };
         assert_eq!(
             outcome(vec![(1, gone.clone()), (2, applied)]).await,
             Outcome::Applied { missing: Vec::new() }

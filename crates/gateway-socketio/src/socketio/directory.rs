@@ -74,7 +74,7 @@ impl SocketSelector {
     }
 
     fn selects(&self, id: &str, entry: &Entry) -> bool {
-        let is_in = |room: &String| is_in_room(room, (id, entry.user.as_deref()), &entry.rooms);
+        let is_in = |room: &String| is_in_room(room, id, entry.user.as_deref(), &entry.rooms);
         entry.namespace == self.namespace
             && (self.rooms.is_empty() || self.rooms.iter().any(is_in))
             && !self.except.iter().any(is_in)
@@ -82,7 +82,7 @@ impl SocketSelector {
 }
 
 /// Returns whether a socket is in a room: one that it has joined, its own, or that of its user.
-pub(super) fn is_in_room(room: &str, (id, user): (&str, Option<&str>), rooms: &BTreeSet<String>) -> bool {
+pub(super) fn is_in_room(room: &str, id: &str, user: Option<&str>, rooms: &BTreeSet<String>) -> bool {
     room == id || (user.is_some() && room.strip_prefix('@') == user) || rooms.contains(room)
 }
 
@@ -213,8 +213,10 @@ impl SocketDirectory {
 
     pub(super) fn register(
         self: &Arc<Self>,
-        (id, counters): (&ByteString, Arc<Counters>),
-        (namespace, user): (&Namespace, Option<&ByteString>),
+        id: &ByteString,
+        counters: Arc<Counters>,
+        namespace: &Namespace,
+        user: Option<&ByteString>,
         since_ms: u64,
     ) -> Registration {
         let mut state = self.0.lock();
@@ -342,7 +344,8 @@ mod tests {
     #[test]
     fn sockets_are_found_by_their_rooms_their_users_and_their_ids() {
         let directory = Arc::new(SocketDirectory::default());
-        let (main, chat) = (Namespace::main(), Namespace::new("/chat").unwrap());
+        let main = Namespace::main();
+        let chat = Namespace::new("/chat").unwrap();
         let anna = ByteString::from("anna");
         let counters = Arc::<Counters>::default();
         let list = |id: &'static str, who, since| {
@@ -379,7 +382,7 @@ mod tests {
     }
 
     fn listed(directory: &Arc<SocketDirectory>, id: &str) -> Registration {
-        directory.register((&id.into(), Arc::default()), (&Namespace::main(), None), 0)
+        directory.register(&id.into(), Arc::default(), &Namespace::main(), None, 0)
     }
 
     /// Returns the expected, applied and missing sockets in the reports that are due.
@@ -421,7 +424,8 @@ mod tests {
     #[test]
     fn an_old_connection_does_not_unlist_the_socket_that_has_returned() {
         let directory = Arc::new(SocketDirectory::default());
-        let (old, _new) = (listed(&directory, "same"), listed(&directory, "same"));
+        let old = listed(&directory, "same");
+        let _new = listed(&directory, "same");
         drop(old);
         assert_eq!(directory.local_sockets(&select_all_sockets()).len(), 1);
     }

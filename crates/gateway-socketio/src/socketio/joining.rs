@@ -75,7 +75,8 @@ impl ConnectError {
 impl NamespaceConnect {
     /// Authenticates and attaches the client.
     pub(super) async fn join(self) -> ConnectOutcome {
-        let (namespace, is_v2) = (self.namespace.clone(), self.introduction.revision == Revision::Three);
+        let namespace = self.namespace.clone();
+        let is_v2 = self.introduction.revision == Revision::Three;
         match self.try_join().await {
             Ok(socket) => ConnectOutcome::Connected(Box::new(socket)),
             Err(ConnectError::Retry) => ConnectOutcome::Retry,
@@ -101,7 +102,7 @@ impl NamespaceConnect {
             return Err(ConnectError::Retry);
         }
         let permit = shared.connect_permit().await.ok_or(ConnectError::Retry)?;
-        let mut pending = PendingSocket::new(context, introduction, (namespace, topics), &payload).await?;
+        let mut pending = PendingSocket::new(context, introduction, namespace, topics, &payload).await?;
         let recovery_s = pending.recovery_s;
         let resumed = match payload.pid.as_deref().filter(|_| recovery_s > 0) {
             Some(pid) => pending.resume(pid).await?.map(|attached| (pid.to_owned(), attached)),
@@ -141,7 +142,7 @@ impl NamespaceConnect {
         let PendingSocket { namespace, topics, user, until, .. } = pending;
         let AttachedSocket { id, attached, early, rooms: given } = socket_state;
         let rooms = rooms_of(&attached, &topics).chain(alias).chain(given).collect();
-        let mut socket = Socket::new((namespace, topics, id.into()), attached.attachment, recovery);
+        let mut socket = Socket::new(namespace, topics, id.into(), attached.attachment, recovery);
         socket.is_resumed = recovered;
         Ok(socket.with(user, rooms, early).until(until).with_announcement(pid, connect_payload))
     }
@@ -196,17 +197,19 @@ impl PendingSocket {
     async fn new(
         context: Arc<ListenerContext>,
         introduction: HandshakeInfo,
-        (namespace, topics): (Namespace, NamespaceTopics),
+        namespace: Namespace,
+        topics: NamespaceTopics,
         input: &Handshake,
     ) -> Result<Self, ConnectError> {
-        let (shared, peer) = (&context.shared, &introduction.peer);
+        let shared = &context.shared;
+        let peer = &introduction.peer;
         let mut connect = connect(String::new());
         connect.username = peer.username().or(input.username.as_ref()).cloned();
         connect.password = input.password.clone().map(ByteString::into_bytes);
         let login = shared.logins.log_in(&mut connect, None, peer).await.map_err(|denial| {
             shared.counters.authentications_failed_total.increment();
-            let (client, reason) =
-                (event_log::Client { id: "", peer }, event_log::DisplayReason(denial.reason()));
+            let client = event_log::Client { id: "", peer };
+            let reason = event_log::DisplayReason(denial.reason());
             let reason = format!("{reason}{denial}");
             shared.event_log.log(client, "Socket.IO client rejected", &reason);
             shared.broker.record_rejection(&ByteString::new(), peer.address().map(|from| from.ip()), &reason);
@@ -239,14 +242,14 @@ impl PendingSocket {
 
     /// Returns the socket ID and the CONNECT for the broker.
     fn connect(&self, pid: Option<&str>, is_new: bool) -> (String, Connect) {
-        let (user, node) =
-            (self.user.as_deref().unwrap_or_default(), self.context.shared.broker.cluster().own.id);
+        let user = self.user.as_deref().unwrap_or_default();
+        let node = self.context.shared.broker.cluster().own.id;
         let id = pid.map_or_else(
             || transient_socket(node, rand::random()),
             |pid| socket_id(pid, &self.namespace, user),
         );
         let recovery_s = pid.map(|_| self.recovery_s);
-        let connect = socket_connect((&self.topics, &id), is_new, recovery_s);
+        let connect = socket_connect(&self.topics, &id, is_new, recovery_s);
         (id, connect)
     }
 
@@ -304,10 +307,8 @@ impl PendingSocket {
         connect_payload: String,
     ) -> Result<Vec<String>, ConnectError> {
         let client = event_log::Client { id: "", peer: &self.introduction.peer };
-        let (topic, answer) = (
-            self.topics.from_socket(&socket_state.id, "connect", Some(0)),
-            self.topics.ack_topic(&socket_state.id, "connect", 0),
-        );
+        let topic = self.topics.from_socket(&socket_state.id, "connect", Some(0));
+        let answer = self.topics.ack_topic(&socket_state.id, "connect", 0);
         let (topic, answer) = topic.zip(answer).ok_or("Invalid namespace")?;
         // The request expires, so that a back end with a persistent session does not return to a queue of stale ones.
         let publish = SocketPublish {
@@ -315,10 +316,12 @@ impl PendingSocket {
             expiry: Some(ADMISSION_SECONDS),
             ..SocketPublish::new(topic, connect_payload.into())
         };
-        let (attachment, early) = (&mut socket_state.attached.attachment, &mut socket_state.early);
+        let attachment = &mut socket_state.attached.attachment;
+        let early = &mut socket_state.early;
         let _taken = attachment.announce(publish.into_publish(Some(PacketId::MIN)), Instant::now());
         let answered = async {
-            let (mut accepted, mut batch) = (Vec::new(), Vec::new());
+            let mut accepted = Vec::new();
+            let mut batch = Vec::new();
             loop {
                 attachment.take_accepted(&mut accepted);
                 attachment.take(16, &mut batch);
@@ -361,7 +364,8 @@ impl PendingSocket {
 
 /// Builds the CONNECT for a socket, with a session expiry of `recovery_s` if it can recover.
 pub(super) fn socket_connect(
-    (topics, id): (&NamespaceTopics, &str),
+    topics: &NamespaceTopics,
+    id: &str,
     is_new: bool,
     recovery_s: Option<u32>,
 ) -> Connect {
@@ -379,6 +383,7 @@ pub(super) fn rooms_of(attached: &Attached, topics: &NamespaceTopics) -> impl It
 
 /// Builds the will that publishes the socket's `disconnect` event, even if its node fails.
 fn will(topics: &NamespaceTopics, id: &str, delay: u32) -> Option<Will> {
-    let (topic, payload) = (topics.from_socket(id, "disconnect", None)?, "{\"reason\":\"lost\"}".into());
+    let topic = topics.from_socket(id, "disconnect", None)?;
+    let payload = "{\"reason\":\"lost\"}".into();
     Some(Will { topic, payload, qos: QoS::AtLeastOnce, retain: false, delay, properties: None })
 }

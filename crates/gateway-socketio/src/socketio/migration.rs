@@ -38,7 +38,8 @@ impl Socket {
     /// Returns the state for the new node. `recovery_s` is the recovery window in seconds.
     pub(super) fn hand_over(
         &mut self,
-        (recovery_s, now_ms): (u32, u64),
+        recovery_s: u32,
+        now_ms: u64,
         engine: &mut Engine,
         now: Instant,
     ) -> MovedSocket {
@@ -120,11 +121,11 @@ impl IncomingMigration {
         let login = Login { proof, grant: moved.token.map(decode_grant).map(Box::new), until };
         let identity = shared.logins.identity(Some(&moved.user), login, &introduction.peer);
         let user = identity.user.clone();
-        let connect = socket_connect((&topics, &moved.id), false, Some(moved.recovery_s));
+        let connect = socket_connect(&topics, &moved.id, false, Some(moved.recovery_s));
         let attached = shared.broker.resume(&connect, identity).await.ok()??;
         let recovery = Recovery::after(u16::try_from(moved.offset).unwrap_or_default());
         let rooms = rooms_of(&attached, &topics).collect();
-        let socket = Socket::new((namespace, topics, moved.id.into()), attached.attachment, Some(recovery));
+        let socket = Socket::new(namespace, topics, moved.id.into(), attached.attachment, Some(recovery));
         Some(socket.with(user, rooms, Vec::new()).until(until).since(moved.since_ms))
     }
 }

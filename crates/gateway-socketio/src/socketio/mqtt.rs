@@ -52,7 +52,7 @@ pub(super) fn run(socket: &mut Socket, event: &Event, now: Instant) -> Result<Ou
             let filters = filters.into_iter().map(filter).collect::<Result<Vec<_>, _>>()?;
             let filters = filters.into_iter().map(|filter| subscribe_filter(filter, qos(options))).collect();
             let identifier = (options.kind == PayloadFormat::Text).then_some(TEXT);
-            Ok(Outcome::Pending(subscribe(socket, (filters, identifier), Change::Filters, event.ack)))
+            Ok(Outcome::Pending(subscribe(socket, filters, identifier, Change::Filters, event.ack)))
         }
         MqttCommand::Unsubscribe(filters) => {
             let filters = filters.into_iter().map(filter).collect::<Result<Vec<_>, _>>()?;

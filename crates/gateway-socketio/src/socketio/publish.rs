@@ -53,7 +53,8 @@ impl SocketPublish {
     pub(super) fn to_rooms(
         topics: &NamespaceTopics,
         rooms: Option<&[String]>,
-        (name, arguments): (&str, &Arguments),
+        name: &str,
+        arguments: &Arguments,
         mut except: Vec<String>,
     ) -> Vec<Option<Self>> {
         let event = |topic: Option<TopicName>, except| {

@@ -74,7 +74,8 @@ impl Recovery {
     pub(super) fn is_duplicate(&mut self, event: PacketId) -> bool {
         const NUMBERS: u16 = u16::MAX;
         let Some(seen) = self.seen else { return false };
-        let (seen, event) = (NonZeroU16::from(seen).get() - 1, NonZeroU16::from(event).get() - 1);
+        let seen = NonZeroU16::from(seen).get() - 1;
+        let event = NonZeroU16::from(event).get() - 1;
         let ahead = (u32::from(event) + u32::from(NUMBERS) - u32::from(seen)) % u32::from(NUMBERS);
         let has = ahead == 0 || ahead > u32::from(NUMBERS) / 2;
         if !has {
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn socket_id_is_derived_from_the_pid() {
-        let (main, chat) = (Namespace::main(), Namespace::new("/chat").unwrap());
+        let main = Namespace::main();
+        let chat = Namespace::new("/chat").unwrap();
         let pid = new_pid();
         let ids =
             [socket_id(&pid, &main, "anna"), socket_id(&pid, &chat, "anna"), socket_id(&pid, &main, "ben")];

@@ -115,7 +115,7 @@ impl ApiRequest {
             SocketOperation::Emit { .. } | SocketOperation::Fetch => return None,
         };
         let correlation = self.is_command().then(|| Bytes::copy_from_slice(&command.to_be_bytes()));
-        let publishes = SocketPublish::to_rooms(topics, to.as_deref(), (name, &arguments), except.clone())
+        let publishes = SocketPublish::to_rooms(topics, to.as_deref(), name, &arguments, except.clone())
             .into_iter()
             .flatten();
         Some(
@@ -316,7 +316,8 @@ impl Requester {
     async fn collect_acks(&mut self, sockets: Vec<String>, until: Instant) -> String {
         let mut missing: Vec<Option<String>> = sockets.into_iter().map(Some).collect();
         let mut answers = Vec::new();
-        let (mut accepted, mut batch) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut batch = Vec::new();
         while missing.iter().any(Option::is_some) {
             self.attachment.take_accepted(&mut accepted);
             self.attachment.take(64, &mut batch);

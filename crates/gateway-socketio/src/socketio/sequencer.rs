@@ -90,7 +90,8 @@ impl Sequencer {
         };
         let mut levels = below_root.split('/').skip(1);
         let room = if levels.next() == Some("to") { levels.next().unwrap_or_default() } else { "" };
-        let (is_answer, is_recoverable) = (levels.nth(1).is_some(), is_recoverable_socket(room));
+        let is_answer = levels.nth(1).is_some();
+        let is_recoverable = is_recoverable_socket(room);
         if publish.qos != QoS::AtMostOnce {
             self.has_queued_events |= !is_answer;
         } else if is_answer && is_recoverable && self.has_queued_events {
@@ -110,14 +111,15 @@ impl Sequencer {
         self.has_queued_events |= matches!(request.operation(), SocketOperation::Emit { .. });
         let command = rand::random();
         let Some(messages) = request.messages(command) else {
-            let (pause, earlier) = (attachment.pause(), self.outcomes(|_| true));
+            let pause = attachment.pause();
+            let earlier = self.outcomes(|_| true);
             let turn = async move { tokio::join!(pause, earlier).0 };
             return Some(request.execute(self.sockets.clone(), attachment.identity().clone(), turn));
         };
         let is_allowed =
             messages.iter().filter_map(|it| it.topic.as_ref()).all(|topic| attachment.may_publish(topic));
         if is_allowed && !messages.is_empty() && request.is_command() {
-            return Some(self.command((command, request), messages, attachment, now));
+            return Some(self.command(command, request, messages, attachment, now));
         }
         let selector = request.selector();
         let is_for_sockets =
@@ -132,7 +134,8 @@ impl Sequencer {
     /// Publishes a command once all nodes watch it. The request is acknowledged and answered when it has taken effect.
     fn command(
         &mut self,
-        (command, request): (u64, ApiRequest),
+        command: u64,
+        request: ApiRequest,
         messages: Vec<Publish>,
         attachment: &mut Attachment,
         now: Instant,
@@ -175,7 +178,8 @@ impl Sequencer {
             return None;
         }
         self.commands.iter_mut().for_each(|command| command.is_awaited = true);
-        let (pause, outcomes) = (attachment.pause(), self.outcomes(|_| true));
+        let pause = attachment.pause();
+        let outcomes = self.outcomes(|_| true);
         Some(async move { drop(tokio::join!(pause, outcomes)) }.boxed())
     }
 

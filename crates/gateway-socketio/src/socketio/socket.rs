@@ -184,7 +184,9 @@ pub(crate) struct Socket {
 
 impl Socket {
     pub(super) fn new(
-        (namespace, topics, id): (Namespace, NamespaceTopics, ByteString),
+        namespace: Namespace,
+        topics: NamespaceTopics,
+        id: ByteString,
         attachment: Attachment,
         recovery: Option<Recovery>,
     ) -> Self {
@@ -256,7 +258,8 @@ impl Socket {
     /// Completes the connect: registers the socket, and notifies the client and then back ends.
     pub(super) fn begin(
         &mut self,
-        (context, now_ms): (&ListenerContext, u64),
+        context: &ListenerContext,
+        now_ms: u64,
         engine: &mut Engine,
         now: Instant,
     ) {
@@ -380,7 +383,8 @@ impl Socket {
     /// end's command and returns it, after which the caller must call [`finish_command`](Self::finish_command).
     pub(super) fn turn(&mut self, engine: &mut Engine, now: Instant) -> Option<Event> {
         self.confirm(engine, now);
-        let (mut batch, mut outcome) = (std::mem::take(&mut self.backlog), None);
+        let mut batch = std::mem::take(&mut self.backlog);
+        let mut outcome = None;
         while self.running.is_none() && engine.has_capacity() {
             let max = self.recovery.as_ref().map_or(BATCH, |recovery| recovery.capacity().min(BATCH));
             if batch.is_empty() {
@@ -425,7 +429,8 @@ impl Socket {
 
     fn report_turn(&mut self, engine: &Engine) {
         let TurnCounts { received, sent } = std::mem::take(&mut self.counts);
-        let (monitor, is_write_blocked) = (self.attachment.monitor(), !engine.has_capacity());
+        let monitor = self.attachment.monitor();
+        let is_write_blocked = !engine.has_capacity();
         monitor.report(Turn { received: received.into(), sent: sent.into(), in_flight: 0, is_write_blocked });
         if engine.has_websocket() {
             monitor.upgraded();
@@ -560,7 +565,7 @@ impl Socket {
     fn is_excluded(&self, properties: Option<&MessageProperties>) -> bool {
         let user = properties.map(|properties| properties.user.as_slice()).unwrap_or_default();
         let mut except = user.iter().filter(|(key, _)| &**key == EXCEPT).map(|(_, room)| &**room);
-        except.any(|room| is_in_room(room, (&self.id, self.user.as_deref()), &self.rooms))
+        except.any(|room| is_in_room(room, &self.id, self.user.as_deref(), &self.rooms))
     }
 
     /// Detaches from the broker, and ends the session unless the client may recover it.

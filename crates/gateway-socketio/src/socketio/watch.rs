@@ -59,7 +59,8 @@ impl Watch {
             *ready = expected.is_empty();
             return Some(CommandProgress { expected: some, ready: *ready, ..CommandProgress::default() });
         }
-        let (applied, missing) = (take(applied), take(missing));
+        let applied = take(applied);
+        let missing = take(missing);
         let has_news = !applied.is_empty() || !missing.is_empty();
         has_news.then_some(CommandProgress { expected: Vec::new(), ready: true, applied, missing })
     }

@@ -58,7 +58,9 @@ pub(crate) async fn adapt_rate(admission: Arc<Admission>, counters: Arc<Counters
 
 /// Measures the lag repeatedly for one update interval.
 async fn mean_lag() -> Duration {
-    let (until, mut total, mut probes) = (Instant::now() + UPDATE_INTERVAL, Duration::ZERO, 0);
+    let until = Instant::now() + UPDATE_INTERVAL;
+    let mut total = Duration::ZERO;
+    let mut probes = 0;
     loop {
         total += probe(PROBE_INTERVAL).await;
         probes += 1;
@@ -87,7 +89,8 @@ mod tests {
     fn start(rate: u32, adaptive_connect_rate: bool) -> (Arc<Admission>, Arc<Counters>) {
         let connect_rate = NonZeroU32::new(rate).zip(NonZeroU32::new(1_000));
         let config = Config { connect_rate, adaptive_connect_rate, ..Config::default() };
-        let (admission, counters) = (Arc::new(Admission::new(&config)), Arc::<Counters>::default());
+        let admission = Arc::new(Admission::new(&config));
+        let counters = Arc::<Counters>::default();
         tokio::spawn(adapt_rate(Arc::clone(&admission), Arc::clone(&counters)));
         (admission, counters)
     }

@@ -183,7 +183,8 @@ mod tests {
         let pace = |number| NonZeroU32::new(number).unwrap();
         let config = Config { connect_rate: Some((pace(10), pace(5))), ..Config::default() };
         let admission = Admission::new(&config);
-        let (counters, started) = (Counters::default(), Instant::now());
+        let counters = Counters::default();
+        let started = Instant::now();
         for _ in 0..25 {
             admission.pace(&counters).await;
             admission.record_accept();
@@ -197,7 +198,8 @@ mod tests {
     async fn abandoned_connections_are_refunded() {
         let config = Config { connect_rate: Some((NonZeroU32::MIN, NonZeroU32::MIN)), ..Config::default() };
         let admission = Admission::new(&config);
-        let (counters, started) = (Counters::default(), Instant::now());
+        let counters = Counters::default();
+        let started = Instant::now();
         for _ in 0..100 {
             admission.pace(&counters).await;
             admission.record_accept();

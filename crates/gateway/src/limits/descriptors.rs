@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn acquire_waits_until_a_descriptor_is_released() {
-        let (descriptors, counters) = (DescriptorBudget::new(2), Counters::default());
+        let descriptors = DescriptorBudget::new(2);
+        let counters = Counters::default();
         for _ in 0..2 {
             descriptors.acquire(&counters).await.unwrap().forget();
         }

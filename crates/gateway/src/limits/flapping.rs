@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn excess_connects_are_rejected_for_a_minute() {
-        let (reconnects, mut now) = (FlappingDetector::new(3), Instant::now());
+        let reconnects = FlappingDetector::new(3);
+        let mut now = Instant::now();
         for _ in 0..3 {
             for _ in 0..3 {
                 assert!(!reconnects.is_rate_limited("loop", now));
@@ -77,7 +78,8 @@ mod tests {
 
     #[test]
     fn failed_and_slow_connects_are_not_limited() {
-        let (reconnects, mut now) = (FlappingDetector::new(3), Instant::now());
+        let reconnects = FlappingDetector::new(3);
+        let mut now = Instant::now();
         assert!((0..100).all(|_| !reconnects.is_rate_limited("victim", now)));
         for _ in 0..100 {
             assert!(!reconnects.is_rate_limited("slow", now));
@@ -88,7 +90,8 @@ mod tests {
 
     #[test]
     fn flapping_is_reported_once_a_minute() {
-        let (reconnects, start) = (FlappingDetector::new(0), Instant::now());
+        let reconnects = FlappingDetector::new(0);
+        let start = Instant::now();
         // One connect per second, for three minutes.
         let reported = (0..180).filter(|second| reconnects.record("twin", true, start + *second * SECOND));
         assert_eq!(reported.collect::<Vec<_>>(), [19, 79, 139]);

@@ -72,7 +72,8 @@ pub(crate) struct RateController {
 impl RateController {
     /// Creates a controller that starts at `min_rate` connections per second.
     pub(crate) fn new(min_rate: NonZeroU32, max_burst: NonZeroU32) -> Self {
-        let (min_rate, max_burst) = (f64::from(min_rate.get()), f64::from(max_burst.get()));
+        let min_rate = f64::from(min_rate.get());
+        let max_burst = f64::from(max_burst.get());
         Self { min_rate, max_burst, rate: min_rate, usual_lag: MIN_USUAL_LAG, last_lag: Duration::ZERO }
     }
 
@@ -155,13 +156,15 @@ mod tests {
 
         /// Offers `demand` connections per second. Returns the admitted rate and the highest lag.
         fn run(&mut self, demand: f64, seconds: u32) -> (f64, Duration) {
-            let (mut total, mut highest) = (0.0, Duration::ZERO);
+            let mut total = 0.0;
+            let mut highest = Duration::ZERO;
             for _ in 0..seconds * 50 {
                 let admitted = demand.min(f64::from(self.controller.rate().get())) * PERIOD.as_secs_f64();
                 let before = self.backlog;
                 self.backlog = (before + admitted / self.capacity - PERIOD.as_secs_f64()).max(0.0);
                 let lag = self.usual_lag + Duration::from_secs_f64(f64::midpoint(before, self.backlog));
-                let (accepted, has_queue) = (admitted as u32, self.has_queue);
+                let accepted = admitted as u32;
+                let has_queue = self.has_queue;
                 self.controller.update(Observation { elapsed: PERIOD, accepted, has_queue, ..quiet(lag) });
                 total += admitted;
                 highest = highest.max(lag);

@@ -36,7 +36,8 @@ impl RateLimiter {
     /// Returns `None` if there are no limits.
     pub fn new(rate: ClientRate, now: Instant) -> Option<Self> {
         let bucket = |rate: Option<NonZeroU32>| rate.map(|rate| TokenBucket::new(rate, rate, now.into_std()));
-        let (messages, bytes) = (bucket(rate.messages), bucket(rate.bytes));
+        let messages = bucket(rate.messages);
+        let bytes = bucket(rate.bytes);
         (messages.is_some() || bytes.is_some()).then_some(Self { messages, bytes, throttled_until: None })
     }
 
@@ -82,7 +83,8 @@ mod tests {
 
     /// Returns how many packets of this size are read in ten seconds from a client that sends continuously.
     fn taken(mut rates: RateLimiter, size: usize, start: Instant) -> u32 {
-        let (mut now, mut taken) = (start, 0);
+        let mut now = start;
+        let mut taken = 0;
         while now < start + Duration::from_secs(10) {
             rates.clear_expired(now);
             match rates.throttled_until() {

@@ -69,7 +69,8 @@ mod tests {
         let nodes = nodes.map(str::to_owned);
         let referral = Redirector::default();
         let references = [(); 3].map(|()| referral.reference(None, &nodes));
-        let (one, other) = ("10.0.0.2:1883 10.0.0.3:1883", "10.0.0.3:1883 10.0.0.2:1883");
+        let one = "10.0.0.2:1883 10.0.0.3:1883";
+        let other = "10.0.0.3:1883 10.0.0.2:1883";
         assert_eq!(
             references.each_ref().map(|references| references.as_deref()),
             [Some(one), Some(other), Some(one)]

@@ -222,7 +222,8 @@ impl<E: Extension> Router<E> {
                 .map_err(Into::into)
         } else {
             upgrade.grant(request, peer).map(|(response, client)| {
-                let (connections, max_message_size) = (connections.clone(), upgrade.max_message_size);
+                let connections = connections.clone();
+                let max_message_size = upgrade.max_message_size;
                 let serve = move |link, early, stop| -> BoxFuture<'static, ()> {
                     let websocket: AnyLink =
                         Box::new(WebSocket::<AnyLink>::new(link, early, max_message_size));
@@ -246,7 +247,8 @@ async fn accept_tls<S: Link + Sync, E: Extension>(
     certificates: &Certificates,
     connections: &Connections<E>,
 ) -> Result<(Tls<S>, Peer), Failure> {
-    let (counters, admission) = (&connections.0.counters, &connections.0.admission);
+    let counters = &connections.0.counters;
+    let admission = &connections.0.admission;
     // Wait for data first, so that a silent client does not hold a handshake permit.
     if let Err(error) = poll_fn(|context| stream.poll_readable(context)).await {
         return Err((HandshakeError::Tls(TlsError::Link(error)), None));

@@ -223,7 +223,8 @@ mod tests {
         let closed = watch::Sender::default();
         let drain_timeout = Duration::from_millis(100);
         let admission = Arc::new(Admission::new(&crate::Config::default()));
-        let (socket_file, closed_to) = (SocketFile::default(), closed.subscribe());
+        let socket_file = SocketFile::default();
+        let closed_to = closed.subscribe();
         let event_log = Arc::default();
         let options = AcceptOptions {
             max_connections,
@@ -234,7 +235,8 @@ mod tests {
             event_log,
         };
         let socket = TcpListener::open(&LOOPBACK.into(), socket_file).unwrap();
-        let (address, stop) = (socket.local_addr().unwrap(), CancellationToken::new());
+        let address = socket.local_addr().unwrap();
+        let stop = CancellationToken::new();
         let listener = Listener::new(socket, address.into(), options, Arc::clone(&counters));
         let task = tokio::spawn(listener.run(serve, stop.clone()));
         Running { address, counters, closed, stop, task }

@@ -39,7 +39,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let flapping = &self.shared.flapping;
         // A client without an ID is assigned a new one each time.
         if !client_id.is_empty() && flapping.record(client_id, is_takeover, Instant::now().into_std()) {
-            let (client, peer) = (truncate(client_id), &self.peer);
+            let client = truncate(client_id);
+            let peer = &self.peer;
             warn!(client, %peer, "client is flapping; two clients may be using the same client ID");
         }
     }
@@ -59,7 +60,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let user = connect.username.as_deref().filter(|name| !name.is_empty());
         let from = self.peer.address().map(|address| address.ip());
         let now_ms = self.shared.broker.cluster().now_ms();
-        let (banned, ban) = policy.find_ban((&connect.client_id, user, from), now_ms)?;
+        let (banned, ban) = policy.find_ban(&connect.client_id, user, from, now_ms)?;
         self.shared.counters.connects_banned_total.increment();
         self.log_event("client rejected", &describe_ban(banned, ban));
         Some(Input::Refused(ReasonCode::Banned))

@@ -43,7 +43,8 @@ impl From<DropReason> for Unsent {
 impl<L: Link, E: Extension> Driver<L, E> {
     /// Encodes queued deliveries until the window, the write buffer or the budget of this turn is exhausted.
     pub(super) fn take_deliveries(&mut self, now: Instant) {
-        let (mut left, mut payload_bytes) = (DELIVERIES_PER_TURN, 0);
+        let mut left = DELIVERIES_PER_TURN;
+        let mut payload_bytes = 0;
         let mut batch = Vec::new();
         while left > 0 && self.has_deliveries && self.may_deliver() {
             // Take no more than fit in the in-flight window, regardless of their QoS.
@@ -193,7 +194,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Counts an unsent delivery, and acknowledges it so that a persistent session's queue does not keep it forever.
     fn drop_delivery(&mut self, delivery: &Delivery, unsent: Unsent) {
-        let (counters, topic) = (&self.shared.counters, delivery.message.topic());
+        let counters = &self.shared.counters;
+        let topic = delivery.message.topic();
         let Unsent::Dropped(reason) = unsent else {
             // The packet ID belongs to another message in flight, which only the client may acknowledge.
             error!(peer = %self.peer, %topic, packet_id = ?delivery.packet_id, "packet ID is already in flight");

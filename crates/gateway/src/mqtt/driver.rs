@@ -328,7 +328,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// are bounded.
     async fn attach(&mut self, mut connect: Box<Connect>) {
         apply_certificate_name(&self.peer, &mut connect);
-        let (client_id, username) = (&connect.client_id, &connect.username);
+        let client_id = &connect.client_id;
+        let username = &connect.username;
         debug!(peer = %self.peer, ?client_id, ?username, "CONNECT");
         let shared = Arc::clone(&self.shared);
         let closed = *shared.closed.borrow();
@@ -356,7 +357,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
             Ok(login) => self.claim(&connect, login).await,
             Err(denial) => {
                 shared.counters.authentications_failed_total.increment();
-                let (name, reason) = (connect.username.as_deref().unwrap_or_default(), denial.reason());
+                let name = connect.username.as_deref().unwrap_or_default();
+                let reason = denial.reason();
                 self.log_event(
                     "client rejected",
                     &format!("{}, user name {name:?}{denial}", event_log::DisplayReason(reason)),
@@ -423,9 +425,13 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     async fn wait(&mut self, timer: &mut DeadlineTimer<'_>, stop: &CancellationToken) -> Wake {
         let holds = !self.output.is_empty() || self.link.has_buffered_output();
-        let (reading, writing) = (self.may_read(), holds && self.can_write());
-        let (link, responses, attachment) = (&self.link, &mut self.responses, self.attachment.as_ref());
-        let (attached, awaits_response) = (attachment.is_some(), responses.is_some());
+        let reading = self.may_read();
+        let writing = holds && self.can_write();
+        let link = &self.link;
+        let responses = &mut self.responses;
+        let attachment = self.attachment.as_ref();
+        let attached = attachment.is_some();
+        let awaits_response = responses.is_some();
         tokio::select! {
             biased;
             () = poll_fn(|_| if stop.is_cancelled() { Poll::Ready(()) } else { Poll::Pending }) => Wake::Stop,
@@ -473,7 +479,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
         debug!(peer = %self.peer, ?cause, "connection closed");
         self.log_close(ending);
         self.shared.counters.record_close(cause);
-        let (attachment, cold, mut responses) = (self.attachment, self.cold, self.responses);
+        let attachment = self.attachment;
+        let cold = self.cold;
+        let mut responses = self.responses;
         let close_timeout = self.shared.config.close_timeout;
         let (released, is_released) = oneshot::channel();
         let detach = async {
@@ -600,8 +608,8 @@ mod tests {
     #[test]
     fn an_idle_connection_is_small() {
         // The runtime adds 104 bytes, and the allocator has no size class between 512 and 640.
-        let (task, driver) =
-            (task(Connections::serve::<TcpStream, Peer>), size_of::<Driver<TcpStream, NoExtension>>());
+        let task = task(Connections::serve::<TcpStream, Peer>);
+        let driver = size_of::<Driver<TcpStream, NoExtension>>();
         assert!(task <= 408 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
     }
 

@@ -25,7 +25,8 @@ const PACKETS_PER_TURN: usize = 512;
 impl<L: Link, E: Extension> Driver<L, E> {
     /// Reads and handles packets until the input, the capacity or the budget of this turn is exhausted.
     pub(super) fn take_packets(&mut self, now: Instant) {
-        let (mut left, mut payload_bytes) = (PACKETS_PER_TURN, 0);
+        let mut left = PACKETS_PER_TURN;
+        let mut payload_bytes = 0;
         while left > 0 && self.may_read() && (self.backlog || self.readable) {
             if !self.backlog {
                 self.fill(now);
@@ -163,14 +164,15 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Processes one step of enhanced authentication synchronously.
     fn authenticate(&mut self, method: Option<&str>, data: &[u8], now: Instant) {
-        let (authenticator, policy) = (self.shared.logins.authenticator(), self.shared.logins.policy());
+        let authenticator = self.shared.logins.authenticator();
+        let policy = self.shared.logins.policy();
         if let Some(method) = method {
             self.exchange = authenticator.begin(method, policy.as_deref());
         }
         let answer = match &mut self.exchange {
             Some(exchange) => {
                 let address = self.peer.address().map(|address| address.ip());
-                authenticator.step(exchange, (data, address), policy.as_deref())
+                authenticator.step(exchange, data, address, policy.as_deref())
             }
             None => Input::Refused(ReasonCode::BadAuthenticationMethod),
         };

@@ -19,7 +19,8 @@ pub async fn set_policy(broker: &Broker, text: &str) {
     let file = File { name: "policy.toml", text: &format!("version = 1\n{text}") };
     let policy = Policy::read(&[file], &Policy::default()).unwrap().policy;
     let access = cluster.control.access();
-    let (changes, base) = (access.policy.changes_to(&policy, true), access.version);
+    let changes = access.policy.changes_to(&policy, true);
+    let base = access.version;
     let change = ChangeAccess { changes, base, origin: Origin::Api, by: "test".to_owned() };
     soon("the rules are changed", cluster.change_access(change)).await.unwrap();
 }

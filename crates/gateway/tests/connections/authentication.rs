@@ -160,7 +160,8 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
 /// Returns the client-final message for a server-first message, and the expected server-final message.
 fn proof(client_first_bare: &str, server_first: &str, password: &str) -> (String, String) {
     let part = |key| server_first.split(',').find_map(|part| part.strip_prefix(key)).unwrap();
-    let (nonce, salt) = (part("r="), BASE64.decode(part("s=")).unwrap());
+    let nonce = part("r=");
+    let salt = BASE64.decode(part("s=")).unwrap();
     let mut salted = [0; 32];
     pbkdf2::pbkdf2_hmac::<Sha256>(password.as_bytes(), &salt, part("i=").parse().unwrap(), &mut salted);
     let client_key = mac(&salted, "Client Key");

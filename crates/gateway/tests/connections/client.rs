@@ -55,7 +55,8 @@ impl Server {
         until("the node can route", || world.cluster(1).lease.routing().is_some()).await;
         // Tests finish while their clients are still connected, so do not wait long for them to close.
         let config = Config { close_timeout: Duration::from_millis(100), ..config };
-        let (broker, stop) = (world.app(1).clone(), CancellationToken::new());
+        let broker = world.app(1).clone();
+        let stop = CancellationToken::new();
         let socketio = SocketIo::new(socketio, broker.clone(), stop.clone());
         let connections = Connections::new(config, broker, socketio);
         Self { world, connections, fence, stop, tasks: TaskTracker::new() }
@@ -79,7 +80,8 @@ impl Server {
 
     /// Serves a connection on the given link.
     pub fn serve(&self, link: impl Link + Sync) {
-        let (connections, stop) = (self.connections.clone(), self.stop.child_token());
+        let connections = self.connections.clone();
+        let stop = self.stop.child_token();
         self.tasks.spawn(async move { connections.serve(link, PEER, stop).await });
     }
 

@@ -104,7 +104,8 @@ async fn excess_connects_are_rejected_as_busy_and_counted() {
             clients.push((protocol, Client::send_connect(&server, transient(protocol, id)).await));
         }
     }
-    let (mut accepted, mut busy) = (0, 0);
+    let mut accepted = 0;
+    let mut busy = 0;
     for (protocol, client) in &mut clients {
         let reply = client.next_connack().await.reason;
         let busy_reason =

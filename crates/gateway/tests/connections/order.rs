@@ -31,7 +31,8 @@ async fn next(client: &mut Client) -> (String, bool) {
 /// Reads `count` packets and returns the messages and the types of the other packets. Replies may be interleaved with
 /// messages in any order.
 async fn receive(client: &mut Client, count: usize) -> (Vec<(String, bool)>, Vec<PacketType>) {
-    let (mut messages, mut replies) = (Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut replies = Vec::new();
     for _ in 0..count {
         match client.next().await {
             Packet::Publish(publish) => {
@@ -59,7 +60,8 @@ async fn messages_sent_just_before_closing_are_published() {
         let (mut watcher, _) = Client::connect(&server, transient(Protocol::V311, "watcher")).await;
         watcher.subscribe("#", QoS::AtLeastOnce).await;
         for (number, protocol) in VERSIONS.into_iter().enumerate() {
-            let (retained_text, last) = (format!("kept {number}"), format!("last {number}"));
+            let retained_text = format!("kept {number}");
+            let last = format!("last {number}");
             let (mut client, _) = Client::connect(&server, transient(protocol, "hurried")).await;
             let messages = [message("a", &retained_text, true), message("b", &last, false)];
             client.send_all(messages.into_iter().chain(sends_disconnect.then(disconnect))).await;
@@ -121,7 +123,8 @@ async fn subscribe_is_ordered_among_publishes() {
         let server = Server::start().await;
         let (mut client, _) = Client::connect(&server, connect).await;
         for round in 0..10 {
-            let (before, after) = (format!("before {round}"), format!("behind {round}"));
+            let before = format!("before {round}");
+            let after = format!("behind {round}");
             let subscribe = Packet::Subscribe(subscription("a", QoS::AtMostOnce));
             let messages = [message("a", &before, true), subscribe, message("a", &after, false)];
             client

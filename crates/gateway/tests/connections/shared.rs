@@ -69,7 +69,8 @@ async fn a_qos_2_message_belongs_to_the_member_that_was_sent_it() {
 #[tokio::test]
 async fn closing_member_receives_no_shared_messages() {
     let server = Server::start().await;
-    let (mut leaving, mut remaining) = (member(&server, "leaves").await, member(&server, "stays").await);
+    let mut leaving = member(&server, "leaves").await;
+    let mut remaining = member(&server, "stays").await;
     let mut connect = transient(Protocol::V5, "deaf");
     connect.properties.receive_maximum = Some(NonZeroU16::MIN);
     let (mut stalled, _) = Client::connect(&server, connect).await;
@@ -98,7 +99,8 @@ async fn closing_member_receives_no_shared_messages() {
 async fn closing_socket_receives_no_shared_messages() {
     let socketio = Some(SocketIoConfig { recovery: 0, ..SocketIoConfig::default() });
     let server = Server::start_with_socketio(Config::default(), socketio).await;
-    let (mut leaving, mut remaining) = (Browser::open(&server), member(&server, "stays").await);
+    let mut leaving = Browser::open(&server);
+    let mut remaining = member(&server, "stays").await;
     remaining.subscribe("end", QoS::AtLeastOnce).await;
     leaving.send("40/mqtt,");
     leaving.received(Some("40/mqtt,")).await;

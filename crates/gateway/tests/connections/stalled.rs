@@ -33,7 +33,8 @@ async fn pending_replies_are_bounded() {
     server.serve(server_end);
     let connect = Connect { keep_alive: 1, ..transient(Protocol::V5, "deaf") };
     link.write(&[IoSlice::new(&bytes_of(&Packet::Connect(Box::new(connect))))]).unwrap();
-    let (pings, mut sent) = (bytes_of(&Packet::PingReq).repeat(513), 0);
+    let pings = bytes_of(&Packet::PingReq).repeat(513);
+    let mut sent = 0;
     // The node stops reading, and then the keep alive closes the link.
     while soon("the link is writable or closed", poll_fn(|context| link.poll_writable(context))).await.is_ok()
         && let Ok(count) = link.write(&[IoSlice::new(&pings[sent % 2..][..1_024])])

@@ -188,7 +188,8 @@ async fn token_rules_precede_token_roles_and_everyone() {
 #[tokio::test]
 async fn a_client_id_belongs_to_the_user_of_the_token() {
     let (server, _dir) = server().await;
-    let (anna, ben) = (token(&server, "anna", &json!({})), token(&server, "ben", &json!({})));
+    let anna = token(&server, "anna", &json!({}));
+    let ben = token(&server, "ben", &json!({}));
     let (mut owner, _) = Client::connect(&server, with_token(&anna, durable(Protocol::V5, "pump"))).await;
     let reason = connack_reason(&server, with_token(&ben, durable(Protocol::V5, "pump"))).await;
     assert_eq!(reason, ReasonCode::ClientIdentifierNotValid);
@@ -268,7 +269,8 @@ async fn connect_waits_for_the_first_key_fetch() {
     let key = SigningKey::from_pkcs8_der(&signer.serialize_der()).unwrap();
     let signature: Signature = key.sign(parts.join(".").as_bytes());
     let token = format!("{}.{}", parts.join("."), URL_SAFE_NO_PAD.encode(signature.to_bytes()));
-    let (files, stop) = (ReloadHandle::default(), CancellationToken::new());
+    let files = ReloadHandle::default();
+    let stop = CancellationToken::new();
     let fetch = || std::future::ready(Ok(signer.public_key_pem().into_bytes()));
     let mut client = Client::send_connect(&server, with_token(&token, transient(Protocol::V5, "c"))).await;
     let reason = tokio::select! {
@@ -287,7 +289,8 @@ async fn key_file_is_reloaded_unless_it_is_invalid() {
     let gateway = server.start_gateway(config).unwrap();
     let other = "what others know who may sign from now on";
     let claims = json!({ "aud": "mqtt", "sub": "anna", "exp": u64::MAX });
-    let (before, after) = (signed(SECRET, &claims), signed(other, &claims));
+    let before = signed(SECRET, &claims);
+    let after = signed(other, &claims);
     let try_login =
         async |token: &str| connack_reason(&server, with_token(token, transient(Protocol::V5, "c"))).await;
     fs::write(&file, "short").unwrap();

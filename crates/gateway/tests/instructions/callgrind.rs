@@ -21,7 +21,8 @@ pub(crate) fn section_boundary() {
 
 /// Runs an ignored test, and returns the instructions of each of its sections.
 pub(crate) fn count_sections(test: &str) -> Vec<u64> {
-    let (binary, dir) = (env::current_exe().unwrap(), tempfile::tempdir().unwrap());
+    let binary = env::current_exe().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--quiet", "--vgdb=no", "--dump-before=*section_boundary*"])
         .args(["--compress-strings=no", "--compress-pos=no"])
@@ -30,7 +31,8 @@ pub(crate) fn count_sections(test: &str) -> Vec<u64> {
         .args(["--exact", test, "--ignored", "--nocapture", "--test-threads=1"])
         .output()
         .expect("failed to run valgrind: run ./tests/prepare");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{test} exited with {} under callgrind:\n{stdout}{stderr}",
@@ -51,7 +53,9 @@ pub(crate) fn count_sections(test: &str) -> Vec<u64> {
 fn count(profile: &str, binary: &Path) -> u64 {
     let is_binary = |object: &str| Path::new(object).file_name() == binary.file_name();
     let number = |field: Option<&str>| field.map_or(0, |field| field.parse::<u64>().unwrap());
-    let (mut total, mut is_in_binary, mut calls_library) = (0, false, false);
+    let mut total = 0;
+    let mut is_in_binary = false;
+    let mut calls_library = false;
     let mut lines = profile.lines();
     while let Some(line) = lines.next() {
         if let Some(object) = line.strip_prefix("ob=") {

@@ -40,10 +40,12 @@ impl Node {
 
 /// Starts a cluster, and waits until it is ready. It runs until the runtime is dropped.
 pub(crate) async fn start(size: u64) -> Vec<Node> {
-    let (net, mut nodes) = (MemoryNet::new(), Vec::new());
+    let net = MemoryNet::new();
+    let mut nodes = Vec::new();
     for id in 1..=size {
         let config = config(id, size);
-        let (dial, incoming) = (Arc::new(net.dialer(&config.cluster_addr)), net.listen(&config.cluster_addr));
+        let dial = Arc::new(net.dialer(&config.cluster_addr));
+        let incoming = net.listen(&config.cluster_addr);
         let stores = Stores::single(Arc::new(MemoryEngine::default()));
         let unstarted = UnstartedBroker::new(zwerm_broker::Config::default());
         let (cluster, outbox) =

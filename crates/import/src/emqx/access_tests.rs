@@ -29,7 +29,8 @@ struct Setup<'a> {
 impl Setup<'_> {
     fn try_import(&self) -> Result<Imported, String> {
         let dir = tempfile::tempdir().unwrap();
-        let (export, etc) = (dir.path().join("export.tar.gz"), dir.path().join("etc"));
+        let export = dir.path().join("export.tar.gz");
+        let etc = dir.path().join("etc");
         let meta = self.meta.unwrap_or("version = \"5.8.6\"");
         let files = [("META.hocon", meta.as_bytes()), ("cluster.hocon", self.cluster.as_bytes())];
         fs::write(&export, changed("export.tar.gz", &[&files, self.tables].concat())).unwrap();
@@ -84,7 +85,9 @@ fn permissive_defaults_apply_only_to_a_complete_configuration() {
 #[test]
 fn layers_have_the_precedence_of_emqx() {
     let port = |number: u16| format!("listeners.tcp.default.bind = {number}\n");
-    let (base, cluster, conf) = (port(1001) + "mqtt.max_qos_allowed = 1", port(1002), port(1003));
+    let base = port(1001) + "mqtt.max_qos_allowed = 1";
+    let cluster = port(1002);
+    let conf = port(1003);
     let etc = [
         ("base.hocon", base.as_str()),
         ("emqx.conf", &conf),
@@ -102,7 +105,8 @@ fn layers_have_the_precedence_of_emqx() {
 
 #[test]
 fn authentication_in_any_layer_closes_the_listeners() {
-    let (list, single) = (format!("authentication = [{HTTP}]"), format!("authentication {HTTP}"));
+    let list = format!("authentication = [{HTTP}]");
+    let single = format!("authentication {HTTP}");
     let layers: [&[(&str, &str)]; 6] = [
         &[("base.hocon", &list)],
         &[("emqx.conf", &single)],

@@ -298,7 +298,8 @@ mod tests {
 
     /// Returns the converted rules, and the number of notes that require action.
     fn rules(text: &str) -> (Vec<String>, usize) {
-        let (mut role, mut report) = (Role::default(), Report::default());
+        let mut role = Role::default();
+        let mut report = Report::default();
         for (line, term) in read(text).unwrap() {
             let location = Location { file: Path::new("acl.conf").into(), line };
             let dialect = Dialect { wildcards_match_system_topics: true, ..Dialect::default() };

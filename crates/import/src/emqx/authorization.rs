@@ -171,7 +171,8 @@ impl Rules {
         }
         for source in sources {
             let kind = source.text_of("type").unwrap_or_default();
-            let (location, quote) = (settings.location(source), format!("authorization.sources: {kind}"));
+            let location = settings.location(source);
+            let quote = format!("authorization.sources: {kind}");
             self.denials_only = source.text_of("precondition").is_some_and(is_on);
             match kind {
                 "file" => {
@@ -332,7 +333,8 @@ mod tests {
         }
         let rows: Vec<_> =
             read(&text).unwrap().iter().map(|(_, term)| term.tuple().unwrap().to_vec()).collect();
-        let (mut rules, mut report) = (Rules::default(), Report::default());
+        let mut rules = Rules::default();
+        let mut report = Report::default();
         rules.add_table(&rows, &Location::from_file(Path::new("acl")), &mut report).unwrap();
         let users = (0..1_500).map(|number| (name(number), User::default())).collect();
         let mut draft = Draft { users, ..Draft::default() };

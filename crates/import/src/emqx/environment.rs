@@ -50,7 +50,8 @@ fn unquoted(value: &str) -> Option<String> {
     let Some(quote) = value.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         return Some(value.split_once(" #").map_or(value, |(value, _)| value).trim_end().to_owned());
     };
-    let (mut text, mut characters) = (String::new(), value.chars().skip(1).peekable());
+    let mut text = String::new();
+    let mut characters = value.chars().skip(1).peekable();
     loop {
         match characters.next()? {
             c if c == quote => break,

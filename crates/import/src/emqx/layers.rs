@@ -104,7 +104,8 @@ fn read_export(archive: &Archive) -> Result<Export, ImportError> {
     let mut texts = BTreeMap::new();
     archive.for_each_file(|name, file| {
         if matches!(name, "META.hocon" | "cluster.hocon") {
-            let (location, mut bytes) = (archive.location(name), Vec::new());
+            let location = archive.location(name);
+            let mut bytes = Vec::new();
             let read = file.take(MAX_BYTES + 1).read_to_end(&mut bytes);
             if read.map_err(|error| location.error(format!("cannot be read: {error}")))? as u64 > MAX_BYTES {
                 return Err(location.error("is larger than 64 MiB"));

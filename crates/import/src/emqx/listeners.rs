@@ -77,7 +77,8 @@ impl<'a> Listener<'a> {
     /// Returns the value of an `mqtt` setting if it is switched on for this listener. The listener's zone takes
     /// precedence.
     pub(super) fn mqtt(&self, key: &str) -> Option<&'a str> {
-        let (zone, path) = (self.text("zone").unwrap_or(DEFAULT), format!("mqtt.{key}"));
+        let zone = self.text("zone").unwrap_or(DEFAULT);
+        let path = format!("mqtt.{key}");
         let zone = self.settings.hocon.get("zones").and_then(|zones| zones.members()?.get(zone));
         let value = zone.and_then(|zone| zone.text_of(&path)).or_else(|| self.settings.hocon.text_of(&path));
         value.filter(|value| is_on(value))

@@ -62,7 +62,8 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let Arguments { files, acl, complete, to } = arguments;
     let inputs = Inputs::classify(files, acl.as_deref())?;
-    let (mut policy, mut report) = (Draft::default(), Report::default());
+    let mut policy = Draft::default();
+    let mut report = Report::default();
     let settings = layers::read(&inputs, *complete)?;
     let tables = inputs.archive().as_ref().map(Tables::read).transpose()?.unwrap_or_default();
     settings.note_if_incomplete(&mut report);
@@ -70,7 +71,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     authentication::note_missing_users(&settings, &listeners, &tables, &mut report);
     let passwords = users::add(&settings, &listeners, &tables, &mut policy, &mut report)?;
     authorization::add(&settings, &tables, inputs.acl.as_deref(), &mut policy, &mut report)?;
-    let (dir, has_users) = (std::path::absolute(&to.out)?, !policy.users.is_empty());
+    let dir = std::path::absolute(&to.out)?;
+    let has_users = !policy.users.is_empty();
     let configuration = ports::draft(&settings, &listeners, &passwords, has_users, &dir, &mut report);
     bans::note(&tables.bans, &tables.location(BANS), &mut report);
     tables.note_others(&mut report);

@@ -57,8 +57,9 @@ fn sample(name: &str) -> PathBuf {
 
 fn import(export: &[u8], acl: Option<&str>) -> Result<Imported, String> {
     let dir = tempfile::tempdir().unwrap();
-    let (file, acl_file, out) =
-        (dir.path().join("export.tar.gz"), dir.path().join("acl.conf"), dir.path().join("new"));
+    let file = dir.path().join("export.tar.gz");
+    let acl_file = dir.path().join("acl.conf");
+    let out = dir.path().join("new");
     fs::write(&file, export).unwrap();
     fs::write(&acl_file, acl.unwrap_or_default()).unwrap();
     let to = Output { out: out.clone(), force: false };

@@ -32,7 +32,8 @@ impl Acl {
     pub(super) fn read(file: &Path, dialect: Dialect, report: &mut Report) -> Result<Self, ImportError> {
         let patterns =
             if dialect.version == Some(Version::V2_1) { Substitution::Levels } else { Substitution::Parts };
-        let (mut acl, mut user) = (Self::default(), None);
+        let mut acl = Self::default();
+        let mut user = None;
         for line in read(file)? {
             // A trailing tab is harmless, but a tab does not separate words.
             let text = line.text.trim_end();

@@ -75,7 +75,7 @@ pub(super) fn decide(
         let passwords = sources.passwords.as_ref().filter(|_| needs_file && !port.names_by_certificate);
         admission.users_file = passwords.map(|passwords| users_file(passwords, port, settings, report));
         if !sources.is_closed && !port.names_by_certificate {
-            report_listener(settings, (port, sources), admission, policy, report);
+            report_listener(settings, port, sources, admission, policy, report);
         }
     }
     admissions
@@ -107,7 +107,8 @@ fn users_file(
 
 fn report_listener(
     settings: &Settings,
-    (port, sources): (&Port, &Sources),
+    port: &Port,
+    sources: &Sources,
     admission: &Admission,
     policy: &Draft,
     report: &mut Report,

@@ -65,7 +65,8 @@ pub(super) fn report(connection: &Connection, report: &mut Report) {
 
 /// Returns `None` if the option is converted, or if its value is what zwerm does anyway.
 fn note(connection: &Connection, option: &str) -> Option<(Severity, &'static str)> {
-    let (is_on, word) = (connection.flag(option) == Some(true), connection.word(option).unwrap_or_default());
+    let is_on = connection.flag(option) == Some(true);
+    let word = connection.word(option).unwrap_or_default();
     Some(match option {
         _ if CONVERTED.contains(&option) => return None,
         "start_type" if matches!(word, "automatic" | "lazy") => return None,

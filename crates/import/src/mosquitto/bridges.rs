@@ -34,7 +34,9 @@ const SYSTEM_AUTHORITIES: [&str; 5] = [
 
 /// Returns the names and contents of `connectors.toml` and its secret files, or nothing if there is no bridge.
 pub(super) fn convert(settings: &Settings, report: &mut Report) -> Vec<(String, String)> {
-    let (mut text, mut files, mut names) = (HEADER.to_owned(), Vec::new(), BTreeSet::new());
+    let mut text = HEADER.to_owned();
+    let mut files = Vec::new();
+    let mut names = BTreeSet::new();
     for connection in &settings.connections {
         bridge_notes::report(connection, report);
         let name = unique_name(&connection.start.value, &mut names);
@@ -71,7 +73,8 @@ struct Bridge<'a> {
 impl Bridge<'_> {
     fn text(&mut self) -> String {
         let connection = self.connection;
-        let (start, topics) = (&connection.start, &connection.topics);
+        let start = &connection.start;
+        let topics = &connection.topics;
         if self.name != start.value {
             self.note(Severity::Differs, start, format!("The connector is named {}.", self.name));
         }

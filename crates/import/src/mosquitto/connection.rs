@@ -126,7 +126,8 @@ fn topic(value: &str) -> Result<Topic, &'static str> {
     };
     let qos = words.next().map_or(0, number);
     let mut prefix = || words.next().filter(|word| *word != "\"\"").unwrap_or_default().to_owned();
-    let (local, remote) = (prefix(), prefix());
+    let local = prefix();
+    let remote = prefix();
     if !(0..=2).contains(&qos) {
         return Err("expected a QoS of 0, 1 or 2");
     }

@@ -205,11 +205,14 @@ fn state(mut body: Fields) -> Result<Record, DatabaseError> {
 }
 
 fn message(mut body: Fields) -> Result<Record, DatabaseError> {
-    let (id, expires_s) = (body.id()?, body.id()?);
+    let id = body.id()?;
+    let expires_s = body.id()?;
     let payload = body.u32()?;
     // Skip the publisher's packet ID.
     body.u16()?;
-    let (publisher, user, topic) = (body.u16()?, body.u16()?, body.u16()?);
+    let publisher = body.u16()?;
+    let user = body.u16()?;
+    let topic = body.u16()?;
     // Skip the listener port.
     body.u16()?;
     let qos = body.qos()?;
@@ -225,7 +228,9 @@ fn message(mut body: Fields) -> Result<Record, DatabaseError> {
 }
 
 fn queued(mut body: Fields) -> Result<Record, DatabaseError> {
-    let (id, packet_id, client) = (body.id()?, body.u16()?, body.u16()?);
+    let id = body.id()?;
+    let packet_id = body.u16()?;
+    let client = body.u16()?;
     let qos = body.qos()?;
     let at = body.at;
     let state = body.u8()?;
@@ -253,19 +258,25 @@ fn retained(mut body: Fields) -> Result<Record, DatabaseError> {
 }
 
 fn subscription(mut body: Fields) -> Result<Record, DatabaseError> {
-    let (identifier, client, filter) = (body.u32()?, body.u16()?, body.u16()?);
+    let identifier = body.u32()?;
+    let client = body.u16()?;
+    let filter = body.u16()?;
     let qos = body.qos()?;
     let options = body.u8()?;
     body.take(2)?;
-    let (client, filter) = (body.text(client)?, body.text(filter)?);
+    let client = body.text(client)?;
+    let filter = body.text(filter)?;
     body.end()?;
-    let (no_local, retain_as_published) = (options & 0b0100 != 0, options & 0b1000 != 0);
+    let no_local = options & 0b0100 != 0;
+    let retain_as_published = options & 0b1000 != 0;
     Ok(Record::Subscription(Subscription { client, filter, qos, no_local, retain_as_published, identifier }))
 }
 
 fn session(mut body: Fields, format: u32) -> Result<Record, DatabaseError> {
-    let (expires_s, expiry_s) = (body.id()?, body.u32()?);
-    let (last_packet_id, client) = (body.u16()?, body.u16()?);
+    let expires_s = body.id()?;
+    let expiry_s = body.u32()?;
+    let last_packet_id = body.u16()?;
+    let client = body.u16()?;
     let user = if format >= 6 {
         // Skip the listener port.
         body.u16()?;

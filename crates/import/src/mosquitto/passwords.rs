@@ -23,7 +23,8 @@ pub(super) fn read_all(
     for line in read(file)? {
         let text = line.text.trim_start_matches(':');
         let Some((name, rest)) = text.split_once(':').filter(|_| !text.starts_with('#')) else { continue };
-        let (name, hash) = (trimmed(name), trimmed(rest.split(':').next().unwrap_or_default()));
+        let name = trimmed(name);
+        let hash = trimmed(rest.split(':').next().unwrap_or_default());
         let found = if !line.is_utf8 {
             Err("The name is not valid UTF-8, so no client could log in with it.".to_owned())
         } else if !is_valid_name(name) {

@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn backup_is_private_and_an_unclean_shutdown_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let (database, backup) = (dir.path().join("mosquitto.db"), dir.path().join("backup"));
+        let database = dir.path().join("mosquitto.db");
+        let backup = dir.path().join("backup");
         let convert = |file: &[u8]| {
             let mut report = Report::default();
             fs::write(&database, file).unwrap();

@@ -98,7 +98,8 @@ fn realms<'a>(
     ports: &'a [Port],
     report: &mut Report,
 ) -> Result<Vec<Realm<'a>>, ImportError> {
-    let (mut realms, mut reported) = (Vec::<Realm<'a>>::new(), BTreeSet::new());
+    let mut realms = Vec::<Realm<'a>>::new();
+    let mut reported = BTreeSet::new();
     for port in ports {
         let mut chain = chain(settings, &port.scope)?;
         let authorizes = chain.iter().any(|provider| !matches!(provider, Provider::Passwords(_)));
@@ -174,7 +175,9 @@ fn rules(settings: &Settings, realms: &[Realm<'_>], prefix: Option<&str>, report
             add_acl(acl, &clients, avoids_users || realm.accepts_any_name(settings), &mut draft, report);
         }
         if !realm.sources.has_rules() {
-            let (effect, action, subject) = (Effect::Allow, Action::All, Subject::Everything);
+            let effect = Effect::Allow;
+            let action = Action::All;
+            let subject = Subject::Everything;
             let everything = AclItem { location: settings.main_file(), effect, action, subject };
             draft.everyone.get_or_insert_default().add(&[everything], &clients);
         }

@@ -179,7 +179,8 @@ impl StateBuilder {
         };
         let epoch = self.claim(client, expiry_s, &queue)?;
         self.subscribe(client, epoch, subscriptions, &queue);
-        let (client_id, queue) = (client.to_owned(), queue.into_iter());
+        let client_id = client.to_owned();
+        let queue = queue.into_iter();
         Some(SessionBuilder { client_id, epoch, last_packet_id, queue, last: 0, sent: 0 })
     }
 
@@ -218,7 +219,8 @@ impl StateBuilder {
             let message = self.messages.get(&queued.id);
             message.map_or(0, |message| (message.payload.len() + message.topic.len()) as u64)
         };
-        let (messages, bytes) = (queue.len() as u64, queue.iter().map(size).sum::<u64>());
+        let messages = queue.len() as u64;
+        let bytes = queue.iter().map(size).sum::<u64>();
         let exceeds = |limit: u64, found: u64| limit > 0 && found > limit;
         if exceeds(limit.messages, messages) || exceeds(limit.bytes, bytes) {
             self.remarks.add_name(Remark::Long, format!("{client} ({messages} messages, {bytes} bytes)"));
@@ -243,7 +245,8 @@ impl StateBuilder {
     }
 
     fn subscribe(&mut self, client: &str, epoch: u64, contents: Vec<db::Subscription>, queue: &[db::Queued]) {
-        let (mut filters, mut subscriptions) = (Vec::new(), Vec::new());
+        let mut filters = Vec::new();
+        let mut subscriptions = Vec::new();
         for db::Subscription { filter, qos, no_local, retain_as_published, identifier, .. } in contents {
             let Ok(parsed) = TopicFilter::new(filter.clone()) else {
                 self.remarks.add_name(Remark::Filter, format!("{client} ({filter})"));
@@ -265,7 +268,8 @@ impl StateBuilder {
             self.remarks.add_name(Remark::Unsubscribed, client);
         }
         for subscriptions in subscriptions.chunks(MAX_FILTERS) {
-            let (client_id, subscriptions) = (client.to_owned(), subscriptions.to_vec());
+            let client_id = client.to_owned();
+            let subscriptions = subscriptions.to_vec();
             let subscribe = Subscribe { client_id, epoch, subscriptions, replay: false };
             self.apply(client, Command::Subscribe(subscribe));
         }
@@ -281,12 +285,14 @@ impl StateBuilder {
     }
 
     fn queue(&mut self, pending: &mut SessionBuilder, queued: &db::Queued) {
-        let (client_id, epoch) = (pending.client_id.clone(), pending.epoch);
+        let client_id = pending.client_id.clone();
+        let epoch = pending.epoch;
         match queued.stage {
             Stage::Completed => {}
             Stage::Received => {
                 let Some(message) = self.message(queued.id) else { return };
-                let (packet_id, message) = (queued.packet_id.into(), Some(Message { qos: 2, ..message }));
+                let packet_id = queued.packet_id.into();
+                let message = Some(Message { qos: 2, ..message });
                 let receive = Receive { client_id, epoch, packet_id, message };
                 self.apply(&pending.client_id, Command::Receive(receive));
             }
@@ -349,7 +355,8 @@ fn remaining_s(session: &db::Session, now_s: u64) -> Option<u32> {
 /// 65,535.
 fn position_of(packet_id: u16, from: u64) -> u64 {
     const IDENTIFIERS: u64 = 65_535;
-    let (wanted, first) = (u64::from(packet_id) - 1, (from - 1) % IDENTIFIERS);
+    let wanted = u64::from(packet_id) - 1;
+    let first = (from - 1) % IDENTIFIERS;
     from + (wanted + IDENTIFIERS - first) % IDENTIFIERS
 }
 
@@ -372,7 +379,8 @@ mod tests {
         let target = Target { shards: 3, queue, now_ms: now_s * 1000 };
         let Sessions { draft, remarks, is_final } = Sessions::read(Bytes::from_static(file), target).unwrap();
         assert!(is_final);
-        let (mut archive, mut report) = (Vec::new(), Report::default());
+        let mut archive = Vec::new();
+        let mut report = Report::default();
         draft.write("mosquitto", "0", &mut archive).unwrap();
         remarks.report(&Location { file: Path::new("db").into(), line: 0 }, &mut report);
         (inspect(&archive[..]).unwrap(), report.to_text(Path::new("db")))

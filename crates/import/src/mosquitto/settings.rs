@@ -149,7 +149,7 @@ impl Settings {
                 "plugin" | "auth_plugin" | "global_plugin" | "plugin_load" | "plugin_use" => {
                     cursor.plugin = Some(self.plugin(name, directive(line, value)?, &cursor)?);
                 }
-                _ => self.parse_line(line, (name, value), &mut cursor, report)?,
+                _ => self.parse_line(line, name, value, &mut cursor, report)?,
             }
         }
         Ok(())
@@ -206,7 +206,8 @@ impl Settings {
     fn parse_line(
         &mut self,
         line: &Line,
-        (name, value): (&str, &str),
+        name: &str,
+        value: &str,
         cursor: &mut Cursor,
         report: &mut Report,
     ) -> Result<(), ImportError> {

@@ -21,7 +21,8 @@ pub(super) struct Line {
 /// # Errors
 /// Fails if it is unreadable or not text.
 pub(super) fn read(file: &Path) -> Result<Vec<Line>, ImportError> {
-    let (source, bytes) = (Location::from_file(file), load(file)?);
+    let source = Location::from_file(file);
+    let bytes = load(file)?;
     lines(&source, &bytes).ok_or_else(|| source.error("is not a text file; save it as UTF-8"))
 }
 

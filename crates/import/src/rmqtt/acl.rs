@@ -128,7 +128,8 @@ fn connect_denials(connect_rules: &[&Rule], report: &mut Report) -> Role {
     let mut denials = Role::default();
     for Rule { entry, user, .. } in connect_rules {
         if entry.effect == Effect::Deny {
-            let (actions, topics) = (vec![Action::All], vec![ImportedTopic::All]);
+            let actions = vec![Action::All];
+            let topics = vec![ImportedTopic::All];
             Entry { actions, topics, ..entry.clone() }.add_to(&mut denials, report);
             let explanation = "These clients can neither publish nor subscribe, even if an earlier rule admitted them. To reject their \
                          connections as well, use `zwerm ctl ban add`.";

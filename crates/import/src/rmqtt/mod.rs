@@ -30,7 +30,8 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let Arguments { folder, to } = arguments;
-    let (mut policy, mut report) = (Draft::default(), Report::default());
+    let mut policy = Draft::default();
+    let mut report = Report::default();
     let settings = Settings::read(folder)?;
     let is_open = acl::add(&settings, &mut policy, &mut report)?;
     let configuration = listeners::draft(&settings, is_open, &mut report);

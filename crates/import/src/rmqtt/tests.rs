@@ -46,7 +46,8 @@ key = "./rmqtt.key"
 
 fn import(main: &str, acl: Option<&str>) -> Result<Imported, String> {
     let dir = tempfile::tempdir().unwrap();
-    let (old, out) = (dir.path().join("old"), dir.path().join("new"));
+    let old = dir.path().join("old");
+    let out = dir.path().join("new");
     fs::create_dir_all(old.join("plugins")).unwrap();
     fs::write(old.join("rmqtt.toml"), main).unwrap();
     if let Some(acl) = acl {

@@ -148,7 +148,8 @@ fn space(NodeCondition { name, storage, .. }: &NodeCondition) -> Finding {
         SpaceState::Low => (kinds::DISK_SPACE_LOW, "running out of space"),
         SpaceState::Full => (kinds::DISK_FULL, "full"),
     };
-    let (free, total) = (size(space.free_bytes), size(space.total_bytes));
+    let free = size(space.free_bytes);
+    let total = size(space.total_bytes);
     let effect = match space.full_shards {
         0 => String::new(),
         1 => ", and 1 shard accepts no new data".to_owned(),

@@ -67,7 +67,8 @@ fn certificate(node: &mut NodeCondition, expires_ms: u64) {
 }
 
 fn space(node: &mut NodeCondition, state: SpaceState, full_shards: u64) {
-    let (free_bytes, total_bytes) = (1_000_000, 50_000_000);
+    let free_bytes = 1_000_000;
+    let total_bytes = 50_000_000;
     node.storage.space = Some(Space { state, free_bytes, total_bytes, full_shards, ..Space::default() });
 }
 

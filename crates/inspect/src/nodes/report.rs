@@ -196,7 +196,8 @@ impl Answers {
 
     fn groups(&self, views: &[&GroupRow]) -> Vec<ShardReport> {
         let view = |shard: Option<u32>| views.iter().copied().find(|view| view.shard() == shard);
-        let (voters, learners) = (self.control_members(true), self.control_members(false));
+        let voters = self.control_members(true);
+        let learners = self.control_members(false);
         let control =
             (!voters.is_empty()).then(|| self.group("control".to_owned(), &voters, &learners, view(None)));
         let shards = self.placement.iter().map(|Placement { shard, voters, next, .. }| ShardReport {

@@ -51,7 +51,9 @@ fn report(replies: Vec<Answer>, missing: &[(u64, MissingReason)]) -> (Health, St
         message: String::new(),
     });
     let placement = (0..16).map(|shard| Placement { shard, voters: vec![1, 2, 3], ..Placement::default() });
-    let (own, placement, missing) = (replies[0].status.clone(), placement.collect(), missing.collect());
+    let own = replies[0].status.clone();
+    let placement = placement.collect();
+    let missing = missing.collect();
     let report = Answers { own, placement, now_ms: u64::MAX, replies, missing }.report();
     let names: Vec<&str> = report.alarms.iter().map(|alarm| alarm.name.as_str()).collect();
     (report.health, report.summary.clone(), names.join(" "))

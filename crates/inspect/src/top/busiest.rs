@@ -41,11 +41,13 @@ impl Query for Traffic {
     }
 
     async fn answer(self, local: &Arc<Local>) -> Self::Reply {
-        let ((period, exact), selection) =
-            (EXACT, Selection { published_only: true, ..Selection::default() });
+        let (period, exact) = EXACT;
+        let selection = Selection { published_only: true, ..Selection::default() };
         let mut trace = local.broker.tracer().start(selection, exact, Excess::Sample)?;
         let ends_at = Instant::now() + Duration::from_secs(self.seconds.into());
-        let (mut table, mut ticks, mut counted) = (HeavyHitters::new(TABLE_SIZE), interval(period), 0);
+        let mut table = HeavyHitters::new(TABLE_SIZE);
+        let mut ticks = interval(period);
+        let mut counted = 0;
         loop {
             tokio::select! {
                 biased;
@@ -73,7 +75,8 @@ impl Query for Traffic {
 /// Returns the busiest names of the whole cluster, in descending order.
 pub(super) async fn rank(local: &Arc<Local>, traffic: Traffic, limit: usize) -> (Vec<Busy>, Vec<Missing>) {
     let gathered = ask_all(local, traffic).await;
-    let (mut sums, mut missing) = (BTreeMap::<String, (f64, f64)>::new(), gathered.missing);
+    let mut sums = BTreeMap::<String, (f64, f64)>::new();
+    let mut missing = gathered.missing;
     for (node, rows) in gathered.replies {
         let Some(rows) = rows else {
             let message = format!("{} already runs as many traces as it allows.", node.name);

@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn frequent_names_survive_a_flood_of_unique_ones() {
-        let (mut table, one) = (HeavyHitters::new(16), Amount { messages: 1, bytes: 10 });
+        let mut table = HeavyHitters::new(16);
+        let one = Amount { messages: 1, bytes: 10 };
         for number in 0..10_000 {
             table.add(&format!("unique/{number}"), one);
             table.add(if number % 4 == 0 { "second" } else { "first" }, one);

@@ -53,7 +53,8 @@ impl Query for SaturatedClients {
 }
 
 fn cause(connection: &LiveConnection) -> String {
-    let (totals, rate) = (connection.totals(), connection.rates(false).sent);
+    let totals = connection.totals();
+    let rate = connection.rates(false).sent;
     let window = connection.info().map_or(0, |info| info.window);
     let pace = if rate < 0.5 { "stalled".to_owned() } else { format!("takes {rate:.0}/s") };
     if totals.is_write_blocked {
@@ -102,7 +103,8 @@ mod tests {
     use super::*;
 
     fn row(client_id: &str, queued_messages: u64, cause: &str) -> SlowClient {
-        let (client_id, cause) = (client_id.to_owned(), cause.to_owned());
+        let client_id = client_id.to_owned();
+        let cause = cause.to_owned();
         SlowClient { client_id, node: None, queued_messages, queued_bytes: 0, oldest_ms: None, cause }
     }
 

@@ -27,8 +27,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Starts a trace on all nodes. It ends when the stream is dropped, or at its time limit.
 pub(crate) async fn trace(local: &Arc<Local>, query: TraceQuery) -> Result<Trace, ControlError> {
     let request = validate(query)?;
-    let (duration, max_rate) = (Duration::from_secs(request.seconds.into()), request.max_rate);
-    let (ends_at, gathered) = (Instant::now() + duration, open_all(local, request).await);
+    let duration = Duration::from_secs(request.seconds.into());
+    let max_rate = request.max_rate;
+    let ends_at = Instant::now() + duration;
+    let gathered = open_all(local, request).await;
     if gathered.replies.is_empty() {
         let causes: Vec<_> = gathered.missing.into_iter().map(|missing| missing.message).collect();
         return Err(ControlError::Unavailable(format!(

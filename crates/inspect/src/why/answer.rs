@@ -16,7 +16,8 @@ pub(super) fn explain(facts: &Facts) -> Explanation {
     let problems =
         findings.iter().map(|(_, finding)| finding).filter(|finding| finding.weight > Weight::Fine);
     let heaviest = problems.min_by_key(|finding| Reverse(finding.weight));
-    let (cause, answer) = (heaviest.and_then(|finding| finding.cause), answer(facts, heaviest));
+    let cause = heaviest.and_then(|finding| finding.cause);
+    let answer = answer(facts, heaviest);
     let mut checks: Vec<Check> =
         findings.into_iter().map(|(name, finding)| finding.into_check(name)).collect();
     // Two checks can suggest the same remedy, which is shown only once.
@@ -61,7 +62,8 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
 fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let known = facts.subscriber.connector.as_ref().zip(facts.subscriber.detail());
     let losses = known.map(|(row, detail)| {
-        let (mut findings, skipped) = (drops::check(facts, detail), connector::skipped(facts, row));
+        let mut findings = drops::check(facts, detail);
+        let skipped = connector::skipped(facts, row);
         findings.retain(|finding| skipped.is_none() || finding.weight > Weight::Fine);
         findings.extend(skipped);
         findings
@@ -80,7 +82,8 @@ fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
 }
 
 fn answer(facts: &Facts, heaviest: Option<&Finding>) -> String {
-    let (client, topic) = (facts.quoted_client(), facts.quoted_topic());
+    let client = facts.quoted_client();
+    let topic = facts.quoted_topic();
     match heaviest {
         None => format!(
             "Nothing prevents {client} from receiving {topic} now. To follow the next message, run `zwerm ctl \

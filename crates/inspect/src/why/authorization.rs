@@ -8,7 +8,8 @@ use super::finding::{Finding, Weight};
 use super::wording::{argument, quote};
 
 pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
-    let (name, topic) = (facts.quoted_client(), facts.quoted_topic());
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
     let Some(decision) = &facts.subscriber.decision else {
         if client.connected {
             let summary =
@@ -21,7 +22,8 @@ pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
             argument(&facts.topic, "TOPIC")
         ));
     };
-    let (who, reason) = (identity(decision), &decision.reason);
+    let who = identity(decision);
+    let reason = &decision.reason;
     let caveat = if client.connected {
         ""
     } else {

@@ -72,7 +72,8 @@ fn connected(facts: &Facts, client: &ClientRow, connection: &Connection) -> Find
     if keeps_up || (*ahead == 0 && Duration::from_millis(waited_ms) <= NORMAL_WAIT) {
         return Finding::fine("A message with this topic is about to be sent.");
     }
-    let (name, topic) = (facts.quoted_client(), facts.quoted_topic());
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
     let summary = if is_sent {
         format!(
             "A message to {topic} may still be queued for {name}, which has a backlog of {}.{}",
@@ -89,7 +90,8 @@ fn connected(facts: &Facts, client: &ClientRow, connection: &Connection) -> Find
 
 /// Reports a full in-flight window or a full socket, behind which `unsent` messages wait.
 fn obstacle(facts: &Facts, connection: &Connection, unsent: u64) -> Option<Finding> {
-    let (name, limit) = (facts.quoted_client(), u64::from(connection.in_flight_limit));
+    let name = facts.quoted_client();
+    let limit = u64::from(connection.in_flight_limit);
     let (cause, state, remedy) = if connection.write_blocked {
         (
             Cause::Queued,

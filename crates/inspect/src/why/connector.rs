@@ -59,7 +59,8 @@ pub(super) fn session(facts: &Facts) -> Vec<Finding> {
 
 /// The check `subscription`, which includes the conditions of the definition.
 pub(super) fn subscription(facts: &Facts, connector: &ConnectorRow, detail: &ClientDetail) -> Finding {
-    let (name, topic) = (&connector.name, facts.quoted_topic());
+    let name = &connector.name;
+    let topic = facts.quoted_topic();
     let filters: Vec<_> =
         detail.subscriptions.iter().filter_map(|one| TopicFilter::new(one.filter.as_str()).ok()).collect();
     let Some(filter) = filters.iter().find(|filter| filter.matches(&facts.topic)) else {

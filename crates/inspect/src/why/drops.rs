@@ -72,7 +72,9 @@ fn expired_in_queue(facts: &Facts, client: &ClientRow) -> Option<Finding> {
     let at_ms = backlog
         .last_expired_ms
         .filter(|_| backlog.expired > 0 && client.queued_messages > u64::from(sent))?;
-    let (name, topic, when) = (facts.quoted_client(), facts.quoted_topic(), facts.ago(at_ms));
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
+    let when = facts.ago(at_ms);
     let summary = match backlog.expired {
         1 => format!("A message to {topic} expired {when}, while it was queued for {name}."),
         expired => format!(
@@ -93,7 +95,9 @@ fn expired_in_queue(facts: &Facts, client: &ClientRow) -> Option<Finding> {
 
 /// Reports what the current connection and the earlier ones have dropped for one reason.
 fn dropped(facts: &Facts, reason: &Reason) -> Option<Finding> {
-    let (name, topic, because) = (facts.quoted_client(), facts.quoted_topic(), reason.explanation);
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
+    let because = reason.explanation;
     let is_topic = |recorded: &str| AclDenial::truncate(recorded) == AclDenial::truncate(&facts.topic);
     let connection = facts.subscriber.connection();
     let drops =
@@ -138,7 +142,8 @@ fn dropped(facts: &Facts, reason: &Reason) -> Option<Finding> {
 }
 
 fn full_queue(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
-    let (client, name) = (&detail.client, facts.quoted_client());
+    let client = &detail.client;
+    let name = facts.quoted_client();
     let limits = [
         detail.queue_limit_messages.map(|limit| (client.queued_messages, limit, "message")),
         // The next message is probably of average size.

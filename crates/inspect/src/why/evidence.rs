@@ -83,7 +83,9 @@ impl Query for FindEvidence {
 
     async fn answer(self, local: &Arc<Local>) -> Evidence {
         let Ok(topic) = TopicName::new(self.topic) else { return Evidence::default() };
-        let (broker, id, publisher) = (&local.broker, self.client_id.as_str(), self.publisher.as_deref());
+        let broker = &local.broker;
+        let id = self.client_id.as_str();
+        let publisher = self.publisher.as_deref();
         let denials = broker.denials();
         let is_by = |denial: &AclDenial, id: &str| denial.client_id == AclDenial::truncate(id);
         let denied_subscription = latest(&denials, DeniedOperation::Subscribe, |denial| {

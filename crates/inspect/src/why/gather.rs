@@ -43,7 +43,8 @@ pub(super) async fn gather(
         with_access(local, publisher, evidence.publish)
     });
     let mut decision = evidence.receive;
-    let (mut backlog, mut groups) = (Backlog::default(), Vec::new());
+    let mut backlog = Backlog::default();
+    let mut groups = Vec::new();
     if let Some(detail) = subscriber.detail() {
         let more;
         (backlog, (groups, more)) =
@@ -105,7 +106,7 @@ fn with_access(local: &Local, party: Party, decision: Option<Decision>) -> Party
     }
     let access = local.cluster().control.access();
     let user = decision.as_ref().and_then(|decision| decision.user.as_deref());
-    let found = access.policy.find_ban((&party.id, user, last_address(&party)), local.cluster().now_ms());
+    let found = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster().now_ms());
     let ban = found.map(|(target, ban)| ActiveBan {
         target: target.to_string(),
         until_ms: ban.until_ms,
@@ -122,9 +123,10 @@ fn last_address(party: &Party) -> Option<IpAddr> {
 
 /// Evaluates the ACL for an offline client, as far as its identity is known.
 async fn estimate(local: &Local, party: &Party, user_hash: u64, topic: TopicName) -> Option<Decision> {
-    let (broker, id, address) = (local.broker.clone(), party.id.clone(), last_address(party));
-    let task =
-        tokio::task::spawn_blocking(move || broker.estimate_receive((&id, user_hash, address), &topic));
+    let broker = local.broker.clone();
+    let id = party.id.clone();
+    let address = last_address(party);
+    let task = tokio::task::spawn_blocking(move || broker.estimate_receive(&id, user_hash, address, &topic));
     task.await.ok().flatten().map(Decision::from)
 }
 
@@ -152,7 +154,8 @@ async fn members(
     let filters = detail.subscriptions.iter().map(|subscription| subscription.filter.as_str());
     let filters: Vec<&str> = filters.filter(is_relevant).take(MAX_GROUPS).collect();
     let lookups: Vec<_> = filters.iter().map(|filter| subscriptions::group_members(local, filter)).collect();
-    let (mut groups, mut missing) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut missing = Vec::new();
     for (filter, (mut members, more)) in filters.iter().zip(join_all(lookups).await) {
         members.retain(|member| *member != detail.client.id);
         groups.push(((*filter).to_owned(), members));

@@ -52,7 +52,8 @@ fn compare<'a>(filter: &'a str, topic: &'a str) -> (usize, Miss<'a>) {
 fn difference<'a>(filter: &'a str, topic: &'a str) -> Option<(usize, Miss<'a>)> {
     let is_open = filter.ends_with('#');
     let wanted = filter.split('/').filter(|level| *level != "#");
-    let (filter_levels, topic_levels) = (wanted.clone().count(), topic.split('/').count());
+    let filter_levels = wanted.clone().count();
+    let topic_levels = topic.split('/').count();
     let too_long = filter_levels.saturating_sub(topic_levels);
     let too_short = if is_open { 0 } else { topic_levels.saturating_sub(filter_levels) };
     let pairs = wanted.zip(topic.split('/')).zip(1..);

@@ -80,7 +80,8 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
-    let (name, topic) = (quote(&publisher.id), facts.quoted_topic());
+    let name = quote(&publisher.id);
+    let topic = facts.quoted_topic();
     let node = client.node.as_ref().map_or("a node", |node| &node.name);
     let (Some(connection), Some(decision)) = (&client.connection, &publisher.decision) else {
         let summary = format!(
@@ -88,7 +89,8 @@ fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
         );
         return Finding::new(Weight::Unknown, None, summary);
     };
-    let (who, reason) = (authorization::identity(decision), &decision.reason);
+    let who = authorization::identity(decision);
+    let reason = &decision.reason;
     if !decision.is_allowed {
         let summary = format!("The publisher {name} is not allowed to publish to {topic} ({reason}).");
         let remedy = match reserved(&publisher.id, &facts.topic) {

@@ -110,7 +110,8 @@ fn flapping(facts: &Facts) -> Option<Finding> {
 fn gap(facts: &Facts, client: &ClientRow) -> Option<Finding> {
     let connected_ms = client.connection.as_ref()?.connected_ms;
     let end = facts.subscriber.last_end().filter(|_| facts.is_recent(connected_ms))?;
-    let (name, since) = (facts.quoted_client(), facts.ago(connected_ms));
+    let name = facts.quoted_client();
+    let since = facts.ago(connected_ms);
     let expiry_s = end.session_expiry_s?;
     if expiry_s == 0 {
         let summary = format!(
@@ -180,7 +181,8 @@ fn offline(facts: &Facts, client: &ClientRow) -> Finding {
 }
 
 fn absent(facts: &Facts) -> Finding {
-    let (party, name) = (&facts.subscriber, facts.quoted_client());
+    let party = &facts.subscriber;
+    let name = facts.quoted_client();
     let rejected = rejection(facts, party);
     let no_session = |reason: &str| {
         let summary =

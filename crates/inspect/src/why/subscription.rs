@@ -48,7 +48,9 @@ pub(super) fn check(facts: &Facts, detail: &ClientDetail) -> Finding {
 }
 
 fn no_local(facts: &Facts, client: &ClientRow, subscription: &Subscription) -> Finding {
-    let (name, topic, filter) = (facts.quoted_client(), facts.quoted_topic(), quote(&subscription.filter));
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
+    let filter = quote(&subscription.filter);
     let matches =
         format!("The filter {filter} matches, but its No Local option excludes the client's own messages.");
     let is_retainer = facts.retained.as_ref().is_some_and(|retained| retained.publisher == client.id);
@@ -108,7 +110,8 @@ fn shared(facts: &Facts, client: &ClientRow, filter: &TopicFilter, matches: &str
 
 /// Reports that a subscription may match that is not among those that could be read.
 fn unchecked(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
-    let (name, listed) = (facts.quoted_client(), detail.subscriptions.len() as u64);
+    let name = facts.quoted_client();
+    let listed = detail.subscriptions.len() as u64;
     let Some(total) = detail.client.subscription_count else {
         let summary =
             format!("The subscriptions of {name} could not be checked, because only its node knows them.");
@@ -134,7 +137,8 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
         .filter(|_| !client.persistent)
         .map_or(0, |connection| connection.connected_ms);
     let denial = facts.denied_subscription.as_ref().filter(|denial| denial.at_ms >= start_ms)?;
-    let (filter, when) = (quote(&denial.topic), facts.ago(denial.at_ms));
+    let filter = quote(&denial.topic);
+    let when = facts.ago(denial.at_ms);
     // Only these are removed when the rules change.
     let is_revocable = TopicFilter::new(denial.topic.as_str())
         .is_ok_and(|filter| filter.is_shared() || filter.is_exclusive());
@@ -156,7 +160,8 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
 }
 
 fn unmatched(facts: &Facts, client: &ClientRow, filters: &[TopicFilter]) -> Finding {
-    let (name, topic) = (facts.quoted_client(), facts.quoted_topic());
+    let name = facts.quoted_client();
+    let topic = facts.quoted_topic();
     let socket = client.connection.as_ref().and_then(|connection| connection.socket.as_ref());
     if let Some((reason, remedy)) = socket.and_then(|socket| socket_miss(&facts.topic, socket)) {
         let summary = format!("The socket {name} does not receive {topic}. {reason}");

@@ -222,7 +222,8 @@ fn go_offline(detail: &mut ClientDetail) {
 }
 
 fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> ClientEvent {
-    let (node, detail) = ("node-2".into(), "the reason".into());
+    let node = "node-2".into();
+    let detail = "the reason".into();
     ClientEvent {
         at_ms: minutes_ago(minutes),
         node,
@@ -319,7 +320,8 @@ fn no_local_and_groups_are_definite_only_with_evidence() {
         "published none",
     );
     healthy().filters(&["plant/#", "#"]).no_local().gives(Ok, None, "`#` matches");
-    let (topic, publisher) = (TOPIC.into(), "pump".into());
+    let topic = TOPIC.into();
+    let publisher = "pump".into();
     let retained = RetainedRow { topic, qos: 0, size: 1, publisher, received_ms: None, expires_ms: None };
     healthy().no_local().facts(|facts| facts.retained = Some(retained)).gives(
         Warning,

@@ -109,7 +109,8 @@ fn messages_with_the_same_parent_get_separate_spans() {
 
 #[test]
 fn a_drop_is_an_error_even_if_its_event_does_not_fit() {
-    let (mut fixture, message) = (Fixture::new(), message(1));
+    let mut fixture = Fixture::new();
+    let message = message(1);
     for _ in 0..MAX_EVENTS {
         fixture.add(0, Step::Queued, &message);
     }

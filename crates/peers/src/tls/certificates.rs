@@ -10,7 +10,8 @@ use super::config::PeerTlsConfig;
 use super::{PeerName, TlsError, TlsProblem};
 
 pub(super) fn load(
-    (cert, key): (&Path, &Path),
+    cert: &Path,
+    key: &Path,
     ca: &Path,
     names: &[PeerName],
 ) -> Result<PeerTlsConfig, TlsError> {

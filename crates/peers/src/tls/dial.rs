@@ -33,7 +33,8 @@ impl std::fmt::Debug for TlsDial {
 
 impl Dial for TlsDial {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<PeerStream>> {
-        let (tls, inner) = (Arc::clone(&self.tls), Arc::clone(&self.inner));
+        let tls = Arc::clone(&self.tls);
+        let inner = Arc::clone(&self.inner);
         Box::pin(async move {
             // Pass this error through unchanged, because takeovers detect a crashed process by `ConnectionRefused`.
             let stream = inner.dial(address.clone()).await?;

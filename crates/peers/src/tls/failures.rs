@@ -143,7 +143,8 @@ impl HandshakeFailures {
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
-        let (known, now) = (self.known.lock(), Instant::now());
+        let known = self.known.lock();
+        let now = Instant::now();
         let recent = known.iter().filter(|(_, failed)| failed.last + REPORT_WINDOW > now);
         recent.map(|(peer, failed)| format!("{peer} {}", failed.problem)).collect()
     }

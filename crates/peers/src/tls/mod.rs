@@ -68,7 +68,7 @@ impl PeerCredentials {
     fn read(&self) -> Result<PeerTlsConfig, TlsError> {
         match self {
             Self::Secret(file) => shared_secret::load(file),
-            Self::Certificates { cert, key, ca, names } => certificates::load((cert, key), ca, names),
+            Self::Certificates { cert, key, ca, names } => certificates::load(cert, key, ca, names),
         }
     }
 }

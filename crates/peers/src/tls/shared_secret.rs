@@ -42,7 +42,8 @@ pub(super) fn load(file: &Path) -> Result<PeerTlsConfig, TlsError> {
 /// Builds the TLS configuration. The first secret signs this node's certificate, and both are trusted.
 fn from_secrets(text: &str) -> Result<PeerTlsConfig, TlsProblem> {
     let (first, second) = parse_secrets(text).map_err(TlsProblem::Secret)?;
-    let (own, mut roots) = (derive_ca(first)?, RootCertStore::empty());
+    let own = derive_ca(first)?;
+    let mut roots = RootCertStore::empty();
     roots.add(own.der().clone())?;
     if let Some(second) = second {
         roots.add(derive_ca(second)?.der().clone())?;
@@ -59,7 +60,8 @@ fn from_secrets(text: &str) -> Result<PeerTlsConfig, TlsProblem> {
 
 fn parse_secrets(text: &str) -> Result<(&str, Option<&str>), &'static str> {
     let mut lines = text.trim_end().lines();
-    let (first, second) = (lines.next().unwrap_or_default(), lines.next());
+    let first = lines.next().unwrap_or_default();
+    let second = lines.next();
     if lines.next().is_some() {
         return Err("has more than two lines");
     }

@@ -181,10 +181,8 @@ async fn plaintext_peers_are_accepted_during_migration() {
 #[tokio::test]
 async fn secret_rotates_in_three_steps_without_interruption() {
     let world = Fixture::new();
-    let (here, there) = (
-        world.node("here", ONE, PlaintextPolicy::Rejected),
-        world.node("there", ONE, PlaintextPolicy::Rejected),
-    );
+    let here = world.node("here", ONE, PlaintextPolicy::Rejected);
+    let there = world.node("there", ONE, PlaintextPolicy::Rejected);
     let _serving = world.serve(&here);
     let both = |first: &str, second: &str| format!("{first}\n{second}\n");
     for secrets in [both(ONE, OTHER), both(OTHER, ONE), OTHER.to_owned()] {

@@ -67,7 +67,8 @@ pub(crate) struct LogStore {
 impl LogStore {
     /// Restores a group's log. Blocks.
     pub(crate) fn open(
-        (group, parts): (u32, PartFinder),
+        group: u32,
+        parts: PartFinder,
         disk: Disk,
         writer: Arc<Writer>,
         cache_bytes: usize,

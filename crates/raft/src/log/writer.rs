@@ -235,7 +235,8 @@ impl Worker {
     async fn run(mut self) {
         // The worker sleeps only after an idle period. Otherwise the commit ID that follows each append would cause a
         // needless wake-up.
-        let (mut open, mut was_idle) = (true, true);
+        let mut open = true;
+        let mut was_idle = true;
         while open {
             let first = if !self.purges.is_empty() {
                 // A purge continues between requests.

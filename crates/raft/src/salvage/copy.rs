@@ -64,7 +64,8 @@ impl<'a> LogCopy<'a> {
             _ => Some(StoredSnapshot { number, next_index: end_of(purged) }),
         };
         let snapshots = snapshot_numbers(store, group)?.into_iter().rev().filter_map(snapshot).collect();
-        let (end, cached) = (end_of(last).max(committed_end).max(damaged_end), Vec::new());
+        let end = end_of(last).max(committed_end).max(damaged_end);
+        let cached = Vec::new();
         Ok(Self { store, group, position, entries, cached, snapshots, last, end, committed_end, damaged_end })
     }
 
@@ -121,7 +122,8 @@ fn read_entry_ids(store: &dyn Engine, group: u32) -> Result<(Vec<(LogId, u64)>, 
     let keys = store.keys(&key(0), &key(u64::MAX), usize::MAX)?;
     let records: BTreeSet<u64> =
         keys.iter().filter_map(|key| Some(RaftLog::parse(key)?.first_index)).collect();
-    let (mut ids, mut damaged_end) = (Vec::<(LogId, u64)>::new(), 0);
+    let mut ids = Vec::<(LogId, u64)>::new();
+    let mut damaged_end = 0;
     for first_index in records {
         let Some(entries) = read_record(store, group, first_index) else {
             damaged_end = first_index + 1;

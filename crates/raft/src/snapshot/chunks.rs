@@ -74,7 +74,8 @@ impl ChunkStore {
 
     /// Deletes the chunks of the snapshots whose number is `unwanted`.
     fn remove(&self, unwanted: impl Fn(u64) -> bool) -> Result<(), StoreError> {
-        let (mut from, end) = (self.key(0, 0), self.key(u64::MAX, u32::MAX));
+        let mut from = self.key(0, 0);
+        let end = self.key(u64::MAX, u32::MAX);
         loop {
             let page = self.engine.keys(&from, &end, CHUNKS_PER_BATCH as usize)?;
             let Some(last) = page.last() else { return Ok(()) };
@@ -179,7 +180,8 @@ impl Draft {
     }
 
     fn seal_chunk(&mut self) -> Result<(), StoreError> {
-        let (value, Chunks { store, number, count, .. }) = (std::mem::take(&mut self.open), &mut self.chunks);
+        let value = std::mem::take(&mut self.open);
+        let Chunks { store, number, count, .. } = &mut self.chunks;
         if *count == 0 {
             self.first = value;
         } else {

@@ -91,7 +91,8 @@ impl SnapshotReader {
             self.loaded += self.unread.len() as u64;
         }
         if self.next_chunk == chunks.count && self.loaded != chunks.bytes {
-            let (found, expected) = (self.loaded, chunks.bytes);
+            let found = self.loaded;
+            let expected = chunks.bytes;
             return Err(StoreError::Damaged(format!("snapshot has {found} bytes, expected {expected}")));
         }
         Ok(())

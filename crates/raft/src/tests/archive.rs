@@ -92,7 +92,8 @@ impl Machine for Archive {
     fn apply(&mut self, _index: u64, mut command: Bytes) -> Bytes {
         match command.get_u8() {
             b'+' => {
-                let (count, size) = (command.get_u64(), command.get_u64());
+                let count = command.get_u64();
+                let size = command.get_u64();
                 let numbers = self.state.next..self.state.next + count;
                 self.state.next += count;
                 self.state.live.extend(numbers.clone().map(|number| (number, size)));
@@ -141,7 +142,8 @@ impl Machine for Archive {
     }
 
     fn records(&self) -> Option<Records> {
-        let (group, next) = (self.group, Arc::clone(&self.next));
+        let group = self.group;
+        let next = Arc::clone(&self.next);
         let next = move || MessageLog::key_from(group, next.load(Ordering::Acquire));
         Some(Records {
             keys: MessageLog::keys(self.group),

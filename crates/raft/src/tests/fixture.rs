@@ -165,7 +165,8 @@ impl Cluster {
         machine: MakeMachine,
     ) -> Self {
         let disks = (1..=count).map(|node| (node, disk())).collect();
-        let (network, tolls) = (MemoryNetwork::new(), PageThrottle::unlimited());
+        let network = MemoryNetwork::new();
+        let tolls = PageThrottle::unlimited();
         let mut cluster = Self { network, tolls, nodes: BTreeMap::new(), disks, config, groups, machine };
         for node in 1..=count {
             cluster.start_node(node).await;

@@ -20,7 +20,8 @@ async fn start() -> (Cluster, NodeId) {
         disk_work: DiskWork::Inline(Arc::new(|| Duration::ZERO)),
         ..Config::default()
     };
-    let (began, heartbeat) = (Instant::now(), config.heartbeat);
+    let began = Instant::now();
+    let heartbeat = config.heartbeat;
     let cluster = Cluster::start(3, 1, config, Disk::memory).await;
     let (leader, _) = cluster.linearize().await;
     let beats = u32::try_from(began.elapsed().as_secs() / heartbeat.as_secs()).unwrap() + 1;
@@ -31,8 +32,10 @@ async fn start() -> (Cluster, NodeId) {
 #[tokio::test(start_paused = true)]
 async fn paced_commands_share_one_append_and_need_no_commit_notification() {
     let (cluster, leader) = start().await;
-    let (group, pace) = (cluster.group(leader), Pace::new(INTERVAL, 9));
-    let (calls, syncs) = (cluster.network.calls(), cluster.nodes[&leader].host.flush_stats().syncs);
+    let group = cluster.group(leader);
+    let pace = Pace::new(INTERVAL, 9);
+    let calls = cluster.network.calls();
+    let syncs = cluster.nodes[&leader].host.flush_stats().syncs;
     let mut last = 0;
     for round in 0..10 {
         let propose = async |node: u8| {
@@ -59,7 +62,8 @@ async fn paced_commands_share_one_append_and_need_no_commit_notification() {
 #[tokio::test(start_paused = true)]
 async fn an_ordinary_command_waits_for_nothing_in_a_paced_group() {
     let (cluster, leader) = start().await;
-    let (group, began) = (cluster.group(leader), Instant::now());
+    let group = cluster.group(leader);
+    let began = Instant::now();
     let (paced, ordinary) = tokio::join!(biased; group.propose_paced(command(1, 8), Pace::new(INTERVAL, 9)), group.propose(command(2, 8)));
     let index = ordinary.unwrap().index;
     assert_eq!(paced.unwrap().index + 1, index);

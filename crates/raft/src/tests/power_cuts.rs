@@ -183,7 +183,8 @@ async fn crash_sole_voter(loss: Loss, unsynced: Option<u8>) {
         victim.run(&network, async |group| group.initialize([VICTIM].into()).await.unwrap()).await;
         let victim = Victim { unsynced, ..victim };
         victim.crash_point.crash_after(calls);
-        let (mut answered, mut purged) = (0, 0);
+        let mut answered = 0;
+        let mut purged = 0;
         let propose = async |group: &Group| {
             for command in commands() {
                 answered += usize::from(group.propose(command).await.is_ok());

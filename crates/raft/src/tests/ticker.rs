@@ -79,13 +79,15 @@ fn count_rounds(cluster: &Cluster, node: NodeId) -> Arc<AtomicU64> {
 async fn idle_groups_exchange_heartbeats_and_do_nothing_else() {
     let (cluster, leaders) = idle().await;
     let follower = leaders[0].0 % 3 + 1;
-    let (rounds, bytes, calls) =
-        (count_rounds(&cluster, follower), written(&cluster), cluster.network.calls());
+    let rounds = count_rounds(&cluster, follower);
+    let bytes = written(&cluster);
+    let calls = cluster.network.calls();
     sleep(LONG).await;
     assert_eq!(agreed(&cluster, &[1, 2, 3]).await, leaders, "no election took place");
     assert_eq!(written(&cluster), bytes, "nothing was written");
     let beats = LONG.as_millis() as u64 / fast_config().heartbeat.as_millis() as u64;
-    let (calls, due) = (cluster.network.calls() - calls, u64::from(GROUPS) * 2 * beats);
+    let calls = cluster.network.calls() - calls;
+    let due = u64::from(GROUPS) * 2 * beats;
     assert!(calls.abs_diff(due) <= due / 10, "{calls} calls, expected about {due} heartbeats");
     let rounds = rounds.load(Ordering::Relaxed);
     assert!(rounds >= beats / 2 && rounds <= 2 * beats, "{rounds} rounds of a follower, {beats} heartbeats");
@@ -134,7 +136,8 @@ async fn unreachable_leader_is_replaced_and_follows() {
 async fn one_partitioned_follower_does_not_depose_the_leader() {
     let (cluster, leaders) = idle().await;
     let leader = leaders[0].0;
-    let (deaf, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let deaf = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     cluster.network.cut(leader, deaf);
     sleep(LONG).await;
     let held = agreed(&cluster, &[leader, other]).await;
@@ -197,7 +200,8 @@ async fn no_byte_on_the_disk_of_an_idle_node_changes() {
     cluster.propose(&command(0, 1_000)).await;
     let rests = async {
         loop {
-            let (bytes, calls) = (on_disk(&cluster), cluster.network.calls());
+            let bytes = on_disk(&cluster);
+            let calls = cluster.network.calls();
             // This takes at least a second, however busy the machine is.
             while cluster.network.calls() < calls + 200 {
                 sleep(fast_config().heartbeat).await;

@@ -87,7 +87,8 @@ fn matches(
     table: &RouteTable,
     topic: &TopicName,
 ) -> BTreeMap<(Option<TopicFilter>, Destination, Interest), usize> {
-    let (mut found, mut counts) = (Matches::new(), BTreeMap::new());
+    let mut found = Matches::new();
+    let mut counts = BTreeMap::new();
     table.matches(topic, &mut found);
     let shared = found.shared.iter().map(|group| (Some(group.filter.clone()), &group.members));
     for (group, routes) in shared.chain([(None, &found.plain)]) {
@@ -106,7 +107,8 @@ proptest! {
         after in prop::collection::vec(step(), 0..120),
         topics in prop::collection::vec(topic(), 40),
     ) {
-        let (mut trie, mut compact) = (RouteTable::new(), RouteTable::new());
+        let mut trie = RouteTable::new();
+        let mut compact = RouteTable::new();
         before.into_iter().for_each(|step| run(step, &mut trie, &mut compact));
         compact.convert(RouteKey::new("cluster").with_mask(mask));
         let converted = (trie.clone(), compact.clone());
@@ -115,7 +117,8 @@ proptest! {
             prop_assert_eq!(compact.len(), trie.len());
             prop_assert!(compact.destinations().eq(trie.destinations()));
             for topic in &topics {
-                let (wanted, found) = (matches(trie, topic), matches(compact, topic));
+                let wanted = matches(trie, topic);
+                let found = matches(compact, topic);
                 let is_found = wanted.iter().all(|(route, count)| found.get(route) >= Some(count));
                 prop_assert!(is_found, "{topic}: {found:?} lacks part of {wanted:?}");
                 prop_assert!(mask != u64::MAX || found == wanted, "{topic}: {found:?} exceeds {wanted:?}");
@@ -137,7 +140,9 @@ fn a_compact_route_takes_less_than_24_bytes_with_a_snapshot_held() {
         key.compact(&TopicFilter::new(text[number % 2].clone()).unwrap(), Interest::new(1)).unwrap()
     };
     let routes: Vec<_> = (0..60_000).map(route).collect();
-    let (mut table, mut snapshot, mut bytes) = (RouteTable::new(), RouteTable::new(), 0);
+    let mut table = RouteTable::new();
+    let mut snapshot = RouteTable::new();
+    let mut bytes = 0;
     table.convert(key);
     let batches = || routes.chunks(100).zip((0..9).map(Destination::Node).cycle());
     let additions = batches().map(|(batch, to)| (to, batch, &[][..]));

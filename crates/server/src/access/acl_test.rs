@@ -48,7 +48,8 @@ pub(super) fn answer(
         let policy = Arc::new(missing.assume(policy, request, favored));
         topic.evaluate(policy, request)
     };
-    let (worst, best) = (taken(&[]), taken(&missing.0));
+    let worst = taken(&[]);
+    let best = taken(&missing.0);
     if worst.verdict != best.verdict {
         let others = |key: &str| missing.0.iter().copied().filter(|other| *other != key).collect::<Vec<_>>();
         let matters = |key: &&&str| {

@@ -94,7 +94,8 @@ fn user(old: &User, new: &User) -> Vec<String> {
 }
 
 fn settings(old: Settings, new: Settings) -> Vec<String> {
-    let (old, new) = (show::settings(old), show::settings(new));
+    let old = show::settings(old);
+    let new = show::settings(new);
     let all = [
         ("refused_publish", old.refused_publish, new.refused_publish),
         ("wide_subscriptions", old.wide_subscriptions, new.wide_subscriptions),

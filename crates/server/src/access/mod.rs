@@ -71,8 +71,10 @@ impl Access {
             if base != 0 && base != now.version {
                 return Err(conflict_error());
             }
-            let (old, wanted) = (Arc::clone(&now.policy), Arc::clone(&changes));
-            let (now_ms, level) = (self.broker.cluster().now_ms(), self.broker.cluster().control.level());
+            let old = Arc::clone(&now.policy);
+            let wanted = Arc::clone(&changes);
+            let now_ms = self.broker.cluster().now_ms();
+            let level = self.broker.cluster().control.level();
             let listeners = Arc::clone(&self.listeners);
             let planned = run_blocking(move || {
                 Plan::new(&old.without_expired_bans(now_ms), &wanted, now_ms, level, &listeners)
@@ -108,7 +110,8 @@ impl Access {
 
 impl NodeAccess for Access {
     fn policy(&self) -> ControlFuture<'_, AccessPolicy> {
-        let (now, now_ms) = (self.broker.cluster().control.access(), self.broker.cluster().now_ms());
+        let now = self.broker.cluster().control.access();
+        let now_ms = self.broker.cluster().now_ms();
         Box::pin(run_blocking(move || {
             Ok(show::rights(&now.policy.without_expired_bans(now_ms), now.version))
         }))
@@ -120,7 +123,8 @@ impl NodeAccess for Access {
     }
 
     fn bans(&self, query: PolicyQuery) -> ControlFuture<'_, PolicyPage<BanRow>> {
-        let (now, now_ms) = (self.broker.cluster().control.access(), self.broker.cluster().now_ms());
+        let now = self.broker.cluster().control.access();
+        let now_ms = self.broker.cluster().now_ms();
         Box::pin(run_blocking(move || pages::bans(&now.policy, now.version, &query, now_ms)))
     }
 
@@ -134,7 +138,8 @@ impl NodeAccess for Access {
     }
 
     fn test(&self, question: AclTestRequest) -> ControlFuture<'_, AclTestResponse> {
-        let (now, now_ms) = (self.broker.cluster().control.access(), self.broker.cluster().now_ms());
+        let now = self.broker.cluster().control.access();
+        let now_ms = self.broker.cluster().now_ms();
         Box::pin(run_blocking(move || {
             acl_test::answer(&Arc::new(now.policy.without_expired_bans(now_ms)), &question)
         }))
@@ -193,7 +198,7 @@ impl Plan {
         allowed.map_err(|error| ControlError::Refused(error.to_string()))?;
         let changed = difference::differences(old, &changes);
         let mut warnings = difference::warnings(new.settings, &changes);
-        warnings.extend(validate((old, &new), &changes, listeners).map_err(ControlError::Invalid)?);
+        warnings.extend(validate(old, &new, &changes, listeners).map_err(ControlError::Invalid)?);
         warnings.extend(unverified);
         Ok(Self { changed, warnings, changes })
     }

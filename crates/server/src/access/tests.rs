@@ -68,7 +68,8 @@ fn users_are_added_changed_and_removed() {
     let change = |user: Value| json!([{ "change_user": user }]);
     let (new, summary) = changed(&old, change(json!({ "name": "anna", "roles": [] }))).unwrap();
     assert_eq!(summary, ["user anna: Changed", "roles: none"]);
-    let (anna, before) = (&new.users["anna"], &old.users["anna"]);
+    let anna = &new.users["anna"];
+    let before = &old.users["anna"];
     assert_eq!((&anna.credentials, &anna.client_ids), (&before.credentials, &before.client_ids));
     assert_eq!(changed(&old, change(json!({ "name": "anna", "disabled": false }))).unwrap().0, old);
     let (new, summary) = changed(&old, json!([{ "remove_user": { "name": "anna" } }])).unwrap();

@@ -14,7 +14,8 @@ use zwerm_auth::Credential;
 /// # Errors
 /// The first addition that would have no effect, with its place. The text never contains a credential.
 pub(crate) fn validate(
-    (old, new): (&Policy, &Policy),
+    old: &Policy,
+    new: &Policy,
     changes: &[Change],
     listeners: &[String],
 ) -> Result<Vec<String>, String> {

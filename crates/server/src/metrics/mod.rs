@@ -76,8 +76,10 @@ impl View {
         storage: StorageView,
         (drainer, stopping): (Arc<Drainer>, CancellationToken),
     ) -> Self {
-        let (id, name) = (identity.id, identity.name.clone());
-        let (started, start_time) = (Instant::now(), SystemTime::now());
+        let id = identity.id;
+        let name = identity.name.clone();
+        let started = Instant::now();
+        let start_time = SystemTime::now();
         let sampler = Sampler::new(config, broker.clone(), Arc::clone(&gateway), storage.disk());
         Self {
             id,
@@ -112,7 +114,8 @@ impl View {
 
     /// Spawns the task that samples this node until `stop` is cancelled.
     pub(crate) fn spawn_sampler(self: &Arc<Self>, stop: &CancellationToken) -> JoinHandle<()> {
-        let (view, stop) = (Arc::clone(self), stop.clone());
+        let view = Arc::clone(self);
+        let stop = stop.clone();
         // Assessing after each sample dates the alarms correctly even if nobody asks for them.
         tokio::spawn(async move { view.sampler.run(&stop, |cluster| drop(view.assess(cluster))).await })
     }

@@ -57,7 +57,8 @@ impl Counts {
 
 /// Returns the message copies that were dropped since the node started, by reason.
 pub(crate) fn drops(broker: &Broker, gateway: &Counters) -> [(&'static str, u64); 12] {
-    let (counters, cluster) = (broker.counters(), broker.cluster());
+    let counters = broker.counters();
+    let cluster = broker.cluster();
     let shards = &cluster.shards.counters;
     [
         ("queue_full", counters.dropped_queue_full.get()),

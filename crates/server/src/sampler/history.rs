@@ -66,7 +66,8 @@ impl History {
 }
 
 fn sample(start: &Reading, end: &Reading) -> Sample {
-    let (old, new) = (&start.counts, &end.counts);
+    let old = &start.counts;
+    let new = &end.counts;
     Sample {
         at_ms: end.at_ms(),
         connected: end.connected,
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn samples_are_aligned_and_cover_at_most_fifteen_minutes() {
-        let (mut history, start) = (History::default(), Instant::now());
+        let mut history = History::default();
+        let start = Instant::now();
         let clock = |second| 1_000_003 + second * 1_000;
         run(&mut history, start, clock, 0..16);
         let figures = |sample: &Sample| {
@@ -122,7 +124,8 @@ mod tests {
 
     #[test]
     fn sampling_continues_after_the_clock_is_set_back() {
-        let (mut history, start) = (History::default(), Instant::now());
+        let mut history = History::default();
+        let start = Instant::now();
         run(&mut history, start, |second| 9_000_000 + second * 1_000, 0..20);
         run(&mut history, start, |second| 1_000_000 + second * 1_000, 20..31);
         let times: Vec<u64> = history.samples(15).iter().map(|sample| sample.at_ms).collect();

@@ -64,7 +64,8 @@ impl Sampler {
         config: &Config,
         broker: Broker,
         gateway: Arc<Counters>,
-        (stores, syncs): (Stores, SyncTimers),
+        stores: Stores,
+        syncs: SyncTimers,
     ) -> Self {
         let survey = Arc::new(Survey::new(config, broker.cluster().clone(), stores));
         let state = State {
@@ -88,7 +89,8 @@ impl Sampler {
     /// Samples until `stop` is cancelled, and calls `sampled` after each sample. A disk that hangs delays only the surveys.
     pub(crate) async fn run(&self, stop: &CancellationToken, sampled: impl Fn(&ClusterStatus)) {
         let sampling = async {
-            let (cluster, started) = (self.broker.cluster(), Instant::now());
+            let cluster = self.broker.cluster();
+            let started = Instant::now();
             loop {
                 self.tick(started.elapsed()).iter().for_each(&sampled);
                 sleep(Duration::from_millis(TICK_MS - cluster.now_ms() % TICK_MS)).await;
@@ -96,8 +98,8 @@ impl Sampler {
         };
         let surveying = async {
             while stop.run_until_cancelled(sleep(SURVEY_INTERVAL)).await.is_some() {
-                let (survey, previous) =
-                    (Arc::clone(&self.survey), self.state().findings.certificates.clone());
+                let survey = Arc::clone(&self.survey);
+                let previous = self.state().findings.certificates.clone();
                 match tokio::task::spawn_blocking(move || survey.run(&previous)).await {
                     Ok(findings) => self.state().findings = findings,
                     Err(error) => tracing::error!(%error, "failed to measure the storage and the queues"),
@@ -109,9 +111,10 @@ impl Sampler {
 
     /// Updates the rates, and takes a sample if one is due. Returns the status that was sampled.
     fn tick(&self, elapsed: Duration) -> Option<ClusterStatus> {
-        let (cluster, totals) = (self.broker.cluster(), self.totals());
-        let (now_ms, lacks_lease) =
-            (cluster.now_ms(), cluster.control.state().is_bootstrapped() && !cluster.lease.is_valid());
+        let cluster = self.broker.cluster();
+        let totals = self.totals();
+        let now_ms = cluster.now_ms();
+        let lacks_lease = cluster.control.state().is_bootstrapped() && !cluster.lease.is_valid();
         let mut state = self.state();
         state.rates.observe(elapsed, totals);
         if !lacks_lease {
@@ -148,7 +151,8 @@ impl Sampler {
 
     /// Returns the recent activity, up to this moment.
     pub(crate) fn figures(&self) -> Figures {
-        let (now, state) = (self.counts(), self.state());
+        let now = self.counts();
+        let state = self.state();
         let start = state.history.start_of(RECENT, now.at).unwrap_or(&now);
         Figures {
             rates: state.rates.rates(),
@@ -160,7 +164,8 @@ impl Sampler {
 
     /// Compares the present with the recent past.
     pub(crate) fn observe(&self, status: &ClusterStatus) -> Observed {
-        let (now, pending_sync) = (self.counts(), self.syncs.pending());
+        let now = self.counts();
+        let pending_sync = self.syncs.pending();
         let state = self.state();
         let start = |window| state.history.start_of(window, now.at).unwrap_or(&now);
         let Findings { size_bytes, certificates, fullest_queue } = state.findings.clone();

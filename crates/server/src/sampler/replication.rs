@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn an_election_does_not_count_as_leaderless() {
-        let (mut replication, electing) =
-            (Replication::default(), [GroupStatus { leader: None, ..led(1, 1, 1) }]);
+        let mut replication = Replication::default();
+        let electing = [GroupStatus { leader: None, ..led(1, 1, 1) }];
         replication.push(vec![led(1, 1, 1)]);
         for expected in [0, 0, 1] {
             replication.push(electing.to_vec());

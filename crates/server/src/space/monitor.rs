@@ -64,7 +64,8 @@ impl Monitor {
     /// Measures once, so that a node that starts full is full from the beginning, and then keeps measuring.
     pub(crate) fn start(config: &Config, cluster: Cluster, stores: Stores) -> Self {
         let (reading, readings) = watch::channel(None);
-        let (stop, compaction) = (CancellationToken::new(), Compaction::new(stores, &cluster.health));
+        let stop = CancellationToken::new();
+        let compaction = Compaction::new(stores, &cluster.health);
         let shared = Arc::new(MonitorState {
             dir: config.node.data_dir.clone(),
             ballast: Ballast::new(&config.node.data_dir),
@@ -132,7 +133,8 @@ impl MonitorState {
     }
 
     fn reclaim_loop(&self, mut compaction: Compaction, stop: &Receiver<()>) {
-        let (mut logged, mut retry_at) = (SpaceState::Ok, Instant::now());
+        let mut logged = SpaceState::Ok;
+        let mut retry_at = Instant::now();
         let mut pause = Duration::ZERO;
         while sleep(stop, pause) {
             pause = MAX_INTERVAL;
@@ -177,7 +179,8 @@ impl MonitorState {
         if status.lease_remaining.is_none() || status.shards == 0 || status.quorum_health.unavailable > 0 {
             return true;
         }
-        let (deleted, directory) = (std::fs::remove_dir_all(&copy), copy.display());
+        let deleted = std::fs::remove_dir_all(&copy);
+        let directory = copy.display();
         match &deleted {
             Ok(()) => {
                 tracing::warn!(folder = %directory, "disk space is low; deleted the damaged data from before the last rebuild")

@@ -32,7 +32,9 @@ pub(crate) fn space_status(reading: &Reading, cluster: &Cluster) -> Space {
 
 /// States the problem and its remedy in one line, or returns `None` if there is enough space.
 pub(crate) fn describe(space: &Space) -> Option<String> {
-    let (free, total, limit) = (size(space.free_bytes), size(space.total_bytes), size(space.min_free_bytes));
+    let free = size(space.free_bytes);
+    let total = size(space.total_bytes);
+    let limit = size(space.min_free_bytes);
     let problem = match space.state {
         SpaceState::Ok => return None,
         SpaceState::Low => "disk space is low",

@@ -14,7 +14,8 @@ fn resumed(protocol: Protocol, inflight: u16, received: &[u16], released: &[u16]
     let limits =
         Limits { max_inflight: non_zero(inflight), receive_maximum: non_zero(2), ..Limits::default() };
     let ids = |numbers: &[u16]| numbers.iter().copied().map(id).collect();
-    let (received, released) = (ids(received), ids(released));
+    let received = ids(received);
+    let released = ids(released);
     Harness::attached(protocol, limits, Attached { durable: true, received, released, ..Attached::default() })
 }
 

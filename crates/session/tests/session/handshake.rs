@@ -284,7 +284,8 @@ fn unsupported_version_gets_a_connack_if_the_protocol_is_mqtt_mqtt_3_1_2_2() {
 fn malformed_bytes_later_end_it_with_their_reason_mqtt_4_13_1_1() {
     for protocol in PROTOCOLS {
         let mut stage = Harness::open(protocol, Limits::default());
-        let (reason, text) = (ReasonCode::MalformedPacket, "why".to_owned());
+        let reason = ReasonCode::MalformedPacket;
+        let text = "why".to_owned();
         let outputs = stage.feed(Input::Malformed { reason, text, protocol: Some(protocol) });
         let expected = Disconnect { reason_string: Some("why".into()), ..Disconnect::with_reason(reason) };
         match protocol {

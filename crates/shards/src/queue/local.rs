@@ -74,7 +74,8 @@ impl LocalReader {
     pub(super) fn new(
         tasks: Tasks,
         view: Arc<ShardView>,
-        (client_id, epoch): (&Arc<str>, u64),
+        client_id: &Arc<str>,
+        epoch: u64,
         reader: Box<dyn Wake>,
     ) -> Self {
         let wakeup = view.wakeups().add(client_id, reader);
@@ -146,8 +147,10 @@ impl LocalReader {
         if std::mem::replace(&mut self.loaded.lock().loading, true) {
             return;
         }
-        let (messages, loaded) = (Arc::clone(self.view.messages()), Arc::clone(&self.loaded));
-        let (numbers, wake) = (numbers.collect::<Vec<_>>(), self.wakeup.waker());
+        let messages = Arc::clone(self.view.messages());
+        let loaded = Arc::clone(&self.loaded);
+        let numbers = numbers.collect::<Vec<_>>();
+        let wake = self.wakeup.waker();
         self.tasks.spawn(async move {
             let first = numbers.first().copied();
             let found = messages.load(numbers, MAX_LOAD_BYTES).await;

@@ -86,7 +86,8 @@ impl QueueReader {
         let session = (&self.client_id, self.epoch);
         self.source = match self.queues.replicas.readable(shard) {
             Some(view) => {
-                let (tasks, notifier) = (self.queues.tasks.clone(), Box::new(self.notifier.clone()));
+                let tasks = self.queues.tasks.clone();
+                let notifier = Box::new(self.notifier.clone());
                 Source::Local(LocalReader::new(tasks, view, session, notifier))
             }
             None => {

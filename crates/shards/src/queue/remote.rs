@@ -58,7 +58,8 @@ impl RemoteQueues {
         }
         let requests = Arc::<Requests>::default();
         all.insert(shard, Arc::clone(&requests));
-        let (running, table) = (Arc::clone(self), Arc::clone(&requests));
+        let running = Arc::clone(self);
+        let table = Arc::clone(&requests);
         self.tasks.spawn(async move { running.run_stream(shard, &table).await });
         requests
     }
@@ -271,7 +272,8 @@ impl RemoteReader {
     pub(super) fn new(
         remote: &Arc<RemoteQueues>,
         shard: u32,
-        (client_id, epoch): (&Arc<str>, u64),
+        client_id: &Arc<str>,
+        epoch: u64,
         notifier: Notifier,
     ) -> Self {
         let queues = remote.requests_for(shard);
@@ -315,7 +317,8 @@ impl RemoteReader {
             max: u32::try_from(max.min(MAX_CREDIT)).unwrap_or_default(),
             ..DeliverRequest::default()
         };
-        let (inbox, notifier) = (Arc::clone(&self.inbox), self.notifier.clone());
+        let inbox = Arc::clone(&self.inbox);
+        let notifier = self.notifier.clone();
         self.queues.send_request(Request { wire, inbox, notifier })
     }
 }
@@ -334,7 +337,8 @@ mod tests {
     use super::*;
 
     fn reader(queues: &Arc<Requests>, notifier: &Notifier) -> RemoteReader {
-        let (client_id, notifier) = (Arc::from("c"), notifier.clone());
+        let client_id = Arc::from("c");
+        let notifier = notifier.clone();
         RemoteReader {
             shard: 2,
             queues: Arc::clone(queues),
@@ -364,7 +368,8 @@ mod tests {
 
     #[test]
     fn reader_sends_one_request_for_its_whole_credit() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
         let mut reader = reader(&queues, &notifier);
         assert!(read(&mut reader, 7, 5).is_empty());
         assert!(read(&mut reader, 7, 5).is_empty());
@@ -381,7 +386,8 @@ mod tests {
 
     #[test]
     fn rewinding_discards_earlier_requests() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
         let mut reader = reader(&queues, &notifier);
         read(&mut reader, 7, 5);
         let first = queues.next().unwrap();
@@ -397,8 +403,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_withdrawal_waits_for_the_next_request_or_its_deadline() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
-        let (mut first, mut second) = (reader(&queues, &notifier), reader(&queues, &notifier));
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
+        let mut first = reader(&queues, &notifier);
+        let mut second = reader(&queues, &notifier);
         let send = || std::iter::from_fn(|| queues.pending().0.then(|| queues.next().unwrap().max));
         read(&mut first, 0, 5);
         assert!(send().eq([5]));
@@ -414,8 +422,10 @@ mod tests {
 
     #[test]
     fn new_stream_resends_only_open_requests() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
-        let (mut stays, mut goes) = (reader(&queues, &notifier), reader(&queues, &notifier));
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
+        let mut stays = reader(&queues, &notifier);
+        let mut goes = reader(&queues, &notifier);
         read(&mut stays, 1, 5);
         read(&mut goes, 2, 5);
         let still_pending = queues.next().unwrap();
@@ -430,7 +440,8 @@ mod tests {
 
     #[test]
     fn superseded_reader_drains_its_buffer_and_then_ends() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
         let mut reader = reader(&queues, &notifier);
         read(&mut reader, 0, 5);
         let request = queues.next().unwrap();
@@ -443,7 +454,8 @@ mod tests {
 
     #[test]
     fn malformed_entry_fails_the_stream_but_not_the_reader() {
-        let (queues, notifier) = (Arc::<Requests>::default(), Notifier::new());
+        let queues = Arc::<Requests>::default();
+        let notifier = Notifier::new();
         let mut reader = reader(&queues, &notifier);
         read(&mut reader, 0, 5);
         let request = queues.next().unwrap();

@@ -83,7 +83,8 @@ impl QueueServer {
         let cut_off = wait_until_partitioned(&self.lease, group);
         tokio::pin!(cut_off);
         let shard = first.shard;
-        let (retired, mut damage) = (view.retired().clone(), view.damage());
+        let retired = view.retired().clone();
+        let mut damage = view.damage();
         let mut serving = StreamState {
             tasks: self.tasks.clone(),
             shard,
@@ -173,8 +174,9 @@ impl StreamState {
             return Err(Status::resource_exhausted("too many open requests"));
         }
         let waker = Box::new(RequestWaker { id, ready: Arc::clone(&self.ready) });
-        let (tasks, view) = (self.tasks.clone(), Arc::clone(&self.view));
-        let reader = LocalReader::new(tasks, view, (&client_id.into(), epoch), waker);
+        let tasks = self.tasks.clone();
+        let view = Arc::clone(&self.view);
+        let reader = LocalReader::new(tasks, view, &client_id.into(), epoch, waker);
         let max = usize::try_from(max).unwrap_or(usize::MAX);
         self.open.insert(id, OpenRequest { reader, after, max });
         self.ready.add(id);

@@ -177,7 +177,9 @@ type Records = Vec<(u64, Bytes)>;
 
 /// Returns the records, and the first message that is missing or unreadable.
 fn read(disk: &MessageReader, numbers: &[u64], bytes: usize) -> (Result<Records, StoreError>, Option<u64>) {
-    let (mut found, mut read, mut missed) = (Vec::new(), 0, None);
+    let mut found = Vec::new();
+    let mut read = 0;
+    let mut missed = None;
     for (&number, record) in numbers.iter().zip(disk.read_iter(numbers)) {
         match record {
             Ok(Some(record)) => {

@@ -146,8 +146,10 @@ mod tests {
 
     #[test]
     fn reader_is_woken_once_per_arming_and_only_for_its_client() {
-        let (wakeups, count) = (Arc::new(QueueWakeups::default()), Count::default());
-        let (mine, other) = (Arc::from("mine"), "other");
+        let wakeups = Arc::new(QueueWakeups::default());
+        let count = Count::default();
+        let mine = Arc::from("mine");
+        let other = "other";
         let reader = wakeups.add(&mine, Box::new(count.clone()));
         let woken = || count.0.load(Ordering::SeqCst);
         wakeups.wake([&*mine]);
@@ -166,7 +168,8 @@ mod tests {
 
     #[test]
     fn dropped_reader_is_unregistered() {
-        let (wakeups, client) = (Arc::new(QueueWakeups::default()), Arc::from("c"));
+        let wakeups = Arc::new(QueueWakeups::default());
+        let client = Arc::from("c");
         let readers: Vec<_> = (0..3).map(|_| wakeups.add(&client, Box::new(Count::default()))).collect();
         assert_eq!(wakeups.len(), 3);
         drop(readers);

@@ -39,7 +39,8 @@ pub(super) struct Batch {
 impl Batch {
     /// Combines lookups in a cluster with `shards` shards.
     pub(super) fn new(lookups: Vec<Lookup>, shards: u32) -> Self {
-        let (mut entries, mut known) = (Vec::new(), BTreeMap::new());
+        let mut entries = Vec::new();
+        let mut known = BTreeMap::new();
         let mut position = |filter: TopicFilter| {
             *known.entry(filter.as_byte_string().clone()).or_insert_with(|| {
                 let shard = (!filter.has_wildcard()).then(|| shard_of(filter.parts().filter, shards));
@@ -124,10 +125,11 @@ mod tests {
 
     #[test]
     fn a_caller_waits_only_for_its_own_shards_and_learns_which_were_not_searched() {
-        let ((exact, mut first), (mixed, mut second)) = (lookup(&["a"]), lookup(&["b/#", "a"]));
+        let (exact, mut first) = lookup(&["a"]);
+        let (mixed, mut second) = lookup(&["b/#", "a"]);
         let mut batch = Batch::new(vec![exact, mixed], SHARDS);
-        let (home, [other, third, last]) =
-            (shard_of("a", SHARDS), [1, 2, 3].map(|step| (shard_of("a", SHARDS) + step) % SHARDS));
+        let home = shard_of("a", SHARDS);
+        let [other, third, last] = [1, 2, 3].map(|step| (shard_of("a", SHARDS) + step) % SHARDS);
         assert_eq!(batch.filters_for(&[home]).0, [0, 1], "a filter of two callers is sent once");
         assert_eq!(batch.filters_for(&[other]).0, [1]);
 

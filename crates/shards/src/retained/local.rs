@@ -80,10 +80,14 @@ impl LocalRetained {
         after: &mut Option<String>,
         into: &mpsc::Sender<RetainedMessages>,
     ) -> bool {
-        let (state, now_ms, before) = (view.state(), self.context.now_ms(), after.clone());
+        let state = view.state();
+        let now_ms = self.context.now_ms();
+        let before = after.clone();
         let was_sent =
             |topic: &str| before.as_ref().is_some_and(|before| compare_topics(topic, before).is_le());
-        let (mut batch, mut bytes, mut is_complete) = (RetainedMessages::new(), 0, true);
+        let mut batch = RetainedMessages::new();
+        let mut bytes = 0;
+        let mut is_complete = true;
         for (topic, entry) in state.retained(filter, now_ms).skip_while(|(topic, _)| was_sent(topic)) {
             let Ok(found) = load_latest(view, &topic, entry.clone(), now_ms).await else {
                 is_complete = false;

@@ -98,7 +98,8 @@ impl BatchSender {
     async fn run(&self, mut queue: mpsc::Receiver<Lookup>) {
         let mut batches = FuturesUnordered::new();
         // When the next batch may start if all earlier ones are complete, and if they are not.
-        let (mut paced, mut overdue) = (None, Instant::now());
+        let mut paced = None;
+        let mut overdue = Instant::now();
         loop {
             let start = if batches.is_empty() { paced } else { Some(overdue) };
             let next = async {
@@ -115,7 +116,8 @@ impl BatchSender {
             };
             let Some(first) = first else { return };
             let (lookups, is_full) = fill(first, &mut queue);
-            let (is_busy, now) = (lookups.len() > 1, Instant::now());
+            let is_busy = lookups.len() > 1;
+            let now = Instant::now();
             let batch = Batch::new(lookups, self.membership.shards());
             let calls = self.plan(&batch, batch.missing(), 0);
             // A single node pauses too, because each batch visits all its shards.
@@ -198,7 +200,9 @@ impl BatchSender {
 
 /// Returns `first` with the lookups that are queued behind it, and whether they reach the limits of a batch.
 fn fill(first: Lookup, queue: &mut mpsc::Receiver<Lookup>) -> (Vec<Lookup>, bool) {
-    let (mut lookups, mut filters, mut bytes) = (Vec::new(), 0, 0);
+    let mut lookups = Vec::new();
+    let mut filters = 0;
+    let mut bytes = 0;
     for lookup in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())) {
         filters += lookup.filters.len();
         bytes += lookup.filters.iter().map(|filter| filter.as_str().len()).sum::<usize>();

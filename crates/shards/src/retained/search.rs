@@ -63,7 +63,8 @@ impl<'a> Search<'a> {
             ((positions.len() > 1).then(|| everything_under(level)).flatten(), positions)
         };
         let wildcards = by_level.into_iter().map(group).collect();
-        let (scan_until, found) = (Instant::now() + MAX_SCAN_TIME, BTreeMap::new());
+        let scan_until = Instant::now() + MAX_SCAN_TIME;
+        let found = BTreeMap::new();
         Self { filters, exact, wildcards, now_ms, scan_until, bytes_left: MAX_SEARCH_BYTES, found }
     }
 
@@ -109,7 +110,8 @@ impl<'a> Search<'a> {
         if filter.parts().filter.contains('+') && Instant::now() > self.scan_until {
             return None;
         }
-        let (mut messages, mut bytes) = (RetainedMessages::new(), 0);
+        let mut messages = RetainedMessages::new();
+        let mut bytes = 0;
         for (topic, entry) in state.retained(filter, self.now_ms) {
             let message = entry.message(&topic);
             bytes += message.encoded_len();

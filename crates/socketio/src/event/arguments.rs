@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn arguments_round_trip_through_mqtt_payloads() {
-        let (first, second) = (placeholder(0), placeholder(1));
+        let first = placeholder(0);
+        let second = placeholder(1);
         for (array, attachments, content_type, payload) in [
             ("[]", &[][..], None, Some("")),
             ("[1.00]", &[], Some(JSON), Some("1.00")),

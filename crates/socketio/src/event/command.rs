@@ -84,10 +84,10 @@ impl Command {
                 Ok([room]) => Ok(Self::Who(room)),
                 Err(_) => Err(CommandError("expected exactly one room")),
             }),
-            "$emit" => send((arguments, &each), Audience::All, true),
-            "$broadcast" => send((arguments, &each), Audience::All, false),
-            "$in" => room().and_then(|rooms| send((arguments, &each), Audience::Rooms(rooms), true)),
-            "$to" => room().and_then(|rooms| send((arguments, &each), Audience::Rooms(rooms), false)),
+            "$emit" => send(arguments, &each, Audience::All, true),
+            "$broadcast" => send(arguments, &each, Audience::All, false),
+            "$in" => room().and_then(|rooms| send(arguments, &each, Audience::Rooms(rooms), true)),
+            "$to" => room().and_then(|rooms| send(arguments, &each, Audience::Rooms(rooms), false)),
             "$disconnect" => Ok(Self::Disconnect),
             _ => return None,
         })
@@ -95,7 +95,8 @@ impl Command {
 }
 
 fn send(
-    (arguments, each): (&Arguments, &[ByteString]),
+    arguments: &Arguments,
+    each: &[ByteString],
     to: Audience,
     include_sender: bool,
 ) -> Result<Command, CommandError> {

@@ -112,8 +112,8 @@ mod tests {
 
     #[test]
     fn events_parse_as_mqtt_commands() {
-        let (none, text) =
-            (MqttOptions::default(), MqttOptions { qos: 1, kind: PayloadFormat::Text, retain: false });
+        let none = MqttOptions::default();
+        let text = MqttOptions { qos: 1, kind: PayloadFormat::Text, retain: false };
         let retained = MqttOptions { retain: true, ..none };
         let publish =
             |payload: &'static str, options| MqttCommand::Publish("a".into(), payload.into(), options);

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn topics_contain_the_namespace_target_and_event() {
-        let (main, chat) = (topics("/"), topics("/my chat"));
+        let main = topics("/");
+        let chat = topics("/my chat");
         for (topic, expected) in [
             (main.from_socket("~a", "hello", None), "$io/main/from/~a/hello"),
             (main.from_socket("~a", "a/b", Some(7)), "$io/main/from/~a/a%2Fb/7"),

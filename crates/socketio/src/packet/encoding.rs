@@ -57,9 +57,13 @@ fn to_msgpack(text: &ByteString, attachments: &[Bytes]) -> Option<Bytes> {
 /// Decodes a MessagePack packet into the equivalent text packet and its attachments.
 pub(super) fn from_msgpack(mut bytes: &[u8]) -> Option<(Head, Vec<Bytes>)> {
     let fields = Header::read(&mut bytes).filter(|header| header.is_map)?.values / 2;
-    let (mut kind, mut namespace, mut number, mut data) = (None, None, None, Json::default());
+    let mut kind = None;
+    let mut namespace = None;
+    let mut number = None;
+    let mut data = Json::default();
     for _ in 0..fields {
-        let (name, value) = (msgpack::to_json(&mut bytes)?, msgpack::to_json(&mut bytes)?);
+        let name = msgpack::to_json(&mut bytes)?;
+        let value = msgpack::to_json(&mut bytes)?;
         match (json::parse::<String>(&name.text)?.as_str(), value.text.as_str()) {
             ("type", "0") => kind = Some(Kind::Connect),
             ("type", "1") => kind = Some(Kind::Disconnect),
@@ -160,7 +164,8 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let (head, _) = (decode(&bytes), from_msgpack(&bytes));
+            let head = decode(&bytes);
+            let _ = from_msgpack(&bytes);
             prop_assert!(head.is_none() || !bytes.is_empty());
         }
     }

@@ -19,7 +19,8 @@ pub(crate) fn run(input: &[u8]) -> usize {
     let Some((&choice, body)) = input.split_first() else { return 0 };
     let revision = if choice & 1 == 0 { Revision::Four } else { Revision::Three };
     let Ok(payload) = Payload::new(Bytes::copy_from_slice(body), revision, choice & 2 != 0) else { return 0 };
-    let (mut decoder, mut packets) = (Decoder::new(revision, MAX_MESSAGE_BYTES), 0);
+    let mut decoder = Decoder::new(revision, MAX_MESSAGE_BYTES);
+    let mut packets = 0;
     for packet in payload {
         let Ok(packet) = packet else { break };
         check_engine_round_trip(&packet, revision);

@@ -32,7 +32,8 @@ impl Control {
     /// would also discard all later changes. The entries that formed the cluster and raised its level may be lost too.
     /// If the name of a new API token is taken, the revocation of the earlier token is assumed to be lost.
     pub fn apply_after_gap(&mut self, command: &ControlCommand) {
-        let (mut access, mut credentials) = (Arc::clone(&self.access), Arc::clone(&self.credentials));
+        let mut access = Arc::clone(&self.access);
+        let mut credentials = Arc::clone(&self.credentials);
         let mut connectors = Arc::clone(&self.connectors);
         match &command.command {
             Some(control_command::Command::SetAccess(set)) => {

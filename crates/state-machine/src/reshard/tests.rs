@@ -76,7 +76,8 @@ impl Model {
     }
 
     fn subscribe(&mut self, client: &str, filter: &str) {
-        let (client_id, epoch) = (client.into(), self.connect(client, None).epoch);
+        let client_id = client.into();
+        let epoch = self.connect(client, None).epoch;
         let subscriptions = vec![Subscription { filter: filter.into(), qos: 2, ..Subscription::default() }];
         self.apply(
             self.of(client),
@@ -85,7 +86,8 @@ impl Model {
     }
 
     fn enqueue(&mut self, shard: u32, message: &Message, origin: Option<Origin>, groups: &[&str]) {
-        let (plain, groups) = (groups.is_empty(), groups.iter().map(ToString::to_string).collect());
+        let plain = groups.is_empty();
+        let groups = groups.iter().map(ToString::to_string).collect();
         let enqueue = Enqueue { message: Some(message.clone()), plain, groups, origin, ..Enqueue::default() };
         self.apply(shard, Command::Enqueue(enqueue));
     }
@@ -107,8 +109,8 @@ impl Model {
             let entries: Vec<_> =
                 self.shards[shard as usize].outbox().map(|(at, entry)| (at, entry.clone())).collect();
             for (sequence, entry) in entries {
-                let (message, origin) =
-                    (self.stored[&(shard, entry.message)].clone(), Some(Origin { shard, sequence }));
+                let message = self.stored[&(shard, entry.message)].clone();
+                let origin = Some(Origin { shard, sequence });
                 for to in self.all().filter(|_| entry.target == OutboxTarget::All) {
                     self.enqueue(to, &message, origin, &[]);
                 }
@@ -178,7 +180,8 @@ fn queues_keep_their_positions_and_qos_2_state() {
         }
         for (skip, client) in (1..).zip(CLIENTS) {
             let done = (1..=150).filter(|position| position % 7 == skip || *position < 20 * skip).collect();
-            let (client_id, epoch) = (client.into(), old.epoch(client));
+            let client_id = client.into();
+            let epoch = old.epoch(client);
             old.apply(
                 old.of(client),
                 Command::Acknowledge(Acknowledge { client_id, epoch, done, received: vec![147] }),

@@ -196,7 +196,8 @@ impl Session {
     }
 
     fn is_full(&self, bytes: u32) -> bool {
-        let (limit, usage) = (self.limit(), self.queue.usage());
+        let limit = self.limit();
+        let usage = self.queue.usage();
         (limit.messages > 0 && usage.messages >= limit.messages)
             || (limit.bytes > 0 && usage.bytes + u64::from(bytes) > limit.bytes)
     }

@@ -54,7 +54,8 @@ impl Queue {
         if upto <= self.last {
             return;
         }
-        let ((current, _), (index, end)) = (locate(self.last), locate(upto));
+        let (current, _) = locate(self.last);
+        let (index, end) = locate(upto);
         if let Some(chunk) = self.chunks.get_mut(&current) {
             // Only the last chunk may have unused slots.
             let end = if index == current { end } else { (CHUNK_SIZE - 1) as u8 };

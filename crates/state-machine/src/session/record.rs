@@ -45,7 +45,8 @@ impl Session {
 
     /// Restores a session without its queue's chunks, or returns `None` if the record is invalid.
     pub(crate) fn restore(record: SessionRecord, client: SmolStr) -> Option<Self> {
-        let (limit, mut queue) = (record.limit?, Queue::default());
+        let limit = record.limit?;
+        let mut queue = Queue::default();
         queue.restore_last(record.last_position);
         let received = record.received.iter().map(|received| {
             let packet_id = u16::try_from(received.packet_id).ok().filter(|id| *id > 0)?;

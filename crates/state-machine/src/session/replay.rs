@@ -103,7 +103,8 @@ mod tests {
         for (topic, version) in [("a", 5), ("a", 3), ("b", 0)] {
             replay.record_live(&topic.into(), version);
         }
-        let (topics, versions) = (replay.topics().map(ToString::to_string).collect(), replay.versions());
+        let topics = replay.topics().map(ToString::to_string).collect();
+        let versions = replay.versions();
         assert_eq!(versions, [5, 0]);
         for replay in [&replay, &Replay::restore(1, topics, &versions)] {
             let outrun = [("a", 0), ("a", 5), ("a", 6), ("b", 0), ("b", 1), ("c", 0)]

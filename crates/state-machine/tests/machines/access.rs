@@ -80,7 +80,8 @@ fn bans_persist_and_the_next_change_removes_expired_ones() {
 
 #[test]
 fn policy_survives_a_snapshot() {
-    let (mut control, wanted) = (formed(ACCESS), policy(PLANT));
+    let mut control = formed(ACCESS);
+    let wanted = policy(PLANT);
     let before = control.encode_snapshot();
     assert!(Control::decode_snapshot(&before).unwrap().access().version == 0);
     let changes = Policy::default().changes_to(&wanted, true);

@@ -24,7 +24,8 @@ fn filter(text: &str) -> TopicFilter {
 
 /// Returns a cluster at level 3, in which node 1 and shard 0 have a route for each of [`FILTERS`].
 fn unconverted() -> Control {
-    let (mut control, mut form) = (Control::new(), Bootstrap { level: COMPACT_ROUTES - 1, ..form() });
+    let mut control = Control::new();
+    let mut form = Bootstrap { level: COMPACT_ROUTES - 1, ..form() };
     form.nodes.iter_mut().for_each(|node| node.newest_level = COMPACT_ROUTES);
     apply(&mut control, Command::Bootstrap(form)).unwrap();
     apply(&mut control, Command::Routes(routes(1, 1, true, &FILTERS.map(|text| (text, 1))))).unwrap();
@@ -65,7 +66,8 @@ fn compact(node: u64, version: u64, added: &[&str], removed: &[&str]) -> Routes 
 fn raising_the_level_converts_all_routes_in_one_step() {
     let before = unconverted();
     // One replica converts the routes that it applied, and another those from a level 3 snapshot.
-    let (after, reopened) = (convert(before.clone()), convert(restored(&before)));
+    let after = convert(before.clone());
+    let reopened = convert(restored(&before));
     assert_eq!(after.encode_snapshot(), reopened.encode_snapshot());
     for control in [&after, &restored(&after)] {
         assert_eq!(
@@ -160,7 +162,7 @@ proptest! {
         mask.into_iter().for_each(|mask| table.convert(RouteKey::new("cluster").with_mask(mask)));
         let mut old = zwerm_state_machine::Routes::new();
         for (new, replaced_after) in states {
-            let split = |difference: RouteDifference| difference.commands((0, 0, 1), |_| per_command);
+            let split = |difference: RouteDifference| difference.commands(0, 0, 1, |_| per_command);
             let mut commands = split(RouteDifference::between(&old, &new, table.key()));
             commands.truncate(replaced_after);
             for is_successor in [false, true] {

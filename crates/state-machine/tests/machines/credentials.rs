@@ -33,7 +33,8 @@ fn set(change: Change) -> Command {
 }
 
 fn token(name: &str, secret: u16) -> ApiToken {
-    let (name, role) = (name.to_owned(), ApiRole::Operate.into());
+    let name = name.to_owned();
+    let role = ApiRole::Operate.into();
     ApiToken { name, hash: hash(secret), role, created_ms: NOW, expires_ms: NOW + 2 * HOUR_MS }
 }
 
@@ -104,7 +105,8 @@ fn invalid_and_unsupported_commands_have_no_effect() {
     assert_eq!(control_command(NOW, add_token("ci", 1)).required_level(), Some(API_TOKENS));
     assert_eq!(apply(&mut formed(ACCESS), add_token("ci", 1)), Err(Refusal::Level));
     let mut control = with_tokens(&["ci"]);
-    let (new, session) = (token("new", 2), session_of("ci", 1, 9));
+    let new = token("new", 2);
+    let session = session_of("ci", 1, 9);
     let same_secret = Some(Change::AddToken(token("new", 1)));
     let short_mac = Some(Origin::TokenFileMac(Bytes::new()));
     for (command, reason) in [

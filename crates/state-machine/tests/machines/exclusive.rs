@@ -48,7 +48,8 @@ fn held(shard: &mut Replica, by: Option<Holder>) -> Held {
 #[test]
 fn first_client_holds_the_filter_until_stale_or_released() {
     let mut shard = Replica::new();
-    let (one, two) = (holder("one", 5), holder("two", 3));
+    let one = holder("one", 5);
+    let two = holder("two", 3);
     assert_eq!(try_acquire(&mut shard, one.clone(), None), one);
     assert_eq!(try_acquire(&mut shard, two.clone(), None), one);
     assert_eq!(
@@ -261,7 +262,8 @@ fn run_step(shard: &mut Replica, clients: &mut [ModelClient], step: &Step) {
             let state = &mut clients[client];
             if state.connected && state.subscribed {
                 if state.durable {
-                    let (client_id, filters) = (CLIENTS[client].into(), vec![FILTER.into()]);
+                    let client_id = CLIENTS[client].into();
+                    let filters = vec![FILTER.into()];
                     let unsubscribe = Unsubscribe { client_id, epoch: state.epoch, filters };
                     shard.reply(NOW, Command::Unsubscribe(unsubscribe));
                 }

@@ -310,7 +310,8 @@ fn shard() -> Replica {
     let mut shard = Replica::new();
     shard.claim(&Claim { node: 2, ..full_claim() });
     let claimed = shard.claim(&Claim { node: 2, clean_start: false, will: None, ..full_claim() });
-    let (client_id, epoch) = ("client".to_owned(), claimed.epoch);
+    let client_id = "client".to_owned();
+    let epoch = claimed.epoch;
     shard.reply(NOW, Shards::Subscribe(full_subscribe(epoch)));
     for _ in 0..3 {
         shard.reply(NOW, Shards::Enqueue(Enqueue { origin: None, ..full_enqueue() }));
@@ -410,7 +411,8 @@ fn the_bytes_of_who_may_do_what_are_frozen_and_give_the_state_back() {
 
 #[test]
 fn the_bytes_of_connectors_are_frozen_and_give_the_state_back() {
-    let (mut control, mut bytes) = (crate::access::formed(4), Vec::new());
+    let mut control = crate::access::formed(4);
+    let mut bytes = Vec::new();
     for command in crate::connectors::every_change() {
         bytes.extend(control_command(NOW, command.clone()).encode_to_vec());
         apply(&mut control, command).unwrap();

@@ -215,7 +215,8 @@ proptest! {
     fn replica_that_predates_levels_does_not_diverge_when_the_level_rises(
         steps in prop::collection::vec(any_step(), 0..60),
     ) {
-        let (mut new, mut old) = (Control::new(), Control::new());
+        let mut new = Control::new();
+        let mut old = Control::new();
         let mut decided = None;
         let begin = Step::Event(Command::Bootstrap(Bootstrap { nodes: form().nodes, ..form() }));
         for step in [begin].into_iter().chain(steps) {
@@ -231,7 +232,8 @@ proptest! {
                 },
             };
             let seen = if new.level() == 1 { as_decoded_by_old_version(&command) } else { command.clone() };
-            let (reply, other) = (new.apply(&control_command(NOW, command)), old.apply(&control_command(NOW, seen)));
+            let reply = new.apply(&control_command(NOW, command));
+            let other = old.apply(&control_command(NOW, seen));
             prop_assert_eq!(reply, other);
             prop_assert_eq!(new.level(), old.level());
             prop_assert!(new.level() == 1 || new.digest() == old.digest(), "{new:?}\n{old:?}");

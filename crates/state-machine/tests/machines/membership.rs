@@ -212,7 +212,8 @@ proptest! {
         steps in prop::collection::vec(any_step(), 0..120),
         restore_at in 0usize..120,
     ) {
-        let (mut control, mut gone) = (formed(), BTreeSet::new());
+        let mut control = formed();
+        let mut gone = BTreeSet::new();
         for (number, step) in steps.into_iter().enumerate() {
             let before = control.clone();
             let outcome = apply(&mut control, step.clone());

@@ -45,7 +45,8 @@ fn outbox(shard: &Replica) -> Vec<String> {
 /// Replicas build these bytes independently. Change them only with a new feature level.
 #[test]
 fn the_bytes_of_events_are_frozen() {
-    let (mut shard, client_id) = (Replica::new(), "a/b+#% \"é\\\n\u{1}~_.-".to_owned());
+    let mut shard = Replica::new();
+    let client_id = "a/b+#% \"é\\\n\u{1}~_.-".to_owned();
     let presence =
         Presence { user: "anna".into(), address: "::1".into(), protocol: "MQTT 3.1.1".into(), ..on(1) };
     let claim =
@@ -180,7 +181,8 @@ fn invalid_details_are_rejected() {
 #[test]
 fn events_are_requested_only_at_their_level_and_for_possible_subscribers() {
     for level in [PRESENCE - 1, PRESENCE] {
-        let (mut control, mut form) = (Control::new(), Bootstrap { level, ..form() });
+        let mut control = Control::new();
+        let mut form = Bootstrap { level, ..form() };
         form.nodes.iter_mut().for_each(|node| node.newest_level = level);
         apply(&mut control, control_command::Command::Bootstrap(form)).unwrap();
         let expected = (level == PRESENCE).then(|| on(2));

@@ -254,7 +254,8 @@ proptest! {
         commands in prop::collection::vec(any_credentials_command(), 0..60),
         restore_at in 0usize..60,
     ) {
-        let (mut control, mut replica) = (crate::access::formed(4), crate::access::formed(4));
+        let mut control = crate::access::formed(4);
+        let mut replica = crate::access::formed(4);
         for (number, command) in commands.into_iter().enumerate() {
             let outcome = apply(&mut control, command.clone());
             prop_assert_eq!(apply(&mut replica, command.clone()), outcome);

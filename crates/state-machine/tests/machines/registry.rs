@@ -84,7 +84,8 @@ fn epoch_of(shard: &Replica) -> Option<u64> {
 fn yields(shard: &mut Replica, claim: &Claim) -> Option<Claimed> {
     let mut claim = Claim { wait_for_previous: true, ..claim.clone() };
     for _ in 0..3 {
-        let (epoch, claimed) = (epoch_of(shard), shard.claim(&claim));
+        let epoch = epoch_of(shard);
+        let claimed = shard.claim(&claim);
         match claimed.previous {
             _ if !claimed.waits => return Some(claimed),
             Some(previous) => {

@@ -172,7 +172,8 @@ fn out_of_line_payload_is_not_in_snapshots_and_is_deleted_with_its_message() {
     let retain = |message, out_of_line| {
         Command::Retain(Retain { message: Some(message), out_of_line, ..Retain::default() })
     };
-    let (mut shard, large) = (Replica::new(), "x".repeat(1_000));
+    let mut shard = Replica::new();
+    let large = "x".repeat(1_000);
     shard.reply(NOW, retain(Message { expires_at_ms: NOW + 5, ..message("a", &large) }, true));
     assert!(shard.encode_snapshot().len() < 100);
     for (end, found, stored) in [

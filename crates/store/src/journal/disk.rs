@@ -137,7 +137,8 @@ impl SegmentDir {
     }
 
     fn open_file(&self, name: u32, new: bool) -> io::Result<Arc<dyn SegmentFile>> {
-        let (path, ballast) = (self.path_of(name), self.ballast.clone());
+        let path = self.path_of(name);
+        let ballast = self.ballast.clone();
         let open = || File::options().read(true).write(true).create_new(new).open(&path);
         let file = retry_with_ballast(ballast.as_ref(), open).map_err(with_path(&path))?;
         Ok(Arc::new(DiskFile { name, path, file, ballast, timer: Arc::clone(&self.timer) }))

@@ -185,7 +185,8 @@ fn size(len: usize) -> u32 {
 /// Parses the header at the start of `bytes` if it has the magic. The checksum is not verified.
 pub(super) fn peek_header(bytes: &[u8]) -> Option<FrameHeader> {
     let header = bytes.first_chunk::<HEADER_BYTES>().filter(|header| header.starts_with(&MAGIC))?;
-    let (mut small, mut large) = (&header[16..28], &header[28..]);
+    let mut small = &header[16..28];
+    let mut large = &header[28..];
     Some(FrameHeader {
         segment: take_u32(&mut small)?,
         oldest: take_u32(&mut small)?,
@@ -221,13 +222,17 @@ pub(super) fn decode_heads(bytes: &[u8]) -> Option<Frame<'_>> {
     if crc32fast::hash(bytes.get(8..heads_end)?) != checksum {
         return None;
     }
-    let (mut heads, mut offset) = (&bytes[HEADER_BYTES..heads_end], u32::try_from(heads_end).ok()?);
+    let mut heads = &bytes[HEADER_BYTES..heads_end];
+    let mut offset = u32::try_from(heads_end).ok()?;
     let mut writes = Vec::new();
     while !heads.is_empty() {
-        let (key_len, len, checksum) = (take_u32(&mut heads)?, take_u32(&mut heads)?, take_u32(&mut heads)?);
+        let key_len = take_u32(&mut heads)?;
+        let len = take_u32(&mut heads)?;
+        let checksum = take_u32(&mut heads)?;
         let key = heads.split_off(..(key_len & !REFERENCE_FLAG) as usize)?;
         let entry = if key_len & REFERENCE_FLAG != 0 {
-            let (segment, offset) = (take_u32(&mut heads)?, take_u32(&mut heads)?);
+            let segment = take_u32(&mut heads)?;
+            let offset = take_u32(&mut heads)?;
             Entry::Reference(ValueLocation { segment, offset, len, checksum })
         } else if len == DELETED {
             Entry::Deleted
@@ -298,7 +303,8 @@ mod tests {
         // For 300 frames of each length: the pages that their syncs write, and the pages that they occupy.
         for (len, written, taken) in [(1_100, 300, 100), (10_500, 900, 900), (PAGE, 300, 300), (100, 300, 8)]
         {
-            let (mut at, mut pages) = (0, 0);
+            let mut at = 0;
+            let mut pages = 0;
             for _ in 0..300 {
                 let end = at + len + padding(at as u64, len);
                 pages += end.div_ceil(PAGE) - at / PAGE;
@@ -307,13 +313,15 @@ mod tests {
             assert_eq!((pages, at.div_ceil(PAGE)), (written, taken), "{len} bytes");
         }
         assert_eq!(padding(0, 2_100), 0, "half of the space would be wasted");
-        let (plain, padded) = (encode(STAMP, 0, &writes(), 0).0, encode(STAMP, 0, &writes(), 9).0);
+        let plain = encode(STAMP, 0, &writes(), 0).0;
+        let padded = encode(STAMP, 0, &writes(), 9).0;
         assert_eq!(decode(&padded), decode(&plain).map(|frame| Frame { len: frame.len + 9, ..frame }));
     }
 
     #[test]
     fn two_keys_of_a_frame_share_one_value() {
-        let (start, values) = (0x100, [new(b"a", b"one"), Part::Duplicate { key: b"b", part: 0 }]);
+        let start = 0x100;
+        let values = [new(b"a", b"one"), Part::Duplicate { key: b"b", part: 0 }];
         let (frame, entries) = encode(STAMP, start, &values, 0);
         let [Entry::New(first), Entry::Reference(second)] = entries[..] else { panic!("{entries:?}") };
         assert_eq!(first, second);

@@ -106,7 +106,8 @@ impl MemoryDisk {
 
     /// Durably replaces the bytes of a file, or creates it, as a faulty disk would. Open handles see the new bytes.
     pub fn replace(&self, name: u32, bytes: Vec<u8>) {
-        let (condition, crash_point) = (Arc::clone(&self.condition), self.crash_point.clone());
+        let condition = Arc::clone(&self.condition);
+        let crash_point = self.crash_point.clone();
         let new = || Arc::new(MemoryFile { name, content: Mutex::default(), condition, crash_point });
         let content = Content { synced_len: bytes.len(), bytes, unsynced: BTreeMap::new() };
         *self.files.lock().entry(name).or_insert_with(new).content.lock() = content;
@@ -170,7 +171,8 @@ impl SegmentDisk for MemoryDisk {
         if files.contains_key(&name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let (condition, crash_point) = (Arc::clone(&self.condition), self.crash_point.clone());
+        let condition = Arc::clone(&self.condition);
+        let crash_point = self.crash_point.clone();
         let file = Arc::new(MemoryFile { name, content: Mutex::default(), condition, crash_point });
         files.insert(name, Arc::clone(&file));
         self.unsynced.lock().entry(name).or_insert(None);

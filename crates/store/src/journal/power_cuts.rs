@@ -94,7 +94,8 @@ struct Model {
 
 impl Model {
     fn batch(&mut self, writes: &[(u8, Option<u16>)]) -> Batch {
-        let (mut batch, mut state) = (Batch::new(), self.states.last().unwrap().clone());
+        let mut batch = Batch::new();
+        let mut state = self.states.last().unwrap().clone();
         let fill_byte = self.fill_bytes.next().unwrap();
         for &(key, len) in writes {
             if let Some(len) = len {
@@ -177,8 +178,8 @@ fn each_broken_rule_is_detected() {
     for rule in
         [ReuseAfterExclusion, SealWhenSynced, NameSynced, NumbersInOrder, GenerationsInOrder, ValuesChecked]
     {
-        let (mut runner, processes) =
-            (TestRunner::deterministic(), prop_oneof![long_processes(), short_processes()]);
+        let mut runner = TestRunner::deterministic();
+        let processes = prop_oneof![long_processes(), short_processes()];
         let mut cases = (0..20_000).map(|_| processes.new_tree(&mut runner).unwrap().current());
         BROKEN.set(Some(rule));
         let found = cases.find(|processes| survives(processes, config()).is_err());

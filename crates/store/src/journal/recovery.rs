@@ -86,7 +86,8 @@ pub(crate) fn holds_data(disk: &dyn SegmentDisk) -> Result<bool, StoreError> {
 
 /// Returns the frames of a segment with their offsets, up to the first one that is damaged or out of sequence.
 pub(super) fn frames(bytes: &[u8], mark: u64, segment: u32) -> impl Iterator<Item = (usize, Frame<'_>)> {
-    let (mut at, mut before) = (0, None);
+    let mut at = 0;
+    let mut before = None;
     std::iter::from_fn(move || {
         let frame = frame::decode(&bytes[at..])?;
         let stamp = frame.stamp;
@@ -105,8 +106,8 @@ fn follows(stamp: FrameHeader, before: FrameHeader) -> bool {
     let is_next = (stamp.segment, stamp.number) == (before.segment, before.number + 1);
     let is_not_older = stamp.generation >= before.generation;
     #[cfg(test)]
-    let (is_next, is_not_older) =
-        (is_next || is_broken(Rule::NumbersInOrder), is_not_older || is_broken(Rule::GenerationsInOrder));
+    let is_next = is_next || is_broken(Rule::NumbersInOrder);
+    let is_not_older = is_not_older || is_broken(Rule::GenerationsInOrder);
     is_next && is_not_older
 }
 
@@ -135,8 +136,10 @@ pub(super) fn recover(disk: &dyn SegmentDisk, mark: u64, synced: u64) -> Result<
     if last.number + 1 < synced {
         return Err(lost_frames(&end, last, synced));
     }
-    let (mut segments, mut contents) = (BTreeMap::new(), BTreeMap::new());
-    let (mut spare, mut lost) = (Vec::new(), Vec::new());
+    let mut segments = BTreeMap::new();
+    let mut contents = BTreeMap::new();
+    let mut spare = Vec::new();
+    let mut lost = Vec::new();
     // Segments are visited newest first, because a summary is always stored in a later segment than the one it
     // describes.
     let mut summaries = BTreeMap::new();

@@ -71,7 +71,9 @@ pub(super) fn decode(segment: u32, mut bytes: &[u8]) -> Option<SegmentSummary> {
         bytes = rest;
         Some(u64::from_le_bytes(*number))
     };
-    let (first, next, end) = (large()?, large()?, large()?);
+    let first = large()?;
+    let next = large()?;
+    let end = large()?;
     let mut writes = Vec::new();
     while !bytes.is_empty() {
         let mut small = || {
@@ -79,7 +81,10 @@ pub(super) fn decode(segment: u32, mut bytes: &[u8]) -> Option<SegmentSummary> {
             bytes = rest;
             Some(u32::from_le_bytes(*number))
         };
-        let (key_len, len, checksum, offset) = (small()?, small()?, small()?, small()?);
+        let key_len = small()?;
+        let len = small()?;
+        let checksum = small()?;
+        let offset = small()?;
         let (key, rest) = bytes.split_at_checked((key_len & !REFERENCE_FLAG) as usize)?;
         bytes = rest;
         let location = ValueLocation { segment, offset, len, checksum };

@@ -73,7 +73,8 @@ fn data_survives_reopening_and_space_is_reclaimed() {
             journal.sync().unwrap();
         }
     }
-    let (before, size) = (all(&journal), journal.size_on_disk().unwrap());
+    let before = all(&journal);
+    let size = journal.size_on_disk().unwrap();
     assert_eq!(before.len(), 50);
     assert!(size < 1_000_000, "{size} bytes on disk for 50,000 live bytes of 2,000,000 written");
     drop(journal);
@@ -259,7 +260,8 @@ fn missing_synced_data_is_damage_at_any_position() {
     }
     let before = all(&journal);
     drop(journal);
-    let (mut refused, mut unseen) = (0, 0);
+    let mut refused = 0;
+    let mut unseen = 0;
     for file in disk.files().unwrap() {
         let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
         file.read(0, &mut bytes).unwrap();

@@ -134,7 +134,9 @@ impl Writer {
         let last =
             FrameHeader { segment: 1, oldest: 1, generation: 0, mark: config.mark, number: 0, synced: 1 };
         let segments = BTreeMap::from([(1, Segment { file, end: 0 })]);
-        let (index, spare, content) = (Index::default(), Vec::new(), SegmentSummary::new(1));
+        let index = Index::default();
+        let spare = Vec::new();
+        let content = SegmentSummary::new(1);
         Self::resume(disk, Recovered { index, segments, content, last, spare }, config)
     }
 
@@ -190,7 +192,8 @@ impl Writer {
         let shared = self.shared.read();
         let (&segment, file) = shared.files.range(from..).next()?;
         let sealed = self.sealed.get(&segment).copied();
-        let (end, is_last) = (sealed.unwrap_or(self.end), sealed.is_none());
+        let end = sealed.unwrap_or(self.end);
+        let is_last = sealed.is_none();
         Some(ExpectedSegment { file: Arc::clone(file), mark: self.stamp.mark, segment, end, is_last })
     }
 
@@ -399,7 +402,8 @@ impl Writer {
         self.sealed.insert(self.stamp.segment, self.end);
         self.stamp.segment += 1;
         self.shared.write().files.insert(self.stamp.segment, Arc::clone(&file));
-        let (end, next) = (std::mem::take(&mut self.end), self.stamp.number);
+        let end = std::mem::take(&mut self.end);
+        let next = self.stamp.number;
         self.file = file;
         let Some(full) = self.content.replace(SegmentSummary::new(next)) else {
             self.content = None;
@@ -497,7 +501,8 @@ impl Writer {
         if self.moving.is_empty() {
             self.moving = self.to_move();
         }
-        let (mut found, mut writes) = (0, Vec::new());
+        let mut found = 0;
+        let mut writes = Vec::new();
         while found < bytes
             && let Some(key) = self.moving.pop()
         {

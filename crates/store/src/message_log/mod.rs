@@ -53,7 +53,8 @@ impl std::fmt::Debug for MessageLog {
 impl MessageLog {
     /// Creates the message log of a shard's Raft group. It performs no I/O.
     pub fn new(group: u32, engine: Arc<dyn Engine>) -> Self {
-        let (stored, forgotten) = (BTreeMap::new(), Vec::new());
+        let stored = BTreeMap::new();
+        let forgotten = Vec::new();
         Self { engine, group, parts: no_parts, stored, forgotten, partial: None }
     }
 
@@ -120,7 +121,8 @@ impl MessageLog {
     /// Builds a batch that deletes or shrinks the runs that lost messages, except the last one, which is left in
     /// `partial`.
     fn deletions(&mut self, is_referenced: &impl Fn(u64) -> bool) -> Result<Batch, StoreError> {
-        let (engine, mut batch) = (self.engine.as_ref(), Batch::new());
+        let engine = self.engine.as_ref();
+        let mut batch = Batch::new();
         let mut forgotten = std::mem::take(&mut self.forgotten);
         forgotten.retain(|number| !is_referenced(*number));
         forgotten.sort_unstable();
@@ -142,7 +144,7 @@ impl MessageLog {
                 if !run::has_more_chunks(&value) {
                     self.partial = Some(Run::parse(first, value)?).filter(holds);
                 } else if first == number {
-                    run::delete(engine, &mut batch, (self.group, first), &value)?;
+                    run::delete(engine, &mut batch, self.group, first, &value)?;
                 }
             }
         }
@@ -156,7 +158,8 @@ impl MessageLog {
     /// Fails on an I/O error. Nothing is written then, and the replica must stop.
     pub fn commit(&mut self, is_referenced: impl Fn(u64) -> bool) -> Result<(), StoreError> {
         let mut batch = self.deletions(&is_referenced)?;
-        let (engine, group) = (self.engine.as_ref(), (self.group, self.parts));
+        let engine = self.engine.as_ref();
+        let group = (self.group, self.parts);
         if let Some(run) = self.partial.take() {
             shrink(&mut batch, group, &run, &is_referenced);
         }
@@ -166,7 +169,7 @@ impl MessageLog {
                 live.put(&mut batch, group);
             } else if let Some(value) = if_readable(engine.get(&Self::key_from(self.group, run.first)))? {
                 // The run was written before a restart, or copied from another replica.
-                run::delete(engine, &mut batch, (self.group, run.first), &value)?;
+                run::delete(engine, &mut batch, self.group, run.first, &value)?;
             }
         }
         if batch.is_empty() { Ok(()) } else { self.engine.commit(batch) }

@@ -82,15 +82,15 @@ impl Run {
         // A message is at most one MQTT packet (256 MiB) and some bytes.
         out.put_u32(u32::try_from(length - HEADER_BYTES).unwrap_or(u32::MAX));
         for (number, message) in others {
-            self.put_head(&mut out, (*number, message));
+            self.put_head(&mut out, *number, message);
             out.put_slice(message);
         }
         let Some((number, message)) = last else { return (out, Bytes::new()) };
-        self.put_head(&mut out, (*number, message));
+        self.put_head(&mut out, *number, message);
         (out, message.clone())
     }
 
-    fn put_head(&self, out: &mut BytesMut, (number, message): (u64, &Bytes)) {
+    fn put_head(&self, out: &mut BytesMut, number: u64, message: &Bytes) {
         put_leb(out, number - self.first);
         put_leb(out, message.len() as u64);
     }
@@ -150,7 +150,8 @@ pub(super) fn first_chunk(
 pub(super) fn delete(
     engine: &dyn Engine,
     batch: &mut Batch,
-    (group, first): (u32, u64),
+    group: u32,
+    first: u64,
     value: &[u8],
 ) -> Result<(), StoreError> {
     if !has_more_chunks(value) {

@@ -189,7 +189,9 @@ type Entry = (Vec<usize>, Vec<prop::sample::Index>);
 
 /// Returns the live messages after each entry.
 fn states(entries: &[Entry]) -> Vec<BTreeMap<u64, Bytes>> {
-    let (mut named, mut next, mut states) = (BTreeMap::new(), 1, vec![BTreeMap::new()]);
+    let mut named = BTreeMap::new();
+    let mut next = 1;
+    let mut states = vec![BTreeMap::new()];
     for (sizes, forgets) in entries {
         for size in sizes {
             named.insert(next, message(next, *size).1);

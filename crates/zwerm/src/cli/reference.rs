@@ -114,7 +114,8 @@ fn sections<'a>(command: &'a Command, parent: Option<&Command>) -> Vec<Section<'
 
 impl Section<'_> {
     fn render(&self, common: &[&Row]) -> String {
-        let (command, name) = (self.command, full_name(self.command));
+        let command = self.command;
+        let name = full_name(self.command);
         let level = "#".repeat(name.split(' ').count().max(2));
         let about = command.get_long_about().or(command.get_about()).map(ToString::to_string);
         let about = escape(about.unwrap_or_default().trim_end_matches('.'));
@@ -164,7 +165,8 @@ fn page() -> String {
 
 #[test]
 fn the_cli_reference_is_up_to_date() {
-    let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md"), page());
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
+    let page = page();
     if std::env::var_os("ZWERM_BLESS").is_some() {
         fs::write(path, &page).unwrap();
     }

@@ -36,8 +36,9 @@ fn describe(alarms: &[Alarm], now_ms: u64) -> String {
     }
     let paragraph = |Alarm { name, severity, node, since_ms, message, remedy, docs }: &Alarm| {
         let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-        let (severity, since, ago) =
-            (label(severity).to_uppercase(), time(*since_ms), between(*since_ms, now_ms));
+        let severity = label(severity).to_uppercase();
+        let since = time(*since_ms);
+        let ago = between(*since_ms, now_ms);
         let lines = [
             format!("{severity}: {name}{node}, since {since} ({ago} ago)"),
             format!("  {message}"),

@@ -123,7 +123,8 @@ impl PartialFile {
 
     /// Downloads the backup from a node and syncs it to disk.
     async fn download(&self, node: &NodeClient, quiet: bool) -> anyhow::Result<()> {
-        let (mut bytes, started) = (0_u64, Instant::now());
+        let mut bytes = 0_u64;
+        let started = Instant::now();
         let mut last_report = started;
         let mut file = &self.file;
         let write = |chunk: bytes::Bytes| {

@@ -147,7 +147,8 @@ fn connection_fields(connection: &Connection, now_ms: u64) -> Vec<(&'static str,
         lines.push(("Blocked", "the client does not read fast enough".to_owned()));
     }
     for drops in &connection.drops {
-        let (messages, ago) = (count(drops.count, "message"), between(drops.last_ms, now_ms));
+        let messages = count(drops.count, "message");
+        let ago = between(drops.last_ms, now_ms);
         lines.push((
             "Dropped",
             format!("{messages} ({}), the last {ago} ago on {}", drops.reason, drops.last_topic),

@@ -39,7 +39,8 @@ pub(super) struct ReplicasArguments {
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     let Command::Replicas(ReplicasArguments { replicas, target }) = command;
     let (node, status) = target.any().await?;
-    let (current, nodes) = (status.known.replicas, status.known.nodes.len());
+    let current = status.known.replicas;
+    let nodes = status.known.nodes.len();
     let replicas = match replicas {
         None if current == 0 => {
             bail!("the cluster is not bootstrapped yet, or {} runs an older version", node.name)

@@ -50,7 +50,9 @@ impl Listing<'_> {
     ) -> anyhow::Result<()> {
         let limit = self.limit.limit.unwrap_or(u64::MAX);
         let mut table = GrowingTable::new(self.headings);
-        let (mut printed, mut after, mut reported) = (0, None, Vec::new());
+        let mut printed = 0;
+        let mut after = None;
+        let mut reported = Vec::new();
         loop {
             let position = Position { limit: (limit - printed).min(MAX_PAGE), after };
             let Page::<T> { items, next, mut missing, .. } =

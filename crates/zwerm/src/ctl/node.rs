@@ -245,7 +245,8 @@ fn print_drain_state(target: &Target, node: &NodeClient, now: &Drain) -> anyhow:
         }
         return print_json(&json);
     }
-    let (name, left) = (&node.name, now.clients_left);
+    let name = &node.name;
+    let left = now.clients_left;
     print(&match now.state {
         DrainState::Serving => format!("{name} accepts clients\n"),
         DrainState::Draining => format!("{name} is draining: {left} clients left\n"),

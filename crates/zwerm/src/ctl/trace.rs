@@ -95,7 +95,8 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Address { address, options } => (None, None, Some(address), options),
     };
     let Options { for_s, payload, max_rate, target } = options;
-    let (seconds, payload) = (Some(for_s), Some(payload == PayloadPart::Start));
+    let seconds = Some(for_s);
+    let payload = Some(payload == PayloadPart::Start);
     let query = TraceQuery { client, topic, address, seconds, payload, max_rate, published_only: None };
     // The nodes end the trace when its connection closes.
     tokio::select! {

@@ -73,7 +73,9 @@ pub(super) async fn run(Arguments { name, target }: Arguments) -> anyhow::Result
 }
 
 async fn follow(node: &NodeClient, verifying: Verifying, shows_progress: bool) -> anyhow::Result<Finding> {
-    let (mut last_response, mut reported, mut uptime_s) = (Instant::now(), Instant::now(), 0);
+    let mut last_response = Instant::now();
+    let mut reported = Instant::now();
+    let mut uptime_s = 0;
     loop {
         sleep(POLL_INTERVAL).await;
         let status = match node.status().await {
@@ -139,7 +141,8 @@ mod tests {
 
     #[test]
     fn damage_and_a_new_node_id_count_even_after_a_completed_pass() {
-        let (mut status, verifying) = (status(1).known, Verifying { node: NodeId(1), pass: 2 });
+        let mut status = status(1).known;
+        let verifying = Verifying { node: NodeId(1), pass: 2 };
         status.storage.rebuilt = Some(Rebuilt { cause: "truncated".into(), damaged_copy: None });
         assert_eq!(finding(&status, verifying), None, "an earlier rebuild must be ignored");
         status.storage.scrub.completed = 2;

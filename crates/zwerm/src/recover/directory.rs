@@ -18,7 +18,8 @@ pub(super) struct StoppedNode {
 impl StoppedNode {
     /// Takes shared locks, which need no write access. The lock file and the identity file are both optional.
     pub(super) fn lock(directory: &Path) -> anyhow::Result<Self> {
-        let (name, database) = (directory.display(), directory.join(DATABASE_DIR));
+        let name = directory.display();
+        let database = directory.join(DATABASE_DIR);
         fs::read_dir(directory).with_context(|| format!("failed to open the data directory {name}"))?;
         if directory.join(CLUSTER_FILE).exists() {
             let node = directory.join("node-1");

@@ -169,7 +169,8 @@ fn describe_dropped(shard: usize, dropped: &DroppedMessages) -> Vec<String> {
 
 fn notes(report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
-    let (uncommitted, repaired) = (uncommitted_entries(report), repaired_messages(report));
+    let uncommitted = uncommitted_entries(report);
+    let repaired = repaired_messages(report);
     if uncommitted > 0 {
         lines.push(format!(
             "Log entries that are not known to be committed: {uncommitted}. They are included because they may have been acknowledged."

@@ -45,10 +45,13 @@ impl Report {
     /// Merges the status of the first node queried with the responses of the others.
     pub(crate) fn merge(first: Status, answers: Vec<(NodeId, Result<Status, String>)>) -> Self {
         let cluster_id = first.known.cluster_id.clone();
-        let (own_id, own_name) = (first.known.node.id, first.known.node.name.clone());
-        let (levels, replicas, shards) =
-            (first.known.levels.clone(), first.known.replicas, first.known.shards);
-        let (members, zones) = (first.known.nodes.clone(), first.known.zones.clone());
+        let own_id = first.known.node.id;
+        let own_name = first.known.node.name.clone();
+        let levels = first.known.levels.clone();
+        let replicas = first.known.replicas;
+        let shards = first.known.shards;
+        let members = first.known.nodes.clone();
+        let zones = first.known.zones.clone();
         let mut answers: BTreeMap<NodeId, Result<Status, String>> = answers.into_iter().collect();
         answers.insert(own_id, Ok(first));
         let statuses = || answers.values().flatten().map(|status| &status.known);

@@ -264,7 +264,8 @@ impl Plan {
 
 /// Generates the cluster secret, in a file that only its owner can read.
 fn generate_secret(data: &Path) -> anyhow::Result<()> {
-    let (path, temporary) = (data.join(SECRET_FILE), data.join("cluster.secret.new"));
+    let path = data.join(SECRET_FILE);
+    let temporary = data.join("cluster.secret.new");
     let [first, second]: [u128; 2] = rand::random();
     let made = fs::create_dir_all(data).and_then(|()| {
         let mut file =

@@ -25,7 +25,8 @@ const EVENT_CAPACITY: usize = 64;
 pub(super) async fn run(data: &Path, nodes: &[NodePlan], is_whole_cluster: bool) -> anyhow::Result<()> {
     let mut signals = TerminationSignals::listen()?;
     let (sender, mut events) = mpsc::channel(EVENT_CAPACITY);
-    let (stop, kill) = (CancellationToken::new(), CancellationToken::new());
+    let stop = CancellationToken::new();
+    let kill = CancellationToken::new();
     let mut tasks = JoinSet::new();
     let mut cluster = Cluster::new(data, nodes, is_whole_cluster);
     for node in nodes {

@@ -128,7 +128,8 @@ impl Browsers {
                 let known = self.known(browser.clone());
                 known.packet_id = known.packet_id.wrapping_add(1);
                 let packet_id = Some(known.packet_id);
-                let (topic, qos) = (TOPIC.into(), 2);
+                let topic = TOPIC.into();
+                let qos = 2;
                 let what = EventKind::Delivered { message, topic, qos, retain: false, dup: false, packet_id };
                 self.record(browser, what);
             }
@@ -149,7 +150,8 @@ impl Browsers {
 
     fn record(&mut self, browser: String, what: EventKind) {
         let Browser { id, connection, .. } = self.known(browser);
-        let (id, connection) = (Arc::clone(id), *connection);
+        let id = Arc::clone(id);
+        let connection = *connection;
         self.world.record(&id, connection, what);
     }
 

@@ -104,7 +104,9 @@ fn spawn_publishers(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, pac
     use Version::{V5, V311};
     let mut publish = |id: &str, version, session, (topic, qos): (&str, u8), retain, every| {
         let client = Client::new(world, options(id, version, session));
-        let (world, topic, pinned) = (Rc::clone(world), Arc::from(topic), probed_node(id));
+        let world = Rc::clone(world);
+        let topic = Arc::from(topic);
+        let pinned = probed_node(id);
         let publisher = Publisher { world, client, topic, qos, retain, pinned, every };
         tasks.spawn_local(publisher.run());
     };

@@ -34,12 +34,14 @@ pub(super) struct WillClient {
 impl WillClient {
     /// Creates a client that has not connected yet.
     pub(super) fn new(world: Rc<World>, client: Client, delay: u32) -> Self {
-        let (duplicate, topic) = (client.duplicate(), format!("chaos/will/{}", client.id()).into());
+        let duplicate = client.duplicate();
+        let topic = format!("chaos/will/{}", client.id()).into();
         Self { world, client, duplicate, topic, delay }
     }
 
     fn will(&self) -> Option<Will> {
-        let (message, topic) = (self.world.next_message_number(), Arc::clone(&self.topic));
+        let message = self.world.next_message_number();
+        let topic = Arc::clone(&self.topic);
         Some(Will { message, topic, qos: 2, retain: false, delay: self.delay })
     }
 
@@ -47,7 +49,8 @@ impl WillClient {
     pub(super) async fn run(mut self) {
         self.world.unfinished(true);
         while self.world.phase() == Phase::Load {
-            let (node, will) = (self.world.any_node(), self.will());
+            let node = self.world.any_node();
+            let will = self.will();
             match self.client.connect(node, will).await {
                 Some(connection) => self.use_connection(connection, node).await,
                 None => sleep(RETRY_DELAY).await,
@@ -64,7 +67,8 @@ impl WillClient {
             0 => self.client.abort(connection).await,
             1 => self.client.disconnect(connection).await,
             _ => {
-                let (other_node, will) = (self.world.other_node(node), self.will());
+                let other_node = self.world.other_node(node);
+                let will = self.will();
                 let takeover = self.duplicate.connect(other_node, will).await;
                 if let Some(mut takeover) = takeover {
                     self.stay_connected(&mut takeover).await;

@@ -139,7 +139,8 @@ async fn restart_one_under_load(
     pod: usize,
     how: Termination,
 ) -> Result<()> {
-    let (from, to) = ((pod + 1) % REPLICAS, (pod + 2) % REPLICAS);
+    let from = (pod + 1) % REPLICAS;
+    let to = (pod + 2) % REPLICAS;
     let broker = |set: &StatefulSet, pod| Ok::<_, anyhow::Error>(set.pod(pod)?.mqtt());
     let stream =
         Stream::start(&format!("past-{pod}"), QoS::One, broker(set, from)?, &[broker(set, to)?]).await?;
@@ -207,7 +208,8 @@ fn describe_arrivals(arrivals: &[Arrival]) -> String {
     let mut arrivals = arrivals.to_vec();
     arrivals.sort_by_key(|it| it.starts);
     let each = arrivals.iter().map(|it| {
-        let (starts, resolves) = (it.starts.as_secs_f64(), it.resolves.as_secs_f64());
+        let starts = it.starts.as_secs_f64();
+        let resolves = it.resolves.as_secs_f64();
         format!("{} starts at {starts:.1} s, resolves at {resolves:.1} s", pod_name(it.pod))
     });
     each.collect::<Vec<_>>().join(", ")

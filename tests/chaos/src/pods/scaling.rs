@@ -82,7 +82,8 @@ async fn scale_out(set: &mut StatefulSet, random: &mut StdRng, ids: &mut BTreeSe
     let begin = Instant::now();
     ensure!(set.cluster().await? == before, "the cluster ID has changed");
     for pod in new {
-        let (old, new) = (set.pod(0)?.mqtt(), set.pod(pod)?.mqtt());
+        let old = set.pod(0)?.mqtt();
+        let new = set.pod(pod)?.mqtt();
         check_delivery(new, old, "from-new").await?;
         check_delivery(old, new, "to-new").await?;
         ensure_new_member(set, pod, ids).await?;

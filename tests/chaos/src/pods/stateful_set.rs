@@ -73,8 +73,10 @@ impl StatefulSet {
     /// The setup fails.
     pub(super) async fn new(dir: &Path, binary: &Path) -> Result<Self> {
         let network = Network::build(0).await?;
-        let (dns, api) = (DnsServer::serve(dir).await?, ApiServer::serve(dir).await?);
-        let (dir, binary) = (dir.to_owned(), binary.to_owned());
+        let dns = DnsServer::serve(dir).await?;
+        let api = ApiServer::serve(dir).await?;
+        let dir = dir.to_owned();
+        let binary = binary.to_owned();
         Ok(Self { network, dns, api, dir, binary, pods: Vec::new(), last_side: 0 })
     }
 
@@ -103,7 +105,8 @@ impl StatefulSet {
 
     fn new_pod(&self, ordinal: usize) -> Result<Node> {
         let name = pod_name(ordinal);
-        let (volume, secret) = (self.dir.join(&name), self.dir.join("cluster.secret"));
+        let volume = self.dir.join(&name);
+        let secret = self.dir.join("cluster.secret");
         fs::create_dir_all(&self.dir)?;
         fs::write(&secret, SECRET)?;
         let environment = [
@@ -262,7 +265,8 @@ impl StatefulSet {
     /// The wait times out.
     pub(super) async fn begin_to_leave(&self, ordinal: usize, seen_by: usize) -> Result<()> {
         self.pod(ordinal)?.signal(Signal::TERM)?;
-        let (name, observer) = (pod_name(ordinal), self.pod(seen_by)?);
+        let name = pod_name(ordinal);
+        let observer = self.pod(seen_by)?;
         let is_leaving = async || {
             let status = status(observer).await?;
             let rows = status.get("nodes")?.as_array()?;

@@ -176,7 +176,8 @@ impl Disk {
         config.mount_options = vec![MountOption::FSName("zwerm-power".to_owned())];
         let session = fuser::spawn_mount(shared.clone(), &fuse_dir, &config)
             .context("failed to mount the FUSE file system")?;
-        let (file, mounted) = (fuse_dir.join(NAME), mounted.to_owned());
+        let file = fuse_dir.join(NAME);
+        let mounted = mounted.to_owned();
         let disk = Self { shared, file, mounted, _session: session };
         let device = disk.attach().await?;
         let formatted = run("mkfs.ext4", "-q -E lazy_itable_init=1,nodiscard", &[&device]).await;

@@ -88,7 +88,8 @@ impl Load {
         let publishers = self.state.iter().zip(PAYLOAD_SIZES).enumerate();
         self.publishers = publishers
             .map(|(publisher, (state, size))| {
-                let (state, options) = (Rc::clone(state), self.options(&format!("publisher-{publisher}")));
+                let state = Rc::clone(state);
+                let options = self.options(&format!("publisher-{publisher}"));
                 spawn_local(async move { state.publish_forever(options, publisher, size).await })
             })
             .collect();
@@ -161,7 +162,8 @@ impl Load {
         })?;
         for (publisher, state) in self.state.iter().enumerate() {
             let value = last.get(&format!("last/{publisher}")).copied().unwrap_or_default();
-            let (acked, sent) = (state.retained.get(), state.sent.get());
+            let acked = state.retained.get();
+            let sent = state.sent.get();
             ensure!(
                 (acked..=sent).contains(&value),
                 "publisher {publisher}: the retained value is {value}, but the last acknowledged one was {acked}"

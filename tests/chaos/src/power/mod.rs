@@ -48,16 +48,17 @@ pub(crate) async fn run(seed: u64, cuts: u32, sync: &str) -> Result<()> {
     };
     network::run("ip", "link set lo up", &[]).await?;
     let mut random = StdRng::seed_from_u64(seed);
-    let result = rounds((&mut node, &disk), &mut random, cuts).await;
+    let result = rounds(&mut node, &disk, &mut random, cuts).await;
     if result.is_err() {
         println!("{}", node.log_tail(40));
     }
     result
 }
 
-async fn rounds((node, disk): (&mut Node, &Disk), random: &mut StdRng, cuts: u32) -> Result<()> {
+async fn rounds(node: &mut Node, disk: &Disk, random: &mut StdRng, cuts: u32) -> Result<()> {
     let mut load = Load::new(node.mqtt());
-    let (mut lost, mut early) = (0, 0);
+    let mut lost = 0;
+    let mut early = 0;
     for cut in 0..cuts {
         disk.switch_on().await.with_context(|| format!("after cut {cut}"))?;
         node.start()?;

@@ -19,13 +19,13 @@ fn setup() -> Script {
 #[test]
 fn delivery_on_a_denied_topic_is_a_violation() {
     let sent = setup().publish("p", 1, 7, "t", 0);
-    forbidden(sent.clone()).wait(1).received_with("a", 1, 7, ("t", 0, false)).fails(
+    forbidden(sent.clone()).wait(1).received_with("a", 1, 7, "t", 0, false).fails(
         Guarantee::P11,
         ViolationKind::Forbidden,
         7,
     );
-    forbidden(sent.clone()).received_with("a", 1, 7, ("t", 0, false)).passes();
-    allowed(forbidden(sent).wait(1)).received_with("a", 1, 7, ("t", 0, false)).passes();
+    forbidden(sent.clone()).received_with("a", 1, 7, "t", 0, false).passes();
+    allowed(forbidden(sent).wait(1)).received_with("a", 1, 7, "t", 0, false).passes();
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn qos_0_may_be_lost() {
     pair()
         .publish("p", 1, 1, "t/a", 0)
         .publish("p", 1, 2, "t/a", 0)
-        .received_with("s", 1, 2, ("t/a", 0, false))
+        .received_with("s", 1, 2, "t/a", 0, false)
         .passes();
 }
 
@@ -132,11 +132,11 @@ fn pubcomp_on_a_later_connection_acknowledges_the_message() {
 
 #[test]
 fn qos_2_message_must_not_be_repeated_after_pubrel() {
-    let once = || pair().published_qos_2("p", 1, "t/a").received_with("s", 1, 1, ("t/a", 2, false));
+    let once = || pair().published_qos_2("p", 1, "t/a").received_with("s", 1, 1, "t/a", 2, false);
     once().released("s", 1, 1).drained("s", 1).passes();
     // A PUBLISH with the same packet ID before PUBREL is a valid retransmission.
-    once().received_with("s", 1, 1, ("t/a", 2, false)).released("s", 1, 1).passes();
-    let again = once().released("s", 1, 1).received_with("s", 1, 1, ("t/a", 2, false));
+    once().received_with("s", 1, 1, "t/a", 2, false).released("s", 1, 1).passes();
+    let again = once().released("s", 1, 1).received_with("s", 1, 1, "t/a", 2, false);
     again.fails(Guarantee::P2, ViolationKind::Twice, 1);
 }
 
@@ -151,7 +151,7 @@ fn qos_2_message_with_another_packet_id_is_a_duplicate() {
         dup: true,
         packet_id: Some(9),
     };
-    let once = pair().published_qos_2("p", 1, "t/a").received_with("s", 1, 1, ("t/a", 2, false));
+    let once = pair().published_qos_2("p", 1, "t/a").received_with("s", 1, 1, "t/a", 2, false);
     once.event("s", 1, second).fails(Guarantee::P2, ViolationKind::Twice, 1);
 }
 
@@ -260,13 +260,12 @@ fn offline_persistent_member_may_hold_the_message() {
 fn qos_2_message_must_never_reach_two_members() {
     let one = Script::new().transient("p", 1).durable("a", 1, false).subscribed("a", 1, "$share/g/t/#");
     let both = one.transient("b", 1).subscribed("b", 1, "$share/g/t/#");
-    let first = || both.clone().published_qos_2("p", 1, "t/a").received_with("a", 1, 1, ("t/a", 2, false));
-    let twice = first().lost("a", 1).received_with("b", 1, 1, ("t/a", 2, false)).drained("b", 1);
+    let first = || both.clone().published_qos_2("p", 1, "t/a").received_with("a", 1, 1, "t/a", 2, false);
+    let twice = first().lost("a", 1).received_with("b", 1, 1, "t/a", 2, false).drained("b", 1);
     twice.fails(Guarantee::P2, ViolationKind::Twice, 1);
     // This holds even if the first member's session has ended (MQTT-4.8.2-5).
-    let first =
-        group().published_qos_2("p", 1, "t/a").received_with("a", 1, 1, ("t/a", 2, false)).lost("a", 1);
-    first.received_with("b", 1, 1, ("t/a", 2, false)).drained("b", 1).fails(
+    let first = group().published_qos_2("p", 1, "t/a").received_with("a", 1, 1, "t/a", 2, false).lost("a", 1);
+    first.received_with("b", 1, 1, "t/a", 2, false).drained("b", 1).fails(
         Guarantee::P2,
         ViolationKind::Twice,
         1,

@@ -14,21 +14,20 @@ fn both() -> Script {
 
 #[test]
 fn delivery_to_the_first_holder_after_a_second_grant_is_a_violation() {
-    let served =
-        both().received_with("b", 1, 7, ("t/1", 0, false)).received_with("a", 1, 7, ("t/1", 0, false));
+    let served = both().received_with("b", 1, 7, "t/1", 0, false).received_with("a", 1, 7, "t/1", 0, false);
     served.fails(Guarantee::P3, ViolationKind::TwoHolders, 7);
 }
 
 #[test]
 fn second_grant_passes_if_the_first_holder_receives_nothing_more() {
-    both().received_with("b", 1, 7, ("t/1", 0, false)).lost("a", 1).passes();
+    both().received_with("b", 1, 7, "t/1", 0, false).lost("a", 1).passes();
 }
 
 #[test]
 fn delivery_through_another_subscription_is_not_a_violation() {
     let setup = Script::new().transient("p", 1).transient("a", 1).subscribed("a", 1, FILTER);
     let both = setup.subscribed("a", 1, "t/#").transient("b", 1).subscribed("b", 1, FILTER);
-    both.wait(1).publish("p", 1, 7, "t/1", 0).received_with("a", 1, 7, ("t/1", 0, false)).passes();
+    both.wait(1).publish("p", 1, 7, "t/1", 0).received_with("a", 1, 7, "t/1", 0, false).passes();
 }
 
 #[test]

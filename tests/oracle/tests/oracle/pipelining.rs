@@ -19,7 +19,7 @@ fn taken(script: Script, client: &str, connection: u32) -> Script {
 fn one_shot_message_must_be_delivered_without_an_ack() {
     for qos in [0, 1] {
         taken(one_shot(qos), "v", 1).drained("s", 1).fails(Guarantee::P4, ViolationKind::Lost, 1);
-        taken(one_shot(qos).received_with("s", 1, 1, ("t/a", qos, false)), "v", 1).drained("s", 1).passes();
+        taken(one_shot(qos).received_with("s", 1, 1, "t/a", qos, false), "v", 1).drained("s", 1).passes();
     }
 }
 
@@ -46,9 +46,9 @@ fn qos_0_may_be_lost_in_the_queue_of_a_slow_subscriber() {
 
 #[test]
 fn one_shot_retained_message_must_be_stored() {
-    let publisher = Script::new().connect("v", 1, true, 0).publish_with("v", 1, 1, ("t/a", 0, true, false));
+    let publisher = Script::new().connect("v", 1, true, 0).publish_with("v", 1, 1, "t/a", 0, true, false);
     let read = taken(publisher.disconnected("v", 1), "v", 1).transient("s", 1).subscribed("s", 1, "t/#");
-    read.clone().received_with("s", 1, 1, ("t/a", 0, true)).drained("s", 1).passes();
+    read.clone().received_with("s", 1, 1, "t/a", 0, true).drained("s", 1).passes();
     read.drained("s", 1).fails(Guarantee::P5, ViolationKind::Stale, 1);
 }
 
@@ -57,12 +57,12 @@ fn one_shot_retained_message_must_be_stored() {
 fn retransmitted_retained_message_may_be_stored_again() {
     let sent = || {
         let setup = Script::new().transient("q", 1).durable("p", 1, false);
-        let sent = setup.publish_with("p", 1, 1, ("t/a", 1, true, false)).disconnected("p", 1);
+        let sent = setup.publish_with("p", 1, 1, "t/a", 1, true, false).disconnected("p", 1);
         let later = taken(sent, "p", 1).published_retained("q", 2, "t/a");
-        later.durable("p", 2, true).publish_with("p", 2, 1, ("t/a", 1, true, false))
+        later.durable("p", 2, true).publish_with("p", 2, 1, "t/a", 1, true, false)
     };
     let read = |script: Script| {
-        script.transient("s", 1).subscribed("s", 1, "t/#").received_with("s", 1, 1, ("t/a", 1, true))
+        script.transient("s", 1).subscribed("s", 1, "t/#").received_with("s", 1, 1, "t/a", 1, true)
     };
     read(sent()).drained("s", 1).passes();
     read(sent().acked("p", 2, 1, Stage::PubAck)).drained("s", 1).passes();

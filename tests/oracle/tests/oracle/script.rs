@@ -48,7 +48,7 @@ impl Script {
         self.connect(client, connection, false, u32::MAX).connack(client, connection, present)
     }
 
-    pub fn with_will(self, client: &str, connection: u32, (message, delay): (u64, u32), expiry: u32) -> Self {
+    pub fn with_will(self, client: &str, connection: u32, message: u64, delay: u32, expiry: u32) -> Self {
         let will = Will { message, topic: "w".into(), qos: 1, retain: false, delay };
         self.event(client, connection, EventKind::Connect { clean: false, expiry, will: Some(will) })
     }
@@ -74,7 +74,7 @@ impl Script {
 
     /// Adds a PUBLISH whose packet ID is the message number.
     pub fn publish(self, client: &str, connection: u32, message: u64, topic: &str, qos: u8) -> Self {
-        self.publish_with(client, connection, message, (topic, qos, false, false))
+        self.publish_with(client, connection, message, topic, qos, false, false)
     }
 
     pub fn publish_with(
@@ -82,7 +82,10 @@ impl Script {
         client: &str,
         connection: u32,
         message: u64,
-        (topic, qos, retain, empty): (&str, u8, bool, bool),
+        topic: &str,
+        qos: u8,
+        retain: bool,
+        empty: bool,
     ) -> Self {
         let kind = EventKind::Publish {
             message,
@@ -118,7 +121,7 @@ impl Script {
 
     /// Adds a retained QoS 1 PUBLISH and its PUBACK.
     pub fn published_retained(self, client: &str, message: u64, topic: &str) -> Self {
-        self.publish_with(client, 1, message, (topic, 1, true, false)).acked(
+        self.publish_with(client, 1, message, topic, 1, true, false).acked(
             client,
             1,
             message as u16,
@@ -127,7 +130,7 @@ impl Script {
     }
 
     pub fn received(self, client: &str, connection: u32, message: u64, topic: &str) -> Self {
-        self.received_with(client, connection, message, (topic, 1, false))
+        self.received_with(client, connection, message, topic, 1, false)
     }
 
     /// Adds a delivery whose packet ID is the message number.
@@ -136,7 +139,9 @@ impl Script {
         client: &str,
         connection: u32,
         message: u64,
-        (topic, qos, retain): (&str, u8, bool),
+        topic: &str,
+        qos: u8,
+        retain: bool,
     ) -> Self {
         let packet_id = (qos > 0).then_some(message as u16);
         let topic = topic.into();

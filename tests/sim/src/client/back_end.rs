@@ -119,7 +119,8 @@ impl BackEnd {
     fn handle_call(&mut self, topic: &str, number: u64, now_ms: u64) {
         let room: Arc<str> = format!("room{number}").into();
         let to_room = || Action::EmitToRoom(Arc::clone(&room));
-        let (join, leave) = (Action::Join(Arc::clone(&room)), Action::Leave(Arc::clone(&room)));
+        let join = Action::Join(Arc::clone(&room));
+        let leave = Action::Leave(Arc::clone(&room));
         let mut actions =
             vec![to_room(), join, to_room(), Action::Emit, to_room(), leave, to_room(), Action::Emit];
         actions.insert(usize::from(self.rng.next_u8()) % actions.len(), Action::Answer);
@@ -146,7 +147,8 @@ impl Script {
     fn advance(&mut self, links: &mut [Link], now_ms: u64, env: &mut impl Environment) -> Option<()> {
         while !(self.steps.front()?.waits && self.unconfirmed.is_some()) {
             let Step { link: index, action, .. } = self.steps.pop_front()?;
-            let (link, message) = (links.get_mut(index)?, env.next_message());
+            let link = links.get_mut(index)?;
+            let message = env.next_message();
             let request = |verb: &str, room: &str| json!({ verb: [room], "to": [&*self.socket] }).to_string();
             let (topic, payload) = match &action {
                 Action::Emit => (format!("$io/main/to/{}/step", self.socket), None),

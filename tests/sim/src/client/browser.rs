@@ -207,10 +207,10 @@ impl Browser {
         while let Some(message) = connection.socket.read()? {
             connection.last_received_ms = now_ms;
             match message {
-                Message::Text(text) => self.handle_packet(connection, &text, (now_ms, env))?,
+                Message::Text(text) => self.handle_packet(connection, &text, now_ms, env)?,
                 Message::Binary(bytes) => {
                     if let Some(event) = connection.event.take() {
-                        self.handle_event(&event, Some(&bytes), (now_ms, env));
+                        self.handle_event(&event, Some(&bytes), now_ms, env);
                     }
                 }
                 _ => {}
@@ -224,7 +224,8 @@ impl Browser {
         &mut self,
         connection: &mut Connection,
         text: &str,
-        (now_ms, env): (u64, &mut impl Environment),
+        now_ms: u64,
+        env: &mut impl Environment,
     ) -> Result<(), Closed> {
         let json = |text: &str| serde_json::from_str::<Value>(text).map_err(|_| Closed);
         match text.split_at_checked(2).unwrap_or((text, "")) {
@@ -243,7 +244,8 @@ impl Browser {
             ("40", data) => {
                 let data = json(data)?;
                 let text = |key| data.get(key).and_then(Value::as_str).map(ToOwned::to_owned);
-                let (pid, socket) = (text("pid"), text("sid").unwrap_or_default());
+                let pid = text("pid");
+                let socket = text("sid").unwrap_or_default();
                 let is_recovered = pid.is_some() && pid == self.pid;
                 if !is_recovered {
                     (self.offset, self.is_in_room) = (None, false);
@@ -278,7 +280,7 @@ impl Browser {
             }
             ("42", data) => {
                 if let Value::Array(event) = json(data)? {
-                    self.handle_event(&event, None, (now_ms, env));
+                    self.handle_event(&event, None, now_ms, env);
                 }
                 Ok(())
             }
@@ -305,7 +307,8 @@ impl Browser {
         &mut self,
         event: &[Value],
         bytes: Option<&Bytes>,
-        (now_ms, env): (u64, &mut impl Environment),
+        now_ms: u64,
+        env: &mut impl Environment,
     ) {
         if let [_, _, .., offset] = event
             && let Some(offset) = offset.as_str()
@@ -317,7 +320,8 @@ impl Browser {
         let Some(message) = data.and_then(plan::message_number) else { return };
         self.packet_id = self.packet_id.wrapping_add(1);
         let packet_id = Some(self.packet_id);
-        let (topic, qos) = (BEAT_TOPIC.into(), 2);
+        let topic = BEAT_TOPIC.into();
+        let qos = 2;
         self.record_event(
             now_ms,
             env,

@@ -187,7 +187,7 @@ impl Operators {
                 let message = env.next_message();
                 let outgoing = Outgoing::new(message, &topic, qos, retain, plan::payload(message, 0));
                 let outgoing = client.session.track(outgoing);
-                client.send(&mut connection, &outgoing, false, (now_ms, env));
+                client.send(&mut connection, &outgoing, false, now_ms, env);
             }
             connection.flush(now_ms);
             client.connection = Some(connection);

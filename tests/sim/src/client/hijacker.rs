@@ -62,7 +62,8 @@ impl Hijacker {
             password: None,
             properties: ConnectProperties::default(),
         };
-        let (protocol, mut bytes) = (connect.protocol, BytesMut::new());
+        let protocol = connect.protocol;
+        let mut bytes = BytesMut::new();
         if encode(&Packet::Connect(Box::new(connect)), protocol, &mut bytes).is_ok() {
             let description = format!("eve wants the session of {}", self.victim);
             env.recorder().push(now_ms, &Arc::from("eve"), 0, EventKind::Fault(description.into()));

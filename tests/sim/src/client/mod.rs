@@ -338,7 +338,7 @@ impl Client {
         let payload = if is_deletion { bytes::Bytes::new() } else { plan::payload(message, padding) };
         let outgoing = Outgoing::new(message, &topic.into(), qos, retain, payload);
         let outgoing = if qos == QoS::AtMostOnce { outgoing } else { self.session.track(outgoing) };
-        self.send(connection, &outgoing, false, (now_ms, env));
+        self.send(connection, &outgoing, false, now_ms, env);
     }
 
     fn send(
@@ -346,7 +346,8 @@ impl Client {
         connection: &mut Connection,
         outgoing: &Outgoing,
         is_retransmission: bool,
-        (now_ms, env): (u64, &mut impl Environment),
+        now_ms: u64,
+        env: &mut impl Environment,
     ) {
         let Some(packet) = outgoing.packet(is_retransmission) else { return };
         if matches!(packet, Packet::Publish(_)) {

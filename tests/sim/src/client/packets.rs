@@ -30,7 +30,8 @@ fn presence_event(payload: &[u8]) -> Option<EventKind> {
         "disconnected" => Presence::Disconnected,
         _ => return None,
     };
-    let (client, epoch) = (event["client"].as_str()?.into(), event["epoch"].as_u64()?);
+    let client = event["client"].as_str()?.into();
+    let epoch = event["epoch"].as_u64()?;
     Some(EventKind::PresenceReceived { client, epoch, presence })
 }
 
@@ -45,9 +46,9 @@ impl Client {
         match packet {
             Packet::ConnAck(connack) => self.handle_connack(connection, &connack, now_ms, env),
             Packet::Publish(publish) => self.handle_publish(connection, &publish, now_ms, env),
-            Packet::PubAck(ack) => self.handle_ack(connection, Stage::PubAck, &ack, (now_ms, env)),
-            Packet::PubRec(ack) => self.handle_ack(connection, Stage::PubRec, &ack, (now_ms, env)),
-            Packet::PubComp(ack) => self.handle_ack(connection, Stage::PubComp, &ack, (now_ms, env)),
+            Packet::PubAck(ack) => self.handle_ack(connection, Stage::PubAck, &ack, now_ms, env),
+            Packet::PubRec(ack) => self.handle_ack(connection, Stage::PubRec, &ack, now_ms, env),
+            Packet::PubComp(ack) => self.handle_ack(connection, Stage::PubComp, &ack, now_ms, env),
             Packet::PubRel(ack) => {
                 let kind = EventKind::Released { packet_id: ack.packet_id.into() };
                 self.record_event(connection, now_ms, env, kind);
@@ -87,7 +88,7 @@ impl Client {
             self.session.clear();
         }
         for outgoing in self.session.unacknowledged() {
-            self.send(connection, outgoing, true, (now_ms, env));
+            self.send(connection, outgoing, true, now_ms, env);
         }
         self.schedule_behavior(now_ms);
     }
@@ -118,7 +119,7 @@ impl Client {
             self.record_event(connection, now_ms, env, kind);
         }
         if self.plan.responds {
-            self.reply(connection, publish, (now_ms, env));
+            self.reply(connection, publish, now_ms, env);
         }
         let Some(packet_id) = publish.packet_id.filter(|_| !matches!(self.plan.behavior, Behavior::Hangs))
         else {
@@ -134,7 +135,8 @@ impl Client {
         &mut self,
         connection: &mut Connection,
         request: &Publish,
-        (now_ms, env): (u64, &mut impl Environment),
+        now_ms: u64,
+        env: &mut impl Environment,
     ) {
         let topic = request.topic.as_ref().map(|topic| &**topic.as_byte_string());
         let Some(requester) = topic.and_then(|topic| topic.strip_prefix("q/")) else { return };
@@ -145,7 +147,7 @@ impl Client {
         let topic = format!("a/{requester}").into();
         let payload = plan::payload(message, 0);
         let reply = self.session.track(Outgoing::new(message, &topic, QoS::AtLeastOnce, false, payload));
-        self.send(connection, &reply, false, (now_ms, env));
+        self.send(connection, &reply, false, now_ms, env);
     }
 
     fn send_ack(&mut self, connection: &mut Connection, now_ms: u64, packet: Packet) {
@@ -158,7 +160,8 @@ impl Client {
         connection: &mut Connection,
         stage: Stage,
         ack: &Ack,
-        (now_ms, env): (u64, &mut impl Environment),
+        now_ms: u64,
+        env: &mut impl Environment,
     ) {
         let success = !ack.reason.is_error();
         self.record_event(

@@ -151,7 +151,8 @@ impl Fleet {
             ensure!(fleet.now_ms < TIMEOUT_MS, "the cluster failed to bootstrap: {reason}");
             (0..POLL_INTERVAL_MS).for_each(|_| fleet.step());
         }
-        let (mut entries, mut changed_ms) = ((0, 0), fleet.now_ms);
+        let mut entries = (0, 0);
+        let mut changed_ms = fleet.now_ms;
         // A cluster that never comes to rest is measured anyway, and its log entries show in the idle table.
         while fleet.now_ms < TIMEOUT_MS.min(changed_ms + SETTLE_MS) {
             (0..5 * POLL_INTERVAL_MS).for_each(|_| fleet.step());
@@ -171,7 +172,9 @@ impl Fleet {
 
     /// Lets the devices join the nodes in turn. Returns them in that order, and the duration of each join.
     fn join(&mut self, setup: Setup) -> anyhow::Result<(Vec<Device>, Vec<u64>)> {
-        let (mut devices, mut joining, mut join_ms) = (Vec::new(), Vec::new(), Vec::new());
+        let mut devices = Vec::new();
+        let mut joining = Vec::new();
+        let mut join_ms = Vec::new();
         let deadline_ms = setup.devices * 1_000 / setup.rate + TIMEOUT_MS;
         for elapsed_ms in 1..deadline_ms {
             self.step();
@@ -210,7 +213,9 @@ impl Fleet {
     }
 
     fn counters(&self) -> anyhow::Result<Counters> {
-        let (mut traffic, mut leader, mut entries) = (Vec::new(), None, BTreeMap::new());
+        let mut traffic = Vec::new();
+        let mut leader = None;
+        let mut entries = BTreeMap::new();
         for (index, node) in self.nodes.iter().enumerate() {
             traffic.push(node.parts().context("a node has stopped")?.cluster.traffic.snapshot());
             for group in node.groups() {
@@ -230,7 +235,8 @@ impl Fleet {
     /// Stops the cluster. Returns the number of routes, the bytes of one replica of the control group's state, and those
     /// of one replica of every shard.
     fn into_memory(mut self) -> anyhow::Result<(f64, f64, f64)> {
-        let (mut control, mut shards) = (None, BTreeMap::new());
+        let mut control = None;
+        let mut shards = BTreeMap::new();
         for parts in self.nodes.iter().filter_map(Node::parts) {
             control = Some(parts.cluster.control.state());
             shards.extend(parts.cluster.replicas.all().iter().map(|(shard, view)| (*shard, view.state())));
@@ -249,7 +255,8 @@ impl Fleet {
 impl Counters {
     /// Returns the work since an earlier moment, divided by `unit`.
     fn since(&self, earlier: &Self, unit: f64) -> Work {
-        let (mut all_nodes, mut control_leader) = (Sent::default(), Sent::default());
+        let mut all_nodes = Sent::default();
+        let mut control_leader = Sent::default();
         for (index, (now, then)) in self.traffic.iter().zip(&earlier.traffic).enumerate() {
             all_nodes.add(now, then, unit);
             if index == self.leader {

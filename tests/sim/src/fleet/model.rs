@@ -37,7 +37,7 @@ struct Memory {
 }
 
 impl Memory {
-    fn estimate(run: &Measurement, costs: UnitCosts, (nodes, clients, shards): (f64, f64, f64)) -> Self {
+    fn estimate(run: &Measurement, costs: UnitCosts, nodes: f64, clients: f64, shards: f64) -> Self {
         let local = clients / nodes / 1e9;
         Self {
             connections: local * f64::from(costs.connection_bytes),
@@ -75,7 +75,7 @@ fn guide(runs: &[&Measurement], costs: UnitCosts) -> String {
 fn memory(runs: &[&Measurement], costs: UnitCosts) -> String {
     let title = "Memory per node in GB, for 100 million clients on 100 nodes";
     let mut table = Table::new(title, runs, |run| format!("{} devices", run.setup.profile));
-    let memory = |run: &Measurement| Memory::estimate(run, costs, (NODES, CLIENTS, SHARDS));
+    let memory = |run: &Measurement| Memory::estimate(run, costs, NODES, CLIENTS, SHARDS);
     let [connection, filter] = [costs.connection_bytes, costs.filter_bytes].map(|bytes| number(bytes.into()));
     table.row(&format!("Connections: c × {connection} B"), |run| memory(run).connections);
     table.row(&format!("Filters of local clients: c × f × {filter} B"), |run| memory(run).filters);

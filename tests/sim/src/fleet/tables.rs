@@ -55,8 +55,8 @@ pub(super) fn runs_of(measurements: &[Measurement], profile: Profile) -> Vec<&Me
 
 /// Returns all tables, for runs in which each node got `devices` devices at `rate` per second.
 pub(super) fn all(measurements: &[Measurement], devices: u64, rate: u64) -> String {
-    let (clean, persistent) =
-        (runs_of(measurements, Profile::Clean), runs_of(measurements, Profile::Persistent));
+    let clean = runs_of(measurements, Profile::Clean);
+    let persistent = runs_of(measurements, Profile::Persistent);
     format!(
         "\nEach node was joined by {devices} devices, at {rate} per second.\n{}{}{}\n",
         joins("One join with a clean session", &clean),

@@ -46,7 +46,8 @@ impl Nemesis {
             let nodes = targets.nodes.iter().filter(|node| (node.zone() == Some(zone)) == is_lost);
             nodes.map(|node| node.host).collect()
         };
-        let (lost, others) = (hosts(true), hosts(false));
+        let lost = hosts(true);
+        let others = hosts(false);
         let kind = if self.rng.percent(50) { FaultType::Crash } else { FaultType::Isolate };
         for host in lost {
             self.impaired.insert(host);

@@ -102,7 +102,8 @@ impl WorkloadBuilder {
         let levels = self.rng.within(levels);
         let name_level = self.rng.within(0..levels);
         let is_exact = self.rng.percent(25);
-        let (mut filter, mut topic) = (Vec::new(), Vec::new());
+        let mut filter = Vec::new();
+        let mut topic = Vec::new();
         for level in 0..levels {
             let text = if level == name_level { name } else { self.rng.pick(&["x", "y", ""]).unwrap_or("x") };
             filter.push(if level != name_level && !is_exact && self.rng.percent(40) { "+" } else { text });

@@ -96,7 +96,8 @@ impl World {
 
     fn lost_database(&mut self) -> anyhow::Result<()> {
         self.kill(&[0, 1, 2]);
-        let (volume, empty) = (&mut self.nodes[2].volume, Volume::new(0));
+        let volume = &mut self.nodes[2].volume;
+        let empty = Volume::new(0);
         volume.replace_directory(Directory::Watermark, &empty);
         volume.database = empty.database;
         let journals = volume.journals();
@@ -193,7 +194,8 @@ impl World {
             .max_by_key(|(_, view)| view.state().queued_messages())
             .context("the node has no shard replica")?;
         let number = view.state().message_numbers(0).next().context("no message is queued")?;
-        let (stored, applied) = (StoredMessage { shard: *shard, number }, *view.applied().borrow());
+        let stored = StoredMessage { shard: *shard, number };
+        let applied = *view.applied().borrow();
         drop((parts, replicas));
         let is_covered = |node: &Node| {
             node.group(GroupId(stored.shard + 1)).is_some_and(|group| group.snapshot >= applied)

@@ -21,7 +21,8 @@ impl Mailbox {
         max: usize,
     ) -> (Vec<(usize, Delivery)>, bool) {
         let queue = self.queue.lock();
-        let (mut found, mut position) = (Vec::new(), skip.min(queue.items.len()));
+        let mut found = Vec::new();
+        let mut position = skip.min(queue.items.len());
         for queued in queue.items.range(position..).take(MAX_SCANNED) {
             if found.len() == max {
                 break;

@@ -43,7 +43,8 @@ impl Survey {
         let ReplayedShard { mut state, messages, outbox_sequence_at_gap } =
             replay_newest(&mut history, &mut group_report)?;
         let mut messages = Messages::new(&stores.engines, history.source(), group, messages);
-        let (mut unreadable, mut repaired_messages) = (Vec::new(), 0);
+        let mut unreadable = Vec::new();
+        let mut repaired_messages = 0;
         for (number, lookup) in messages.look_up(&state.message_numbers(0).collect::<Vec<_>>()) {
             progress();
             match lookup {
@@ -128,7 +129,8 @@ fn find_in_logs(history: &mut History<'_>, wanted: &[u64]) -> Result<BTreeMap<u6
 
 /// Whether a store has a message that only a later entry than the last replayed one can have stored.
 fn has_later_messages(stores: &Stores, group: GroupId, state: &Shard) -> Result<bool, RecoverError> {
-    let (from, to) = (MessageLog::key_from(group.0, state.next_message()), MessageLog::keys(group.0).end);
+    let from = MessageLog::key_from(group.0, state.next_message());
+    let to = MessageLog::keys(group.0).end;
     for engine in &stores.engines {
         if !engine.keys(&from, &to, 1)?.is_empty() {
             return Ok(true);

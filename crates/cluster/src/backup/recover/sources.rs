@@ -39,8 +39,12 @@ pub(super) struct Stores {
 
 impl Stores {
     pub(super) fn open(sources: &[Source], progress: &mut dyn FnMut(Progress)) -> Result<Self, RecoverError> {
-        let (mut engines, mut directories, mut reports) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut cluster, mut shards, mut bytes) = (None::<(PathBuf, String)>, None, 0);
+        let mut engines = Vec::new();
+        let mut directories = Vec::new();
+        let mut reports = Vec::new();
+        let mut cluster = None::<(PathBuf, String)>;
+        let mut shards = None;
+        let mut bytes = 0;
         for source in sources {
             let store = SalvagedStore::open(&source.database, &mut |more| {
                 bytes += more;

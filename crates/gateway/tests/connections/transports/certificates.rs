@@ -56,7 +56,8 @@ impl TestCa {
         let mut params = params(names, common_name);
         params.extended_key_usages = vec![usage];
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let (cert, der) = (certificate.pem(), certificate.der().clone());
+        let cert = certificate.pem();
+        let der = certificate.der().clone();
         CertWithKey { cert, key: key.serialize_pem(), der, key_der: key.serialize_der() }
     }
 
@@ -152,7 +153,8 @@ impl Files {
     }
 
     pub fn config(&self) -> TlsConfig {
-        let (cert, key) = (self.path("cert.pem"), self.path("key.pem"));
+        let cert = self.path("cert.pem");
+        let key = self.path("key.pem");
         TlsConfig { cert, key, min_version: TlsVersion::V1_2, client: None }
     }
 

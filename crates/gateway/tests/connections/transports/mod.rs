@@ -295,7 +295,8 @@ fn read_slowly<S: Read + Write>(open: impl Fn() -> S) {
 async fn a_client_that_reads_slowly_gets_all_in_order() {
     let ca = certificates::TestCa::new("zwerm test");
     let files = certificates::Files::new(&ca.server());
-    let (tls, websocket) = (Some(files.config()), Some(WebSocketPath::from("/mqtt")));
+    let tls = Some(files.config());
+    let websocket = Some(WebSocketPath::from("/mqtt"));
     let node = Node::start(vec![
         ListenerConfig { tls: tls.clone(), ..listener() },
         ListenerConfig { websocket: websocket.clone(), ..listener() },

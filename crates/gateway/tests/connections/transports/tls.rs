@@ -102,7 +102,8 @@ async fn non_tls_input_is_rejected_with_an_alert() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_requires_a_valid_client_certificate() {
-    let (ours, theirs) = (TestCa::new("zwerm test"), TestCa::new("somebody else"));
+    let ours = TestCa::new("zwerm test");
+    let theirs = TestCa::new("somebody else");
     let files = Files::new(&ours.server());
     let node = Node::start(vec![secured(files.config_with(&ours, true, false))]).await;
     let address = node.address();
@@ -128,7 +129,8 @@ async fn mutual_tls_requires_a_valid_client_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn optional_client_certificate_is_rejected_only_if_invalid() {
-    let (ours, theirs) = (TestCa::new("zwerm test"), TestCa::new("somebody else"));
+    let ours = TestCa::new("zwerm test");
+    let theirs = TestCa::new("somebody else");
     let files = Files::new(&ours.server());
     let node = Node::start(vec![secured(files.config_with(&ours, false, true))]).await;
     let address = node.address();
@@ -196,10 +198,12 @@ async fn acl_rules_match_listeners_addresses_and_certificates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_reloaded_unless_invalid() {
-    let (old, new) = (TestCa::new("old"), TestCa::new("new"));
+    let old = TestCa::new("old");
+    let new = TestCa::new("new");
     let files = Files::new(&old.server());
     let node = Node::start(vec![secured(files.config())]).await;
-    let (address, counters) = (node.address(), node.counters());
+    let address = node.address();
+    let counters = node.counters();
     let client = old.tls_client();
     let existing = blocking(move || {
         let existing = Mqtt::connect(client.dial(address), "kept");
@@ -260,7 +264,8 @@ async fn slow_and_abandoned_handshakes_are_closed_and_counted() {
 async fn handshake_limit_rejects_new_connections_only() {
     let ca = TestCa::new("zwerm test");
     let files = Files::new(&ca.server());
-    let (max_tls_handshakes, max_waiting) = (1, 0);
+    let max_tls_handshakes = 1;
+    let max_waiting = 0;
     let listeners = vec![secured(files.config())];
     let node =
         Node::start_with(Config { listeners, max_tls_handshakes, max_waiting, ..Config::default() }).await;
@@ -446,7 +451,8 @@ fn der_and_encrypted_files_get_specific_errors() {
 /// Each error names the configuration key and the file.
 #[test]
 fn file_errors_name_the_config_key_and_the_file() {
-    let (ca, other) = (TestCa::new("zwerm test"), TestCa::new("other"));
+    let ca = TestCa::new("zwerm test");
+    let other = TestCa::new("other");
     let files = Files::new(&ca.server());
     let good = || files.config_with(&ca, true, false);
     files.write("empty.pem", "");

@@ -334,7 +334,8 @@ async fn invalid_frames_close_the_connection_with_a_code() {
 #[tokio::test(flavor = "multi_thread")]
 async fn either_side_can_start_the_closing_handshake() {
     let node = Node::start(vec![websocket()]).await;
-    let (address, counters) = (node.address(), node.counters());
+    let address = node.address();
+    let counters = node.counters();
     blocking(move || {
         // The client's Close frame is answered, even without an MQTT DISCONNECT.
         let mut ws = Mqtt::connect(Ws::open(dial(address)), "leaves").stream;
@@ -362,7 +363,8 @@ async fn either_side_can_start_the_closing_handshake() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reset_without_a_close_frame_closes_the_connection() {
     let node = Node::start(vec![websocket()]).await;
-    let (address, counters) = (node.address(), node.counters());
+    let address = node.address();
+    let counters = node.counters();
     blocking(move || drop(Mqtt::connect(Ws::<TcpStream>::open(dial(address)), "gone"))).await;
     crate::fixture::until("the connection closes", || counters.connections_current.get() == 0).await;
     node.shutdown().await;

@@ -53,7 +53,8 @@ fn both_formats_decode_to_the_same_records() {
     };
     assert!(records.contains(&Record::Subscription(subscription)));
     let queued = |packet_id, id| {
-        let (client, stage) = ("mon-5".into(), Stage::Waiting);
+        let client = "mon-5".into();
+        let stage = Stage::Waiting;
         let qos = QoS::AtLeastOnce;
         Record::Queued(Queued { client, id, packet_id, qos, retain: true, stage, identifiers: vec![7] })
     };

@@ -103,7 +103,8 @@ impl Converter<'_> {
         if acl.is("subscribePattern") && acl.topic == "#" && covers_all {
             return vec![Subject::Everything];
         }
-        let (plain, substituted) = (subject(Substitution::Nothing), subject(Substitution::Levels));
+        let plain = subject(Substitution::Nothing);
+        let substituted = subject(Substitution::Levels);
         match self.dialect.version {
             Some(Version::V2_1) => vec![substituted],
             None if plain != substituted => {

@@ -316,6 +316,7 @@ fn deny_all(location: &Location) -> RoleAcls {
             subject: Subject::Everything,
         }]
     };
-    let (send, receive) = (denial(Action::Publish), denial(Action::Subscribe));
+    let send = denial(Action::Publish);
+    let receive = denial(Action::Subscribe);
     RoleAcls { send, patterns: receive.clone(), receive, ..RoleAcls::default() }
 }

@@ -28,8 +28,11 @@ pub(super) fn overlap(one: &Subject, other: &Subject) -> Overlap {
     if excludes(one, other) || excludes(other, one) {
         return Overlap::None;
     }
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
-    let (mut levels, mut clients, mut is_exact) = (Vec::new(), ClientMatch::default(), true);
+    let mut one = one.split('/');
+    let mut other = other.split('/');
+    let mut levels = Vec::new();
+    let mut clients = ClientMatch::default();
+    let mut is_exact = true;
     loop {
         match (one.next(), other.next()) {
             (None, None) => {}

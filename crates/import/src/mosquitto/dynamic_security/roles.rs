@@ -66,7 +66,8 @@ impl<'a> RoleWriter<'a> {
         if let Some(names) = self.assigned.get(roles) {
             return names.clone();
         }
-        let (mut names, mut concatenated) = (Vec::new(), Rules::default());
+        let mut names = Vec::new();
+        let mut concatenated = Rules::default();
         for (name, rules) in roles.iter().filter_map(|role| self.written.get(std::slice::from_ref(role))) {
             names.push(name.clone());
             concatenated.read.extend_from_slice(&rules.read);
@@ -127,7 +128,8 @@ impl<'a> RoleWriter<'a> {
             _ if is_reserved => format!("role-{wanted}"),
             _ => wanted.to_owned(),
         };
-        let (mut name, mut number) = (base.clone(), 1);
+        let mut name = base.clone();
+        let mut number = 1;
         while draft.roles.contains_key(&name) {
             number += 1;
             name = format!("{base}-{number}");

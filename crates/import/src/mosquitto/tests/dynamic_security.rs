@@ -40,7 +40,7 @@ fn permit(imported: &Import, user: &str, client_id: &str) -> ClientAcl {
     AclCompiler::new(Arc::new(imported.policy.clone())).compile(&client)
 }
 
-fn receives(imported: &Import, (user, client_id): (&str, &str), topic: &str) -> bool {
+fn receives(imported: &Import, user: &str, client_id: &str, topic: &str) -> bool {
     permit(imported, user, client_id).may_receive(&TopicName::new(topic.to_owned()).unwrap())
 }
 
@@ -56,7 +56,7 @@ fn independent_roles_are_kept_and_dependent_ones_are_combined() {
     assert_eq!(independent.policy.users["anna"].roles, ["r0", "r1"]);
     let dependent = import(false, &[&[(PATTERN, "a/#", true)], &[(RECEIVE, "+/b", true)]], None);
     assert_eq!(dependent.policy.users["anna"].roles, ["r0+r1"]);
-    let readable = ["a/b", "a/c", "c/b"].map(|topic| receives(&dependent, ("anna", "c"), topic));
+    let readable = ["a/b", "a/c", "c/b"].map(|topic| receives(&dependent, "anna", "c", topic));
     assert_eq!(readable, [true, false, false]);
 }
 
@@ -66,18 +66,17 @@ fn placeholders_of_version_2_1_are_intersected_with_names() {
         [(PATTERN, "home/%u/#", true), (RECEIVE, "home/anna/door", true), (RECEIVE, "home/+/light", true)];
     let imported = import(false, &[&acls], Some(Version::V2_1));
     let topics = ["home/anna/door", "home/anna/light", "home/ben/door", "home/ben/light"];
-    assert_eq!(topics.map(|topic| receives(&imported, ("anna", "c"), topic)), [true, true, false, false]);
-    assert_eq!(topics.map(|topic| receives(&imported, ("ben", "c"), topic)), [false, false, false, true]);
+    assert_eq!(topics.map(|topic| receives(&imported, "anna", "c", topic)), [true, true, false, false]);
+    assert_eq!(topics.map(|topic| receives(&imported, "ben", "c", topic)), [false, false, false, true]);
 }
 
 #[test]
 fn a_denial_with_a_placeholder_holds_for_a_client_id_with_a_slash_and_for_an_unknown_version() {
     for version in [None, Some(Version::V2_1)] {
         let imported = import(true, &[&[(RECEIVE, "a/%c/key", false), (PATTERN, "a/#", true)]], version);
-        assert!(receives(&imported, ("anna", "x"), "a/y/key"));
+        assert!(receives(&imported, "anna", "x", "a/y/key"));
         assert!(
-            !receives(&imported, ("anna", "x"), "a/x/key")
-                && !receives(&imported, ("anna", "x/y"), "a/x/y/key")
+            !receives(&imported, "anna", "x", "a/x/key") && !receives(&imported, "anna", "x/y", "a/x/y/key")
         );
     }
 }
@@ -86,8 +85,8 @@ fn a_denial_with_a_placeholder_holds_for_a_client_id_with_a_slash_and_for_an_unk
 fn commands_to_the_plugin_are_readable_by_nobody() {
     let imported =
         import(true, &[&[(PATTERN, "$CONTROL/#", true), (PATTERN, "#", true)]], Some(Version::V2_0));
-    assert!(receives(&imported, ("anna", "c"), "$SYS/a"));
-    assert!(!receives(&imported, ("anna", "c"), "$CONTROL/dynamic-security/v1"));
+    assert!(receives(&imported, "anna", "c", "$SYS/a"));
+    assert!(!receives(&imported, "anna", "c", "$CONTROL/dynamic-security/v1"));
 }
 
 #[test]
@@ -111,7 +110,7 @@ fn ambiguous_definitions_deny() {
         ],
     });
     let imported = try_import(&file.to_string(), None).unwrap();
-    assert!(!receives(&imported, ("anna", "c"), "a"));
+    assert!(!receives(&imported, "anna", "c", "a"));
     assert!(["twice", "star", "capital"].iter().all(|name| imported.policy.users[*name].disabled));
 }
 
@@ -124,12 +123,12 @@ fn a_fleet_with_one_role_for_each_device_fits() {
     };
     let client =
         |name: &String| json!({ "username": name, "roles": [{ "rolename": name }, { "rolename": "typo" }] });
-    let (roles, clients): (Value, Value) =
-        (names.iter().map(role).collect(), names.iter().map(client).collect());
+    let roles: Value = names.iter().map(role).collect();
+    let clients: Value = names.iter().map(client).collect();
     let file = json!({ "defaultACLAccess": { RECEIVE: true }, "roles": roles, "clients": clients });
     let imported = try_import(&file.to_string(), None).unwrap();
     assert_eq!(imported.policy.roles.len(), 3);
-    assert!(receives(&imported, ("pump-7", "c"), "pumps/pump-7/on"));
-    assert!(!receives(&imported, ("pump-7", "c"), "pumps/pump-8/on"));
+    assert!(receives(&imported, "pump-7", "c", "pumps/pump-7/on"));
+    assert!(!receives(&imported, "pump-7", "c", "pumps/pump-8/on"));
     assert!(imported.report.contains("role \"typo\"\n    The file refers"), "{}", imported.report);
 }

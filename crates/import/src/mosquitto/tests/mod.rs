@@ -40,7 +40,8 @@ fn try_import(text: &str, version: Option<Version>) -> Result<Import, String> {
 }
 
 fn import_from(dir: TempDir, version: Option<Version>) -> Result<Import, String> {
-    let (file, out) = (dir.path().join("old/mosquitto.conf"), dir.path().join("new"));
+    let file = dir.path().join("old/mosquitto.conf");
+    let out = dir.path().join("new");
     run(&Arguments { file, version, map_path: Vec::new(), to: Output { out: out.clone(), force: false } })
         .map_err(|error| format!("{error:#}"))?;
     let read = |name: &str| fs::read_to_string(out.join(name)).unwrap();
@@ -277,7 +278,8 @@ fn invalid_input_fails_with_its_line_and_writes_nothing() {
     ];
     for (text, expected) in table {
         let dir = tempfile::tempdir().unwrap();
-        let (file, out) = (dir.path().join("mosquitto.conf"), dir.path().join("new"));
+        let file = dir.path().join("mosquitto.conf");
+        let out = dir.path().join("new");
         fs::write(&file, text).unwrap();
         let to = Output { out: out.clone(), force: false };
         let error =

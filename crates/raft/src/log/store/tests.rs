@@ -50,8 +50,7 @@ fn disk(engine: &Arc<dyn Engine>) -> Disk {
 
 fn open_log(engine: &Arc<dyn Engine>, cache_bytes: usize) -> (LogStore, Arc<Writer>) {
     let writer = Arc::new(Writer::start(Arc::clone(engine), &DiskWork::Threads).unwrap());
-    let store =
-        LogStore::open((7, no_parts), disk(engine), Arc::clone(&writer), cache_bytes, 1 << 20).unwrap();
+    let store = LogStore::open(7, no_parts, disk(engine), Arc::clone(&writer), cache_bytes, 1 << 20).unwrap();
     (store, writer)
 }
 
@@ -267,7 +266,7 @@ async fn queued_appends_share_one_sync_and_complete_after_it() {
     let engine: Arc<dyn Engine> = Arc::new(Gated { engine: MemoryEngine::new(), gate: Mutex::new(gate) });
     let writer = Arc::new(Writer::start(Arc::clone(&engine), &DiskWork::Threads).unwrap());
     let open = |group| {
-        LogStore::open((group, no_parts), disk(&engine), Arc::clone(&writer), 1 << 20, 1 << 20).unwrap()
+        LogStore::open(group, no_parts, disk(&engine), Arc::clone(&writer), 1 << 20, 1 << 20).unwrap()
     };
 
     let mut answers = Vec::new();
@@ -303,8 +302,7 @@ async fn a_truncation_is_durable_when_it_returns() {
     let engine: Arc<dyn Engine> = memory.clone();
     // The writer runs inline, because a thread could still write after the simulated crash.
     let writer = Writer::start(Arc::clone(&engine), &DiskWork::Inline(Arc::new(|| Duration::from_millis(1))));
-    let mut log =
-        LogStore::open((7, no_parts), disk(&engine), Arc::new(writer.unwrap()), 0, 1 << 20).unwrap();
+    let mut log = LogStore::open(7, no_parts, disk(&engine), Arc::new(writer.unwrap()), 0, 1 << 20).unwrap();
     log.blocking_append(entries(0..10, 20)).await.unwrap();
     log.truncate_after(Some(id(4))).await.unwrap();
     memory.crash();
@@ -318,7 +316,7 @@ async fn inline_writer_batches_requests_and_a_crash_loses_the_unsynced_batch() {
     let engine: Arc<dyn Engine> = memory.clone();
     let delay: crate::DiskDelay = Arc::new(|| Duration::from_millis(5));
     let writer = Arc::new(Writer::start(Arc::clone(&engine), &DiskWork::Inline(delay)).unwrap());
-    let mut log = LogStore::open((7, no_parts), disk(&engine), Arc::clone(&writer), 0, 1 << 20).unwrap();
+    let mut log = LogStore::open(7, no_parts, disk(&engine), Arc::clone(&writer), 0, 1 << 20).unwrap();
     let start = tokio::time::Instant::now();
     log.blocking_append(entries(0..1, 10)).await.unwrap();
     assert_eq!(start.elapsed(), Duration::from_millis(5));
@@ -351,8 +349,9 @@ async fn commit_id_is_written_after_its_entries() {
     let delay: crate::DiskDelay = Arc::new(|| Duration::from_secs(1));
     let writer = Arc::new(Writer::start(Arc::clone(&engine), &DiskWork::Inline(delay)).unwrap());
     let open =
-        |group| LogStore::open((group, no_parts), disk(&engine), Arc::clone(&writer), 0, 1 << 20).unwrap();
-    let (mut other, mut log) = (open(8), open(7));
+        |group| LogStore::open(group, no_parts, disk(&engine), Arc::clone(&writer), 0, 1 << 20).unwrap();
+    let mut other = open(8);
+    let mut log = open(7);
     // This fills one batch of the writer, so the next append has to wait for another.
     other.append(entries(0..6, 1 << 20), IOFlushed::noop()).await.unwrap();
     log.append(entries(0..3, 10), IOFlushed::noop()).await.unwrap();

@@ -59,7 +59,8 @@ fn one_command_visits_a_bounded_number_of_clients() {
 
 #[test]
 fn the_session_of_a_connector_is_exempt() {
-    let (mut shard, client) = (Replica::new(), "$connector/history");
+    let mut shard = Replica::new();
+    let client = "$connector/history";
     let epoch = shard.claim(&Claim { expiry_s: u32::MAX, ..claim_of(client) }).epoch;
     shard.apply_ok(NOW, disconnected(client, epoch, 0));
     assert_eq!(shard.first_expiry_above(60, ""), None);

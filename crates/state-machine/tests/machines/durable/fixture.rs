@@ -34,7 +34,8 @@ pub(crate) fn deliver(client: &str, message: Message) -> Deliver {
 }
 
 pub(crate) fn acknowledge(client: &str, epoch: u64, done: &[u64], received: &[u64]) -> Command {
-    let (done, received) = (done.to_vec(), received.to_vec());
+    let done = done.to_vec();
+    let received = received.to_vec();
     Command::Acknowledge(Acknowledge { client_id: client.into(), epoch, done, received })
 }
 

@@ -147,7 +147,8 @@ fn message_without_a_member_is_rejected_when_the_outbox_is_full() {
     for _ in 0..MAX_OUTBOX {
         shard.enqueue(to_group("x"));
     }
-    let (late, joined) = (to_group("late"), to("$share/h/a", 1));
+    let late = to_group("late");
+    let joined = to("$share/h/a", 1);
     shard.join(&claim_of("1"), &[joined, to("a", 1)]);
     let groups = vec!["$share/h/a".into(), GROUP.into()];
     let both = Enqueue { plain: true, groups, ..late.clone() };

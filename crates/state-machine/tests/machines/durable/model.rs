@@ -455,7 +455,9 @@ proptest! {
         restore_at in 0usize..120,
         repeat in prop::collection::vec(prop::bool::weighted(0.1), 120),
     ) {
-        let (mut shard, mut replica, mut model) = (Replica::new(), Replica::new(), Model::default());
+        let mut shard = Replica::new();
+        let mut replica = Replica::new();
+        let mut model = Model::default();
         let mut sequence = 0;
         for (number, step) in steps.iter().enumerate() {
             let version = shard.routes_version();

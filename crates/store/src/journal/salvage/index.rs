@@ -29,7 +29,8 @@ impl Slot {
     pub(super) fn new(key: &[u8], location: Option<Location>) -> Option<Self> {
         let mut padded = [0; MAX_KEY];
         padded.get_mut(..key.len())?.copy_from_slice(key);
-        let (key_len, is_deletion) = (u8::try_from(key.len()).ok()?, location.is_none());
+        let key_len = u8::try_from(key.len()).ok()?;
+        let is_deletion = location.is_none();
         Some(Self { key: padded, key_len, is_deletion, location: location.unwrap_or_default() })
     }
 

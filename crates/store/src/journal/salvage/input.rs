@@ -32,7 +32,8 @@ impl Files {
 
     /// Reads a value and verifies its checksum.
     pub(super) fn read(&self, slot: &Slot) -> Result<Bytes, StoreError> {
-        let (number, offset) = (slot.location.file, slot.location.offset);
+        let number = slot.location.file;
+        let offset = slot.location.offset;
         let path = self.paths.get(number as usize);
         let path = path.ok_or_else(|| StoreError::Damaged("the segment of a value is missing".to_owned()))?;
         let mut open = self.open.lock();

@@ -82,7 +82,8 @@ pub(super) fn read(directory: &Path, mark: u64, scan: &mut Scan<'_>) -> Result<I
 /// Discards segments that a power failure interrupted and that a later start of the node abandoned.
 fn current_segments(mut found: Vec<Segment>) -> BTreeMap<u32, Segment> {
     found.sort_by_key(|segment| (segment.first.segment, segment.last.generation));
-    let (mut segments, mut generation) = (BTreeMap::new(), 0);
+    let mut segments = BTreeMap::new();
+    let mut generation = 0;
     for segment in found {
         if segment.last.generation >= generation {
             generation = segment.last.generation;
@@ -117,7 +118,9 @@ fn read_segment(path: &Path, mark: u64, scan: &mut Scan<'_>) -> Result<Option<Se
     let Some(number) = frames(&bytes, Some(mark)).map(|(_, frame)| frame.stamp.segment).max() else {
         return Ok(None);
     };
-    let (mut stamps, mut writes, mut end) = (None::<(FrameHeader, FrameHeader)>, Vec::new(), 0);
+    let mut stamps = None::<(FrameHeader, FrameHeader)>;
+    let mut writes = Vec::new();
+    let mut end = 0;
     for (offset, frame) in frames(&bytes, Some(mark)) {
         let stamp = frame.stamp;
         let is_stale =
@@ -168,7 +171,8 @@ fn slot(key: &[u8], entry: Entry) -> Option<Slot> {
 
 /// Returns every frame that has an intact header and, if one is given, the expected mark, together with its offset.
 fn frames(bytes: &[u8], mark: Option<u64>) -> impl Iterator<Item = (usize, Frame<'_>)> {
-    let (finder, mut next) = (memchr::memmem::Finder::new(&MAGIC), 0);
+    let finder = memchr::memmem::Finder::new(&MAGIC);
+    let mut next = 0;
     std::iter::from_fn(move || {
         loop {
             let offset = next + finder.find(bytes.get(next..)?)?;

@@ -107,7 +107,8 @@ fn resynchronize(bytes: &[u8], damaged: usize, segment: Option<u64>) -> Option<u
     }
     let data_end = bytes.iter().rposition(|byte| *byte != 0)? + 1;
     (damaged + 1..data_end).find(|&start| {
-        let (mut end, mut segment) = (start, segment);
+        let mut end = start;
+        let mut segment = segment;
         while let Some(record) = Record::intact(bytes, end, segment) {
             (end, segment) = (record.end, Some(record.segment));
             if end >= data_end || end - start > Batch::MAX_VALUE {
@@ -133,7 +134,9 @@ impl Record {
         let mut cursor = Cursor { bytes, position };
         let checksum = u32::from_le_bytes(cursor.take(4)?.try_into().ok()?);
         let kind = cursor.byte().filter(|kind| (CANCELED..=UPDATE_IN_BLOB).contains(kind))?;
-        let (len, segment, page) = (cursor.length()?, cursor.number()?, cursor.number()?);
+        let len = cursor.length()?;
+        let segment = cursor.number()?;
+        let page = cursor.number()?;
         let body = cursor.position;
         Some(Self { checksum, kind, segment, page, body, end: body.checked_add(len)? })
     }
@@ -206,8 +209,12 @@ impl Tree {
             FREE => drop(self.leaves.remove(&record.page)),
             PAGE => {
                 self.leaves.remove(&record.page);
-                let (_next, _merging_child, _is_merging) = (body.number()?, body.number()?, body.byte()?);
-                let (prefix_len, low, _high) = (body.byte()?, body.string()?, body.string()?);
+                let _next = body.number()?;
+                let _merging_child = body.number()?;
+                let _is_merging = body.byte()?;
+                let prefix_len = body.byte()?;
+                let low = body.string()?;
+                let _high = body.string()?;
                 let is_leaf = body.byte()? == 0;
                 if is_leaf {
                     let prefix = low.get(..usize::from(prefix_len))?.to_vec();

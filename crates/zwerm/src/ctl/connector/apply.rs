@@ -131,7 +131,8 @@ fn plan<'a>(entries: &'a [Entry], existing: &'a [ConnectorRow], prune: bool) -> 
 
 /// Lists the changed settings by key, with the old value before the new one.
 fn differences(old: Option<&ConnectorDefinition>, new: &ConnectorDefinition) -> Vec<String> {
-    let (old, new) = (old.map(settings).unwrap_or_default(), settings(new));
+    let old = old.map(settings).unwrap_or_default();
+    let new = settings(new);
     let removed = old.iter().filter(|line| !new.contains(line)).map(|line| ('-', line));
     let added = new.iter().filter(|line| !old.contains(line)).map(|line| ('+', line));
     let mut lines: Vec<_> = removed.chain(added).collect();

@@ -105,7 +105,8 @@ impl Source {
     /// invalid connector, in the order of the file.
     pub(super) fn validate(&self) -> Result<Option<Vec<Entry>>, Vec<Problem>> {
         let document = DeTable::parse(&self.text).map_err(|error| vec![self.syntax_error(&error)])?;
-        let (mut entries, mut problems) = (None, Vec::new());
+        let mut entries = None;
+        let mut problems = Vec::new();
         for (key, value) in document.get_ref() {
             let problem = match (&**key.get_ref(), value.get_ref()) {
                 ("connector", DeValue::Array(tables)) if tables.len() > MAX_CONNECTORS => {
@@ -142,7 +143,8 @@ impl Source {
     }
 
     fn entries(&self, tables: &[Spanned<DeValue<'_>>], problems: &mut Vec<Problem>) -> Vec<Entry> {
-        let (mut entries, mut first_offsets) = (Vec::new(), BTreeMap::new());
+        let mut entries = Vec::new();
+        let mut first_offsets = BTreeMap::new();
         for table in tables {
             let name = table.get_ref().get("name").and_then(|name| name.get_ref().as_str());
             let mut offsets = Offsets(vec![(String::new(), table.span().start)]);
@@ -227,8 +229,8 @@ impl Offsets {
             DeValue::Table(table) => {
                 let mut members = Map::new();
                 for (key, value) in table {
-                    let (name, separator) =
-                        (key.get_ref().to_string(), if path.is_empty() { "" } else { "." });
+                    let name = key.get_ref().to_string();
+                    let separator = if path.is_empty() { "" } else { "." };
                     let value =
                         self.member(format!("{path}{separator}{name}"), key.span().start, value.get_ref())?;
                     members.insert(name, value);

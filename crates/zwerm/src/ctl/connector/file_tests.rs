@@ -99,10 +99,12 @@ fn pages(path: &Path) -> Vec<PathBuf> {
 /// Returns the connectors in all code blocks of the manual and the README, and panics if one is invalid.
 fn documented_connectors() -> Vec<Entry> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let (mut entries, mut problems) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut problems = Vec::new();
     for page in [pages(&root.join("docs")), pages(&root.join("README.md"))].concat() {
         let text = fs::read_to_string(&page).unwrap();
-        let (mut example, mut is_inside) = (String::new(), false);
+        let mut example = String::new();
+        let mut is_inside = false;
         // An example ends with its code block or its here-document. Other lines stay empty, to keep the line numbers.
         for (number, line) in text.lines().map(str::trim).enumerate() {
             if !is_inside && line.starts_with("[[connector]]") {
