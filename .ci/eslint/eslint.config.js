@@ -7,5 +7,5 @@ export default [
   js.configs.recommended,
   { ignores: [DASHBOARD], languageOptions: { globals: globals.node } },
   // The tests of the dashboard pass functions to the browser.
-  { files: [DASHBOARD, "tests/dashboard/**"], languageOptions: { globals: globals.browser } },
+  { files: [DASHBOARD, "tests/external/dashboard/**"], languageOptions: { globals: globals.browser } },
 ];

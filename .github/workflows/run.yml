@@ -123,7 +123,7 @@ jobs:
             /usr/local/cargo/registry/index
             ~/.npm
             ${{ inputs.cache-path }}
-          key: ${{ inputs.cache-name }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/tool', '.github/workflows/run.yml') }}
+          key: ${{ inputs.cache-name }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/tools/tool', '.github/workflows/run.yml') }}
 
       - name: Run the command
         env:

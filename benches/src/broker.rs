@@ -102,7 +102,7 @@ impl Broker {
     #[must_use]
     pub fn binary(self) -> Option<PathBuf> {
         if self == Self::Zwerm {
-            return zwerm_tests::zwerm_binary().ok();
+            return zwerm_harness::zwerm_binary().ok();
         }
         let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
         // This directory is not on every user's `PATH`.

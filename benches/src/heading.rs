@@ -1,6 +1,6 @@
 //! The header above generated tables, with the date, commit and machine.
 
-use zwerm_tests::BenchEnvironment;
+use zwerm_harness::BenchEnvironment;
 
 /// Returns the header lines, surrounded by blank lines.
 pub(crate) fn heading(environment: &BenchEnvironment, rounds: usize) -> Vec<String> {

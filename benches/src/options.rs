@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::{Value, json};
-use zwerm_tests::{BenchEnvironment, GeneratedSection, build_zwerm};
+use zwerm_harness::{BenchEnvironment, GeneratedSection, build_zwerm};
 
 /// Options shared by the benchmark binaries.
 #[derive(Debug, Args)]

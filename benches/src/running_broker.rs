@@ -13,7 +13,9 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-use zwerm_tests::{Client, Cluster, DEADLINE, Options, PortBlock, QoS, Signal, Version, send_signal, until};
+use zwerm_harness::{
+    Client, Cluster, DEADLINE, Options, PortBlock, QoS, Signal, Version, send_signal, until,
+};
 
 use crate::broker::{Broker, Ports};
 

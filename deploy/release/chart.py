@@ -12,7 +12,7 @@ from project import CHART, ROOT, Project
 
 def find_helm() -> Path:
     """Returns the Helm that the tests use, which is the one on the PATH if there is one."""
-    run(ROOT / "tests/tool", "helm", show=True)
+    run(ROOT / "tests/tools/tool", "helm", show=True)
     return ROOT / "tests/.tools/bin/helm"
 
 

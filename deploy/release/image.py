@@ -1,6 +1,6 @@
 """Writes a multi-platform image as an archive of an OCI image layout, without a container engine.
 
-The user, paths and entry point are those of deploy/Dockerfile, and tests/release compares the two. Start at `build`.
+The user, paths and entry point are those of deploy/Dockerfile, and tests/packaging/release compares the two. Start at `build`.
 """
 
 import hashlib

@@ -51,8 +51,8 @@ def with_parent(file: Path) -> Path:
 
 def render(root: Path, work: Path, sources: dict[str, str], repository: Repository | None) -> Path:
     """Runs mdBook, and returns the directory with the HTML. mdBook itself succeeds despite warnings."""
-    if subprocess.run([root / "tests/tool", "mdbook"], check=False).returncode != 0:
-        raise BuildError("mdBook is not installed; see the message of tests/tool above")
+    if subprocess.run([root / "tests/tools/tool", "mdbook"], check=False).returncode != 0:
+        raise BuildError("mdBook is not installed; see the message of tests/tools/tool above")
     # mdBook reads settings from the environment, and they could hide its warnings.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("MDBOOK_")}
     environment |= {"MDBOOK_LOG": "warn", "NO_COLOR": "1"}

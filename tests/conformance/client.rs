@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zwerm_tests::DEADLINE;
+use zwerm_harness::DEADLINE;
 
 use crate::packet::{self, Connect, Property, Publish, Version, first};
 use crate::response::{self, Ack, Auth, Codes, ConnAck, Disconnect, ServerPacket};

@@ -43,7 +43,7 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
-use zwerm_tests::{Brokers, Cluster, DEADLINE, Node, PortBlock, Transport, until};
+use zwerm_harness::{Brokers, Cluster, DEADLINE, Node, PortBlock, Transport, until};
 
 use crate::case::Case;
 

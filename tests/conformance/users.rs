@@ -13,7 +13,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use zwerm_tests::zwerm_binary;
+use zwerm_harness::zwerm_binary;
 
 use crate::case;
 use crate::case::{Case, Env};

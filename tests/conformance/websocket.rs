@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zwerm_tests::DEADLINE;
+use zwerm_harness::DEADLINE;
 
 use crate::case;
 use crate::case::{Case, Env};

@@ -7,7 +7,7 @@ use clap::Parser;
 use tokio::runtime::Runtime;
 use zwerm_bench::{Arguments as Load, Scenario};
 use zwerm_benches::work::send_across;
-use zwerm_tests::Cluster;
+use zwerm_harness::Cluster;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -47,7 +47,7 @@ fn main() -> Result<()> {
     let cluster = runtime.block_on(Cluster::start_with(nodes, &settings))?;
     let endpoints: Vec<_> = cluster.nodes().iter().map(|node| node.mqtt()).collect();
     common.endpoint = endpoints.iter().map(ToString::to_string).collect();
-    common.broker_pid = cluster.nodes().iter().filter_map(zwerm_tests::Node::pid).collect();
+    common.broker_pid = cluster.nodes().iter().filter_map(zwerm_harness::Node::pid).collect();
     if let Scenario::Fleet(fleet) = &mut load.scenario {
         fleet.metrics = cluster.nodes().iter().map(|node| node.http().to_string()).collect();
     }

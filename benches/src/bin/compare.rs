@@ -12,7 +12,7 @@ use zwerm_benches::broker::Broker;
 use zwerm_benches::compare::document::{MARKS, text};
 use zwerm_benches::compare::rounds::{Plan, run};
 use zwerm_benches::options::Options;
-use zwerm_tests::BenchEnvironment;
+use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 use zwerm_benches::disk::{LOADS, Load, MARKS, text};
 use zwerm_benches::options::Options;
-use zwerm_tests::BenchEnvironment;
+use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:

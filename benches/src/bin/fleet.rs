@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use zwerm_benches::fleet::rounds::{Plan, run};
 use zwerm_benches::fleet::table::{MARKS, text};
 use zwerm_benches::options::Options;
-use zwerm_tests::{BenchEnvironment, zwerm_binary};
+use zwerm_harness::{BenchEnvironment, zwerm_binary};
 
 const EXAMPLES: &str = "\
 Examples:

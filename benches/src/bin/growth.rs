@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use zwerm_benches::growth::document::{MARKS, text};
 use zwerm_benches::growth::rounds::{Plan, run};
 use zwerm_benches::options::Options;
-use zwerm_tests::BenchEnvironment;
+use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:

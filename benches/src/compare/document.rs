@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use zwerm_tests::{BenchEnvironment, GeneratedSection};
+use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Plan;
 use super::table::Results;

@@ -6,7 +6,7 @@
 mod probe;
 mod round;
 
-use zwerm_tests::{BenchEnvironment, GeneratedSection};
+use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 pub use self::round::{Load, Round};
 use crate::figures::{median, short};

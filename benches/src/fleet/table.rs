@@ -1,6 +1,6 @@
 //! Renders the results as two Markdown tables: the figures of each setup, and the targets. Start at [`text`].
 
-use zwerm_tests::{BenchEnvironment, GeneratedSection};
+use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Round;
 use super::setups::{Bound, CPU, Figure, MEMORY, P99_BEFORE, P99_DURING, RATE, SETUPS, TARGETS, Target};

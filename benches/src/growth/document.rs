@@ -1,6 +1,6 @@
 //! Renders the scaling section of `docs/internals/performance.md`. The entry point is [`text`].
 
-use zwerm_tests::{BenchEnvironment, GeneratedSection};
+use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Plan;
 use super::table::Results;

@@ -1,4 +1,4 @@
-//! Tests of definitions and records. Those that need a broker are in `tests/connectors/kafka.rs`.
+//! Tests of definitions and records. Those that need a broker are in `tests/e2e/connectors/kafka.rs`.
 
 use std::path::Path;
 use std::time::Duration;

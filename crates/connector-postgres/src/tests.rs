@@ -1,4 +1,4 @@
-//! Tests of definitions and rows. Those that need a server are in `tests/connectors/postgres.rs`.
+//! Tests of definitions and rows. Those that need a server are in `tests/e2e/connectors/postgres.rs`.
 
 use serde_json::{Value, json};
 use zwerm_connector::{Common, Invalid, Message, MessageId, Metadata};

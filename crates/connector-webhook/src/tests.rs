@@ -1,4 +1,4 @@
-//! Tests of settings, URLs, bodies, responses and signatures. Those that need a server are in `tests/connectors`.
+//! Tests of settings, URLs, bodies, responses and signatures. Those that need a server are in `tests/e2e/connectors`.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! Tests of the table of files and of the lookup. The pages themselves are tested in `tests/dashboard`.
+//! Tests of the table of files and of the lookup. The pages themselves are tested in `tests/external/dashboard`.
 
 use std::fs;
 use std::io::Write as _;

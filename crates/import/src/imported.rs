@@ -60,7 +60,7 @@ impl Imported {
         may
     }
 
-    /// Compares a file with its golden file under `tests/import/expected`. `ZWERM_BLESS=1` updates the golden file.
+    /// Compares a file with its golden file under `tests/external/import/expected`. `ZWERM_BLESS=1` updates the golden file.
     pub(super) fn assert_golden(&self, subdir: &str, name: &str) {
         let found = fs::read_to_string(self.dir.path().join("new").join(name)).unwrap();
         let found = found.replace(&self.dir.path().display().to_string(), "");
@@ -68,7 +68,7 @@ impl Imported {
         let parts = found.split_inclusive("--for ");
         let parts = parts.map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()));
         let found: String = parts.collect();
-        let expected = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/import/expected");
+        let expected = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/external/import/expected");
         let file = Path::new(expected).join(subdir).join(name);
         if std::env::var_os("ZWERM_BLESS").is_some() {
             fs::create_dir_all(file.parent().unwrap()).unwrap();

@@ -5,7 +5,7 @@
 //! Nothing from a higher level is proposed or sent before then.
 //!
 //! To add a feature, append a [`Level`] to [`FEATURES`], map its commands in [`ControlCommand::required_level`] or
-//! [`ShardBatch::required_level`], and add a golden file (`tests/formats`). Start at [`Levels`].
+//! [`ShardBatch::required_level`], and add a golden file (`tests/compat`). Start at [`Levels`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

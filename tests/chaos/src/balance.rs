@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use zwerm_tests::get;
+use zwerm_harness::get;
 
 /// Returns the number of shards that each member leads.
 ///

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
-use zwerm_tests::{Signal, get};
+use zwerm_harness::{Signal, get};
 
 use crate::balance::leaders;
 use crate::disk::SmallDisk;

@@ -88,7 +88,7 @@ struct Arguments {
     /// Number of persistent subscribers that are used to measure takeovers when their node is killed
     #[arg(long, default_value_t = 60, value_name = "NUMBER")]
     followers: u16,
-    /// Number of Socket.IO clients; they require the packages that ./tests/prepare installs
+    /// Number of Socket.IO clients; they require the packages that ./tests/tools/prepare installs
     #[arg(long, default_value_t = 100, value_name = "NUMBER")]
     browsers: u16,
     /// Size of the disk that the disk-full fault fills
@@ -122,7 +122,7 @@ fn main() -> ExitCode {
 fn start() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     if sandbox::is_outside() && !arguments.no_build {
-        zwerm_tests::build_zwerm()?;
+        zwerm_harness::build_zwerm()?;
     }
     let runtime =
         || Builder::new_current_thread().enable_all().build().context("failed to start the runtime");

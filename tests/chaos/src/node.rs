@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::process::Child;
 use tokio::time::{Instant, timeout};
-use zwerm_tests::{Signal, get, send_signal};
+use zwerm_harness::{Signal, get, send_signal};
 
 use crate::damage;
 use crate::network::{CLIENTS, Network, Side};

@@ -7,8 +7,8 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
+use zwerm_harness::{BenchEnvironment, percentile};
 use zwerm_oracle::{Counts, Event, EventKind, History, Report as Verdicts, Violation, ViolationKind};
-use zwerm_tests::{BenchEnvironment, percentile};
 
 use crate::fault::Kind;
 use crate::measure::Effect;

@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
+use zwerm_harness::{BenchEnvironment, zwerm_binary};
 use zwerm_oracle::{CheckOptions, EventKind, History, check};
-use zwerm_tests::{BenchEnvironment, zwerm_binary};
 
 use crate::Arguments;
 use crate::cluster::{Cluster, POLL_INTERVAL};

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Result;
-use zwerm_tests::GeneratedSection;
+use zwerm_harness::GeneratedSection;
 
 use crate::report::{COLUMNS, Report, Row, seconds};
 

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use serde::Serialize;
-use zwerm_tests::GeneratedSection;
+use zwerm_harness::GeneratedSection;
 
 use self::device::Profile;
 use self::measure::{Measurement, Setup};

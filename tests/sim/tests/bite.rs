@@ -1,5 +1,5 @@
 //! Mutation tests for the oracle: with any of these rules disabled, one of a few seeds must fail with the expected
-//! violation. `tests/long` covers two more rules that only rare seeds expose.
+//! violation. `tests/tools/long` covers two more rules that only rare seeds expose.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::process::Command;

@@ -9,7 +9,7 @@ use crate::schema::{elements, members, resolve, types};
 
 /// Returns the document of release 0.2.0.
 pub(crate) fn document() -> Value {
-    serde_json::from_str(include_str!("../../../../tests/formats/released/openapi-0.2.0.json")).unwrap()
+    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.2.0.json")).unwrap()
 }
 
 /// What a document states, in a form that does not depend on the names or the composition of its schemas.

@@ -8,7 +8,7 @@ use zwerm_cluster::{ChangeAccess, NodeId};
 use zwerm_wire::{Connect, Protocol, Publish, QoS, ReasonCode, SubscribeFilter};
 
 use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter, will};
-use crate::fixture::soon;
+use zwerm_fixture::soon;
 
 const VERSIONS: [Protocol; 2] = [Protocol::V5, Protocol::V311];
 

@@ -7,7 +7,7 @@ use zwerm_cluster::forward::LaneLimits;
 use zwerm_wire::{QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, numbers, publish, sub_filter};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 fn limited(messages: usize, stall_timeout: Duration) -> Config {
     Config { queue: QueueLimits { messages, stall_timeout, ..QueueLimits::default() }, ..Config::default() }

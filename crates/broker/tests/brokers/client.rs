@@ -15,7 +15,7 @@ use zwerm_wire::{
     RetainHandling, Subscribe, SubscribeFilter, SubscribeOptions, TopicFilter, TopicName, Unsubscribe, Will,
 };
 
-use crate::fixture::{DEADLINE, World, soon, until};
+use zwerm_fixture::{DEADLINE, World, soon, until};
 
 pub type Brokers = World<Broker>;
 

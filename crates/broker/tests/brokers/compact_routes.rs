@@ -9,7 +9,7 @@ use zwerm_routing::{Interest, RouteTable};
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 async fn subscribed(mut client: Client, filter: &str) -> Client {
     assert_eq!(

@@ -5,7 +5,7 @@ use zwerm_cluster::NodeId;
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter, will};
-use crate::fixture::soon;
+use zwerm_fixture::soon;
 
 const ID: &str = "$connector/history";
 

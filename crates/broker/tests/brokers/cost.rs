@@ -58,7 +58,7 @@ async fn cost_of_rules() {
     world.lease = LeaseConfig { interval: second, ttl: 60 * second, margin: second };
     world.start(1, Config::default()).await;
     world.ready().await;
-    crate::fixture::until("the node can route", || world.cluster(1).lease.routing().is_some()).await;
+    zwerm_fixture::until("the node can route", || world.cluster(1).lease.routing().is_some()).await;
     let rules: usize = std::env::var("RULES").map_or(0, |rules| rules.parse().unwrap());
     if rules > 0 {
         let denials = (1..rules).map(|rule| format!("{{ deny = \"all\", topic = \"safe/{rule}/#\" }}"));

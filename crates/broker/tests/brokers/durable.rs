@@ -4,7 +4,7 @@ use zwerm_broker::{Config, Delivery, Identity, Stage};
 use zwerm_wire::{PacketId, QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, connect, connect_durable, numbers, publish, sub_filter};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 fn ids(deliveries: &[Delivery]) -> Vec<Option<u16>> {
     deliveries.iter().map(|delivery| delivery.packet_id.map(PacketId::get)).collect()

@@ -11,7 +11,7 @@ use zwerm_wire::{
 };
 
 use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 const FILTER: &str = "$exclusive/t/+";
 

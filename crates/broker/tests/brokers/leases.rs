@@ -6,7 +6,7 @@ use zwerm_broker::{AttachError, Config, Identity};
 use zwerm_wire::{QoS, ReasonCode};
 
 use crate::client::{Brokers, connect, publish, sub_filter};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_lease_nothing_is_delivered_or_acknowledged_not_even_afterwards() {

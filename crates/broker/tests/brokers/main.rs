@@ -9,11 +9,6 @@
     reason = "tests"
 )]
 
-#[path = "../../../cluster/tests/clusters/disk.rs"]
-mod disk;
-#[path = "../../../cluster/tests/clusters/fixture.rs"]
-mod fixture;
-
 mod acl;
 mod backpressure;
 mod client;

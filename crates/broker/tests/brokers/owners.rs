@@ -4,7 +4,7 @@ use zwerm_broker::{Config, Detach, Identity};
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, connect, publish, sub_filter, will};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_connection_takes_over_on_any_node() {

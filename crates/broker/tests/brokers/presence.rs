@@ -4,7 +4,7 @@ use zwerm_broker::{AttachError, Config, Detach, Identity};
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
 use crate::client::{Brokers, Client, connect, publish, sub_filter, will};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 async fn leased() -> Brokers {
     let world = Brokers::formed(Config::default()).await;

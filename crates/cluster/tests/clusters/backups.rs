@@ -12,13 +12,13 @@ use zwerm_cluster::{
 use zwerm_state_machine::records::{Claim, Claimed, Complete, Enqueue, Message, Origin, Receive};
 use zwerm_store::Stores;
 
-use crate::disk::Disk;
-use crate::fixture::{address, soon, until};
 use crate::owners;
 use crate::queues::{
     CLIENT, Cluster, acknowledge, assert_complete, claim, leader, publish, shard, split_by_replica,
     subscribed, take,
 };
+use zwerm_fixture::Disk;
+use zwerm_fixture::{address, soon, until};
 
 /// Enough messages to exceed what can be in flight between nodes. Every tenth is 100 kB.
 const MESSAGES: u64 = 2_000;
@@ -176,7 +176,7 @@ async fn restored(bytes: &[u8]) -> (Cluster, Summary) {
 }
 
 fn world_clock() -> u64 {
-    (crate::fixture::config(1, 1, 1).clock)()
+    (zwerm_fixture::config(1, 1, 1).clock)()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

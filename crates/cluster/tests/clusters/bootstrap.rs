@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::fixture::{World, soon, until};
 use crate::recorder::App;
 use crate::retained::{read, retain};
+use zwerm_fixture::{World, soon, until};
 
 type Cluster = World<App>;
 

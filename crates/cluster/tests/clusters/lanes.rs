@@ -9,8 +9,8 @@ use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{Body, Record, Target};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
-use crate::fixture::{World, until};
 use crate::recorder::App;
+use zwerm_fixture::{World, until};
 
 /// Forwards one QoS 1 message and returns the waiter for its acknowledgement.
 pub fn forward(world: &World<App>, from: NodeId, to: NodeId, payload: &str) -> AckWaiter {

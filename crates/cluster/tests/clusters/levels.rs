@@ -5,9 +5,9 @@ use zwerm_cluster::level::NEWEST;
 use zwerm_cluster::{Failure, LevelError, LevelTooLow, NodeId, ReplicasError, StartError};
 use zwerm_state_machine::records::Claim;
 
-use crate::fixture::{NodeAddress, soon, until};
 use crate::membership::{Load, Nodes, wait_converged};
 use crate::retained::{read, retain};
+use zwerm_fixture::{NodeAddress, soon, until};
 
 /// Returns the cluster's feature level as seen by a node, and the highest level that each member supports.
 fn levels(world: &Nodes, node: NodeId) -> (u32, Vec<u32>) {

@@ -7,9 +7,9 @@ use futures::future::join_all;
 use zwerm_cluster::NodeId;
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::fixture::{World, soon, until};
 use crate::recorder::App;
 use crate::retained::{read_as_of, retain};
+use zwerm_fixture::{World, soon, until};
 
 /// Reads a filter as a subscription does. Returns the topics and payloads, sorted by topic.
 async fn subscribe(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String, String)> {

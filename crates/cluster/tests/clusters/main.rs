@@ -10,8 +10,6 @@
 
 mod backups;
 mod bootstrap;
-mod disk;
-mod fixture;
 mod lanes;
 mod levels;
 mod lookups;

@@ -8,8 +8,8 @@ use zwerm_cluster::NodeId;
 use zwerm_routing::{Destination, Interest, Matches};
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::fixture::{World, soon, until};
 use crate::recorder::App;
+use zwerm_fixture::{World, soon, until};
 
 /// Sets a route and waits until it is confirmed.
 pub async fn route(world: &World<App>, node: NodeId, filter: &str, members: u32) {

@@ -10,8 +10,8 @@ use zwerm_state_machine::records::{
     Acknowledge, Claim, Enqueue, Message, Placement, Subscribe, Subscription,
 };
 
-use crate::fixture::{NodeAddress, World, soon, until};
 use crate::recorder::App;
+use zwerm_fixture::{NodeAddress, World, soon, until};
 
 pub type Nodes = World<App>;
 
@@ -384,7 +384,7 @@ async fn two_clusters_never_merge_and_report_the_conflict() {
     world.expect = 1;
     for node in [1, 2] {
         // Each node starts without peers.
-        world.peers = vec![crate::fixture::address(node)];
+        world.peers = vec![zwerm_fixture::address(node)];
         world.start(node).await;
         until("the node bootstraps its own cluster", || world.cluster(node).status().not_ready().is_empty())
             .await;

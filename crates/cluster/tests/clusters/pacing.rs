@@ -13,8 +13,8 @@ use zwerm_raft::DiskWork;
 use zwerm_state_machine::records::{Claim, Enqueue, Message, Retain, shard_command::Command};
 use zwerm_store::{MemoryEngine, Stores};
 
-use crate::fixture::{Node, World, address, config, soon, until};
 use crate::recorder::{App, parts};
+use zwerm_fixture::{Node, World, address, config, soon, until};
 
 const NODES: u64 = 9;
 const SYNC: Duration = Duration::from_millis(10);

@@ -10,8 +10,8 @@ use zwerm_state_machine::records::{
 };
 use zwerm_wire::QoS;
 
-use crate::fixture::{World, soon, until};
 use crate::recorder::App;
+use zwerm_fixture::{World, soon, until};
 
 pub type Cluster = World<App>;
 
@@ -240,7 +240,7 @@ async fn retry_after_a_lost_response_is_idempotent() {
     let old = subscribed(&world, publisher).await;
     let leader = leader(&world, hosts[0]).await;
     let followers: Vec<NodeId> = hosts.iter().copied().filter(|node| *node != leader).collect();
-    let link = |node: NodeId| (crate::fixture::address(leader), crate::fixture::address(node));
+    let link = |node: NodeId| (zwerm_fixture::address(leader), zwerm_fixture::address(node));
 
     // The leader appends the entries but cannot commit them yet.
     let last_log = || group(&world, leader).map(|group| group.last_log);
@@ -320,8 +320,8 @@ async fn broken_stream_resumes_from_another_replica() {
         let waiting = usize::try_from(round * 20).unwrap();
         read_until(&mut queue, &notifier, &mut taken, waiting).await;
         queue.read(taken.last().map_or(0, |last| last.position), 1, &mut taken);
-        let one = crate::fixture::address(reader);
-        let other = crate::fixture::address(*node);
+        let one = zwerm_fixture::address(reader);
+        let other = zwerm_fixture::address(*node);
         world.net.cut(&one, &other);
         world.net.heal(&one, &other);
         publish(&world, others[1], round * 20..(round + 1) * 20).await;

@@ -11,7 +11,7 @@ use zwerm_cluster::forward::{Inbound, Origin, Receiver, Record, Times};
 use zwerm_cluster::{BrokerCallbacks, Cluster, Connections, NodeId, OutboxMessage, StartError};
 use zwerm_wire::TopicFilter;
 
-use crate::fixture::World;
+use zwerm_fixture::World;
 
 /// The callbacks that one node has received.
 #[derive(Default)]

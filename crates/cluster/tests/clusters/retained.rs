@@ -10,9 +10,9 @@ use zwerm_cluster::{CaughtUp, Found, NodeId};
 use zwerm_state_machine::records::{Message, Retain};
 use zwerm_wire::TopicFilter;
 
-use crate::fixture::{World, soon, until};
 use crate::lanes::forward;
 use crate::recorder::App;
+use zwerm_fixture::{World, soon, until};
 
 fn message(topic: &str, payload: &str) -> Retain {
     let message = Message {

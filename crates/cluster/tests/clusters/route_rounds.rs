@@ -7,9 +7,9 @@ use futures::future::join_all;
 use zwerm_cluster::NodeId;
 use zwerm_cluster::level::ROUTE_ROUNDS;
 
-use crate::fixture::World;
 use crate::members::{route, routes};
 use crate::recorder::App;
+use zwerm_fixture::World;
 
 const NODES: u64 = 5;
 

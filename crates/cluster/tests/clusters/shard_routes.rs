@@ -7,8 +7,8 @@ use zwerm_state_machine::RouteDifference;
 use zwerm_state_machine::records::{Claim, Message, Release, Subscribe, Subscription, Unsubscribe, Will};
 use zwerm_wire::TopicFilter;
 
-use crate::fixture::{World, soon, until};
 use crate::recorder::App;
+use zwerm_fixture::{World, soon, until};
 
 /// A persistent session and the node that owns it.
 struct Session {

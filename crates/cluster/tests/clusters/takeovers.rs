@@ -2,8 +2,8 @@
 
 use futures::FutureExt;
 
-use crate::fixture::{World, address, soon};
 use crate::recorder::App;
+use zwerm_fixture::{World, address, soon};
 
 const CLIENT: &str = "c";
 

@@ -11,7 +11,7 @@ use zwerm_wire::{
 
 use crate::browser::Browser;
 use crate::client::{Client, Server, id, publish, subscription, transient};
-use crate::fixture::soon;
+use zwerm_fixture::soon;
 
 /// Replaces the access policy.
 pub async fn set_policy(broker: &Broker, text: &str) {

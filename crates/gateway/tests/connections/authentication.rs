@@ -18,8 +18,8 @@ use zwerm_transport::Bind;
 use zwerm_wire::{Auth, Connect, Packet, Protocol, ReasonCode};
 
 use crate::client::{Client, Server, transient};
-use crate::fixture::until;
 use crate::transports::{Mqtt, Node, blocking, dial, listener};
+use zwerm_fixture::until;
 
 const METHOD: &str = "SCRAM-SHA-256";
 

@@ -9,7 +9,7 @@ use zwerm_gateway_socketio::SocketIo;
 use zwerm_transport::{Link as _, MemoryLink, Peer};
 
 use crate::client::Server;
-use crate::fixture::soon;
+use zwerm_fixture::soon;
 
 const UPGRADE: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: zwerm\r\nUpgrade: websocket\r\n\
     Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";

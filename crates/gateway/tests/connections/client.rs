@@ -20,7 +20,7 @@ use zwerm_wire::{
     RetainHandling, Role, Subscribe, SubscribeFilter, SubscribeOptions, TopicFilter, TopicName, encode,
 };
 
-use crate::fixture::{World, soon, until};
+use zwerm_fixture::{World, soon, until};
 
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 

@@ -8,8 +8,8 @@ use zwerm_transport::{Link as _, MemoryLink};
 use zwerm_wire::{Connect, Packet, Protocol, QoS};
 
 use crate::client::{Client, Server, publish, transient};
-use crate::fixture::{soon, until};
 use crate::transports::bytes_of;
+use zwerm_fixture::{soon, until};
 
 #[tokio::test]
 async fn client_is_read_despite_its_outgoing_backlog() {

@@ -26,7 +26,7 @@ use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode, TopicName, Will};
 use crate::acl::set_policy;
 use crate::browser::Browser;
 use crate::client::{Client, Server, durable, publish, subscription, transient};
-use crate::fixture::soon;
+use zwerm_fixture::soon;
 
 const SECRET: &str = "what only those know who may sign";
 
@@ -294,7 +294,7 @@ async fn key_file_is_reloaded_unless_it_is_invalid() {
     let try_login =
         async |token: &str| connack_reason(&server, with_token(token, transient(Protocol::V5, "c"))).await;
     fs::write(&file, "short").unwrap();
-    crate::fixture::until("the key file is reported as unusable", || !gateway.files().unusable().is_empty())
+    zwerm_fixture::until("the key file is reported as unusable", || !gateway.files().unusable().is_empty())
         .await;
     assert_eq!(try_login(&before).await, ReasonCode::Success);
     fs::write(&file, other).unwrap();

@@ -30,7 +30,7 @@ pub(crate) fn count_sections(test: &str) -> Vec<u64> {
         .arg(&binary)
         .args(["--exact", test, "--ignored", "--nocapture", "--test-threads=1"])
         .output()
-        .expect("failed to run valgrind: run ./tests/prepare");
+        .expect("failed to run valgrind: run ./tests/tools/prepare");
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(

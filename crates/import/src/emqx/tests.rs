@@ -1,4 +1,4 @@
-//! End-to-end import tests with exports written by Mnesia and `erl_tar` (`tests/import/emqx`).
+//! End-to-end import tests with exports written by Mnesia and `erl_tar` (`tests/external/import/emqx`).
 
 use std::fs;
 use std::io::Write as _;
@@ -12,7 +12,7 @@ use super::archive::Archive;
 use super::{Arguments, Output, run};
 use crate::backup::check;
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/import/emqx");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/external/import/emqx");
 
 /// Builds an archive with these files, without validating their names.
 pub(super) fn packed(files: &[(&str, &[u8])]) -> Vec<u8> {

@@ -59,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    const HALVES: &[u8] = include_bytes!("../../../../tests/import/databases/halves.db");
+    const HALVES: &[u8] = include_bytes!("../../../../tests/external/import/databases/halves.db");
 
     #[test]
     fn backup_is_private_and_an_unclean_shutdown_is_reported() {

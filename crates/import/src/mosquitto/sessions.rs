@@ -369,8 +369,8 @@ mod tests {
     use super::super::super::report::{Location, Report};
     use super::*;
 
-    const SAMPLE: &[u8] = include_bytes!("../../../../tests/import/databases/mosquitto.db");
-    const HALVES: &[u8] = include_bytes!("../../../../tests/import/databases/halves.db");
+    const SAMPLE: &[u8] = include_bytes!("../../../../tests/external/import/databases/mosquitto.db");
+    const HALVES: &[u8] = include_bytes!("../../../../tests/external/import/databases/halves.db");
     /// A time a few hours after the sample was written.
     const THEN: u64 = 1_797_800_000;
 

@@ -1,5 +1,5 @@
 //! Unmodified Socket.IO clients that repeatedly connect and disconnect. They run in a separate process
-//! (`tests/socketio/browsers.js`).
+//! (`tests/external/socketio/browsers.js`).
 //!
 //! Their events are recorded as if each were an MQTT client with a persistent session and QoS 2, because they have the
 //! same guarantees. Start at `Browsers::run`.
@@ -75,7 +75,7 @@ impl Browsers {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../socketio");
         ensure!(
             dir.join("node_modules").is_dir(),
-            "the Socket.IO clients are not installed: run ./tests/prepare, or pass --browsers 0"
+            "the Socket.IO clients are not installed: run ./tests/tools/prepare, or pass --browsers 0"
         );
         let mqtt = self.world.addresses();
         let list = |addresses: &mut dyn Iterator<Item = SocketAddr>| {

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio_rustls::TlsAcceptor;
-use zwerm_tests::Certificates;
+use zwerm_harness::Certificates;
 
 use crate::network::{CLIENTS, Network};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use zwerm_tests::{Client, Options, QoS, Version};
+use zwerm_harness::{Client, Options, QoS, Version};
 
 /// The number of persistent sessions.
 const SESSIONS: usize = 40;

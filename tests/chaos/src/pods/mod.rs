@@ -22,7 +22,7 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::time::Instant;
-use zwerm_tests::{Client, Options, QoS, Version, zwerm_binary};
+use zwerm_harness::{Client, Options, QoS, Version, zwerm_binary};
 
 use self::backlog::Backlog;
 use self::stateful_set::{Arrival, StatefulSet, Termination, pod_name};

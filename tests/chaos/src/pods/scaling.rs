@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use tokio::time::Instant;
-use zwerm_tests::QoS;
+use zwerm_harness::QoS;
 
 use super::backlog::Backlog;
 use super::stateful_set::{StatefulSet, Termination, pod_name};

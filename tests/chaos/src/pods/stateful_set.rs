@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use zwerm_tests::{Signal, get, until};
+use zwerm_harness::{Signal, get, until};
 
 use super::api::ApiServer;
 use super::dns::{DOMAIN, DnsServer};
@@ -21,7 +21,7 @@ use crate::balance::leaders;
 use crate::network::{Network, Side};
 use crate::node::{LEAVE_TIMEOUT, Node, STOP_TIMEOUT};
 
-/// The configuration that the chart renders for three pods. `tests/deploy` keeps it up to date.
+/// The configuration that the chart renders for three pods. `tests/packaging/deploy` keeps it up to date.
 const CONFIG: &str = include_str!("../../../deploy/rendered/zwerm.toml");
 
 /// The cluster secret. The configuration refers to the file where the chart mounts it.

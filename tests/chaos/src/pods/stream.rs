@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
-use zwerm_tests::{Client, Options, QoS, Version};
+use zwerm_harness::{Client, Options, QoS, Version};
 
 /// The interval between messages. It only paces the load; no check depends on it.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);

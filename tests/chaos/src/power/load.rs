@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
-use zwerm_tests::{Client, Message, Options, QoS, Version};
+use zwerm_harness::{Client, Message, Options, QoS, Version};
 
 /// The payload size of each publisher in bytes, below and above the thresholds at which the storage format changes.
 const PAYLOAD_SIZES: [usize; 8] = [0, 0, 100, 1_000, 5_000, 5_000, 50_000, 200_000];

@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::time::sleep;
-use zwerm_tests::{Node, PortBlock};
+use zwerm_harness::{Node, PortBlock};
 
 use self::disk::Disk;
 use self::load::Load;

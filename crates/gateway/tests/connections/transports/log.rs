@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::fixture::until;
+use zwerm_fixture::until;
 
 static LINES: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 static CAPTURING: OnceLock<()> = OnceLock::new();

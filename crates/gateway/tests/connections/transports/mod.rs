@@ -19,7 +19,7 @@ use zwerm_transport::{Bind, WebSocketPath};
 use zwerm_wire::{ConnAck, Decoder, Packet, Protocol, Publish, QoS, ReasonCode, Role, encode};
 
 use crate::client::{Server, id, publish, subscription, transient};
-use crate::fixture::{soon, until};
+use zwerm_fixture::{soon, until};
 
 /// The read timeout of the blocking clients.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

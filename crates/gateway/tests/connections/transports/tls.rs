@@ -212,7 +212,7 @@ async fn certificates_are_reloaded_unless_invalid() {
     })
     .await;
     files.write("cert.pem", "no certificate any more");
-    crate::fixture::until("the invalid file is detected", || counters.certificates_broken_total.get() == 1)
+    zwerm_fixture::until("the invalid file is detected", || counters.certificates_broken_total.get() == 1)
         .await;
     let (mut existing, client) = blocking(move || {
         connect_once(&existing.1, address, "still-old");
@@ -220,7 +220,7 @@ async fn certificates_are_reloaded_unless_invalid() {
     })
     .await;
     files.replace(&new.server());
-    crate::fixture::until("the new files are used", || counters.certificates_reloaded_total.get() >= 1).await;
+    zwerm_fixture::until("the new files are used", || counters.certificates_reloaded_total.get() >= 1).await;
     blocking(move || {
         // Not even an old session ticket lets the old client connect.
         let error = expect_failure(&client, address);
@@ -364,7 +364,7 @@ async fn eof_without_close_notify_closes_the_connection() {
     })
     .await;
     let counters = node.counters();
-    crate::fixture::until("the connection closes", || counters.connections_current.get() == 0).await;
+    zwerm_fixture::until("the connection closes", || counters.connections_current.get() == 0).await;
     assert_eq!(counters.endings_total().find(|(cause, _)| *cause == "link_closed").unwrap().1, 1);
     node.shutdown().await;
 }

@@ -133,7 +133,7 @@ async fn wrong_path_or_subprotocol_is_rejected() {
     .await;
     let count = |reason| node.rejected(reason);
     let all = || (count("websocket_path"), count("websocket_subprotocol")) == (2, 2);
-    crate::fixture::until("all are counted", all).await;
+    zwerm_fixture::until("all are counted", all).await;
     node.shutdown().await;
 }
 
@@ -347,7 +347,7 @@ async fn either_side_can_start_the_closing_handshake() {
     })
     .await;
     let ended = |cause| counters.endings_total().find(|(name, _)| *name == cause).unwrap().1;
-    crate::fixture::until("both connections close", || counters.connections_current.get() == 0).await;
+    zwerm_fixture::until("both connections close", || counters.connections_current.get() == 0).await;
     assert_eq!((ended("link_closed"), ended("disconnected")), (1, 1));
     // On shutdown, the server sends the Close frame.
     let mut mqtt = blocking(move || Mqtt::connect(Ws::open(dial(address)), "told")).await;
@@ -366,6 +366,6 @@ async fn reset_without_a_close_frame_closes_the_connection() {
     let address = node.address();
     let counters = node.counters();
     blocking(move || drop(Mqtt::connect(Ws::<TcpStream>::open(dial(address)), "gone"))).await;
-    crate::fixture::until("the connection closes", || counters.connections_current.get() == 0).await;
+    zwerm_fixture::until("the connection closes", || counters.connections_current.get() == 0).await;
     node.shutdown().await;
 }

@@ -4,10 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 
-const FORMAT_6: &[u8] = include_bytes!("../../../../../tests/import/databases/mosquitto.db");
-const FORMAT_5: &[u8] = include_bytes!("../../../../../tests/import/databases/mosquitto-5.db");
+const FORMAT_6: &[u8] = include_bytes!("../../../../../tests/external/import/databases/mosquitto.db");
+const FORMAT_5: &[u8] = include_bytes!("../../../../../tests/external/import/databases/mosquitto-5.db");
 /// A database with unfinished exchanges.
-const HALVES: &[u8] = include_bytes!("../../../../../tests/import/databases/halves.db");
+const HALVES: &[u8] = include_bytes!("../../../../../tests/external/import/databases/halves.db");
 const HEADER: usize = 23;
 
 fn read(file: &[u8]) -> Result<Vec<Record>, DatabaseError> {

@@ -1,4 +1,4 @@
-//! End-to-end import tests with the samples in `tests/import/mosquitto` and typical configurations.
+//! End-to-end import tests with the samples in `tests/external/import/mosquitto` and typical configurations.
 
 mod bridges;
 mod closed;
@@ -16,7 +16,7 @@ use zwerm_wire::{TopicFilter, TopicName};
 
 use super::{Arguments, Output, Version, run};
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/import/mosquitto");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/external/import/mosquitto");
 
 /// An input directory and the result of importing it.
 struct Import {
@@ -156,7 +156,7 @@ fn dynamic_security_allows_what_mosquitto_allowed() {
     }
 }
 
-/// Compares with a golden file in `tests/import/expected`. `ZWERM_BLESS=1` updates it.
+/// Compares with a golden file in `tests/external/import/expected`. `ZWERM_BLESS=1` updates it.
 fn assert_golden(name: &str, found: &str) {
     let file = Path::new(SAMPLES).with_file_name("expected").join(name);
     if std::env::var_os("ZWERM_BLESS").is_some() {

@@ -1,0 +1,18 @@
+//! The HTTP API, `zwerm ctl`, the dashboard and monitoring.
+
+mod aliases;
+mod bench;
+mod ctl_inspect;
+mod dashboard;
+mod inspect_lists;
+mod inspect_scale;
+mod monitoring;
+mod opentelemetry;
+pub(crate) mod operations;
+mod pagination;
+mod prometheus;
+mod reverse_proxy;
+mod schemathesis;
+mod sys_topics;
+mod tracing;
+mod why;

@@ -1,0 +1,21 @@
+//! Messaging on a cluster: clients, sessions, failover, restarts and membership changes.
+
+mod drain;
+mod durable;
+mod failover;
+mod growth;
+pub(crate) mod interop;
+mod large;
+mod linearizable;
+mod pipelining;
+mod real_input;
+mod rolling_restart;
+pub(crate) mod session_limits;
+mod shared_subscriptions;
+mod slow_links;
+mod storm;
+mod takeover;
+mod transports;
+mod wills;
+mod work_queue;
+mod zones;

@@ -1,0 +1,7 @@
+//! Backups, damaged and full disks, and recovery.
+
+pub(crate) mod backup;
+mod damage;
+mod disk_space;
+mod recover;
+mod rereplication;

@@ -1,0 +1,90 @@
+//! Locates the binary under test and the tools that the tests use.
+//!
+//! `tests/tools/prepare` installs the tools in these locations.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+
+/// Returns the path of the `zwerm` binary: `ZWERM_BIN`, or the one that Cargo built with this test
+/// (`target/PROFILE/zwerm`).
+///
+/// # Errors
+/// Fails if there is none.
+pub fn zwerm_binary() -> Result<PathBuf> {
+    if let Some(value) = env::var_os("ZWERM_BIN") {
+        let path = PathBuf::from(value);
+        ensure!(path.is_file(), "ZWERM_BIN is set to {}, which is not a file", path.display());
+        return Ok(path);
+    }
+    let test = env::current_exe().context("failed to locate the test executable")?;
+    let found = test.ancestors().skip(1).take(3).map(|dir| dir.join("zwerm")).find(|path| path.is_file());
+    found.with_context(|| {
+        format!(
+            "no zwerm binary found near {}: run ./tests/run, or cargo build --workspace --bins",
+            test.display()
+        )
+    })
+}
+
+/// Returns the directory of the third-party client programs.
+#[must_use]
+pub fn clients_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
+}
+
+/// Returns the Python interpreter that has paho-mqtt and the data set.
+///
+/// # Errors
+/// Fails if `tests/tools/prepare` was not run.
+pub fn python() -> Result<PathBuf> {
+    installed_python("venv")
+}
+
+/// Returns the Python interpreter that has the schemas for the files in `deploy/`.
+///
+/// # Errors
+/// Fails if `tests/tools/prepare` was not run.
+pub fn deploy_python() -> Result<PathBuf> {
+    installed_python("deploy")
+}
+
+/// Returns the Python interpreter of an environment in `tests/.tools`.
+///
+/// # Errors
+/// Fails if `tests/tools/prepare` was not run.
+pub fn installed_python(environment: &str) -> Result<PathBuf> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!(".tools/{environment}/bin/python"));
+    ensure!(path.exists(), "{} is missing: run ./tests/tools/prepare", path.display());
+    Ok(path)
+}
+
+/// Returns the Node.js interpreter, after checking that MQTT.js is installed.
+///
+/// # Errors
+/// Fails if `tests/tools/prepare` was not run.
+pub fn node_js() -> Result<PathBuf> {
+    let module = clients_dir().join("js/node_modules/mqtt");
+    ensure!(module.is_dir(), "{} is missing: run ./tests/tools/prepare", module.display());
+    Ok(PathBuf::from("node"))
+}
+
+/// Returns the root of Debian's `mosquitto` package: where `tests/tools/prepare` unpacked it, or the system.
+///
+/// # Errors
+/// Fails if `tests/tools/prepare` was not run.
+pub fn mosquitto_installation() -> Result<PathBuf> {
+    let roots = [Path::new(env!("CARGO_MANIFEST_DIR")).join(".tools/mosquitto"), PathBuf::from("/")];
+    let root = roots.into_iter().find(|root| root.join("usr/sbin/mosquitto").is_file());
+    root.context("the mosquitto broker is missing: run ./tests/tools/prepare")
+}
+
+/// Finds Chromium or Chrome under their usual names. Returns `None` if neither is installed.
+#[must_use]
+pub fn chromium() -> Option<PathBuf> {
+    let names = ["chromium", "chromium-browser", "google-chrome"];
+    let path = env::var_os("PATH").unwrap_or_default();
+    let dirs: Vec<PathBuf> = env::split_paths(&path).collect();
+    names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(|path| path.is_file())
+}
