@@ -151,7 +151,7 @@ impl Group {
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         let proposed = if self.inner.writes.is_open() {
             // The paced commands leave now, so that this one neither waits nor overtakes them.
-            self.propose_together(command, (Instant::now(), 1)).await?
+            self.propose_together(command, Instant::now(), 1).await?
         } else {
             let timeout = self.inner.timeout + transfer_time(command.len());
             let written = with_timeout(timeout, self.inner.raft.client_write(Command(command))).await?;
@@ -169,17 +169,19 @@ impl Group {
     /// See [`ProposeError`].
     pub async fn propose_paced(&self, command: Bytes, pace: Pace) -> Result<Proposed, ProposeError> {
         self.inner.pacing.prolong(pace);
-        self.propose_together(command, pace.limits()).await
+        let (deadline, enough) = pace.limits();
+        self.propose_together(command, deadline, enough).await
     }
 
     async fn propose_together(
         &self,
         command: Bytes,
-        limits: (Instant, usize),
+        deadline: Instant,
+        enough: usize,
     ) -> Result<Proposed, ProposeError> {
         let group = self.clone();
         let (position, written) =
-            self.inner.writes.join(command, limits, |commands| group.write_all(commands).boxed());
+            self.inner.writes.join(command, deadline, enough, |commands| group.write_all(commands).boxed());
         // The results end early only if the group has stopped.
         written.await?.get(position).cloned().unwrap_or(Err(ProposeError::Closed))
     }

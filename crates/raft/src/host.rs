@@ -129,13 +129,13 @@ impl Host {
         let groups = RwLock::new(Groups { known, ..Groups::default() });
         let config = Arc::new(config);
         let writer = Arc::new(writer);
-        let rounds = (config.first_heartbeat, config.heartbeat);
         let ticker = Mutex::default();
         let total = HostBytes::default();
         let inner =
             Arc::new(Inner { node, config, openraft, disk, logs, network, writer, total, groups, ticker });
         let host = Arc::downgrade(&inner);
-        let running = ticker::run(rounds, move || Some(host.upgrade()?.open_groups()));
+        let groups = move || Some(host.upgrade()?.open_groups());
+        let running = ticker::run(inner.config.first_heartbeat, inner.config.heartbeat, groups);
         *inner.ticker.lock() = Some(tokio::spawn(running));
         Ok(Self { inner })
     }

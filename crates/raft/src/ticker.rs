@@ -33,7 +33,7 @@ use crate::replica::Raft;
 const MAX_SILENT_TICKS: u32 = 2;
 
 /// Ticks all groups after the initial delay and then once per interval, until the host is dropped.
-pub(crate) async fn run((first, interval): (Duration, Duration), groups: impl Fn() -> Option<Vec<Group>>) {
+pub(crate) async fn run(first: Duration, interval: Duration, groups: impl Fn() -> Option<Vec<Group>>) {
     let mut timer = tokio::time::interval_at(Instant::now() + first, interval);
     // A late tick must not shift the later ones, which stay in phase with those of other nodes.
     timer.set_missed_tick_behavior(MissedTickBehavior::Skip);

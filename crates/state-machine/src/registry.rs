@@ -109,8 +109,8 @@ impl Shard {
 
     /// Reports the end of a connection that its node did not release before the next one claimed its client ID.
     fn report_taken_over(&mut self, claim: &Claim, old: &Entry, now_ms: u64) {
-        let ending = (DisconnectReason::TakenOver.name(), !claim.presence.is_empty());
-        self.report_disconnected(&claim.client_id, old, ending, now_ms);
+        let reason = DisconnectReason::TakenOver.name();
+        self.report_disconnected(&claim.client_id, old, reason, !claim.presence.is_empty(), now_ms);
     }
 
     /// Fires the will of a connection that is taken over, unless it has a delay and the session is resumed (MQTT 5.0
@@ -199,9 +199,9 @@ impl Shard {
         let clients = self.clients.iter().filter(|(_, entry)| is_lost(entry));
         let clients: Vec<_> = clients.map(|(client, entry)| (client.clone(), Entry::clone(entry))).collect();
         self.peers.learn_name(lost.node, lost.presence.as_ref());
-        let ending = (DisconnectReason::NodeLost.name(), lost.presence.is_some());
+        let reason = DisconnectReason::NodeLost.name();
         for (client, entry) in clients {
-            self.report_disconnected(&client, &entry, ending, now_ms);
+            self.report_disconnected(&client, &entry, reason, lost.presence.is_some(), now_ms);
             self.abandon_connection(&client, entry, now_ms);
         }
         self.reclaim_ended_sessions();

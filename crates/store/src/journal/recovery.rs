@@ -107,6 +107,7 @@ fn follows(stamp: FrameHeader, before: FrameHeader) -> bool {
     let is_not_older = stamp.generation >= before.generation;
     #[cfg(test)]
     let is_next = is_next || is_broken(Rule::NumbersInOrder);
+    #[cfg(test)]
     let is_not_older = is_not_older || is_broken(Rule::GenerationsInOrder);
     is_next && is_not_older
 }
