@@ -10,6 +10,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 
+use crate::repository;
+
 /// The environment in which a benchmark was run.
 #[derive(Debug, Clone, Serialize)]
 pub struct BenchEnvironment {
@@ -45,10 +47,9 @@ impl BenchEnvironment {
     /// Inspects this host. Text values that cannot be determined are "unknown", and numbers are 0.
     #[must_use]
     pub fn detect() -> Self {
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
         let git = |arguments: &str| {
             let mut command = Command::new("git");
-            command.arg("-C").arg(repository).args(arguments.split(' '));
+            command.arg("-C").arg(repository()).args(arguments.split(' '));
             stdout_of(&mut command)
         };
         let mut commit = git("rev-parse --short=12 HEAD").unwrap_or_else(|| "unknown".into());
@@ -85,7 +86,7 @@ pub fn build_zwerm() -> Result<()> {
     }
     let cargo = env::var_os("CARGO").map_or_else(|| PathBuf::from("cargo"), PathBuf::from);
     let mut command = Command::new(cargo);
-    command.current_dir(env!("CARGO_MANIFEST_DIR"));
+    command.current_dir(repository());
     command.args(["build", "--quiet", "--package", "zwerm", "--profile", &profile()?]);
     let status =
         command.status().context("running cargo build; pass --no-build to use the existing zwerm binary")?;

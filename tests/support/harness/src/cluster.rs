@@ -14,7 +14,8 @@ use crate::{Certificates, DEADLINE, Node, PortBlock, send_signal};
 /// The number of lines of each node's log that a failed test prints.
 const LOG_TAIL_LINES: usize = 40;
 
-/// The nodes of one cluster. Dropping it kills them, and prints their logs unless [`Cluster::finish`] was reached.
+/// The nodes of one cluster. Dropping it kills them, and prints their logs unless [`Cluster::finish`] has succeeded.
+/// A panic in a node fails the test in either case.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<Node>,
@@ -127,24 +128,21 @@ impl Cluster {
     /// # Errors
     /// Fails if a node does not exit with code 0, or has panicked.
     pub async fn finish(mut self) -> Result<()> {
-        self.terminate_all().await?;
-        for (node, number) in self.nodes.iter().zip(1..) {
-            let log = std::fs::read_to_string(node.log_path()).context("reading the log")?;
-            let panic = log.lines().find(|line| line.contains("panicked at"));
-            ensure!(panic.is_none(), "node {number}: {}", panic.unwrap_or_default());
-        }
+        let terminated = self.terminate_all().await;
+        // A panic explains a wrong exit code, so it is reported first.
+        let checks: Vec<Result<()>> = self.nodes.iter_mut().map(Node::check_for_panics).collect();
+        checks.into_iter().chain([terminated]).collect::<Result<()>>()?;
         self.finished = true;
         Ok(())
     }
 
-    /// Finishes a test in which nodes are expected to have recovered from panics.
+    /// Finishes a test that has damaged the nodes' files, on which sled may panic.
     ///
     /// # Errors
-    /// Fails if a node does not exit with code 0.
+    /// Fails if a node does not exit with code 0, or has panicked outside sled.
     pub async fn finish_despite_panics(mut self) -> Result<()> {
-        self.terminate_all().await?;
-        self.finished = true;
-        Ok(())
+        self.nodes.iter_mut().for_each(Node::tolerate_sled_panics);
+        self.finish().await
     }
 
     /// Signals all nodes before it waits for any, so that none waits for the others to regain their quorum.

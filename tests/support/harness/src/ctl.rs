@@ -2,14 +2,16 @@
 
 use std::process::Output;
 
-use crate::{Cluster, DEADLINE, Node, zwerm_binary};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
+use crate::{Cluster, DEADLINE, zwerm_binary};
+
 /// Runs `zwerm ctl` against a node, and returns its output whether or not it succeeds.
+///
+/// # Errors
+/// Fails if the command cannot be started or does not exit in time.
 pub async fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
     let http = format!("http://{}", cluster.node(node).http());
     let mut command = Command::new(zwerm_binary()?);
@@ -18,6 +20,9 @@ pub async fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<O
 }
 
 /// Runs a command that must succeed, and returns its JSON output.
+///
+/// # Errors
+/// Fails if the command fails or its output is not JSON.
 pub async fn ctl_json(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Value> {
     let output = ctl(cluster, node, &[arguments, &["--json"]].concat()).await?;
     ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -25,54 +30,11 @@ pub async fn ctl_json(cluster: &Cluster, node: usize, arguments: &[&str]) -> Res
 }
 
 /// Runs a command that must fail, and returns its standard error.
+///
+/// # Errors
+/// Fails unless the command exits with code 1.
 pub async fn ctl_fails(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<String> {
     let output = ctl(cluster, node, arguments).await?;
     ensure!(output.status.code() == Some(1), "{arguments:?} exited with {}", output.status);
     Ok(String::from_utf8_lossy(&output.stderr).into_owned())
-}
-
-/// This happens in a pod, where the advertised name may resolve only from other hosts.
-#[tokio::test]
-async fn node_commands_use_the_given_address_and_not_the_advertised_one() -> Result<()> {
-    let cluster = Cluster::start_with(1, &["cluster.advertise=node-1.invalid:7100"]).await?;
-    for change in [&["drain", "--force"][..], &["undrain"]] {
-        ctl_json(&cluster, 1, &[&["node"], change, &["node-1"]].concat()).await?;
-    }
-    cluster.finish().await
-}
-
-/// Forwards GET requests to `node`. It confirms the first POST request without forwarding it, and then stops listening.
-async fn pretend_to_leave(listener: TcpListener, node: &Node) -> Result<()> {
-    let body = serde_json::json!({ "node": node.status().await?["node"]["id"] }).to_string();
-    loop {
-        let (mut stream, _) = listener.accept().await?;
-        let mut first = [0];
-        stream.peek(&mut first).await?;
-        if first == *b"P" {
-            while stream.read_u8().await? != b'}' {}
-            let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-            return Ok(stream.write_all(response.as_bytes()).await?);
-        }
-        copy_bidirectional(&mut stream, &mut TcpStream::connect(node.http()).await?).await?;
-    }
-}
-
-#[tokio::test]
-async fn leave_succeeds_only_when_another_node_confirms_it() -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let mut command = Command::new(zwerm_binary()?);
-    command.args(["ctl", "node", "leave", "--http", &listener.local_addr()?.to_string()]).kill_on_drop(true);
-    let (proxy, unreachable, real) = tokio::join!(
-        tokio::time::timeout(DEADLINE, pretend_to_leave(listener, cluster.node(2))),
-        tokio::time::timeout(2 * DEADLINE, command.output()),
-        ctl_json(&cluster, 3, &["node", "leave"]),
-    );
-    proxy??;
-    let unreachable = unreachable??;
-    let error = String::from_utf8_lossy(&unreachable.stderr);
-    ensure!(unreachable.status.code() == Some(1) && error.contains("is still a member"), "{unreachable:?}");
-    ensure!(real?["name"] == "node-3");
-    ensure!(cluster.node_mut(3).wait_for_exit(DEADLINE).await?.success());
-    cluster.finish().await
 }

@@ -3,7 +3,10 @@
 //! It drives the `zwerm` binary as a black box, as operators and orchestrators do. It never sleeps for a fixed time to
 //! let something happen: every wait polls a condition and has a deadline.
 //!
-//! Start at [`Cluster::start`]. The tests are in `tests/cluster/`, and the third-party clients are in `tests/external/clients/`.
+//! Start at [`Cluster::start`]. The tests are in `tests/e2e/`, and the third-party clients are in
+//! `tests/external/clients/`. [`Client`] is an ordinary MQTT client, and [`raw`] sends single packets.
+//!
+//! A panic in a node fails the test, at the latest when the [`Node`] is dropped.
 
 mod bench_environment;
 mod certificates;
@@ -19,6 +22,7 @@ mod paths;
 mod percentile;
 mod ports;
 mod program;
+pub mod raw;
 pub mod rolling_load;
 mod skip;
 mod wait;
@@ -31,14 +35,14 @@ pub use generated_section::GeneratedSection;
 pub use http::{Response, get, post, request};
 pub use mosquitto::{MosquittoSub, mosquitto_pub, mosquitto_rr};
 pub use node::{Node, Transport, send_signal};
-pub use panics::find_panic;
+pub use panics::{InjectedBug, find_panic};
 pub use paths::{
     chromium, clients_dir, deploy_python, installed_python, mosquitto_installation, node_js, python,
-    zwerm_binary,
+    repository, zwerm_binary,
 };
 pub use percentile::percentile;
 pub use ports::PortBlock;
 pub use program::{Check, OutputLine, Program};
 pub use rustix::process::Signal;
 pub use skip::skip;
-pub use wait::{DEADLINE, until};
+pub use wait::{DEADLINE, until, until_ok};

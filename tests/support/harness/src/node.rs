@@ -3,6 +3,7 @@
 //! Start at [`Node::start`].
 
 use std::fs::{self, File};
+use std::io::{Read as _, Seek as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -13,7 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::{Certificates, PortBlock, get, until, zwerm_binary};
+use crate::panics::find_panic_outside_sled;
+use crate::{Certificates, InjectedBug, PortBlock, find_panic, get, until, zwerm_binary};
 
 /// The number of ports that each node takes from its cluster's block: MQTT, HTTP and cluster.
 const PORTS_PER_NODE: u16 = 3;
@@ -45,7 +47,7 @@ impl Transport {
     }
 }
 
-/// A node and, while it runs, its process. Dropping it kills the process.
+/// A node and, while it runs, its process. Dropping it kills the process, and panics if the node has logged a panic.
 #[derive(Debug)]
 pub struct Node {
     number: u16,
@@ -56,7 +58,14 @@ pub struct Node {
     settings: Vec<String>,
     /// A wrapper command that executes the binary, with its arguments.
     launcher: Vec<String>,
+    /// The binary to start instead of the one under test.
+    binary: Option<PathBuf>,
     child: Option<Child>,
+    /// The log since the first start. It stays open, so that it can be checked after its directory is deleted.
+    log: Option<File>,
+    tolerates_sled_panics: bool,
+    /// Whether [`Node::check_for_panics`] has already reported a panic to the test.
+    has_reported_panic: bool,
 }
 
 impl Node {
@@ -83,7 +92,20 @@ impl Node {
         let first_transport_port = nodes * PORTS_PER_NODE + (number - 1) * PORTS_FOR_TRANSPORTS;
         let transports = [0, 1, 2]
             .map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.port(first_transport_port + offset))));
-        let node = Self { number, dir, mqtt, http, transports, settings, launcher: Vec::new(), child: None };
+        let node = Self {
+            number,
+            dir,
+            mqtt,
+            http,
+            transports,
+            settings,
+            launcher: Vec::new(),
+            binary: None,
+            child: None,
+            log: None,
+            tolerates_sled_panics: false,
+            has_reported_panic: false,
+        };
         let peers: Vec<String> = (1..=nodes).map(|peer| port(peer, 2).to_string()).collect();
         fs::write(node.config_path(), node.config(port(number, 2), &peers))?;
         Ok(node)
@@ -155,6 +177,62 @@ impl Node {
         self.launcher = command.iter().map(|word| (*word).to_owned()).collect();
     }
 
+    /// Makes later starts use another binary, such as an earlier release. Pass [`zwerm_binary`] to switch back.
+    pub fn set_binary(&mut self, path: impl Into<PathBuf>) {
+        self.binary = Some(path.into());
+    }
+
+    /// Accepts panics inside sled, for a test that damages the node's files. Any other panic still fails the test.
+    pub fn tolerate_sled_panics(&mut self) {
+        self.tolerates_sled_panics = true;
+    }
+
+    /// Causes a bug in the running node. Only the binary of a workspace build supports this.
+    ///
+    /// # Errors
+    /// Fails if the request cannot be written.
+    pub fn inject_bug(&self, bug: InjectedBug) -> Result<()> {
+        fs::write(self.injected_bug_path(), bug.request()).context("injecting a bug")
+    }
+
+    /// Ends the effect of [`Node::inject_bug`].
+    ///
+    /// # Errors
+    /// Fails if no bug was injected.
+    pub fn remove_injected_bug(&self) -> Result<()> {
+        fs::remove_file(self.injected_bug_path()).context("removing the injected bug")
+    }
+
+    fn injected_bug_path(&self) -> PathBuf {
+        self.dir.join("injected-bug")
+    }
+
+    /// Checks the log of all starts for a panic, or the end of an essential task. Dropping the node also checks this,
+    /// unless this method has already failed.
+    ///
+    /// # Errors
+    /// Fails with the first such line, or if the log cannot be read.
+    pub fn check_for_panics(&mut self) -> Result<()> {
+        let log = self.log()?;
+        let find = if self.tolerates_sled_panics { find_panic_outside_sled } else { find_panic };
+        let Some(line) = find(&log) else { return Ok(()) };
+        self.has_reported_panic = true;
+        bail!("node {} logged a bug: {line}", self.number)
+    }
+
+    /// Returns the log of all starts.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read.
+    pub fn log(&self) -> Result<String> {
+        let mut bytes = Vec::new();
+        if let Some(mut file) = self.log.as_ref() {
+            file.rewind()?;
+            file.read_to_end(&mut bytes).context("reading the log")?;
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
     /// Starts the process and appends its output to the node's log.
     ///
     /// # Errors
@@ -162,7 +240,8 @@ impl Node {
     pub fn start(&mut self) -> Result<()> {
         ensure!(self.child.is_none(), "node {} is already running", self.number);
         let log = File::options().create(true).append(true).open(self.log_path())?;
-        let program = zwerm_binary()?;
+        self.log = Some(File::open(self.log_path())?);
+        let program = self.binary.clone().map_or_else(zwerm_binary, Ok)?;
         let mut command = match self.launcher.split_first() {
             Some((launcher, arguments)) => {
                 let mut command = Command::new(launcher);
@@ -180,6 +259,7 @@ impl Node {
         if let Ok(level) = std::env::var("ZWERM_TEST_LOG") {
             command.env("ZWERM_LOG__LEVEL", level);
         }
+        command.env("INJECTED_BUG_FILE", self.injected_bug_path());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         self.child = Some(command.spawn().context("starting zwerm serve")?);
         Ok(())
@@ -289,9 +369,22 @@ impl Node {
     /// Returns the last lines of the log.
     #[must_use]
     pub fn log_tail(&self, lines: usize) -> String {
-        let text = fs::read_to_string(self.log_path()).unwrap_or_default();
+        let text = self.log().unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
+    }
+}
+
+impl Drop for Node {
+    #[expect(clippy::panic, reason = "a destructor has no other way to fail the test")]
+    fn drop(&mut self) {
+        // A second panic during unwinding would abort the process and hide the first.
+        if !self.has_reported_panic
+            && !std::thread::panicking()
+            && let Err(error) = self.check_for_panics()
+        {
+            panic!("{error:#}");
+        }
     }
 }
 

@@ -7,6 +7,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
+/// Returns the root directory of the repository.
+#[must_use]
+pub fn repository() -> PathBuf {
+    let mut path = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    for _ in Path::new("tests/support/harness") {
+        path.pop();
+    }
+    path
+}
+
 /// Returns the path of the `zwerm` binary: `ZWERM_BIN`, or the one that Cargo built with this test
 /// (`target/PROFILE/zwerm`).
 ///
@@ -31,7 +41,7 @@ pub fn zwerm_binary() -> Result<PathBuf> {
 /// Returns the directory of the third-party client programs.
 #[must_use]
 pub fn clients_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
+    repository().join("tests/external/clients")
 }
 
 /// Returns the Python interpreter that has paho-mqtt and the data set.
@@ -55,7 +65,7 @@ pub fn deploy_python() -> Result<PathBuf> {
 /// # Errors
 /// Fails if `tests/tools/prepare` was not run.
 pub fn installed_python(environment: &str) -> Result<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!(".tools/{environment}/bin/python"));
+    let path = repository().join(format!("tests/.tools/{environment}/bin/python"));
     ensure!(path.exists(), "{} is missing: run ./tests/tools/prepare", path.display());
     Ok(path)
 }
@@ -75,7 +85,7 @@ pub fn node_js() -> Result<PathBuf> {
 /// # Errors
 /// Fails if `tests/tools/prepare` was not run.
 pub fn mosquitto_installation() -> Result<PathBuf> {
-    let roots = [Path::new(env!("CARGO_MANIFEST_DIR")).join(".tools/mosquitto"), PathBuf::from("/")];
+    let roots = [repository().join("tests/.tools/mosquitto"), PathBuf::from("/")];
     let root = roots.into_iter().find(|root| root.join("usr/sbin/mosquitto").is_file());
     root.context("the mosquitto broker is missing: run ./tests/tools/prepare")
 }

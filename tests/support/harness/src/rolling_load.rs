@@ -1,5 +1,5 @@
 //! A workload for rolling restarts. Clients publish and subscribe while nodes restart, and the received messages are
-//! then compared with the acknowledged ones. Start at `Load::start`.
+//! then compared with the acknowledged ones. Start at [`Load::start`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::{Client, DEADLINE, Options, QoS, Version, until};
 use anyhow::{Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::interval;
+
+use crate::{Client, DEADLINE, Options, QoS, Version, until};
 
 /// The number of subscribers, all with persistent sessions.
 const SUBSCRIBERS: usize = 12;
@@ -24,12 +25,13 @@ const MESSAGES_BETWEEN_RESTARTS: usize = 150;
 const FENCE: &str = "fence";
 
 /// Returns the protocol version for client `number`, alternating between 3.1.1 and 5.0.
+#[must_use]
 pub fn version(number: usize) -> Version {
     if number.is_multiple_of(2) { Version::V311 } else { Version::V5 }
 }
 
 /// The state shared by all clients of the workload.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct Shared {
     nodes: Vec<SocketAddr>,
     is_done: Arc<AtomicBool>,
@@ -114,6 +116,7 @@ async fn subscriber(
 }
 
 /// A running workload of publishers and persistent subscribers.
+#[derive(Debug)]
 pub struct Load {
     shared: Shared,
     publishers: JoinSet<Result<BTreeSet<String>>>,
@@ -137,12 +140,18 @@ impl Load {
         Self { shared, publishers, subscribers }
     }
 
-    /// Waits until `MESSAGES_BETWEEN_RESTARTS` more messages are acknowledged.
+    /// Waits until enough further messages are acknowledged to show that the cluster works.
+    ///
+    /// # Errors
+    /// Fails if that takes too long.
     pub async fn wait_for_progress(&self) -> Result<()> {
         self.shared.wait_for_progress().await
     }
 
-    /// Stops the workload. Fails if any subscriber missed an acknowledged message.
+    /// Stops the workload.
+    ///
+    /// # Errors
+    /// Fails if any subscriber missed an acknowledged message.
     pub async fn finish(mut self) -> Result<Outcome> {
         self.shared.is_done.store(true, Ordering::Relaxed);
         let mut acknowledged = BTreeSet::new();
@@ -162,6 +171,7 @@ impl Load {
 }
 
 /// The result of a workload.
+#[derive(Debug)]
 pub struct Outcome {
     acknowledged: usize,
     /// Each subscriber's longest gap between messages, in ascending order.
