@@ -86,8 +86,9 @@ impl Certificates {
     pub fn rustls(&self) -> Result<Arc<ClientConfig>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(self.ca()).context("reading the CA certificate")?)?;
-        let (chain, key) = identity(self.client())?;
-        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        let (cert, key) = self.client();
+        let (chain, key) = identity(&cert, &key)?;
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;
@@ -99,8 +100,9 @@ impl Certificates {
     /// # Errors
     /// Fails if a file cannot be read.
     pub fn rustls_server(&self) -> Result<Arc<ServerConfig>> {
-        let (chain, key) = identity(self.server())?;
-        let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        let (cert, key) = self.server();
+        let (chain, key) = identity(&cert, &key)?;
+        let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
@@ -108,9 +110,15 @@ impl Certificates {
     }
 }
 
-fn identity(
-    (cert, key): (PathBuf, PathBuf),
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+#[expect(
+    deprecated,
+    reason = "ring is the only provider in the build, and tests need no post-quantum algorithms"
+)]
+fn provider() -> Arc<crypto::CryptoProvider> {
+    Arc::new(crypto::ring::default_provider())
+}
+
+fn identity(cert: &Path, key: &Path) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let cert = CertificateDer::from_pem_file(cert).context("reading the certificate")?;
     Ok((vec![cert], PrivateKeyDer::from_pem_file(key).context("reading the key")?))
 }

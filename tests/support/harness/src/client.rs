@@ -273,6 +273,16 @@ impl Client {
         bail!("there are no nodes")
     }
 
+    /// Leaves a persistent session with one subscription, and disconnects.
+    ///
+    /// # Errors
+    /// Fails if the connection or the subscription is rejected.
+    pub async fn leave_session(options: Options, filter: &str, qos: QoS) -> Result<()> {
+        let mut client = Self::connect(options.durable()).await?;
+        client.subscribe(filter, qos).await?;
+        client.close().await
+    }
+
     /// Returns whether the broker resumed a session.
     #[must_use]
     pub fn session_present(&self) -> bool {

@@ -2,21 +2,27 @@
 
 use std::process::Output;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::Value;
-use tokio::process::Command;
 
-use crate::{Cluster, DEADLINE, zwerm_binary};
+use crate::Cluster;
+use crate::cli::zwerm_with;
 
 /// Runs `zwerm ctl` against a node, and returns its output whether or not it succeeds.
 ///
 /// # Errors
-/// Fails if the command cannot be started or does not exit in time.
+/// Fails if the command cannot be started, does not exit in time, or panics.
 pub async fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
+    ctl_with(cluster, node, arguments, "").await
+}
+
+/// Runs `zwerm ctl` against a node with `input` on its standard input.
+///
+/// # Errors
+/// Fails like [`ctl`].
+pub async fn ctl_with(cluster: &Cluster, node: usize, arguments: &[&str], input: &str) -> Result<Output> {
     let http = format!("http://{}", cluster.node(node).http());
-    let mut command = Command::new(zwerm_binary()?);
-    command.arg("ctl").args(arguments).args(["--http", &http]).kill_on_drop(true);
-    tokio::time::timeout(2 * DEADLINE, command.output()).await?.context("zwerm ctl")
+    zwerm_with(&[&["ctl"], arguments, &["--http", &http]].concat(), input).await
 }
 
 /// Runs a command that must succeed, and returns its JSON output.

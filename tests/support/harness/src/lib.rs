@@ -10,6 +10,7 @@
 
 mod bench_environment;
 mod certificates;
+pub mod cli;
 mod client;
 mod cluster;
 pub mod ctl;
@@ -35,7 +36,7 @@ pub use generated_section::GeneratedSection;
 pub use http::{Response, get, post, request};
 pub use mosquitto::{MosquittoSub, mosquitto_pub, mosquitto_rr};
 pub use node::{Node, Transport, send_signal};
-pub use panics::{InjectedBug, find_panic};
+pub use panics::{InjectedBug, check_log_for_panics, find_panic};
 pub use paths::{
     chromium, clients_dir, deploy_python, installed_python, mosquitto_installation, node_js, python,
     repository, zwerm_binary,

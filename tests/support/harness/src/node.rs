@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::panics::find_panic_outside_sled;
-use crate::{Certificates, InjectedBug, PortBlock, find_panic, get, until, zwerm_binary};
+use crate::{Certificates, DEADLINE, InjectedBug, PortBlock, find_panic, get, until, until_ok, zwerm_binary};
 
 /// The number of ports that each node takes from its cluster's block: MQTT, HTTP and cluster.
 const PORTS_PER_NODE: u16 = 3;
@@ -295,6 +295,46 @@ impl Node {
         let response = get(self.http, "/api/v1/status").await?;
         ensure!(response.status == 200, "node {} responded with status {}", self.number, response.status);
         serde_json::from_str(&response.body).context("the status is not valid JSON")
+    }
+
+    /// Waits until the status meets a condition, and returns that status.
+    ///
+    /// # Errors
+    /// Fails with the last status if the deadline passes first.
+    pub async fn wait_for_status(
+        &self,
+        what: &str,
+        deadline: Duration,
+        condition: impl Fn(&serde_json::Value) -> bool,
+    ) -> Result<serde_json::Value> {
+        let check = async || {
+            let status = self.status().await?;
+            ensure!(condition(&status), "the last status was {status}");
+            Ok(status)
+        };
+        Ok(until_ok(&format!("{what} on node {}", self.number), deadline, check).await?.0)
+    }
+
+    /// Waits until one line of the log contains all of `parts`.
+    ///
+    /// # Errors
+    /// Fails if there is none after [`DEADLINE`].
+    pub async fn wait_for_log(&self, parts: &[&str]) -> Result<()> {
+        until(&format!("a line with {parts:?} in the log of node {}", self.number), DEADLINE, async || {
+            self.log().ok()?.lines().any(|line| parts.iter().all(|part| line.contains(part))).then_some(())
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Returns the value of one sample of `/metrics`. `name` includes any labels.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond or has no such sample.
+    pub async fn metric(&self, name: &str) -> Result<f64> {
+        let page = get(self.http, "/metrics").await?.body;
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("node {} has no metric {name}", self.number))?.parse()?)
     }
 
     /// Kills the process with SIGKILL and waits until it has exited.

@@ -1,5 +1,10 @@
 //! Finds the evidence of a bug in a node's log, and names the bugs that a test can inject.
 
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+
 /// The text that a node logs for a panic, and for an essential task that ended without one. Rust's default hook also writes
 /// the first, for a panic before logging starts.
 const MARKERS: [&str; 2] = ["panicked at", "an essential task ended"];
@@ -11,6 +16,18 @@ const RELEASED_MARKER: &str = "a task panicked";
 #[must_use]
 pub fn find_panic(log: &str) -> Option<&str> {
     log.lines().find(|line| reports_bug(line))
+}
+
+/// Checks the log file of a node that is not a [`Node`](crate::Node), such as one that `zwerm up` has started.
+///
+/// # Errors
+/// Fails if [`find_panic`] finds a line, or the file cannot be read.
+pub fn check_log_for_panics(path: &Path) -> Result<()> {
+    let log = fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+    if let Some(line) = find_panic(&String::from_utf8_lossy(&log)) {
+        bail!("{} reports a bug: {line}", path.display());
+    }
+    Ok(())
 }
 
 /// Like [`find_panic`], but ignores panics in the source code of sled, which a node handles as damaged data.

@@ -2,6 +2,7 @@
 //!
 //! Start at [`Program::start`].
 
+use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
@@ -9,9 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
+use tempfile::NamedTempFile;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
+
+use crate::check_log_for_panics;
 
 /// The maximum time between two lines of output.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,13 +49,15 @@ pub enum OutputLine {
     },
 }
 
-/// A running program. Dropping it kills the process.
+/// A running program. Dropping it kills the process, and prints its standard error.
 #[derive(Debug)]
 pub struct Program {
     child: Child,
     stdin: ChildStdin,
     lines: Lines<BufReader<ChildStdout>>,
     checks: Vec<Check>,
+    /// This includes the logs of any nodes that the program starts without redirecting their output.
+    stderr: NamedTempFile,
 }
 
 impl Program {
@@ -69,11 +75,13 @@ impl Program {
         let mut command = Command::new(interpreter);
         command.arg(script).arg("--endpoints").arg(endpoints.join(",")).args(arguments);
         command.env("PYTHONDONTWRITEBYTECODE", "1");
+        let stderr = NamedTempFile::with_prefix("zwerm-stderr-")?;
+        command.stderr(File::options().append(true).open(&stderr)?);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("starting {}", script.display()))?;
         let stdin = child.stdin.take().context("no standard input")?;
         let stdout = child.stdout.take().context("no standard output")?;
-        Ok(Self { child, stdin, lines: BufReader::new(stdout).lines(), checks: Vec::new() })
+        Ok(Self { child, stdin, lines: BufReader::new(stdout).lines(), checks: Vec::new(), stderr })
     }
 
     /// Returns the next line, or `None` at the end of the output. Checks are also recorded for [`Program::finish`].
@@ -109,10 +117,11 @@ impl Program {
     ///
     /// # Errors
     /// Fails if any check failed, and names all that did. Also fails if the program exited with an error or made no
-    /// checks.
+    /// checks, or if its standard error reports a panic.
     pub async fn finish(mut self) -> Result<Vec<Check>> {
         while self.next().await?.is_some() {}
         let status = self.child.wait().await?;
+        check_log_for_panics(self.stderr.path())?;
         let failed: Vec<String> = self
             .checks
             .iter()
@@ -124,6 +133,12 @@ impl Program {
         }
         ensure!(status.success(), "the program exited with {status}");
         ensure!(!self.checks.is_empty(), "the program ran no checks");
-        Ok(self.checks)
+        Ok(std::mem::take(&mut self.checks))
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        eprint!("{}", String::from_utf8_lossy(&fs::read(&self.stderr).unwrap_or_default()));
     }
 }

@@ -7,7 +7,7 @@ mod connection;
 mod encode;
 mod frame;
 
-pub use connection::Connection;
+pub use connection::{Connection, try_connect};
 pub use encode::{Connect, Publish, ack, packet, string, subscribe, unsubscribe};
 pub use frame::Frame;
 

@@ -8,8 +8,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{CONNACK, Connect, Frame};
-use crate::DEADLINE;
+use super::{CONNACK, Connect, Frame, PINGREQ, PINGRESP, PUBCOMP, PUBREL, ack};
+use crate::{DEADLINE, Version};
+
+/// Sends `connect` on a new connection, closes it, and returns the reason code of CONNACK.
+///
+/// # Errors
+/// Fails if no CONNACK arrives.
+pub async fn try_connect(address: SocketAddr, connect: &Connect<'_>) -> Result<u8> {
+    Connection::open(address).await?.handshake(connect).await?.reason_code()
+}
 
 /// One connection. Dropping it closes the socket without a DISCONNECT, so its will is published.
 #[derive(Debug)]
@@ -42,12 +50,31 @@ impl Connection {
         ensure!(reason == 0, "client {:?} was rejected with reason code {reason:#x}", connect.client_id);
         Ok(connection)
     }
+
+    /// Connects to a persistent session that must already exist.
+    ///
+    /// # Errors
+    /// Fails if the broker does not respond, rejects the client, or has no such session.
+    pub async fn resume(address: SocketAddr, version: Version, client_id: &str) -> Result<Self> {
+        let mut connection = Self::open(address).await?;
+        let connack = connection.handshake(&Connect::new(version, client_id).durable()).await?;
+        ensure!(
+            connack.reason_code()? == 0 && connack.session_present(),
+            "the session of {client_id:?} was not resumed: {connack:x?}"
+        );
+        Ok(connection)
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Uses an open stream, such as TLS or a Unix socket.
     pub fn over(stream: S) -> Self {
         Self { stream, buffer: Vec::new() }
+    }
+
+    /// Returns the stream.
+    pub fn stream(&self) -> &S {
+        &self.stream
     }
 
     /// Returns the stream, and discards the bytes that were received but not returned.
@@ -92,6 +119,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let frame = self.next().await.with_context(|| format!("waiting for packet {first_byte:#x}"))?;
         ensure!(frame.first_byte == first_byte, "expected packet {first_byte:#x}, got {frame:x?}");
         Ok(frame)
+    }
+
+    /// Waits for a successful acknowledgement with this first byte and packet ID.
+    ///
+    /// # Errors
+    /// Fails like [`Connection::expect`], and if it has another packet ID or reports a failure.
+    pub async fn expect_ack(&mut self, first_byte: u8, packet_id: u16) -> Result<()> {
+        let frame = self.expect(first_byte).await?;
+        ensure!(
+            frame.packet_id()? == packet_id && frame.reason_code()? < 0x80,
+            "expected success for packet ID {packet_id}, got {frame:x?}"
+        );
+        Ok(())
+    }
+
+    /// Completes a QoS 2 exchange: sends PUBREL and waits for PUBCOMP.
+    ///
+    /// # Errors
+    /// Fails like [`Connection::expect_ack`].
+    pub async fn release(&mut self, packet_id: u16) -> Result<()> {
+        self.send(&ack(PUBREL, packet_id)).await?;
+        self.expect_ack(PUBCOMP, packet_id).await
+    }
+
+    /// Sends PINGREQ and waits for PINGRESP.
+    ///
+    /// # Errors
+    /// Fails like [`Connection::expect`].
+    pub async fn ping(&mut self) -> Result<()> {
+        self.send(&[PINGREQ, 0]).await?;
+        self.expect(PINGRESP).await.map(drop)
     }
 
     /// Waits until the broker closes the connection, and returns the packets that arrived before.
