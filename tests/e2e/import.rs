@@ -10,19 +10,14 @@ use std::process::Output;
 use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
 use tokio::time::timeout;
+use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::raw::{Connect, Connection, PUBCOMP, PUBREL, ack, try_connect};
 use zwerm_harness::{
-    Client, Cluster, DEADLINE, MosquittoSub, Options, QoS, Version, mosquitto_pub, zwerm_binary,
+    Client, Cluster, DEADLINE, MosquittoSub, Options, QoS, Version, mosquitto_pub, repository, zwerm_binary,
 };
 
-use crate::admin::operations::{connect_packet, read_connack, send_raw};
-use crate::storage::backup::RawClient;
-use zwerm_harness::ctl::ctl_json;
-
-const PUBREL: u8 = 0x62;
-const PUBCOMP: u8 = 0x70;
-
 fn sample(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("import/databases").join(name)
+    repository().join("tests/external/import/databases").join(name)
 }
 
 async fn zwerm(arguments: &[&Path]) -> Result<Output> {
@@ -46,7 +41,7 @@ async fn a_thousand_users_and_their_sessions_migrate_to_three_nodes() -> Result<
     std::fs::write(&config, lines)?;
     std::fs::write(dir.path().join("mosquitto.db"), extend_expiry(std::fs::read(sample("mosquitto.db"))?)?)?;
     // All users share one hash and salt. This works because the user name is not part of the hash.
-    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("import/mosquitto/passwd");
+    let samples = repository().join("tests/external/import/mosquitto/passwd");
     let samples = std::fs::read_to_string(samples)?;
     let hash = samples
         .lines()
@@ -69,11 +64,11 @@ async fn a_thousand_users_and_their_sessions_migrate_to_three_nodes() -> Result<
     for number in (0..1_000).step_by(13) {
         let name = format!("user-{number}");
         let at = cluster.mqtt(1 + number % 3);
-        let mut right = send_raw(at, &connect_packet(&name, 60, Some((&name, "correct horse")))).await?;
-        ensure!(read_connack(&mut right).await? == 0, "{name} cannot log in with the old password");
+        let right = Connect::new(Version::V311, &name).with_login(&name, "correct horse");
+        ensure!(try_connect(at, &right).await? == 0, "{name} cannot log in with the old password");
     }
-    let mut wrong = send_raw(cluster.mqtt(3), &connect_packet("x", 60, Some(("user-1", "another")))).await?;
-    ensure!(read_connack(&mut wrong).await? != 0, "user-1 was accepted with a wrong password");
+    let wrong = Connect::new(Version::V311, "x").with_login("user-1", "another");
+    ensure!(try_connect(cluster.mqtt(3), &wrong).await? != 0, "user-1 was accepted with a wrong password");
 
     let user = ["-u", "user-7", "-P", "correct horse"];
     let flags = [&["-c", "-i", "annas-tablet"], &user[..]].concat();
@@ -248,20 +243,17 @@ async fn in_flight_exchanges_from_mosquitto_complete_with_the_same_packet_ids() 
     let mut other = Client::connect(Options::new(cluster.mqtt(1), "other", Version::V5)).await?;
     other.subscribe("half/in", QoS::Two).await?;
     // mosquitto had received this client's message and sent PUBREC.
-    let (mut half, present) = RawClient::connect(&cluster, 1, "half-in").await?;
-    ensure!(present, "the session of the publisher is gone");
+    let mut half = Connection::resume(cluster.mqtt(1), Version::V311, "half-in").await?;
     half.release(7).await?;
     ensure!(other.next().await?.text() == "once");
     // This client has received its sixth message, but not the PUBREL.
-    let (mut half, present) = RawClient::connect(&cluster, 1, "half-out").await?;
-    ensure!(present, "the session of the subscriber is gone");
-    let (kind, rest) = half.next().await?;
-    ensure!((kind, &rest[..]) == (PUBREL, &[0, 6]), "expected PUBREL, got {kind:x} {rest:x?}");
-    half.send(PUBCOMP, &rest).await?;
-    let (kind, rest) = half.next().await?;
+    let mut half = Connection::resume(cluster.mqtt(1), Version::V311, "half-out").await?;
+    half.expect_ack(PUBREL, 6).await?;
+    half.send(&ack(PUBCOMP, 6)).await?;
+    let next = half.next().await?.message(Version::V311)?;
     ensure!(
-        kind == 0x34 && rest.ends_with(b"\0\x076"),
-        "expected the seventh message, got {kind:x} {rest:x?}"
+        next.qos == QoS::Two && !next.dup && !next.retain && next.packet_id == 7 && next.text() == "6",
+        "expected the seventh message, got {next:?}"
     );
     // These clients may or may not have received a message, so it is resent with its packet ID.
     for id in ["sent-1", "sent-2"] {

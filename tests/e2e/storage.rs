@@ -1,6 +1,6 @@
 //! Backups, damaged and full disks, and recovery.
 
-pub(crate) mod backup;
+mod backup;
 mod damage;
 mod disk_space;
 mod recover;

@@ -6,9 +6,10 @@ use std::process::Output;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Version, get, post, until, zwerm_binary};
-
 use zwerm_harness::ctl::{ctl, ctl_json};
+use zwerm_harness::{
+    Client, Cluster, DEADLINE, Node, Options, QoS, Version, get, post, repository, until, zwerm_binary,
+};
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -54,7 +55,7 @@ enum Source {
 const SOURCES: [Source; 3] = [Source::File, Source::Environment, Source::Flag];
 
 /// Runs `zwerm serve --check` with keys of one section that are all set to the same value.
-async fn check_config(keys: &[(&str, Source)], (text, toml): (&str, &str)) -> Result<Output> {
+async fn check_config(keys: &[(&str, Source)], text: &str, toml: &str) -> Result<Output> {
     let file = tempfile::NamedTempFile::new()?;
     let mut contents = String::new();
     let mut command = Command::new(zwerm_binary()?);
@@ -75,22 +76,22 @@ async fn check_config(keys: &[(&str, Source)], (text, toml): (&str, &str)) -> Re
 }
 
 /// Checks that a command failed with this exit code and an error that contains both names.
-fn check_conflict(output: &Output, code: i32, [old, new]: [&str; 2]) -> Result<()> {
+fn check_conflict(output: &Output, code: i32, old: &str, new: &str) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     let names_both = error.contains(new) && error.replace(new, "").contains(old);
     ensure!(output.status.code() == Some(code) && names_both, "both names were set: {output:?}");
     Ok(())
 }
 
-async fn check_key([old, new]: [&str; 2], value: (&str, &str)) -> Result<()> {
+async fn check_key(old: &str, new: &str, text: &str, toml: &str) -> Result<()> {
     let effective = async |key, source| {
-        let output = check_config(&[(key, source)], value).await?;
+        let output = check_config(&[(key, source)], text, toml).await?;
         ensure!(output.status.success(), "{source:?}: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     };
     // The effective configuration shows a key under the name that it was set by.
     let name = |key: &str| key.rsplit('.').next().unwrap_or(key).to_owned();
-    let line = |key: &str| format!("\n{} = {}\n", name(key), value.1);
+    let line = |key: &str| format!("\n{} = {}\n", name(key), toml);
     for source in SOURCES {
         let with_old = effective(old, source).await?;
         let with_new = effective(new, source).await?;
@@ -98,23 +99,23 @@ async fn check_key([old, new]: [&str; 2], value: (&str, &str)) -> Result<()> {
         let commented = format!("\n# The current name of the next key is {}.{}", name(new), line(old));
         ensure!(with_old == with_new.replace(&line(new), &commented), "{source:?}: {with_old}");
         for other in SOURCES {
-            check_conflict(&check_config(&[(old, source), (new, other)], value).await?, 1, [old, new])?;
+            check_conflict(&check_config(&[(old, source), (new, other)], text, toml).await?, 1, old, new)?;
         }
     }
     Ok(())
 }
 
-async fn check_drain_flag(cluster: &Cluster, names: [&str; 2]) -> Result<()> {
-    for flag in names {
+async fn check_drain_flag(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
+    for flag in [old, new] {
         let drain = ctl_json(cluster, 1, &["node", "drain", "--force", flag]).await?;
         ensure!(drain["permanent"] == true, "{flag}: {drain}");
         let drain = ctl_json(cluster, 1, &["node", "undrain"]).await?;
         ensure!(drain["permanent"] == false, "{drain}");
     }
-    check_conflict(&ctl(cluster, 1, &["node", "drain", names[0], names[1]]).await?, 2, names)
+    check_conflict(&ctl(cluster, 1, &["node", "drain", old, new]).await?, 2, old, new)
 }
 
-async fn check_drain_field(node: &Node, [old, new]: [&str; 2]) -> Result<()> {
+async fn check_drain_field(node: &Node, old: &str, new: &str) -> Result<()> {
     let drain = async |body: Value| post(node.http(), "/api/v1/node/drain", &body.to_string()).await;
     for (field, value) in [(old, true), (old, false), (new, true), (new, false)] {
         let response: Value =
@@ -134,14 +135,14 @@ fn numbers(status: &Value, pointer: &str, field: &str) -> Vec<u64> {
     objects.iter().filter_map(|object| object[field].as_u64()).collect()
 }
 
-async fn check_status_field(node: &Node, [old, new]: [&str; 2], pointer: &str) -> Result<()> {
+async fn check_status_field(node: &Node, old: &str, new: &str, pointer: &str) -> Result<()> {
     let status = node.status().await?;
     let values = numbers(&status, pointer, new);
     ensure!(values.iter().any(|value| *value > 0) && values == numbers(&status, pointer, old), "{status}");
     Ok(())
 }
 
-async fn check_metric(node: &Node, [old, new]: [&str; 2]) -> Result<()> {
+async fn check_metric(node: &Node, old: &str, new: &str) -> Result<()> {
     let exposition = get(node.http(), "/metrics").await?.body;
     let samples = |name: &str| -> Vec<&str> {
         exposition.lines().filter_map(|line| line.strip_prefix(name.trim_end_matches('}'))).collect()
@@ -171,18 +172,14 @@ async fn degraded_cluster() -> Result<(Cluster, usize)> {
     client.publish("allowed", b"", QoS::One, false).await?;
     client.close().await?;
     cluster.node_mut(number % 3 + 1).kill().await?;
-    until("an unavailable shard", DEADLINE, async || {
-        let status = cluster.node(number).status().await.ok()?;
-        (status["shards"]["unavailable"].as_u64()? > 0).then_some(())
-    })
-    .await?;
+    let is_degraded = |status: &Value| status["shards"]["unavailable"].as_u64() > Some(0);
+    cluster.node(number).wait_for_status("an unavailable shard", DEADLINE, is_degraded).await?;
     Ok((cluster, number))
 }
 
 #[tokio::test]
 async fn each_deprecated_name_is_documented_and_behaves_like_its_current_name() -> Result<()> {
-    let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/deprecated-names.md"))?;
+    let page = fs::read_to_string(repository().join("docs/reference/deprecated-names.md"))?;
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let listed: Vec<Vec<_>> = rows.map(|row| row.split('`').skip(1).step_by(2).take(2).collect()).collect();
     ensure!(listed == ALIASES.map(|(old, new, _)| [old, new]), "the page lists {listed:?}");
@@ -190,13 +187,12 @@ async fn each_deprecated_name_is_documented_and_behaves_like_its_current_name() 
     let single = Cluster::start_with(1, &["cluster.shards=1"]).await?;
     let (degraded, number) = degraded_cluster().await?;
     for (old, new, kind) in ALIASES {
-        let names = [old, new];
         let checked = match kind {
-            Kind::Key(text, toml) => check_key(names, (text, toml)).await,
-            Kind::DrainFlag => check_drain_flag(&single, names).await,
-            Kind::DrainField => check_drain_field(single.node(1), names).await,
-            Kind::StatusField(pointer) => check_status_field(degraded.node(number), names, pointer).await,
-            Kind::Metric => check_metric(degraded.node(number), names).await,
+            Kind::Key(text, toml) => check_key(old, new, text, toml).await,
+            Kind::DrainFlag => check_drain_flag(&single, old, new).await,
+            Kind::DrainField => check_drain_field(single.node(1), old, new).await,
+            Kind::StatusField(pointer) => check_status_field(degraded.node(number), old, new, pointer).await,
+            Kind::Metric => check_metric(degraded.node(number), old, new).await,
         };
         checked.with_context(|| format!("{old} and {new}"))?;
     }

@@ -12,12 +12,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
+use zwerm_harness::ctl::ctl;
 use zwerm_harness::{
     Client, Cluster, DEADLINE, MosquittoSub, Options, QoS, Signal, Version, mosquitto_pub, post, send_signal,
-    until, zwerm_binary,
+    until_ok, zwerm_binary,
 };
-
-use zwerm_harness::ctl::ctl;
 
 /// An escape sequence, a C1 control and a bidirectional override. The mosquitto clients refuse to send the first two.
 const HOSTILE: &str = "x\u{1b}[2J\u{9b}\u{202e}";
@@ -58,12 +57,13 @@ async fn column(cluster: &Cluster, line: &str, field: &str) -> Result<Vec<Value>
 
 /// Waits until the standard output of a command contains all of `parts`, because the replica that is read may lag.
 async fn shows(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
-    let mut last = String::new();
-    let found = until(line, DEADLINE, async || {
-        last = run(cluster, line, 0).await.map_or_else(|error| format!("{error:#}"), |(stdout, _)| stdout);
-        parts.iter().all(|part| last.contains(part)).then_some(())
-    });
-    found.await.map(drop).with_context(|| format!("expected {parts:?} in:\n{last}"))
+    until_ok(&format!("{parts:?} in the output of {line:?}"), DEADLINE, async || {
+        let (stdout, _) = run(cluster, line, 0).await?;
+        ensure!(parts.iter().all(|part| stdout.contains(part)), "the last output was:\n{stdout}");
+        Ok(())
+    })
+    .await
+    .map(drop)
 }
 
 /// Checks that a command fails with an error that contains `part`.

@@ -3,10 +3,9 @@
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use anyhow::{Result, ensure};
-use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, node_js};
+use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, node_js, repository, skip};
 
 /// Starts three nodes with WebSocket listeners. Node 3 has a token file, so its dashboard requires a login.
 async fn start_cluster() -> Result<Cluster> {
@@ -25,13 +24,8 @@ async fn start_cluster() -> Result<Cluster> {
 
 #[tokio::test]
 async fn every_page_works_in_a_browser() -> Result<()> {
-    let Some(chromium) = chromium() else {
-        println!(
-            "SKIPPED: there is no chromium on the PATH; ./tests/tools/prepare installs it where the system has it"
-        );
-        return Ok(());
-    };
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
+    let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
+    let scripts = repository().join("tests/external/dashboard");
     ensure!(
         scripts.join("node_modules").is_dir(),
         "the browser driver is missing: run ./tests/tools/prepare"

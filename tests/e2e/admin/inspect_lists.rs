@@ -1,16 +1,14 @@
 //! The lists of the HTTP API: clients, subscriptions, queues and retained messages. The cluster has more nodes than
 //! replicas, so every node reads some shards from other nodes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use zwerm_harness::raw::{Connect, Connection, DISCONNECT, Frame};
 use zwerm_harness::{
     CLIENT_NAME, Certificates, Client, Cluster, DEADLINE, Node, Options, Program, QoS, Transport, Version,
-    Will, until,
+    Will, repository, until, until_ok,
 };
 
 use crate::admin::pagination::{all_items, call, encode, fetch};
@@ -35,15 +33,17 @@ fn offline_ids() -> Vec<String> {
 
 /// Waits until one field of all items of a list has the expected values. A replica may be slightly behind.
 async fn expect_column(node: &Node, path: &str, field: &str, expected: &Value) -> Result<()> {
-    let mut last = String::new();
-    let matches = async || {
-        let items = all_items(node, path).await;
-        let column = items.map(|items| items.iter().map(|item| item[field].clone()).collect::<Value>());
-        last = format!("{column:?}").replace(&long_id(), "LONG");
-        column.is_ok_and(|column| column == *expected).then_some(())
-    };
-    let waited = until(path, DEADLINE, matches).await;
-    waited.map(drop).with_context(|| format!("the last result was {last}"))
+    until_ok(path, DEADLINE, async || {
+        let column: Value = all_items(node, path).await?.iter().map(|item| item[field].clone()).collect();
+        ensure!(
+            column == *expected,
+            "the last result was {}",
+            column.to_string().replace(&long_id(), "LONG")
+        );
+        Ok(())
+    })
+    .await
+    .map(drop)
 }
 
 /// Checks that an object has at least the expected fields.
@@ -257,9 +257,9 @@ async fn check_errors(node: &Node) -> Result<()> {
 }
 
 async fn check_socket(cluster: &Cluster) -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("socketio/idle.js");
+    let script = repository().join("tests/external/socketio/idle.js");
     let address = cluster.node(3).address(Transport::Ws);
-    let mut program = Program::start(&PathBuf::from("node"), &script, &[address], &[])?;
+    let mut program = Program::start(Path::new("node"), &script, &[address], &[])?;
     program.next().await?;
     let node = cluster.node(1);
     let sockets = "/clients?protocol=socketio&connected=true";
@@ -292,16 +292,13 @@ async fn check_disconnect(cluster: &Cluster, hostile: &mut Client) -> Result<()>
     expect_column(node, "/clients?prefix=%3C", "id", &json!([])).await
 }
 
-/// This uses a plain socket, because rumqttc cannot decode a DISCONNECT that omits its empty properties.
+/// This uses the raw client, because rumqttc cannot decode a DISCONNECT that omits its empty properties.
 async fn check_reason_code(cluster: &Cluster) -> Result<()> {
-    let mut stream = TcpStream::connect(cluster.mqtt(2)).await?;
-    stream.write_all(b"\x10\x10\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x03raw").await?;
-    ensure!(timeout(DEADLINE, stream.read_u8()).await?? == 0x20, "expected a CONNACK");
+    let mut client = Connection::connect(cluster.mqtt(2), &Connect::new(Version::V5, "raw")).await?;
     let (_, body) = call(cluster.node(1), "DELETE", "/clients/raw/connection").await?;
     expect_fields(&body, &json!({"was_connected": true}))?;
-    let mut rest = Vec::new();
-    timeout(DEADLINE, stream.read_to_end(&mut rest)).await??;
-    ensure!(rest.ends_with(&[0xe0, 1, 0x98]), "{rest:x?}");
+    let rest = client.until_closed().await?;
+    ensure!(rest == [Frame { first_byte: DISCONNECT, body: vec![0x98] }], "{rest:x?}");
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Measures the lists with many persistent sessions and retained messages on three nodes. Times are only printed.
 //!
-//! Run it with `cargo build --release && cargo test --release -p zwerm-tests --test cluster inspect_scale -- --ignored
+//! Run it with `cargo build --release && cargo test --release -p zwerm-tests --test e2e inspect_scale -- --ignored
 //! --nocapture --test-threads 1`. `ZWERM_SESSIONS` and `ZWERM_RETAINED` set the sizes.
 
 use std::net::SocketAddr;
@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::sleep;
+use zwerm_harness::raw::{CONNACK, Connect, Connection, DISCONNECT, SUBACK, subscribe};
 use zwerm_harness::{Client, Cluster, Node, Options, QoS, Version, get, percentile};
 
 use crate::admin::pagination::{all_items, fetch};
@@ -29,7 +28,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement that takes minutes and needs an optimized build"]
-async fn lists_of_many_sessions() -> Result<()> {
+async fn bench_lists_of_many_sessions() -> Result<()> {
     let sessions = size("ZWERM_SESSIONS", DEFAULT_SESSIONS)?;
     let cluster = Cluster::start_with(3, &["limits.connect_rate=0"]).await?;
     let created = (0..sessions).map(|number| create_session(cluster.mqtt(number % 3 + 1), number));
@@ -52,7 +51,7 @@ async fn lists_of_many_sessions() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement that takes minutes and needs an optimized build"]
-async fn tree_of_many_retained_messages() -> Result<()> {
+async fn bench_tree_of_many_retained_messages() -> Result<()> {
     let topics = size("ZWERM_RETAINED", DEFAULT_RETAINED)?;
     let cluster = Cluster::start(3).await?;
     let mut client = Client::connect(Options::new(cluster.mqtt(1), "planter", Version::V5)).await?;
@@ -88,18 +87,15 @@ async fn time(node: &Node, what: &str, path: &str) -> Result<()> {
 /// bottleneck.
 async fn create_session(address: SocketAddr, number: usize) -> Result<()> {
     let id = format!("device-{number:07}");
-    let length = u8::try_from(id.len())?;
-    let connect = [0x10, 12 + length, 0, 4, b'M', b'Q', b'T', b'T', 4, 0, 0, 0, 0, length];
-    let subscribe = b"\x82\x0a\x00\x01\x00\x05fleet\x01";
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(&[&connect[..], id.as_bytes(), subscribe].concat()).await?;
-    let mut replies = [0; 9];
-    stream.read_exact(&mut replies).await?;
-    ensure!(replies == [0x20, 2, 0, 0, 0x90, 3, 0, 1, 1], "{id}: {replies:?}");
-    stream.write_all(&[0xe0, 0]).await?;
+    let connect = Connect::new(Version::V311, &id).durable().encode();
+    let mut client = Connection::open(address).await?;
+    client.send(&[connect, subscribe(Version::V311, 1, &["fleet"], QoS::One)].concat()).await?;
+    let connack = client.expect(CONNACK).await?;
+    let suback = client.expect(SUBACK).await?;
+    ensure!(connack.body == [0, 0] && suback.body == [0, 1, 1], "{id}: {connack:?}, {suback:?}");
+    client.send(&[DISCONNECT, 0]).await?;
     // The node closes first, so that this side does not run out of ports.
-    stream.read_to_end(&mut Vec::new()).await?;
-    Ok(())
+    client.until_closed().await.map(drop)
 }
 
 async fn compare_publish_rates(cluster: &Cluster) -> Result<()> {
@@ -115,7 +111,8 @@ async fn compare_publish_rates(cluster: &Cluster) -> Result<()> {
         let without = rate(&published, async { Ok(()) }).await?;
         let with = rate(&published, list_all(cluster.node(1))).await?;
         println!("{without:.0} messages/s without listing, {with:.0} with one listing in {WINDOW:?}");
-        (idle, listing) = (idle + without, listing + with);
+        idle += without;
+        listing += with;
     }
     ensure!(!publishing.is_finished(), "the publisher has failed");
     println!("listing all clients costs the publisher {:.1}% (target 5%)", 100.0 * (1.0 - listing / idle));
@@ -143,7 +140,7 @@ async fn rate(published: &AtomicU64, work: impl Future<Output = Result<()>>) -> 
 /// Follows the cursors without parsing the items, because this client shares the processors with the nodes.
 async fn list_all(node: &Node) -> Result<()> {
     let started = Instant::now();
-    let cpu_before = cpu_seconds(node).await?;
+    let cpu_before = node.metric("process_cpu_seconds_total").await?;
     let mut path = format!("/api/v1{ALL_DEVICES}");
     loop {
         let response = get(node.http(), &path).await?;
@@ -152,13 +149,7 @@ async fn list_all(node: &Node) -> Result<()> {
         let Some((next, _)) = rest.strip_prefix('"').and_then(|rest| rest.split_once('"')) else { break };
         path = format!("/api/v1{ALL_DEVICES}&after={next}");
     }
-    let cpu = cpu_seconds(node).await? - cpu_before;
+    let cpu = node.metric("process_cpu_seconds_total").await? - cpu_before;
     println!("listed all clients in {:.2?}, while the node used {cpu:.2} s of CPU time", started.elapsed());
     Ok(())
-}
-
-async fn cpu_seconds(node: &Node) -> Result<f64> {
-    let metrics = get(node.http(), "/metrics").await?.body;
-    let value = metrics.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-    Ok(value.context("the node reports no CPU time")?.parse()?)
 }

@@ -1,20 +1,20 @@
 //! Tests `/cluster`, `/history` and `/alarms` on a cluster that loses one node, then its quorum, and then recovers.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, get, until, zwerm_binary};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, get, until_ok, zwerm_binary};
+
+use crate::admin::pagination::fetch;
 
 /// Polls a route of node 1 until its response meets a condition.
 async fn wait_for(cluster: &Cluster, route: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
-    let mut last = Value::Null;
-    let found = until(route, 2 * DEADLINE, async || {
-        let response = get(cluster.node(1).http(), &format!("/api/v1/{route}")).await.ok()?;
-        last = serde_json::from_str(&response.body).ok()?;
-        (response.status == 200 && condition(&last)).then_some(())
-    });
-    found.await.with_context(|| format!("the last response was {last}"))?;
-    Ok(last)
+    let check = async || {
+        let response = fetch(cluster.node(1), &format!("/{route}")).await?;
+        ensure!(condition(&response), "the last response was {response}");
+        Ok(response)
+    };
+    Ok(until_ok(route, 2 * DEADLINE, check).await?.0)
 }
 
 fn list(value: &Value) -> &[Value] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
@@ -11,17 +11,16 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, PortBlock, QoS, Version, get, until};
-
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, PortBlock, QoS, Version, get, repository, until};
 
 fn deployed(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(file)
+    repository().join("deploy").join(file)
 }
 
 /// Returns a command for `prometheus` or `promtool`.
 fn tool(name: &str) -> Result<Command> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(".tools/prometheus/usr/bin").join(name);
+    let path = repository().join("tests/.tools/prometheus/usr/bin").join(name);
     ensure!(path.exists(), "{} is missing: run ./tests/tools/prepare", path.display());
     let mut command = Command::new(path);
     command.kill_on_drop(true);

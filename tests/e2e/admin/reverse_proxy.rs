@@ -4,9 +4,9 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zwerm_harness::{Cluster, DEADLINE, until};
-
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::raw::{Connect, subscribe};
+use zwerm_harness::{Cluster, DEADLINE, QoS, Version, until};
 
 const POLLING: &str = "/socket.io/?EIO=4&transport=polling";
 const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
@@ -77,13 +77,13 @@ impl Upstream {
     async fn connect(&mut self, headers: &str) -> Result<u8> {
         let (status, body) = self.request("/mqtt", &format!("{UPGRADE}{headers}"), "").await?;
         ensure!(status == 101, "the upgrade was answered with {status}: {body}");
-        self.exchange(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0").await
+        self.exchange(&Connect::new(Version::V311, "").encode()).await
     }
 
-    /// Returns whether a new MQTT client may subscribe to the topic of one letter.
-    async fn may_subscribe(mut self, topic: u8, headers: &str) -> Result<bool> {
+    /// Returns whether a new MQTT client may subscribe to a topic.
+    async fn may_subscribe(mut self, topic: &str, headers: &str) -> Result<bool> {
         ensure!(self.connect(headers).await? == ACCEPTED);
-        Ok(self.exchange(&[0x82, 6, 0, 1, 0, 1, topic, 0]).await? != SUBSCRIPTION_DENIED)
+        Ok(self.exchange(&subscribe(Version::V311, 1, &[topic], QoS::Zero)).await? != SUBSCRIPTION_DENIED)
     }
 }
 
@@ -122,7 +122,7 @@ async fn visitors_behind_the_proxy_protocol_are_remote() -> Result<()> {
 #[tokio::test]
 async fn each_request_of_a_pooled_connection_is_routed_by_itself() -> Result<()> {
     let cluster = start(&["listener.path=/mqtt"]).await?;
-    ensure!(Upstream::pooled(&cluster).await?.may_subscribe(b't', "").await?);
+    ensure!(Upstream::pooled(&cluster).await?.may_subscribe("t", "").await?);
     for (target, headers) in [("/mqtt", ""), ("/other", UPGRADE)] {
         let fresh = Upstream::open(&cluster).await?.request(target, headers, "").await?;
         let pooled = Upstream::pooled(&cluster).await?.request(target, headers, "").await?;
@@ -147,7 +147,7 @@ async fn start_with_rules(settings: &[&str]) -> Result<(Cluster, tempfile::TempD
     let cluster =
         start(&[&[format!("auth.policy_file={}", policy.display()).as_str()], settings].concat()).await?;
     until("the policy", DEADLINE, async || {
-        let is_allowed = Upstream::open(&cluster).await.ok()?.may_subscribe(b'x', "").await.ok()?;
+        let is_allowed = Upstream::open(&cluster).await.ok()?.may_subscribe("x", "").await.ok()?;
         (!is_allowed).then_some(())
     })
     .await?;
@@ -157,9 +157,9 @@ async fn start_with_rules(settings: &[&str]) -> Result<(Cluster, tempfile::TempD
 #[tokio::test]
 async fn clients_of_an_untrusted_proxy_match_no_address_rule() -> Result<()> {
     let (cluster, _dir) = start_with_rules(&[]).await?;
-    for (topic, headers, expected) in [(b'l', "", true), (b'l', VISITOR, false), (b'v', VISITOR, false)] {
+    for (topic, headers, expected) in [("l", "", true), ("l", VISITOR, false), ("v", VISITOR, false)] {
         let is_allowed = Upstream::open(&cluster).await?.may_subscribe(topic, headers).await?;
-        ensure!(is_allowed == expected, "topic {}, {headers:?}", char::from(topic));
+        ensure!(is_allowed == expected, "topic {topic}, {headers:?}");
     }
     let mut upstream = Upstream::open(&cluster).await?;
     ensure!(upstream.may_join("/chat", VISITOR).await?);
@@ -174,9 +174,9 @@ async fn rules_bans_and_logs_see_the_address_from_a_trusted_proxy() -> Result<()
     let (cluster, _dir) = start_with_rules(&[TRUSTED]).await?;
     let forged = "X-Forwarded-For: 127.0.0.1, 192.0.2.7\r\n";
     for headers in [VISITOR, forged, "Forwarded: for=\"192.0.2.7:4711\";proto=https\r\n"] {
-        ensure!(Upstream::open(&cluster).await?.may_subscribe(b'v', headers).await?, "{headers}");
-        ensure!(Upstream::pooled(&cluster).await?.may_subscribe(b'v', headers).await?, "{headers}");
-        ensure!(!Upstream::open(&cluster).await?.may_subscribe(b'l', headers).await?, "{headers}");
+        ensure!(Upstream::open(&cluster).await?.may_subscribe("v", headers).await?, "{headers}");
+        ensure!(Upstream::pooled(&cluster).await?.may_subscribe("v", headers).await?, "{headers}");
+        ensure!(!Upstream::open(&cluster).await?.may_subscribe("l", headers).await?, "{headers}");
     }
     let contradictory = format!("{UPGRADE}{VISITOR}Forwarded: for=127.0.0.1\r\n");
     for target in ["/mqtt", POLLING] {

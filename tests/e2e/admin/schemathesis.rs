@@ -3,15 +3,13 @@
 //! Its configuration is in `tests/external/schemathesis/`. For a longer run with other inputs, set `ZWERM_SCHEMATHESIS_EXAMPLES` (per
 //! route) and `ZWERM_SCHEMATHESIS_SEED`.
 
-use std::path::Path;
 use std::process::Stdio;
 use std::{env, fs};
 
 use anyhow::{Result, ensure};
 use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, installed_python};
-
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::{Client, Cluster, Options, QoS, Version, installed_python, repository};
 
 /// The token in `http.token_file`, which no request can revoke.
 const TOKEN: &str = "0123456789abcdef";
@@ -47,6 +45,7 @@ async fn populate(cluster: &Cluster, token_file: &str) -> Result<Vec<Client>> {
 }
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn no_request_causes_a_server_error_or_an_undocumented_response() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let token_file = dir.path().join("token").display().to_string();
@@ -55,7 +54,7 @@ async fn no_request_causes_a_server_error_or_an_undocumented_response() -> Resul
         Cluster::start_with(1, &[&format!("http.token_file={token_file}"), "cluster.shards=2"]).await?;
     let clients = populate(&cluster, &token_file).await?;
 
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("schemathesis");
+    let files = repository().join("tests/external/schemathesis");
     let setting = |name, default: &str| env::var(name).unwrap_or_else(|_| default.to_owned());
     let output = Command::new(installed_python("schemathesis")?)
         .args(["-m", "schemathesis.cli", "--no-color", "--config-file"])

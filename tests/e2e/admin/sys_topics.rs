@@ -4,8 +4,6 @@ use anyhow::{Context as _, Result};
 use tokio::time::timeout;
 use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version};
 
-use crate::cluster::session_limits::leave_session;
-
 /// Waits until a topic below `$SYS/broker/` has a value that satisfies `accept`.
 async fn await_value(cluster: &Cluster, topic: &str, accept: impl Fn(f64) -> bool) -> Result<()> {
     let mut reader = Client::connect(Options::new(cluster.mqtt(1), "reader", Version::V5)).await?;
@@ -24,7 +22,8 @@ async fn mosquitto_compatible_sys_topics_report_correct_values() -> Result<()> {
     let cluster = Cluster::start_with(1, &settings).await?;
     // Averages start at the first sample.
     await_value(&cluster, "load/publish/dropped/1min", |load| load < 0.01).await?;
-    leave_session(&cluster, "expiring").await?;
+    Client::leave_session(Options::new(cluster.mqtt(1), "expiring", Version::V311), "expiring", QoS::One)
+        .await?;
     let mut client = Client::connect(Options::new(cluster.mqtt(1), "client", Version::V5)).await?;
     for filter in ["t", "$share/a/t", "$share/a/t", "$share/b/t", "$share/c/t"] {
         client.subscribe(filter, QoS::One).await?;

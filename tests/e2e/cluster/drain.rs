@@ -8,10 +8,14 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tokio::net::TcpStream;
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, send_signal, until};
-
 use zwerm_harness::ctl::{ctl_fails, ctl_json};
 use zwerm_harness::rolling_load::{Load, version};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, send_signal, until};
+
+/// Returns the rows that describe the nodes in a status.
+fn rows(status: &Value) -> impl Iterator<Item = &Value> {
+    status["nodes"].as_array().into_iter().flatten()
+}
 
 #[tokio::test]
 async fn a_node_can_be_drained_and_undrained() -> Result<()> {
@@ -73,14 +77,12 @@ async fn a_node_can_be_drained_and_undrained() -> Result<()> {
     // No node is left to take over the clients, so the drain is rejected unless it is forced.
     cluster.node_mut(1).kill().await?;
     ctl_json(&cluster, 2, &["node", "drain", "--no-wait"]).await?;
-    let node_3 = cluster.node(3).http();
-    until("node 3 to be the only serving node", DEADLINE, async || {
-        let status: Value = serde_json::from_str(&get(node_3, "/api/v1/status").await.ok()?.body).ok()?;
-        let rows = status["nodes"].as_array()?;
-        let gone = rows.iter().filter(|row| row["state"] == "down" || row["draining"] == true).count();
-        (gone == 2).then_some(())
-    })
-    .await?;
+    cluster
+        .node(3)
+        .wait_for_status("the absence of other serving nodes", DEADLINE, |status| {
+            rows(status).filter(|row| row["state"] == "down" || row["draining"] == true).count() == 2
+        })
+        .await?;
     let error = ctl_fails(&cluster, 3, &["node", "drain"]).await?;
     ensure!(error.contains("no other node is available to accept the clients"), "{error}");
     let response = ctl_json(&cluster, 3, &["node", "drain", "--force"]).await?;
@@ -99,7 +101,7 @@ async fn a_rolling_restart_under_load_loses_nothing_that_was_acknowledged() -> R
         let status = cluster.node_mut(number).terminate(2 * DEADLINE).await?;
         ensure!(status.success(), "node {number} exited with {status}");
         durations.push(started.elapsed());
-        let log = std::fs::read_to_string(cluster.node(number).log_path())?;
+        let log = cluster.node(number).log()?;
         ensure!(log.contains("drained: no clients left"), "node {number} did not drain");
         cluster.node_mut(number).start()?;
         cluster.all_ready().await?;
@@ -136,18 +138,10 @@ async fn terminate_all(cluster: &mut Cluster, numbers: &[usize]) -> Result<()> {
 async fn shutdown_waits_until_the_other_nodes_have_a_quorum() -> Result<()> {
     let mut cluster = Cluster::start_with(3, &["cluster.quorum_grace=600"]).await?;
     cluster.node_mut(1).kill().await?;
-    until("node 1 to be declared down", DEADLINE, async || {
-        let status = cluster.node(2).status().await.ok()?;
-        status["nodes"].as_array()?.iter().any(|row| row["state"] == "down").then_some(())
-    })
-    .await?;
+    let is_one_down = |status: &Value| rows(status).any(|row| row["state"] == "down");
+    cluster.node(2).wait_for_status("the loss of node 1", DEADLINE, is_one_down).await?;
     send_signal(cluster.node(2).pid().context("the node is not running")?, Signal::TERM)?;
-    let log = cluster.node(2).log_path();
-    until("node 2 to log which node it is waiting for", DEADLINE, async || {
-        let log = std::fs::read_to_string(&log).ok()?;
-        log.lines().any(|line| line.contains("delaying shutdown") && line.contains("node-1")).then_some(())
-    })
-    .await?;
+    cluster.node(2).wait_for_log(&["delaying shutdown", "node-1"]).await?;
     for number in [2, 3] {
         let options = Options::new(cluster.mqtt(number), &format!("c{number}"), Version::V5).durable();
         let mut client = Client::connect(options).await?;
@@ -161,7 +155,7 @@ async fn shutdown_waits_until_the_other_nodes_have_a_quorum() -> Result<()> {
     // The remaining nodes have a quorum as soon as node 2 exits.
     let mut client = Client::connect(Options::new(cluster.mqtt(3), "last", Version::V5)).await?;
     client.publish("kept/2", b"without node 2", QoS::One, true).await?;
-    ensure!(!std::fs::read_to_string(&log)?.contains("cluster.quorum_grace expired"));
+    ensure!(!cluster.node(2).log()?.contains("cluster.quorum_grace expired"));
     terminate_all(&mut cluster, &[1, 3]).await?;
     cluster.finish().await
 }

@@ -4,6 +4,7 @@
 //! test to kill and start nodes.
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::try_join_all;
 use zwerm_harness::{
     Client, Cluster, DEADLINE, Message, MosquittoSub, Node, Options, OutputLine, Program, QoS, Version,
     clients_dir, mosquitto_pub, python,
@@ -15,10 +16,10 @@ const PUBLISHERS: usize = 4;
 const MESSAGES_EACH: usize = 5_000;
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn a_large_queue_survives_two_node_kills_in_order_and_without_duplicates() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let reader = durable(&cluster, 1, "reader", Version::V5).await?;
-    subscribe_and_leave(reader, "large/+").await?;
+    Client::leave_session(Options::new(cluster.mqtt(1), "reader", Version::V5), "large/+", QoS::One).await?;
     fill(&cluster).await?;
     for victim in [1, 2] {
         cluster.node_mut(victim).kill().await?;
@@ -47,8 +48,8 @@ async fn a_large_queue_survives_two_node_kills_in_order_and_without_duplicates()
 #[tokio::test]
 async fn a_kill_during_delivery_loses_nothing_and_redeliveries_have_dup_set() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let reader = durable(&cluster, 2, "reader", Version::V311).await?;
-    subscribe_and_leave(reader, "large/+").await?;
+    Client::leave_session(Options::new(cluster.mqtt(2), "reader", Version::V311), "large/+", QoS::One)
+        .await?;
     fill(&cluster).await?;
     let mut seen: Vec<Vec<usize>> = vec![Vec::new(); PUBLISHERS];
     for (node, upto) in [(3, 6_000), (1, 13_000), (2, PUBLISHERS * MESSAGES_EACH)] {
@@ -127,24 +128,37 @@ async fn unacknowledged_messages_are_redelivered_on_another_node_with_the_same_p
 #[tokio::test]
 async fn mosquitto_sub_receives_its_offline_queue_on_another_node_after_a_kill() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    for (version, more) in [("311", &["-c"][..]), ("5", &["-c", "-x", "3600"][..])] {
-        for qos in [1, 2] {
-            let id = format!("mosquitto-{version}-{qos}");
-            let topic = format!("missed/{version}/{qos}");
-            let flags: Vec<&str> = more.iter().copied().chain(["-i", id.as_str()]).collect();
-            MosquittoSub::start(cluster.mqtt(1), version, &topic, qos, &flags).await?.kill().await?;
-            let sent: Vec<String> = (0..1_000).map(|number| format!("message {number}")).collect();
-            mosquitto_pub(cluster.mqtt(2), version, &topic, qos, &sent, &[]).await?;
-            cluster.node_mut(2).kill().await?;
-            let mut resumed = MosquittoSub::start(cluster.mqtt(3), version, &topic, qos, &flags).await?;
-            for text in &sent {
-                let seen = resumed.next().await?;
-                ensure!(seen == format!("{topic} 0 {qos} {text}"), "expected {text}, got {seen:?}");
-            }
-            cluster.node_mut(2).start()?;
-            cluster.all_ready().await?;
+    let sent: Vec<String> = (0..1_000).map(|number| format!("message {number}")).collect();
+    let sessions = [("311", 1), ("311", 2), ("5", 1), ("5", 2)];
+    let topic = |version: &str, qos: u8| format!("missed/{version}/{qos}");
+    let subscribe = async |address, version: &str, qos| {
+        let id = format!("mosquitto-{version}-{qos}");
+        let expiry: &[&str] = if version == "5" { &["-x", "3600"] } else { &[] };
+        MosquittoSub::start(
+            address,
+            version,
+            &topic(version, qos),
+            qos,
+            &[&["-c", "-i", &id], expiry].concat(),
+        )
+        .await
+    };
+    let fill_queue = async |version, qos| {
+        subscribe(cluster.mqtt(1), version, qos).await?.kill().await?;
+        mosquitto_pub(cluster.mqtt(2), version, &topic(version, qos), qos, &sent, &[]).await
+    };
+    try_join_all(sessions.map(|(version, qos)| fill_queue(version, qos))).await?;
+    cluster.node_mut(2).kill().await?;
+    for (version, qos) in sessions {
+        let topic = topic(version, qos);
+        let mut resumed = subscribe(cluster.mqtt(3), version, qos).await.with_context(|| topic.clone())?;
+        for text in &sent {
+            let seen = resumed.next().await.with_context(|| topic.clone())?;
+            ensure!(seen == format!("{topic} 0 {qos} {text}"), "{topic}: expected {text}, got {seen:?}");
         }
     }
+    cluster.node_mut(2).start()?;
+    cluster.all_ready().await?;
     cluster.finish().await
 }
 
@@ -178,11 +192,6 @@ async fn paho_sessions_survive_node_changes_and_kills() -> Result<()> {
 
 async fn durable(cluster: &Cluster, node: usize, id: &str, version: Version) -> Result<Client> {
     Client::connect(Options::new(cluster.mqtt(node), id, version).durable()).await
-}
-
-async fn subscribe_and_leave(mut client: Client, filter: &str) -> Result<()> {
-    client.subscribe(filter, QoS::One).await?;
-    client.close().await
 }
 
 /// Has `PUBLISHERS` clients, spread over all nodes, publish `MESSAGES_EACH` acknowledged messages each.

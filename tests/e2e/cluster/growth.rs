@@ -15,18 +15,39 @@ const SETTINGS: [&str; 2] = ["cluster.snapshot_entries=200", "cluster.shards=2"]
 const SNAPSHOT_ENTRIES: u64 = 200;
 const PAYLOAD_BYTES: usize = 1_000;
 const QUEUED: usize = 20_000;
+/// The number of rounds after which the messages outweigh the fluctuation of the database's size.
 const ROUNDS: usize = 8;
 /// The number of messages published one at a time, so that each has its own log entry.
 const ENTRIES: usize = 700;
 
 #[tokio::test]
+async fn the_log_stays_short_and_a_drained_queue_is_empty() -> Result<()> {
+    fill_drain_and_restart(1).await.map(drop)
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn disk_usage_and_log_length_depend_only_on_live_data() -> Result<()> {
+    let sizes = fill_drain_and_restart(ROUNDS).await?;
+    println!(
+        "after each of {ROUNDS} rounds of {QUEUED} messages of {PAYLOAD_BYTES} bytes: {sizes:?} bytes on disk"
+    );
+    let total_bytes = (ROUNDS * QUEUED * PAYLOAD_BYTES) as u64;
+    // The database grows and shrinks in segments of 16 MiB, and a few of them await reclamation at any time.
+    let largest = sizes.iter().copied().max().unwrap_or_default();
+    let grown = largest.saturating_sub(sizes[0]);
+    ensure!(grown < total_bytes / 2, "disk usage grew by {grown} bytes for {total_bytes} bytes of messages");
+    Ok(())
+}
+
+/// Fills and drains a queue in each round, checks the length of the log after a restart, and returns the disk usage.
+async fn fill_drain_and_restart(rounds: usize) -> Result<Vec<u64>> {
     let mut cluster = Cluster::start_with(1, &SETTINGS).await?;
     let mut reader = reader(&cluster, 1).await?;
     reader.subscribe("history/+", QoS::One).await?;
     reader.close().await?;
     let mut sizes = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         fill(&cluster, 1, round).await?;
         drain(&cluster, 1, round, QUEUED).await?;
         wait_until_queue_is_empty(&cluster).await?;
@@ -36,15 +57,8 @@ async fn disk_usage_and_log_length_depend_only_on_live_data() -> Result<()> {
         cluster.all_ready().await?;
         check_log_is_short(&cluster).await?;
     }
-    println!(
-        "after each of {ROUNDS} rounds of {QUEUED} messages of {PAYLOAD_BYTES} bytes: {sizes:?} bytes on disk"
-    );
-    let total_bytes = (ROUNDS * QUEUED * PAYLOAD_BYTES) as u64;
-    // The database grows and shrinks in segments of 16 MiB, and a few of them await reclamation at any time.
-    let largest = sizes.iter().copied().max().unwrap_or_default();
-    let grown = largest.saturating_sub(sizes[0]);
-    ensure!(grown < total_bytes / 2, "disk usage grew by {grown} bytes for {total_bytes} bytes of messages");
-    cluster.finish().await
+    cluster.finish().await?;
+    Ok(sizes)
 }
 
 #[tokio::test]
@@ -132,14 +146,12 @@ async fn drain(cluster: &Cluster, node: usize, round: usize, count: usize) -> Re
 }
 
 async fn wait_until_queue_is_empty(cluster: &Cluster) -> Result<()> {
-    until("the last acknowledgments", DEADLINE, async || {
-        let status = cluster.node(1).status().await.ok()?;
-        let queued =
-            status["groups"].as_array()?.iter().filter_map(|group| group["queued_messages"].as_u64());
-        (queued.sum::<u64>() == 0).then_some(())
-    })
-    .await?;
-    Ok(())
+    let is_empty = |status: &Value| {
+        status["groups"].as_array().is_some_and(|groups| {
+            groups.iter().all(|group| group["queued_messages"].as_u64().unwrap_or(0) == 0)
+        })
+    };
+    cluster.node(1).wait_for_status("the last acknowledgments", DEADLINE, is_empty).await.map(drop)
 }
 
 /// The log indexes of one shard on one node.

@@ -4,71 +4,52 @@
 //! mosquitto_sub and rumqttc. Set `ZWERM_TEST_ENDPOINTS` to run all of them against another broker.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use zwerm_harness::cli::add_user;
 use zwerm_harness::{
     Brokers, Client, Cluster, DEADLINE, MosquittoSub, Options, Program, QoS, Version, Will, clients_dir,
-    mosquitto_pub, node_js, python, until, zwerm_binary,
+    mosquitto_pub, node_js, python, until,
 };
 
 #[tokio::test]
-async fn paho_passes_its_matrix_in_3_1_1_and_5_0() -> Result<()> {
+async fn paho_and_mqtt_js_pass_their_matrices_in_3_1_1_and_5_0() -> Result<()> {
     let brokers = Brokers::three().await?;
-    let script = clients_dir().join("paho_suite.py");
-    let checks = Program::start(&python()?, &script, &brokers.endpoints(), &[])?.finish().await?;
-    println!("paho-mqtt: {} checks", checks.len());
-    brokers.finish().await
-}
-
-#[tokio::test]
-async fn mqtt_js_passes_its_matrix_in_3_1_1_and_5_0() -> Result<()> {
-    let brokers = Brokers::three().await?;
-    let script = clients_dir().join("js/suite.mjs");
-    let checks = Program::start(&node_js()?, &script, &brokers.endpoints(), &[])?.finish().await?;
-    println!("MQTT.js: {} checks", checks.len());
-    brokers.finish().await
-}
-
-#[tokio::test]
-async fn rumqttc_passes_between_every_pair_of_nodes() -> Result<()> {
-    let brokers = Brokers::three().await?;
-    for version in [Version::V311, Version::V5] {
-        for (source, target) in pairs(&brokers.endpoints()) {
-            rumqttc_cells(source, target, version).await?;
-            rumqttc_retained(source, target, version).await?;
-            rumqttc_takeover(source, target, version).await?;
-            rumqttc_will(source, target, version).await?;
-        }
+    for (interpreter, script) in [(python()?, "paho_suite.py"), (node_js()?, "js/suite.mjs")] {
+        let program = Program::start(&interpreter, &clients_dir().join(script), &brokers.endpoints(), &[])?;
+        println!("{script}: {} checks", program.finish().await.context(script)?.len());
     }
     brokers.finish().await
 }
 
 #[tokio::test]
-async fn mosquitto_passes_between_every_pair_of_nodes() -> Result<()> {
-    let brokers = Brokers::three().await?;
-    for version in ["31", "311", "5"] {
-        for (target, &address) in brokers.endpoints().iter().enumerate() {
-            mosquitto_row(version, target, address, &brokers.endpoints()).await?;
-        }
-    }
-    brokers.finish().await
-}
-
-#[tokio::test]
-async fn mosquitto_sees_retained_messages_wills_wildcards_and_groups() -> Result<()> {
+async fn rumqttc_and_mosquitto_pass_between_every_pair_of_nodes() -> Result<()> {
     let brokers = Brokers::three().await?;
     let endpoints = brokers.endpoints();
-    for version in ["311", "5"] {
-        mosquitto_retained(version, endpoints[0], endpoints[2]).await?;
-        mosquitto_will(version, endpoints[1], endpoints[0]).await?;
-        mosquitto_wildcards(version, endpoints[2], endpoints[1]).await?;
+    for version in [Version::V311, Version::V5] {
+        for (source, target) in pairs(&endpoints) {
+            let name = |check| format!("rumqttc, {check}, {version:?}, from {source} to {target}");
+            rumqttc_cells(source, target, version).await.context(name("delivery"))?;
+            rumqttc_retained(source, target, version).await.context(name("retained messages"))?;
+            rumqttc_takeover(source, target, version).await.context(name("takeover"))?;
+            rumqttc_will(source, target, version).await.context(name("wills"))?;
+        }
     }
-    mosquitto_shared(&endpoints).await?;
+    let name = |check, version| format!("mosquitto, {check}, version {version}");
+    for version in ["31", "311", "5"] {
+        for (target, &address) in endpoints.iter().enumerate() {
+            mosquitto_row(version, target, address, &endpoints).await.context(name("delivery", version))?;
+        }
+    }
+    for version in ["311", "5"] {
+        mosquitto_retained(version, endpoints[0], endpoints[2])
+            .await
+            .context(name("retained messages", version))?;
+        mosquitto_will(version, endpoints[1], endpoints[0]).await.context(name("wills", version))?;
+        mosquitto_wildcards(version, endpoints[2], endpoints[1]).await.context(name("wildcards", version))?;
+    }
+    mosquitto_shared(&endpoints).await.context(name("shared subscriptions", "5"))?;
     brokers.finish().await
 }
 
@@ -109,19 +90,6 @@ async fn mosquitto_logs_in_with_a_users_file_and_reads_sys_topics() -> Result<()
     ensure!(got.starts_with(&format!("{filter} 0 0 ")) && got.ends_with(" seconds"), "{got}");
     drop(sys);
     cluster.finish().await
-}
-
-/// Runs `zwerm passwd` with the password on its standard input.
-pub(crate) async fn add_user(file: &Path, name: &str, password: &str) -> Result<()> {
-    let mut command = Command::new(zwerm_binary()?);
-    command.arg("passwd").arg(file).arg(name).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut child = command.spawn()?;
-    let mut stdin = child.stdin.take().context("no standard input")?;
-    stdin.write_all(format!("{password}\n").as_bytes()).await?;
-    drop(stdin);
-    let status = child.wait().await?;
-    ensure!(status.success(), "zwerm passwd exited with {status}");
-    Ok(())
 }
 
 /// Returns every ordered pair of endpoints, including each endpoint paired with itself.

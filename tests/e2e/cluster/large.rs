@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use tokio::process::Command;
 use tokio::time::timeout;
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, until};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version};
 
 /// Returns a command that publishes a payload of `bytes` bytes with QoS 1.
 fn publish_command(cluster: &Cluster, version: &str, topic: &str, bytes: usize) -> Result<Command> {
@@ -25,12 +25,12 @@ async fn a_large_message_is_delivered_and_an_oversized_one_is_logged() -> Result
     let status = publish_command(&cluster, "311", "picture", 5_000_000)?.status().await?;
     ensure!(status.success() && viewer.next().await?.payload.len() == 5_000_000, "{status}");
     let _retrying_publisher = publish_command(&cluster, "311", "picture", 17 << 20)?.spawn()?;
-    let is_logged = || cluster.node(1).log_tail(20).contains("exceeds mqtt.max_packet_size (16777216)");
-    until("the rejection to be logged", DEADLINE, async || is_logged().then_some(())).await?;
+    cluster.node(1).wait_for_log(&["exceeds mqtt.max_packet_size (16777216)"]).await?;
     cluster.finish().await
 }
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn a_retained_message_of_64_mib_is_stored_and_its_shard_stays_available() -> Result<()> {
     let cluster = Cluster::start_with(3, &["mqtt.max_packet_size=65MiB"]).await?;
     let mut publishing = publish_command(&cluster, "5", "large", 64 << 20)?;

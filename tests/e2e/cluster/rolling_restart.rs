@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, percentile};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, percentile, until};
 
 /// The default number of subscribers, which is kept small for CI.
 const CLIENTS: usize = 150;
@@ -33,6 +33,19 @@ struct Shared {
     is_done: AtomicBool,
     /// The sequence number of the last acknowledged message for each subscriber, or 0 if there is none.
     acknowledged: Vec<AtomicU64>,
+}
+
+impl Shared {
+    /// Waits until another message for each subscriber is acknowledged.
+    async fn wait_for_progress(&self) -> Result<()> {
+        let current = || self.acknowledged.iter().map(|last| last.load(Ordering::Acquire));
+        let before: Vec<u64> = current().collect();
+        until("another message for each subscriber", 2 * DEADLINE, async || {
+            current().zip(&before).all(|(now, before)| now > *before).then_some(())
+        })
+        .await
+        .map(drop)
+    }
 }
 
 /// What one subscriber measured.
@@ -76,7 +89,7 @@ async fn persistent_sessions_lose_nothing_during_a_rolling_restart() -> Result<(
     for first in (0..number).step_by(PER_PUBLISHER) {
         publishers.spawn(publish(Arc::clone(&shared), first, number.min(first + PER_PUBLISHER)));
     }
-    sleep(PUBLISH_INTERVAL * 2).await;
+    shared.wait_for_progress().await?;
     let restarts = Instant::now();
     for node in 1..=3 {
         let node = cluster.node_mut(node);
@@ -85,7 +98,7 @@ async fn persistent_sessions_lose_nothing_during_a_rolling_restart() -> Result<(
         cluster.all_ready().await?;
     }
     let restarts = restarts.elapsed();
-    sleep(PUBLISH_INTERVAL * 2).await;
+    shared.wait_for_progress().await?;
     shared.is_done.store(true, Ordering::Release);
     while let Some(publisher) = publishers.join_next().await {
         publisher??;

@@ -1,13 +1,12 @@
 //! The limits of persistent sessions as an operator sees them: full queues, and a lower maximum expiry.
 
 use anyhow::{Result, ensure};
-use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Version, until};
+use serde_json::Value;
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version};
 
 /// Leaves a persistent session that has subscribed to the topic that is named like its client.
-pub(crate) async fn leave_session(cluster: &Cluster, id: &str) -> Result<()> {
-    let mut client = Client::connect(Options::new(cluster.mqtt(1), id, Version::V311).durable()).await?;
-    client.subscribe(id, QoS::One).await?;
-    client.close().await
+async fn leave_session(cluster: &Cluster, id: &str) -> Result<()> {
+    Client::leave_session(Options::new(cluster.mqtt(1), id, Version::V311), id, QoS::One).await
 }
 
 fn overflow_lines(cluster: &Cluster, client: &str) -> usize {
@@ -40,9 +39,9 @@ async fn a_session_that_drops_messages_is_logged_once() -> Result<()> {
     Ok(())
 }
 
-async fn offline_sessions(node: &Node) -> Option<u64> {
-    let status = node.status().await.ok()?;
-    Some(status["groups"].as_array()?.iter().filter_map(|group| group["offline"].as_u64()).sum())
+/// Returns the sum of one field over all Raft groups in a status.
+fn total(status: &Value, field: &str) -> Option<u64> {
+    Some(status["groups"].as_array()?.iter().filter_map(|group| group[field].as_u64()).sum())
 }
 
 #[tokio::test]
@@ -54,20 +53,17 @@ async fn a_lower_maximum_expiry_ends_existing_sessions() -> Result<()> {
     }
     // This one is still connected when the node stops.
     let _online = Client::connect(Options::new(cluster.mqtt(1), "e", Version::V311).durable()).await?;
-    until("four offline sessions", DEADLINE, async || {
-        offline_sessions(cluster.node(1)).await.filter(|n| *n == 4)
-    })
-    .await?;
+    cluster
+        .node(1)
+        .wait_for_status("four offline sessions", DEADLINE, |status| total(status, "offline") == Some(4))
+        .await?;
     cluster.node_mut(1).kill().await?;
     cluster.node_mut(1).set_settings(&["cluster.shards=2", "mqtt.session_expiry_maximum=1"]);
     cluster.run().await?;
-    until("the end of all sessions", DEADLINE, async || {
-        let status = cluster.node(1).status().await.ok()?;
-        let left: u64 =
-            status["groups"].as_array()?.iter().filter_map(|group| group["sessions"].as_u64()).sum();
-        (left == 0).then_some(())
-    })
-    .await?;
+    cluster
+        .node(1)
+        .wait_for_status("the end of all sessions", DEADLINE, |status| total(status, "sessions") == Some(0))
+        .await?;
     for id in ids.into_iter().chain(["e"]) {
         let client = Client::connect(Options::new(cluster.mqtt(1), id, Version::V311).durable()).await?;
         ensure!(!client.session_present(), "{id} still has its session");

@@ -10,7 +10,8 @@ use zwerm_harness::{Client, Cluster, Message, Options, QoS, Version};
 const FILTER: &str = "$share/workers/jobs/+";
 const TOPIC: &str = "jobs/new";
 /// The filter and topic of a second shared subscription.
-const OTHER: (&str, &str) = ("$share/workers/more/+", "more/new");
+const OTHER_FILTER: &str = "$share/workers/more/+";
+const OTHER_TOPIC: &str = "more/new";
 
 #[tokio::test]
 async fn a_group_receives_each_message_once_whichever_members_are_online() -> Result<()> {
@@ -63,11 +64,11 @@ async fn unacknowledged_messages_are_redispatched_when_a_members_session_ends() 
     // The same happens when a member with a clean session disconnects.
     let mut third =
         Client::connect(Options::new(cluster.mqtt(1), "third", Version::V5).manual_acks()).await?;
-    third.subscribe(OTHER.0, QoS::One).await?;
-    publish(&cluster, OTHER.1, 20..40).await?;
+    third.subscribe(OTHER_FILTER, QoS::One).await?;
+    publish(&cluster, OTHER_TOPIC, 20..40).await?;
     let unacked = receive(&mut third, 20).await?;
     ensure!(unacked == numbers(20..40), "the only member got {unacked:?}");
-    two.subscribe(OTHER.0, QoS::One).await?;
+    two.subscribe(OTHER_FILTER, QoS::One).await?;
     third.close().await?;
     let moved = receive(&mut two, 20).await?;
     ensure!(moved == numbers(20..40), "unexpected redispatched messages: {moved:?}");

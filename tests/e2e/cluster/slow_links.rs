@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 use tempfile::TempDir;
 use tokio::process::Command;
-use zwerm_harness::{Certificates, Program, clients_dir, python, zwerm_binary};
+use zwerm_harness::{Certificates, Program, clients_dir, python, skip, zwerm_binary};
 
 /// Returns the flags with which `unshare` can create a link with a rate limit on this machine, if there are any.
 async fn namespace_flags() -> Option<&'static str> {
@@ -22,8 +22,7 @@ async fn namespace_flags() -> Option<&'static str> {
 
 async fn run(protocol: &str) -> Result<()> {
     let Some(flags) = namespace_flags().await else {
-        println!("SKIPPED: this machine does not allow a network namespace with a rate limit");
-        return Ok(());
+        return skip("this machine does not allow a network namespace with a rate limit");
     };
     let dir = TempDir::with_prefix("zwerm-slow-links-")?;
     let (cert, key) = Certificates::generate(dir.path())?.server();

@@ -6,18 +6,18 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, get, percentile};
+use zwerm_harness::raw::{CONNACK, Connect, Connection};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, get, percentile, until};
 
 /// The default number of clients in the storm, which is kept small for CI.
 const CLIENTS: usize = 1_000;
@@ -25,8 +25,8 @@ const CLIENTS: usize = 1_000;
 const PAIRS: usize = 10;
 /// The interval between the messages of a pair.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
-/// How long latency is measured before the storm.
-const BASELINE: Duration = Duration::from_secs(3);
+/// The number of messages of each pair whose latency is measured before the storm.
+const BASELINE_MESSAGES: usize = 25;
 /// The timeout for one connection attempt. After a timeout or a rejection, the client waits and retries.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The base delay between attempts. Each client multiplies it by a factor from 1 to 10.
@@ -34,15 +34,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The nice value of the threads that run the storm.
 const NICE: i32 = 10;
 /// The timeout for connecting: an allowance per client, and a fixed part.
-const STORM_TIMEOUT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(120));
+const TIMEOUT_PER_CLIENT: Duration = Duration::from_millis(20);
+const TIMEOUT_BASE: Duration = Duration::from_secs(120);
 /// The additional memory that the node may use at the peak: an allowance per client, and a fixed part.
-const MEMORY_BUDGET: (u64, u64) = (32 << 10, 96 << 20);
+const MEMORY_PER_CLIENT: u64 = 32 << 10;
+const MEMORY_BASE: u64 = 96 << 20;
 
 fn clients() -> Result<usize> {
     match std::env::var("ZWERM_STORM_CLIENTS") {
         Ok(number) => number.parse().context("invalid ZWERM_STORM_CLIENTS: expected a number"),
         Err(_) => Ok(CLIENTS),
     }
+}
+
+/// Coordinates the existing clients with the storm.
+#[derive(Default)]
+struct Phase {
+    /// The number of pairs that have measured their baseline.
+    ready_pairs: AtomicUsize,
+    has_started: AtomicBool,
+    is_done: AtomicBool,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,21 +67,25 @@ async fn a_connection_storm_admits_every_client_and_spares_existing_ones() -> Re
             .await?;
     let address = cluster.mqtt(1);
     let pid = cluster.node(1).pid().context("the node is not running")?;
-    let is_done = Arc::new(AtomicBool::new(false));
-    let baseline = Instant::now() + BASELINE;
+    let phase = Arc::new(Phase::default());
     let pairs = std::thread::spawn({
-        let is_done = Arc::clone(&is_done);
-        move || measure_pairs(address, baseline, &is_done)
+        let phase = Arc::clone(&phase);
+        move || measure_pairs(address, &phase)
     });
-    tokio::time::sleep_until(baseline.into()).await;
+    // If the thread has failed, its error is reported after the storm.
+    until("the existing clients to exchange messages", DEADLINE, async || {
+        (phase.ready_pairs.load(Ordering::Relaxed) == PAIRS || pairs.is_finished()).then_some(())
+    })
+    .await?;
     let before = resident_bytes(pid)?;
     let storm_runtime = low_priority_runtime()?;
+    phase.has_started.store(true, Ordering::Relaxed);
     let started = Instant::now();
     let Storm { connected, failed_attempts, taken_over } =
         storm_runtime.spawn(storm(address, number)).await??;
     let elapsed = started.elapsed();
     let peak = resident_bytes(pid)?;
-    is_done.store(true, Ordering::Relaxed);
+    phase.is_done.store(true, Ordering::Relaxed);
     let latencies = tokio::task::spawn_blocking(move || pairs.join()).await?;
     let (mut baseline, mut in_storm) =
         latencies.map_err(|_| anyhow!("the thread of the existing clients panicked"))??;
@@ -98,7 +113,7 @@ async fn a_connection_storm_admits_every_client_and_spares_existing_ones() -> Re
     ensure!(connected.len() == number);
     ensure!(paced > 0, "no accept was throttled: the storm was too small");
     ensure!(counter("connect_rate_limit")? == 500, "a configured rate must not adapt");
-    let max = before + MEMORY_BUDGET.0 * number as u64 + MEMORY_BUDGET.1;
+    let max = before + MEMORY_PER_CLIENT * number as u64 + MEMORY_BASE;
     ensure!(peak <= max, "the node uses {peak} B, but the limit is {max} B");
     let current = counter("sessions")?;
     ensure!(current >= number as u64, "only {current} clients are connected");
@@ -112,7 +127,7 @@ fn low_priority_runtime() -> Result<Runtime> {
     let lower_priority = || {
         // On Linux this affects only the current thread. If it fails, the latencies are worse but the test is still
         // valid.
-        let _is_refused = rustix::process::nice(NICE).is_err();
+        let _ = rustix::process::nice(NICE);
     };
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     Ok(builder.worker_threads(2).enable_all().on_thread_start(lower_priority).build()?)
@@ -135,7 +150,7 @@ async fn storm(address: SocketAddr, number: usize) -> Result<Storm> {
     let dial_slots = Arc::new(Semaphore::new(2_048));
     let mut connecting: JoinSet<_> =
         (0..number).map(|client| connect_with_retry(address, client, Arc::clone(&dial_slots))).collect();
-    let time_limit = STORM_TIMEOUT.0 * u32::try_from(number)? + STORM_TIMEOUT.1;
+    let time_limit = TIMEOUT_PER_CLIENT * u32::try_from(number)? + TIMEOUT_BASE;
     let mut connected = Vec::new();
     let mut failed_attempts = 0;
     let mut taken_over = 0;
@@ -160,15 +175,11 @@ async fn storm(address: SocketAddr, number: usize) -> Result<Storm> {
 
 /// Runs all pairs on the calling thread's own runtime, so that the storm's client-side load does not distort their
 /// latencies.
-fn measure_pairs(
-    address: SocketAddr,
-    baseline: Instant,
-    is_done: &Arc<AtomicBool>,
-) -> Result<(Vec<Duration>, Vec<Duration>)> {
+fn measure_pairs(address: SocketAddr, phase: &Arc<Phase>) -> Result<(Vec<Duration>, Vec<Duration>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut pairs: JoinSet<_> =
-            (0..PAIRS).map(|pair| measure_pair(address, pair, baseline, Arc::clone(is_done))).collect();
+            (0..PAIRS).map(|pair| measure_pair(address, pair, Arc::clone(phase))).collect();
         let mut before = Vec::new();
         let mut during = Vec::new();
         while let Some(pair) = pairs.join_next().await {
@@ -184,8 +195,7 @@ fn measure_pairs(
 async fn measure_pair(
     address: SocketAddr,
     pair: usize,
-    baseline: Instant,
-    is_done: Arc<AtomicBool>,
+    phase: Arc<Phase>,
 ) -> Result<(Vec<Duration>, Vec<Duration>)> {
     let topic = format!("stayed/{pair}");
     let mut receiver =
@@ -198,9 +208,10 @@ async fn measure_pair(
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for number in 0_u64.. {
         ticker.tick().await;
-        if is_done.load(Ordering::Relaxed) {
+        if phase.is_done.load(Ordering::Relaxed) {
             break;
         }
+        let is_baseline = !phase.has_started.load(Ordering::Relaxed);
         let sent = Instant::now();
         sender
             .publish(&topic, &number.to_be_bytes(), QoS::One, false)
@@ -208,7 +219,10 @@ async fn measure_pair(
             .context("an existing publisher failed during the storm")?;
         let message = receiver.next().await.context("an existing subscriber failed during the storm")?;
         ensure!(message.payload.as_ref() == number.to_be_bytes(), "pair {pair} lost message {number}");
-        if sent < baseline { &mut before } else { &mut during }.push(sent.elapsed());
+        if is_baseline { &mut before } else { &mut during }.push(sent.elapsed());
+        if is_baseline && before.len() == BASELINE_MESSAGES {
+            phase.ready_pairs.fetch_add(1, Ordering::Relaxed);
+        }
     }
     Ok((before, during))
 }
@@ -224,18 +238,18 @@ async fn connect_with_retry(
         // Waiting for a permit does not count toward the timeout of the attempt.
         let permit = dial_slots.acquire().await?;
         let attempt = async {
-            let mut stream = TcpStream::connect(address).await?;
+            let mut connection = Connection::open(address).await?;
             drop(permit);
-            stream.write_all(&connect_packet(&id)).await?;
-            let mut connack = [0; 4];
-            stream.read_exact(&mut connack).await?;
-            anyhow::Ok((stream, connack))
+            connection.send(&Connect::new(Version::V311, &id).encode()).await?;
+            anyhow::Ok((connection.next().await?, connection))
         };
-        match timeout(ATTEMPT_TIMEOUT, attempt).await {
-            Ok(Ok((stream, [0x20, 2, 0, 0]))) => return Ok((number, stream, failures)),
-            // Return code 3, Server Unavailable, is how MQTT 3.1.1 reports a busy server.
-            Ok(Ok((_, [0x20, 2, 0, 3]))) | Ok(Err(_)) | Err(_) => {}
-            Ok(Ok((_, connack))) => bail!("{id}: CONNACK {connack:?}"),
+        if let Ok(Ok((connack, connection))) = timeout(ATTEMPT_TIMEOUT, attempt).await {
+            match (connack.first_byte, &connack.body[..]) {
+                (CONNACK, [0, 0]) => return Ok((number, connection.into_stream(), failures)),
+                // Return code 3, Server Unavailable, is how MQTT 3.1.1 reports a busy server.
+                (CONNACK, [0, 3]) => {}
+                _ => bail!("{id}: unexpected response {connack:x?}"),
+            }
         }
         sleep(RETRY_DELAY * u32::try_from(1 + number % 10)?).await;
     }
@@ -244,15 +258,6 @@ async fn connect_with_retry(
 
 fn has_hung_up(socket: &TcpStream) -> bool {
     socket.try_read(&mut [0; 4]).is_ok_and(|read| read == 0)
-}
-
-/// Returns an MQTT 3.1.1 CONNECT with a clean session and no keep alive.
-fn connect_packet(id: &str) -> Vec<u8> {
-    let length = u8::try_from(12 + id.len()).unwrap_or(u8::MAX);
-    let mut packet = vec![0x10, length, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0];
-    packet.push(u8::try_from(id.len()).unwrap_or(u8::MAX));
-    packet.extend(id.bytes());
-    packet
 }
 
 /// Raises the open file limit to what the clients need, for this process and the nodes that it starts.

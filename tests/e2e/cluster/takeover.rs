@@ -8,19 +8,28 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
-use zwerm_harness::{Client, Cluster, DEADLINE, Message, Options, QoS, Version};
-
 use zwerm_harness::rolling_load::version;
+use zwerm_harness::{Client, Cluster, DEADLINE, Message, Options, QoS, Version};
 
 /// The guarantee: 99% of clients receive messages again within this time.
 const TAKEOVER_TARGET: Duration = Duration::from_secs(3);
 /// The timeout for one attempt to connect or receive, after which it is retried. It is typical of real clients.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 20;
-const ROUNDS: usize = 6;
 
 #[tokio::test]
 async fn clients_of_a_killed_node_resume_on_other_nodes_without_loss() -> Result<()> {
+    kill_and_resume(2).await
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn clients_resume_without_loss_while_every_node_is_killed_twice() -> Result<()> {
+    kill_and_resume(6).await
+}
+
+/// Kills the node that has all clients, and a different one in each round.
+async fn kill_and_resume(rounds: usize) -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let mut waits = Vec::new();
     let mut clients = Vec::new();
@@ -31,7 +40,7 @@ async fn clients_of_a_killed_node_resume_on_other_nodes_without_loss() -> Result
         client.subscribe(&topic, QoS::One).await?;
         clients.push(Subscriber { number, client, next: 0 });
     }
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let victim = round % 3 + 1;
         let others = [cluster.mqtt(victim % 3 + 1), cluster.mqtt((victim + 1) % 3 + 1)];
         publish_to_all(others[0], 3 * round).await?;

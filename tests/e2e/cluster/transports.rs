@@ -3,17 +3,20 @@
 //! paho-mqtt, gmqtt and MQTT.js run their own scripts in `tests/external/clients/`. This file drives the mosquitto and Paho C
 //! clients, and rumqttc.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
+use zwerm_harness::raw::{Connect, Connection, Publish};
 use zwerm_harness::{
     CLIENT_NAME, Certificates, Client, Cluster, DEADLINE, MosquittoSub, Options, Program, QoS, Transport,
-    Version, chromium, clients_dir, get, mosquitto_pub, mosquitto_rr, node_js, python, until, zwerm_binary,
+    Version, chromium, clients_dir, get, mosquitto_pub, mosquitto_rr, node_js, python, repository, skip,
+    zwerm_binary,
 };
 
 /// Returns the arguments that give a client script the addresses of all listeners, and the certificates.
@@ -24,7 +27,7 @@ fn arguments(cluster: &Cluster, certificates: &Certificates) -> Vec<String> {
         addresses.join(",")
     };
     let (cert, key) = certificates.client();
-    let file = |path: &std::path::Path| path.display().to_string();
+    let file = |path: &Path| path.display().to_string();
     [
         ("--tls", list(Transport::Tls)),
         ("--ws", list(Transport::Ws)),
@@ -39,45 +42,41 @@ fn arguments(cluster: &Cluster, certificates: &Certificates) -> Vec<String> {
 }
 
 /// Runs a client script against all transports. Every check must pass.
-async fn run(interpreter: std::path::PathBuf, script: &str, more: &[String]) -> Result<()> {
-    let (cluster, certificates) = Cluster::start_with_transports(3, &[]).await?;
+async fn run_script(
+    cluster: &Cluster,
+    certificates: &Certificates,
+    interpreter: &Path,
+    script: &str,
+    more: &[String],
+) -> Result<()> {
     let endpoints: Vec<_> = (1..=3).map(|number| cluster.mqtt(number)).collect();
-    let arguments = [&arguments(&cluster, &certificates), more].concat();
+    let arguments = [&arguments(cluster, certificates), more].concat();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let program = Program::start(&interpreter, &clients_dir().join(script), &endpoints, &arguments)?;
-    println!("{script}: {} checks", program.finish().await?.len());
+    let program = Program::start(interpreter, &clients_dir().join(script), &endpoints, &arguments)?;
+    println!("{script}: {} checks", program.finish().await.with_context(|| script.to_owned())?.len());
+    Ok(())
+}
+
+#[tokio::test]
+async fn paho_mqtt_js_gmqtt_and_mosquitto_pass_over_their_transports() -> Result<()> {
+    let (cluster, certificates) = Cluster::start_with_transports(3, &[]).await?;
+    run_script(&cluster, &certificates, &python()?, "paho_transports.py", &[]).await?;
+    run_script(&cluster, &certificates, &node_js()?, "js/transports.mjs", &[]).await?;
+    run_script(&cluster, &certificates, &python()?, "gmqtt_transports.py", &[]).await?;
+    check_mosquitto(&cluster, &certificates).await.context("mosquitto over TCP and TLS")?;
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn paho_passes_over_tcp_tls_websocket_and_secure_websocket() -> Result<()> {
-    run(python()?, "paho_transports.py", &[]).await
-}
-
-#[tokio::test]
-async fn mqtt_js_passes_over_tcp_tls_websocket_and_secure_websocket() -> Result<()> {
-    run(node_js()?, "js/transports.mjs", &[]).await
-}
-
-#[tokio::test]
-async fn gmqtt_passes_over_tcp_and_tls() -> Result<()> {
-    run(python()?, "gmqtt_transports.py", &[]).await
-}
-
-#[tokio::test]
 async fn a_browser_exchanges_messages_with_a_client_on_another_node() -> Result<()> {
-    let Some(chromium) = chromium() else {
-        println!(
-            "SKIPPED: there is no chromium on the PATH; ./tests/tools/prepare installs it where the system has it"
-        );
-        return Ok(());
-    };
-    run(node_js()?, "js/browser.mjs", &["--chromium".to_owned(), chromium.display().to_string()]).await
+    let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
+    let (cluster, certificates) = Cluster::start_with_transports(3, &[]).await?;
+    let flags = ["--chromium".to_owned(), chromium.display().to_string()];
+    run_script(&cluster, &certificates, &node_js()?, "js/browser.mjs", &flags).await?;
+    cluster.finish().await
 }
 
-#[tokio::test]
-async fn mosquitto_passes_over_tcp_and_tls() -> Result<()> {
-    let (cluster, certificates) = Cluster::start_with_transports(3, &[]).await?;
+async fn check_mosquitto(cluster: &Cluster, certificates: &Certificates) -> Result<()> {
     let ca = certificates.ca().display().to_string();
     let transports: [(&dyn Fn(usize) -> _, Vec<&str>); 2] = [
         (&|number| cluster.mqtt(number), Vec::new()),
@@ -98,16 +97,16 @@ async fn mosquitto_passes_over_tcp_and_tls() -> Result<()> {
                 );
             }
         }
-        request_response(&cluster, address(1), &format!("mosquitto/{index}/rr"), flags).await?;
+        request_response(cluster, address(1), &format!("mosquitto/{index}/rr"), flags).await?;
     }
-    cluster.finish().await
+    Ok(())
 }
 
 /// Many devices have X.509 version 1 certificates or P-521 keys. This test uses such certificates for the CA and the
 /// node as well.
 #[tokio::test]
 async fn x509_v1_certificates_and_p521_keys_are_accepted() -> Result<()> {
-    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/transport/tests/certificates");
+    let dir = repository().join("crates/transport/tests/certificates");
     let file = |name: &str| dir.join(name).display().to_string();
     let ca = file("authority.crt");
     let settings = [
@@ -185,11 +184,7 @@ async fn rumqttc_passes_over_tls_with_a_certificate() -> Result<()> {
     }
     // The log line of the connection includes the name from the client certificate.
     let shown = format!("({CLIENT_NAME})");
-    until("the name in the log", DEADLINE, async || {
-        let log = std::fs::read_to_string(cluster.node(1).log_path()).ok()?;
-        log.lines().any(|line| line.contains("connection closed") && line.contains(&shown)).then_some(())
-    })
-    .await?;
+    cluster.node(1).wait_for_log(&["connection closed", &shown]).await?;
     check_tls_resumption(&cluster, &certificates).await?;
     cluster.finish().await
 }
@@ -226,7 +221,7 @@ impl PahoSub {
         Ok(Self { _child: child, lines })
     }
 
-    async fn until(&mut self, expected: &str) -> Result<()> {
+    async fn expect_line(&mut self, expected: &str) -> Result<()> {
         timeout(DEADLINE, async {
             while let Some(line) = self.lines.next_line().await? {
                 if line.contains(expected) {
@@ -244,8 +239,7 @@ impl PahoSub {
 #[tokio::test]
 async fn paho_in_c_passes_over_every_transport() -> Result<()> {
     if Command::new("paho_c_sub").stdout(Stdio::null()).stderr(Stdio::null()).status().await.is_err() {
-        println!("SKIPPED: there is no paho_c_sub; ./tests/tools/prepare installs it on Debian");
-        return Ok(());
+        return skip("the Paho C clients are not installed");
     }
     let (cluster, certificates) = Cluster::start_with_transports(3, &[]).await?;
     let ca = certificates.ca().display().to_string();
@@ -289,28 +283,25 @@ async fn exchange_message(
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(DEADLINE, command.output()).await.context("the publisher did not exit")??;
     ensure!(output.status.success(), "{publishing}: {}", String::from_utf8_lossy(&output.stdout));
-    PahoSub::start(subscribing, subscriber_url, topic, flags).await?.until(&text).await
+    PahoSub::start(subscribing, subscriber_url, topic, flags).await?.expect_line(&text).await
 }
 
 /// A Unix socket carries plain MQTT.
 #[tokio::test]
 async fn a_unix_socket_serves_local_clients() -> Result<()> {
-    let (cluster, _) = Cluster::start_with_transports(3, &[]).await?;
-    let mut watcher = Client::connect(Options::new(cluster.mqtt(2), "watcher", Version::V5)).await?;
+    let (mut cluster, _) = Cluster::start_with_transports(1, &[]).await?;
+    let mut watcher = Client::connect(Options::new(cluster.mqtt(1), "watcher", Version::V5)).await?;
     watcher.subscribe("unix", QoS::One).await?;
-    let mut stream = UnixStream::connect(cluster.node(1).unix_socket()).await?;
-    let connect = *b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01u";
-    stream.write_all(&connect).await?;
-    let mut connack = [0; 4];
-    timeout(DEADLINE, stream.read_exact(&mut connack)).await.context("no CONNACK")??;
-    ensure!(connack == [0x20, 2, 0, 0], "{connack:?}");
-    stream.write_all(b"\x30\x0b\x00\x04unixhello").await?;
+    let mut local = Connection::over(UnixStream::connect(cluster.node(1).unix_socket()).await?);
+    let connack = local.handshake(&Connect::new(Version::V311, "local")).await?;
+    ensure!(connack.body == [0, 0], "{connack:?}");
+    local.send(&Publish::new("unix", b"hello", QoS::Zero, 0).encode(Version::V311)).await?;
     ensure!(watcher.next().await?.text() == "hello");
     watcher.close().await?;
     let socket = cluster.node(1).unix_socket();
-    cluster.finish().await?;
+    ensure!(cluster.node_mut(1).terminate(DEADLINE).await?.success());
     ensure!(!socket.exists(), "the socket file was not removed");
-    Ok(())
+    cluster.finish().await
 }
 
 /// `-L`, `-F`, `-d` and the TLS flags must have the same meaning and output in both sets of tools.

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use zwerm_harness::cli::zwerm_json;
 use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, until};
-
-use crate::storage::backup::cli_output;
 
 const SHARDS: usize = 6;
 /// Enough topics to use every shard.
@@ -19,7 +18,7 @@ fn set_zone(cluster: &mut Cluster, number: usize, zone: &str) {
 
 /// Returns the report of `zwerm status`.
 async fn report(cluster: &Cluster, node: usize) -> Result<Value> {
-    cli_output(&["status", "--http", &format!("http://{}", cluster.node(node).http())]).await
+    zwerm_json(&["status", "--http", &format!("http://{}", cluster.node(node).http())]).await
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -104,19 +103,21 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
     let leader = list(&spread["nodes"]).position(|node| node["member"]["role"] == "leader");
     let first = leader.context("the control group has no leader")? / 2 * 2 + 1;
     let lost = [first, first + 1];
-    let survivors = ((first + 1) % 6 + 1, (first + 3) % 6 + 1);
+    let reader = (first + 1) % 6 + 1;
+    let writer = (first + 3) % 6 + 1;
     for number in lost {
         cluster.node_mut(number).kill().await?;
     }
-    until("the other zones to take over", 4 * DEADLINE, async || {
-        let status = cluster.node(survivors.0).status().await.ok()?;
-        let down = list(&status["nodes"]).filter(|node| node["state"] == "down").count();
-        let shards = &status["shards"];
-        (down == 2 && shards["unavailable"] == 0 && shards["one_failure_away"] == SHARDS).then_some(())
-    })
-    .await?;
+    cluster
+        .node(reader)
+        .wait_for_status("the other zones to take over", 4 * DEADLINE, |status| {
+            let down = list(&status["nodes"]).filter(|node| node["state"] == "down").count();
+            let shards = &status["shards"];
+            down == 2 && shards["unavailable"] == 0 && shards["one_failure_away"] == SHARDS
+        })
+        .await?;
     cluster.all_ready().await?;
-    use_every_shard(&cluster, survivors, 1).await?;
+    use_every_shard(&cluster, reader, writer, 1).await?;
 
     for number in lost {
         cluster.node_mut(number).start()?;

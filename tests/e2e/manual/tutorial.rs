@@ -4,9 +4,9 @@ use std::env;
 
 use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
-use zwerm_harness::{DEADLINE, zwerm_binary};
+use zwerm_harness::{DEADLINE, check_log_for_panics, skip, zwerm_binary};
 
-const PAGE: &str = include_str!("../../docs/getting-started/tutorial.md");
+const PAGE: &str = include_str!("../../../docs/getting-started/tutorial.md");
 
 /// Returns the `sh` blocks as one script that stops at the first unexpected exit status.
 fn script() -> String {
@@ -32,8 +32,7 @@ fn isolated(script: &str) -> Command {
 #[tokio::test]
 async fn the_tutorial_leads_from_one_node_to_a_secured_cluster() -> Result<()> {
     if !isolated("ip link set lo up").output().await.is_ok_and(|output| output.status.success()) {
-        println!("SKIPPED: this machine does not allow a network namespace");
-        return Ok(());
+        return skip("this machine does not allow a network namespace");
     }
     let directory = tempfile::tempdir()?;
     let binary = zwerm_binary()?;
@@ -44,7 +43,10 @@ async fn the_tutorial_leads_from_one_node_to_a_secured_cluster() -> Result<()> {
     let output = tokio::time::timeout(10 * DEADLINE, command.output()).await??;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{stdout}\n{stderr}");
+    let mut logs = (1..=3).map(|node| directory.path().join(format!("zwerm-tutorial/node-{node}.log")));
+    let checked = logs.try_for_each(|log| check_log_for_panics(&log));
+    ensure!(output.status.success(), "{stdout}\n{stderr}\nthe check of the logs returned {checked:?}");
+    checked?;
     let received: Vec<&str> =
         stdout.lines().filter(|line| ["on", "off", "not lost"].contains(line)).collect();
     ensure!(received == ["on", "on", "not lost"], "{stdout}");

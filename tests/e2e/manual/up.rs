@@ -10,7 +10,10 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
-use zwerm_harness::{Certificates, DEADLINE, PortBlock, Signal, get, post, send_signal, until, zwerm_binary};
+use zwerm_harness::{
+    Certificates, DEADLINE, PortBlock, Signal, check_log_for_panics, get, post, send_signal, until,
+    zwerm_binary,
+};
 
 /// A long-running command such as `zwerm up`, whose standard output is read line by line.
 struct Process {
@@ -101,6 +104,13 @@ impl LocalCluster {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.port(4 + node)))
     }
 
+    /// Checks the logs of the first `nodes` nodes.
+    fn check_for_panics(&self, nodes: u16) -> Result<()> {
+        (1..=nodes).try_for_each(|node| {
+            check_log_for_panics(&self.dir.path().join(format!("node-{node}/zwerm.log")))
+        })
+    }
+
     fn pid(&self, node: u16) -> Result<u32> {
         let path = self.dir.path().join(format!("node-{node}/zwerm.pid"));
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -115,7 +125,7 @@ impl Drop for LocalCluster {
             let Ok(pid) = self.pid(node) else { continue };
             let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             if command.contains(&self.dir.path().display().to_string()) {
-                drop(send_signal(pid, Signal::KILL));
+                let _ = send_signal(pid, Signal::KILL);
             }
         }
     }
@@ -166,6 +176,7 @@ async fn up_starts_three_nodes_and_a_killed_one_rejoins() -> Result<()> {
     for node in [2, 3] {
         ensure!(get(flags.http(node), "/healthz").await.is_err(), "node {node} outlived zwerm up");
     }
+    flags.check_for_panics(3)?;
     check_restart(&flags).await
 }
 
@@ -199,7 +210,8 @@ async fn up_follows_the_certificate_and_token_of_the_http_port() -> Result<()> {
     up.line_with(&format!("Socket.IO: http://127.0.0.1:{ws_port} (path /socket.io/)")).await?;
     let line = up.line_with("dashboard").await?;
     ensure!(line.starts_with(&format!("dashboard: https://{}/#code=", flags.http(1))), "{line}");
-    up.stop().await
+    up.stop().await?;
+    flags.check_for_panics(1)
 }
 
 /// Checks that a second `zwerm up` on the same data directory starts the same cluster.
@@ -208,7 +220,8 @@ async fn check_restart(flags: &LocalCluster) -> Result<()> {
     up.line_with("cluster ready").await?;
     let read_retained = flags.client("sub", 3, &["-t", "sensors/21.6/temp", "-q", "1", "-C", "1"]);
     ensure!(output(&read_retained).await?.trim() == "21.6", "the retained message is gone after a restart");
-    up.stop().await
+    up.stop().await?;
+    flags.check_for_panics(3)
 }
 
 async fn status_shows_the_cluster(flags: &LocalCluster) -> Result<()> {

@@ -1,92 +1,72 @@
 //! Access control changes made with `zwerm ctl` on any node are in effect on all nodes when the command returns.
 
-use std::process::{Output, Stdio};
-
 use anyhow::{Context, Result, ensure};
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, zwerm_binary};
-
-use crate::admin::operations::{connect_packet, read_connack, send_raw};
-use crate::storage::backup::cli_output;
-use zwerm_harness::ctl::{ctl_fails, ctl_json};
-
-/// Runs `zwerm ctl` against one node with `input` on its standard input.
-pub(crate) async fn ctl_with(
-    cluster: &Cluster,
-    node: usize,
-    arguments: &[&str],
-    input: &str,
-) -> Result<Output> {
-    let http = format!("http://{}", cluster.node(node).http());
-    let mut command = Command::new(zwerm_binary()?);
-    command.arg("ctl").args(arguments).args(["--http", &http]).kill_on_drop(true);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn()?;
-    child.stdin.take().context("stdin is not piped")?.write_all(input.as_bytes()).await?;
-    Ok(child.wait_with_output().await?)
-}
+use zwerm_harness::cli::zwerm_json;
+use zwerm_harness::ctl::{ctl_fails, ctl_json, ctl_with};
+use zwerm_harness::raw::{Connect, try_connect};
+use zwerm_harness::{Client, Cluster, Options, QoS, Version};
 
 #[tokio::test]
-async fn users_and_roles_are_the_same_at_all_nodes() -> Result<()> {
+async fn rules_users_and_roles_take_effect_on_all_nodes_immediately() -> Result<()> {
     let cluster = Cluster::start(3).await?;
+    check_deny_rule(&cluster).await.context("a deny rule")?;
+    check_users_and_roles(&cluster).await.context("users and roles")?;
+    cluster.finish().await
+}
+
+async fn check_users_and_roles(cluster: &Cluster) -> Result<()> {
     // Three concurrent changes, each on a different node.
     let allow = ["role", "allow", "plant", "subscribe"];
     let [one, two, three] = ["home/1", "home/2", "home/3"].map(|topic| [&allow[..], &[topic]].concat());
-    tokio::try_join!(
-        ctl_json(&cluster, 1, &one),
-        ctl_json(&cluster, 2, &two),
-        ctl_json(&cluster, 3, &three),
-    )?;
-    let plant = ctl_json(&cluster, 2, &["role", "show", "plant"]).await?;
+    tokio::try_join!(ctl_json(cluster, 1, &one), ctl_json(cluster, 2, &two), ctl_json(cluster, 3, &three),)?;
+    let plant = ctl_json(cluster, 2, &["role", "show", "plant"]).await?;
     let rules = plant["rules"].as_array().context("no rules")?;
     ensure!(rules.len() == 3, "{plant}");
 
-    let added = ctl_with(&cluster, 1, &["user", "add", "anna", "--role", "plant"], "a secret\n").await?;
+    let added = ctl_with(cluster, 1, &["user", "add", "anna", "--role", "plant"], "a secret\n").await?;
     ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
-    let anna = ctl_json(&cluster, 3, &["user", "show", "anna"]).await?;
+    let anna = ctl_json(cluster, 3, &["user", "show", "anna"]).await?;
     ensure!(anna["has_password"] == true && anna["roles"][0] == "plant", "{anna}");
-    let error = ctl_fails(&cluster, 2, &["role", "remove", "plant"]).await?;
+    let error = ctl_fails(cluster, 2, &["role", "remove", "plant"]).await?;
     ensure!(error.contains("(for example \"anna\")"), "{error}");
 
-    ctl_json(&cluster, 2, &["role", "drop", "everyone", "1"]).await?;
+    ctl_json(cluster, 2, &["role", "drop", "everyone", "1"]).await?;
     for (topic, code, expected) in [
         ("home/1", 0, "allowed: role plant, rule "),
         ("home/9", 1, "refused: no rule allows it"),
         ("home/#/9", 2, ""),
     ] {
-        let output = ctl_with(&cluster, 1, &["acl", "test", "anna", "subscribe", topic], "").await?;
+        let output = ctl_with(cluster, 1, &["acl", "test", "anna", "subscribe", topic], "").await?;
         let answer = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.code() == Some(code) && answer.starts_with(expected), "{topic}: {output:?}");
     }
 
-    let shown = ctl_with(&cluster, 3, &["policy", "show"], "").await?.stdout;
+    let shown = ctl_with(cluster, 3, &["policy", "show"], "").await?.stdout;
     ensure!(!String::from_utf8_lossy(&shown).contains("SCRAM"), "the output contains a credential");
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("policy.toml");
     std::fs::write(&file, &shown)?;
     let file = file.to_str().context("non-UTF-8 path")?;
-    let again = ctl_json(&cluster, 1, &["policy", "apply", file, "--prune"]).await?;
+    let again = ctl_json(cluster, 1, &["policy", "apply", file, "--prune"]).await?;
     ensure!(again["changed"].as_array().is_some_and(Vec::is_empty), "{again}");
-    cluster.finish().await
+    Ok(())
 }
 
-#[tokio::test]
-async fn a_deny_rule_takes_effect_on_all_nodes_immediately() -> Result<()> {
-    let cluster = Cluster::start(3).await?;
+/// Adds a deny rule and removes it again, which restores the default policy.
+async fn check_deny_rule(cluster: &Cluster) -> Result<()> {
     let mut client = Client::connect(Options::new(cluster.mqtt(2), "reader", Version::V5)).await?;
     client.subscribe("home/safe/1", QoS::One).await?;
-    ctl_json(&cluster, 1, &["role", "deny", "everyone", "subscribe", "home/safe/#", "--first"]).await?;
+    ctl_json(cluster, 1, &["role", "deny", "everyone", "subscribe", "home/safe/#", "--first"]).await?;
     ensure!(client.subscribe("home/safe/2", QoS::One).await.is_err(), "node 2 still applies the old rules");
     let mut other = Client::connect(Options::new(cluster.mqtt(3), "other", Version::V311)).await?;
     other.subscribe("home/hall", QoS::One).await?;
     ensure!(other.subscribe("home/#", QoS::One).await.is_err(), "a partly denied filter was granted");
-    let refused = ctl_json(&cluster, 1, &["refusals", "--client-id", "other"]).await?;
+    let refused = ctl_json(cluster, 1, &["refusals", "--client-id", "other"]).await?;
     ensure!(refused[0]["topic"] == "home/#" && refused[0]["node"] == "node-3", "{refused}");
 
-    ctl_json(&cluster, 3, &["role", "drop", "everyone", "1"]).await?;
+    ctl_json(cluster, 3, &["role", "drop", "everyone", "1"]).await?;
     client.subscribe("home/safe/2", QoS::One).await?;
-    cluster.finish().await
+    Ok(())
 }
 
 #[tokio::test]
@@ -103,12 +83,12 @@ async fn a_restored_cluster_keeps_its_users_bans_and_rules() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("all.zwermbak");
     let file = file.to_str().context("non-UTF-8 path")?;
-    cli_output(&["ctl", "backup", file, "--http", &format!("http://{}", old.node(1).http())]).await?;
+    zwerm_json(&["ctl", "backup", file, "--http", &format!("http://{}", old.node(1).http())]).await?;
     old.finish().await?;
 
     let mut new = Cluster::configure(1, &closed)?;
     let data = new.node(1).data_dir();
-    cli_output(&["restore", file, "--data-dir", data.to_str().context("non-UTF-8 path")?]).await?;
+    zwerm_json(&["restore", file, "--data-dir", data.to_str().context("non-UTF-8 path")?]).await?;
     new.run().await?;
     for (name, password, is_accepted) in [
         ("anna", "a secret", true),
@@ -117,8 +97,9 @@ async fn a_restored_cluster_keeps_its_users_bans_and_rules() -> Result<()> {
         ("eve", "a third", false),
         ("nobody", "a secret", false),
     ] {
-        let mut client = send_raw(new.mqtt(1), &connect_packet(name, 60, Some((name, password)))).await?;
-        ensure!((read_connack(&mut client).await? == 0) == is_accepted, "{name} with {password:?}");
+        let code =
+            try_connect(new.mqtt(1), &Connect::new(Version::V311, name).with_login(name, password)).await?;
+        ensure!((code == 0) == is_accepted, "{name} with {password:?}");
     }
     let output = ctl_with(&new, 1, &["acl", "test", "anna", "publish", "home/safe/door"], "").await?;
     ensure!(output.status.code() == Some(1), "{output:?}");

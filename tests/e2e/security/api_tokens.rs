@@ -6,10 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use zwerm_harness::cli::zwerm_json;
+use zwerm_harness::raw::{Connect, try_connect};
 use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Response, Version, request, until};
-
-use crate::admin::operations::{connect_packet, read_connack, send_raw};
-use crate::storage::backup::cli_output;
 
 /// The contents of `http.token_file`. With that file, a request without a valid credential is rejected.
 const FILE_TOKEN: &str = "the-token-in-the-file-0123456789abcdef";
@@ -161,9 +160,10 @@ async fn check_policy(cluster: &Cluster) -> Result<()> {
         ensure!(found == expected, "{path}: {found}");
     }
     for (password, is_accepted) in [(PASSWORD, true), ("wrong", false)] {
-        let mut client =
-            send_raw(cluster.mqtt(3), &connect_packet("ben", 60, Some(("ben", password)))).await?;
-        ensure!((read_connack(&mut client).await? == 0) == is_accepted, "password {password:?}");
+        let code =
+            try_connect(cluster.mqtt(3), &Connect::new(Version::V311, "ben").with_login("ben", password))
+                .await?;
+        ensure!((code == 0) == is_accepted, "password {password:?}");
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ async fn tokens_and_sessions_are_valid_on_every_node_and_only_tokens_are_restore
     let stored_ms = stored_at(cluster.node(2)).await?;
     check_policy(&cluster).await?;
     let http = format!("http://{}", cluster.node(1).http());
-    cli_output(&["ctl", "backup", &backup, "--http", &http, "--token-file", &token_file]).await?;
+    zwerm_json(&["ctl", "backup", &backup, "--http", &http, "--token-file", &token_file]).await?;
 
     for number in 1..=3 {
         cluster.node_mut(number).kill().await?;
@@ -228,12 +228,12 @@ async fn tokens_and_sessions_are_valid_on_every_node_and_only_tokens_are_restore
     for path in [cluster.node(1).log_path(), cluster.node(2).log_path(), backup.clone().into()] {
         check_no_secrets(&path, &[&secret, cookie, FILE_TOKEN, PASSWORD])?;
     }
-    cli_output(&["recover", &cluster.node(1).data_dir().to_string_lossy(), "--out", &recovered]).await?;
+    zwerm_json(&["recover", &cluster.node(1).data_dir().to_string_lossy(), "--out", &recovered]).await?;
     cluster.finish().await?;
 
     for archive in [backup, recovered] {
         let mut restored = Cluster::configure(1, &settings)?;
-        cli_output(&["restore", &archive, "--data-dir", &restored.node(1).data_dir().to_string_lossy()])
+        zwerm_json(&["restore", &archive, "--data-dir", &restored.node(1).data_dir().to_string_lossy()])
             .await?;
         restored.run().await?;
         token.expect_identity(restored.nodes(), "ci", "operate").await?;

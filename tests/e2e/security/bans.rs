@@ -1,9 +1,8 @@
 //! A ban added with `zwerm ctl` on any node is in effect on all nodes when the command returns.
 
 use anyhow::{Context, Result, ensure};
-use zwerm_harness::{Client, Cluster, Options, QoS, Version};
-
 use zwerm_harness::ctl::{ctl_fails, ctl_json};
+use zwerm_harness::{Client, Cluster, Options, QoS, Version};
 
 #[tokio::test]
 async fn a_ban_applies_on_all_nodes_until_it_is_removed() -> Result<()> {

@@ -8,9 +8,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use zwerm_harness::Cluster;
+use zwerm_harness::ctl::ctl_json;
 
 use crate::security::tokens::publish;
-use zwerm_harness::ctl::ctl_json;
 
 const JSON: &str = "application/json";
 
@@ -53,7 +53,7 @@ async fn responses_mean_what_they_mean_to_emqx() -> Result<()> {
         let mut seen = BTreeSet::new();
         while let Ok((stream, _)) = listener.accept().await {
             // A failed exchange shows up as a wrong result below.
-            respond(stream, &mut seen).await.ok();
+            let _ = respond(stream, &mut seen).await;
         }
     });
     let cluster =

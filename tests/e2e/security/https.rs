@@ -31,11 +31,6 @@ async fn curl(node: &Node, ca: &Path, path: &str, arguments: &[&str]) -> Result<
     Ok(serde_json::from_str(&body)?)
 }
 
-async fn wait_for_log(node: &Node, words: &str) -> Result<()> {
-    let is_logged = async || fs::read_to_string(node.log_path()).ok()?.contains(words).then_some(());
-    until(&format!("{words:?} in the log"), DEADLINE, is_logged).await.map(drop)
-}
-
 #[tokio::test]
 async fn the_api_serves_https_and_reloads_its_certificate() -> Result<()> {
     let dir = TempDir::new()?;
@@ -90,7 +85,7 @@ async fn use_a_session(first: &Node, second: &Node, ca: &Path, jar: &Path) -> Re
         items.map(|item| format!("{} {} {}", item["node"], item["route"], item["object"])).collect();
     let expected = [r#""node-1" "/api/v1/login" null"#, r#""node-2" "/api/v1/access/change" "user anna""#];
     ensure!(seen == expected, "{audit}");
-    let log = fs::read_to_string(second.log_path())?;
+    let log = second.log()?;
     ensure!(log.lines().any(|line| line.contains("audit") && line.contains("user anna")), "{log}");
     ensure!(!log.contains("a pencil") && !log.contains(TOKEN), "{log}");
     Ok(())
@@ -100,10 +95,10 @@ async fn renew_the_certificate(node: &Node, certificates: &Certificates) -> Resu
     let ca = certificates.ca();
     let (cert, key) = certificates.server();
     send_signal(node.pid().context("no process")?, Signal::HUP)?;
-    wait_for_log(node, &format!("file reloaded file={}", cert.display())).await?;
+    node.wait_for_log(&[&format!("file reloaded file={}", cert.display())]).await?;
 
     fs::write(&key, "not a key")?;
-    wait_for_log(node, "the previous ones remain active").await?;
+    node.wait_for_log(&["the previous ones remain active"]).await?;
     curl(node, &ca, "/readyz", &[]).await?;
 
     let dir = TempDir::new()?;
@@ -130,10 +125,10 @@ async fn check_warns_about_plain_http_and_rejects_an_unusable_key() -> Result<()
     let [with_cert, with_key, wrong_key] = [("cert", &cert), ("key", &key), ("key", &cert)]
         .map(|(name, file)| format!("http.{name}={}", file.display()));
     for (settings, warns) in [(&[][..], false), (&[open], true), (&[open, &with_cert, &with_key], false)] {
-        let (is_valid, said) = check(settings).await?;
-        ensure!(is_valid && said.contains("over plain HTTP") == warns, "{settings:?}: {said}");
+        let (is_valid, stderr) = check(settings).await?;
+        ensure!(is_valid && stderr.contains("over plain HTTP") == warns, "{settings:?}: {stderr}");
     }
-    let (is_valid, said) = check(&[&with_cert, &wrong_key]).await?;
-    ensure!(!is_valid && said.contains("http.key: ") && said.contains("no private key"), "{said}");
+    let (is_valid, stderr) = check(&[&with_cert, &wrong_key]).await?;
+    ensure!(!is_valid && stderr.contains("http.key: ") && stderr.contains("no private key"), "{stderr}");
     Ok(())
 }

@@ -11,14 +11,13 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use zwerm_harness::rolling_load::Load;
 use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, get, until};
 use zwerm_peers::proto::{
     BootstrapInfo, JoinRequest, KickRequest, NodeInfo, ProposeRequest, ReadIndexRequest, RetainedRequest,
     SettleRequest,
 };
 use zwerm_peers::{CallError, Dial, PeerCredentials, PeerTls, Peers, PlaintextPolicy, TcpDial, TlsDial};
-
-use zwerm_harness::rolling_load::Load;
 
 const SECRET: &str = "what-all-nodes-of-this-cluster-know";
 const OTHER_SECRET: &str = "what-the-nodes-of-another-one-know-";
@@ -132,7 +131,7 @@ async fn the_cluster_port_responds_to_no_unauthenticated_peer() -> Result<()> {
 
     let target = Target::find(&cluster).await?;
     let calls = target.call_every_rpc(secrets.tls("same", SECRET)?).await;
-    let contract = include_str!("../../proto/peer.proto");
+    let contract = include_str!("../../../proto/peer.proto");
     let declared = contract.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
     ensure!(
         calls.iter().map(|(name, _)| *name).eq(declared),
@@ -152,10 +151,9 @@ async fn the_cluster_port_responds_to_no_unauthenticated_peer() -> Result<()> {
     plain.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await?;
     let mut received = Vec::new();
     // The node closes the socket with unread data, which the kernel may report as a reset.
-    timeout(DEADLINE, plain.read_to_end(&mut received))
+    let _ = timeout(DEADLINE, plain.read_to_end(&mut received))
         .await
-        .context("the node did not close the connection")?
-        .ok();
+        .context("the node did not close the connection")?;
     ensure!(received.is_empty(), "the node sent {}", received.escape_ascii());
     let metrics = get(cluster.node(1).http(), "/metrics").await?.body;
     for reason in ["plain", "untrusted"] {
@@ -167,13 +165,15 @@ async fn the_cluster_port_responds_to_no_unauthenticated_peer() -> Result<()> {
 
 /// Waits until the status of a node lists a problem that contains this text.
 async fn problem(cluster: &Cluster, node: usize, expected: &str) -> Result<()> {
-    until(&format!("node {node} to report {expected:?}"), DEADLINE, async || {
-        let status = cluster.node(node).status().await.ok()?;
-        let mut problems = status["problems"].as_array()?.iter().filter_map(Value::as_str);
-        problems.any(|problem| problem.contains(expected)).then_some(())
-    })
-    .await
-    .map(drop)
+    let is_reported = |status: &Value| {
+        let mut problems = status["problems"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        problems.any(|problem| problem.contains(expected))
+    };
+    cluster
+        .node(node)
+        .wait_for_status(&format!("the problem {expected:?}"), DEADLINE, is_reported)
+        .await
+        .map(drop)
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn a_cluster_enables_tls_and_rotates_its_secret_under_load() -> Result<()>
         secrets.write("secret", &secrets_now)?;
         for number in 1..=3 {
             until(&format!("node {number} to reload the secret"), DEADLINE, async || {
-                let log = fs::read_to_string(cluster.node(number).log_path()).ok()?;
+                let log = cluster.node(number).log().ok()?;
                 (log.matches(reloaded).count() > round).then_some(())
             })
             .await?;

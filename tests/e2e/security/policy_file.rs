@@ -5,10 +5,9 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Version, get, until, zwerm_binary};
-
-use crate::admin::operations::{connect_packet, read_connack, send_raw};
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::raw::{Connect, try_connect};
+use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Version, get, until, zwerm_binary};
 
 const VALID: &str = "version = 1\nrole.everyone.rules = [{ allow = \"all\", topic = \"public\" }]";
 const INVALID: &str = "version = 1\nuser.anna.roles = [\"typo\"]";
@@ -25,10 +24,10 @@ async fn expect_clients_rejected(node: &Node, reason: &str) -> Result<()> {
         (answer.status == 503 && answer.body.contains(reason) && has_lease).then_some(())
     })
     .await?;
-    for user in [None, Some(("anna", "guess"))] {
-        let code =
-            read_connack(&mut send_raw(node.mqtt(), &connect_packet("early", 60, user)).await?).await?;
-        ensure!(code == 3, "{user:?} got CONNACK {code}");
+    let anonymous = Connect::new(Version::V311, "early");
+    for connect in [anonymous.clone(), anonymous.with_login("anna", "guess")] {
+        let code = try_connect(node.mqtt(), &connect).await?;
+        ensure!(code == 3, "{:?} got CONNACK {code}", connect.username);
     }
     Ok(())
 }
@@ -105,8 +104,7 @@ async fn a_node_that_requires_a_policy_is_ready_but_admits_nobody_until_one_is_a
     fs::write(&file, VALID)?;
     let mut cluster = Cluster::start_with(1, &["auth.require_policy=true"]).await?;
     ctl_json(&cluster, 1, &["ban", "add", "--client-id", "someone"]).await?;
-    let code =
-        read_connack(&mut send_raw(cluster.mqtt(1), &connect_packet("early", 60, None)).await?).await?;
+    let code = try_connect(cluster.mqtt(1), &Connect::new(Version::V311, "early")).await?;
     ensure!(code == 3, "a ban is not a policy, but the client got CONNACK {code}");
     ctl_json(&cluster, 1, &["policy", "apply", &file.to_string_lossy()]).await?;
     let options = Options::new(cluster.mqtt(1), "first", Version::V5);

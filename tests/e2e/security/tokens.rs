@@ -9,10 +9,10 @@ use std::process::Output;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tokio::process::Command;
+use zwerm_harness::ctl::ctl_json;
 use zwerm_harness::{Cluster, zwerm_binary};
 
 use self::provider::{Key, Request, Server};
-use zwerm_harness::ctl::ctl_json;
 
 /// Serves the key at `/certs`. At any other path it is an authentication service that knows `ben`.
 fn respond(jwk: &Value, request: &Request) -> Result<Value> {
@@ -26,7 +26,7 @@ fn respond(jwk: &Value, request: &Request) -> Result<Value> {
 }
 
 /// Runs `zwerm pub` against a node with these credentials.
-pub(crate) async fn publish(
+pub(super) async fn publish(
     cluster: &Cluster,
     node: usize,
     name: &str,
@@ -57,20 +57,20 @@ async fn jwt_and_http_authentication_work_on_all_nodes() -> Result<()> {
     let token = key.token(&json!({ "aud": "mqtt", "sub": "anna", "roles": ["plant"] }))?;
     let other = key.token(&json!({ "aud": "mail", "sub": "anna" }))?;
     for node in 1..=3 {
-        for (login, topic, expected) in [
-            (("whoever", token.as_str()), "hall", ""),
-            (("whoever", token.as_str()), "yard", "0x87"),
-            (("whoever", other.as_str()), "hall", "0x86"),
-            (("ben", "pen"), "hall", ""),
-            (("ben", "pen"), "yard", "0x87"),
-            (("ben", "pencil"), "hall", "0x86"),
+        for (name, password, topic, expected) in [
+            ("whoever", token.as_str(), "hall", ""),
+            ("whoever", token.as_str(), "yard", "0x87"),
+            ("whoever", other.as_str(), "hall", "0x86"),
+            ("ben", "pen", "hall", ""),
+            ("ben", "pen", "yard", "0x87"),
+            ("ben", "pencil", "hall", "0x86"),
         ] {
-            let output = publish(&cluster, node, login, topic).await?;
+            let output = publish(&cluster, node, name, password, topic).await?;
             let error = String::from_utf8_lossy(&output.stderr);
             let is_expected = output.status.success() == expected.is_empty() && error.contains(expected);
             ensure!(
                 is_expected,
-                "{login:?} publishing to {topic} on node {node}: expected {expected:?}, got {output:?}"
+                "{name} with {password:?} publishing to {topic} on node {node}: expected {expected:?}, got {output:?}"
             );
         }
     }

@@ -4,20 +4,16 @@
 //! QoS 2 publishers and half-finished exchanges are driven packet by packet, over MQTT 3.1.1.
 
 use std::path::{Path, PathBuf};
-use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::process::Command;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
-use zwerm_harness::{Client, Cluster, DEADLINE, Message, Options, QoS, Version, Will, until, zwerm_binary};
-
+use zwerm_harness::cli::{zwerm, zwerm_json};
+use zwerm_harness::raw::{self, Connect, Connection, PUBCOMP, PUBREC, PUBREL, Publish, SUBACK, ack};
 use zwerm_harness::rolling_load::version;
+use zwerm_harness::{Client, Cluster, DEADLINE, Message, Options, QoS, Version, Will, until};
 
 /// The number of offline subscribers with persistent sessions.
 const READERS: usize = 5;
@@ -40,18 +36,6 @@ fn retained_value(number: usize) -> String {
     format!("value {number}{}", ".".repeat(2_000 * number))
 }
 
-async fn zwerm(arguments: &[&str]) -> Result<Output> {
-    let mut command = Command::new(zwerm_binary()?);
-    command.args(arguments).kill_on_drop(true);
-    timeout(4 * DEADLINE, command.output()).await?.with_context(|| format!("zwerm {arguments:?}"))
-}
-
-pub(crate) async fn cli_output(arguments: &[&str]) -> Result<Value> {
-    let done = zwerm(&[arguments, &["--json"]].concat()).await?;
-    ensure!(done.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
-    Ok(serde_json::from_slice(&done.stdout)?)
-}
-
 async fn expect_failure(arguments: &[&str], expected: &str) -> Result<()> {
     let done = zwerm(arguments).await?;
     let stderr = String::from_utf8_lossy(&done.stderr);
@@ -67,85 +51,25 @@ fn http(cluster: &Cluster, node: usize) -> String {
     format!("http://{}", cluster.node(node).http())
 }
 
-/// A packet-level MQTT 3.1.1 client with a persistent session. It supports only packets shorter than 128 bytes.
-pub(crate) struct RawClient {
-    stream: TcpStream,
-    buffer: Vec<u8>,
+/// Connects the raw client with a new persistent session.
+async fn connect_raw(cluster: &Cluster, node: usize, id: &str) -> Result<Connection> {
+    Connection::connect(cluster.mqtt(node), &Connect::new(Version::V311, id).durable()).await
 }
 
-/// The first byte of a packet (type and flags), and its body.
-pub(crate) type Packet = (u8, Vec<u8>);
-
-const PUBLISH_QOS2: u8 = 0x34;
-const DUP: u8 = 0x08;
-const PUBREC: u8 = 0x50;
-const PUBREL: u8 = 0x62;
-const PUBCOMP: u8 = 0x70;
-
-impl RawClient {
-    /// Connects, and also returns the Session Present flag.
-    pub(crate) async fn connect(cluster: &Cluster, node: usize, id: &str) -> Result<(Self, bool)> {
-        let stream = TcpStream::connect(cluster.mqtt(node)).await?;
-        stream.set_nodelay(true)?;
-        let mut client = Self { stream, buffer: Vec::new() };
-        let mut connect = b"\x00\x04MQTT\x04\x00\x00\x3c".to_vec();
-        connect.extend(text(id));
-        client.send(0x10, &connect).await?;
-        let (kind, connack) = client.next().await?;
-        ensure!(kind == 0x20 && connack[1] == 0, "{id} was rejected: {connack:?}");
-        Ok((client, connack[0] == 1))
-    }
-
-    pub(crate) async fn send(&mut self, first: u8, rest: &[u8]) -> Result<()> {
-        let length =
-            u8::try_from(rest.len()).ok().filter(|length| *length < 128).context("packet too long")?;
-        self.stream.write_all(&[&[first, length], rest].concat()).await.context("sending")
-    }
-
-    pub(crate) async fn next(&mut self) -> Result<Packet> {
-        loop {
-            if let [first, length, rest @ ..] = &self.buffer[..]
-                && rest.len() >= usize::from(*length)
-            {
-                let packet = (*first, rest[..usize::from(*length)].to_vec());
-                self.buffer.drain(..2 + packet.1.len());
-                return Ok(packet);
-            }
-            let read = timeout(DEADLINE, self.stream.read_buf(&mut self.buffer)).await??;
-            ensure!(read > 0, "connection closed");
-        }
-    }
-
-    /// Waits for an acknowledgment with this type and packet ID.
-    async fn expect_ack(&mut self, kind: u8, id: u16) -> Result<()> {
-        let packet = self.next().await?;
-        ensure!(
-            packet == (kind, id.to_be_bytes().to_vec()),
-            "expected {kind:x} for packet ID {id}, got {packet:x?}"
-        );
-        Ok(())
-    }
-
-    async fn publish(&mut self, flags: u8, topic: &str, id: u16, payload: &str) -> Result<()> {
-        let rest = [&text(topic)[..], &id.to_be_bytes(), payload.as_bytes()].concat();
-        self.send(PUBLISH_QOS2 | flags, &rest).await
-    }
-
-    /// Performs a complete QoS 2 exchange.
-    async fn publish_and_release(&mut self, topic: &str, id: u16, payload: &str) -> Result<()> {
-        self.publish(0, topic, id, payload).await?;
-        self.expect_ack(PUBREC, id).await?;
-        self.release(id).await
-    }
-
-    pub(crate) async fn release(&mut self, id: u16) -> Result<()> {
-        self.send(PUBREL, &id.to_be_bytes()).await?;
-        self.expect_ack(PUBCOMP, id).await
-    }
+/// Sends a QoS 2 message and waits for its PUBREC.
+async fn publish_raw(client: &mut Connection, publish: Publish<'_>) -> Result<()> {
+    client.send(&publish.encode(Version::V311)).await?;
+    client.expect_ack(PUBREC, publish.packet_id).await
 }
 
-fn text(text: &str) -> Vec<u8> {
-    [&u16::try_from(text.len()).unwrap_or_default().to_be_bytes()[..], text.as_bytes()].concat()
+/// Receives the first transmission of a QoS 2 message with this payload, and returns its packet ID.
+async fn receive_raw(client: &mut Connection, payload: &str) -> Result<u16> {
+    let message = client.next().await?.message(Version::V311)?;
+    ensure!(
+        message.qos == QoS::Two && !message.dup && !message.retain && message.text() == payload,
+        "{message:?}"
+    );
+    Ok(message.packet_id)
 }
 
 fn durable(cluster: &Cluster, node: usize, id: &str, version: Version) -> Options {
@@ -158,9 +82,7 @@ fn reader_id(reader: usize) -> String {
 
 /// Subscribes with a persistent session, and disconnects.
 async fn subscribe(cluster: &Cluster, id: &str, version: Version, filter: &str) -> Result<()> {
-    let mut client = Client::connect(durable(cluster, 1, id, version)).await?;
-    client.subscribe(filter, QoS::Two).await?;
-    client.close().await
+    Client::leave_session(Options::new(cluster.mqtt(1), id, version), filter, QoS::Two).await
 }
 
 /// Publishers that run until they are stopped. The first few use QoS 1, and the others QoS 2 with a persistent session.
@@ -208,11 +130,17 @@ impl Load {
                     client.close().await
                 });
             } else {
-                let (mut client, _) = RawClient::connect(cluster, node, &publisher_id(publisher)).await?;
+                let mut client = connect_raw(cluster, node, &publisher_id(publisher)).await?;
                 publishers.spawn(async move {
                     for number in (0_usize..).take_while(|_| !stop.load(Ordering::SeqCst)) {
                         let payload = number.to_string();
-                        client.publish_and_release(&topic(publisher), packet_id(number), &payload).await?;
+                        let id = packet_id(number);
+                        publish_raw(
+                            &mut client,
+                            Publish::new(&topic(publisher), payload.as_bytes(), QoS::Two, id),
+                        )
+                        .await?;
+                        client.release(id).await?;
                         acknowledged[publisher].store(number + 1, Ordering::SeqCst);
                     }
                     Ok(())
@@ -250,40 +178,31 @@ impl Load {
 /// Leaves a half-finished QoS 2 exchange in each direction before the backup.
 async fn begin_exchanges(cluster: &Cluster) -> Result<()> {
     // Inbound: the broker has sent PUBREC and has not received PUBREL.
-    let (mut half, _) = RawClient::connect(cluster, 1, "half-in").await?;
-    half.publish(0, "half/in", 7, "once").await?;
-    half.expect_ack(PUBREC, 7).await?;
+    let mut half = connect_raw(cluster, 1, "half-in").await?;
+    publish_raw(&mut half, Publish::new("half/in", b"once", QoS::Two, 7)).await?;
     // Outbound: the broker has sent PUBREL and has not received PUBCOMP.
-    let (mut receiver, _) = RawClient::connect(cluster, 2, "half-out").await?;
-    receiver.send(0x82, &[&[0, 1][..], &text("half/out"), &[2]].concat()).await?;
-    let (kind, _) = receiver.next().await?;
-    ensure!(kind == 0x90, "no SUBACK");
+    let mut receiver = connect_raw(cluster, 2, "half-out").await?;
+    receiver.send(&raw::subscribe(Version::V311, 1, &["half/out"], QoS::Two)).await?;
+    receiver.expect(SUBACK).await?;
     let mut sender = Client::connect(Options::new(cluster.mqtt(3), "giver", Version::V5)).await?;
     sender.publish("half/out", b"taken", QoS::Two, false).await?;
-    let (kind, publish) = receiver.next().await?;
-    ensure!(kind == PUBLISH_QOS2 && publish.ends_with(b"taken"), "{kind:x} {publish:x?}");
-    let id = publish[10..12].to_vec();
-    receiver.send(PUBREC, &id).await?;
-    ensure!(receiver.next().await? == (PUBREL, id), "no PUBREL");
+    let id = receive_raw(&mut receiver, "taken").await?;
+    receiver.send(&ack(PUBREC, id)).await?;
+    receiver.expect_ack(PUBREL, id).await?;
     sender.close().await
 }
 
 /// Completes both exchanges after the restore, and checks that nothing is duplicated.
 async fn finish_exchanges(cluster: &Cluster) -> Result<()> {
-    let (mut half, present) = RawClient::connect(cluster, 2, "half-in").await?;
-    ensure!(present, "the session of the publisher is gone");
-    half.publish(DUP, "half/in", 7, "once").await?;
-    half.expect_ack(PUBREC, 7).await?;
+    let mut half = Connection::resume(cluster.mqtt(2), Version::V311, "half-in").await?;
+    publish_raw(&mut half, Publish { dup: true, ..Publish::new("half/in", b"once", QoS::Two, 7) }).await?;
     half.release(7).await?;
-    let (mut receiver, present) = RawClient::connect(cluster, 3, "half-out").await?;
-    ensure!(present, "the session of the subscriber is gone");
-    let (kind, id) = receiver.next().await?;
-    ensure!(kind == PUBREL, "expected PUBREL, got {kind:x} {id:x?}");
-    receiver.send(PUBCOMP, &id).await?;
+    let mut receiver = Connection::resume(cluster.mqtt(3), Version::V311, "half-out").await?;
+    let id = receiver.expect(PUBREL).await?.packet_id()?;
+    receiver.send(&ack(PUBCOMP, id)).await?;
     let mut sender = Client::connect(Options::new(cluster.mqtt(1), "giver", Version::V5)).await?;
     sender.publish("half/out", FENCE.as_bytes(), QoS::Two, false).await?;
-    let (kind, publish) = receiver.next().await?;
-    ensure!(kind == PUBLISH_QOS2 && publish.ends_with(FENCE.as_bytes()), "{kind:x} {publish:x?}");
+    receive_raw(&mut receiver, FENCE).await?;
     sender.close().await
 }
 
@@ -327,7 +246,7 @@ async fn wait_until_published(cluster: &Cluster, node: usize) -> Result<()> {
     let file = dir.path().join("glance");
     until("the shards to publish all pending messages", 4 * DEADLINE, async || {
         let summary =
-            cli_output(&["ctl", "backup", file.to_str()?, "--http", &http(cluster, node)]).await.ok()?;
+            zwerm_json(&["ctl", "backup", file.to_str()?, "--http", &http(cluster, node)]).await.ok()?;
         std::fs::remove_file(&file).ok()?;
         (summary["outbox"] == 0 && summary["delayed"] == 0).then_some(())
     })
@@ -337,14 +256,10 @@ async fn wait_until_published(cluster: &Cluster, node: usize) -> Result<()> {
 
 /// Waits until every Raft group has `voters` voters.
 async fn wait_for_voters(cluster: &Cluster, voters: usize) -> Result<()> {
-    until("all shards to be placed", 4 * DEADLINE, async || {
-        let status = cluster.node(1).status().await.ok()?;
-        let groups = status["groups"].as_array()?;
-        let placed = |group: &Value| group["voters"].as_array().is_some_and(|all| all.len() == voters);
-        groups.iter().all(placed).then_some(())
-    })
-    .await?;
-    Ok(())
+    let is_placed = |group: &Value| group["voters"].as_array().is_some_and(|all| all.len() == voters);
+    let all_placed =
+        |status: &Value| status["groups"].as_array().is_some_and(|groups| groups.iter().all(is_placed));
+    cluster.node(1).wait_for_status("all shards to be placed", 4 * DEADLINE, all_placed).await.map(drop)
 }
 
 async fn prepare(cluster: &Cluster) -> Result<()> {
@@ -360,7 +275,6 @@ async fn prepare(cluster: &Cluster) -> Result<()> {
         let payload = retained_value(number);
         client.publish(&format!("retained/{number}"), payload.as_bytes(), QoS::One, true).await?;
     }
-    client.publish("$delayed/20/later/x", b"later", QoS::One, false).await?;
     client.close().await?;
     begin_exchanges(cluster).await
 }
@@ -372,8 +286,8 @@ fn will(id: &str) -> Will {
 /// Completes any QoS 2 exchanges that the publishers had in flight.
 async fn release_all(cluster: &Cluster, node: usize, qos1_publishers: usize) -> Result<()> {
     for publisher in qos1_publishers..PUBLISHERS {
-        let (mut client, present) = RawClient::connect(cluster, node, &publisher_id(publisher)).await?;
-        ensure!(present, "the session of publisher {publisher} is gone");
+        let mut client =
+            Connection::resume(cluster.mqtt(node), Version::V311, &publisher_id(publisher)).await?;
         for id in 1..=PACKET_IDS {
             client.release(id).await?;
         }
@@ -435,17 +349,22 @@ async fn a_backup_taken_under_load_restores_on_new_nodes() -> Result<()> {
     let online = Client::connect(online).await?;
     let mut load = Load::start(&cluster, QOS1_PUBLISHERS).await?;
     load.advance(&[0; PUBLISHERS], MESSAGES_BEFORE).await?;
+    // The delay must outlast the backup, and the restored cluster waits for the rest of it.
+    let mut delayer = Client::connect(Options::new(cluster.mqtt(1), "delayer", Version::V5)).await?;
+    delayer.publish("$delayed/10/later/x", b"later", QoS::One, false).await?;
+    delayer.close().await?;
     let before = load.counts();
-    let backup = cli_output(&["ctl", "backup", file, "--http", &http(&cluster, 2)]).await?;
+    let backup = zwerm_json(&["ctl", "backup", file, "--http", &http(&cluster, 2)]).await?;
     let after = load.counts();
     load.advance(&after, MESSAGES_AFTER).await?;
     load.finish().await?;
     println!("acknowledged before the backup: {before:?}, after it: {after:?}: {backup}");
     ensure!(backup["retained"] == RETAINED && backup["nodes"].as_array().is_some_and(|all| all.len() == 3));
+    ensure!(backup["delayed"] == 1, "{backup}");
     // The readers, the other persistent clients of this test, and the QoS 2 publishers.
     ensure!(backup["sessions"] == READERS + 3 + 2 + 1 + (PUBLISHERS - QOS1_PUBLISHERS), "{backup}");
     ensure!(
-        cli_output(&["ctl", "backup", "verify", file]).await? == backup,
+        zwerm_json(&["ctl", "backup", "verify", file]).await? == backup,
         "verify reports a different summary"
     );
     check_invalid_backups(&cluster, dir.path(), file).await?;
@@ -459,7 +378,7 @@ async fn a_backup_taken_under_load_restores_on_new_nodes() -> Result<()> {
     }
     let data = wipe_data_dir(&cluster, 1)?;
     let data = data.to_str().context("non-UTF-8 path")?;
-    let restored = cli_output(&["restore", file, "--data-dir", data]).await?;
+    let restored = zwerm_json(&["restore", file, "--data-dir", data]).await?;
     ensure!(restored["new_cluster_id"] != restored["cluster_id"], "{restored}");
     expect_failure(&["restore", file, "--data-dir", data], "is not empty").await?;
     cluster.node_mut(1).start()?;
@@ -475,7 +394,7 @@ async fn a_backup_taken_under_load_restores_on_new_nodes() -> Result<()> {
     // The restored cluster can be backed up like any other.
     let again = dir.path().join("again");
     let again = again.to_str().context("non-UTF-8 path")?;
-    let second_backup = cli_output(&["ctl", "backup", again, "--http", &http(&cluster, 3)]).await?;
+    let second_backup = zwerm_json(&["ctl", "backup", again, "--http", &http(&cluster, 3)]).await?;
     // The subscriber of the half-finished exchange did not acknowledge its last message.
     ensure!(
         second_backup["sessions"] == backup["sessions"] && second_backup["queued"] == 1,
@@ -500,7 +419,7 @@ async fn backups_during_cross_shard_delivery_lose_and_duplicate_nothing() -> Res
         last = load.counts();
         let file = dir.path().join(number.to_string()).to_str().context("non-UTF-8 path")?.to_owned();
         let summary =
-            cli_output(&["ctl", "backup", &file, "--http", &http(&cluster, 1 + number % 3)]).await?;
+            zwerm_json(&["ctl", "backup", &file, "--http", &http(&cluster, 1 + number % 3)]).await?;
         println!("{} messages of {last:?} or more were in outboxes", summary["outbox"]);
         backup.push((file, last.clone()));
     }
@@ -512,7 +431,7 @@ async fn backups_during_cross_shard_delivery_lose_and_duplicate_nothing() -> Res
         let data = wipe_data_dir(&cluster, 1)?;
         let data = data.to_str().context("non-UTF-8 path")?;
         let restored =
-            cli_output(&["restore", &file, "--data-dir", data, "--shards", &shards.to_string()]).await?;
+            zwerm_json(&["restore", &file, "--data-dir", data, "--shards", &shards.to_string()]).await?;
         cluster.node_mut(1).start()?;
         cluster.all_ready().await?;
         let running = &cluster.node(1).status().await?["shards"]["all"];

@@ -1,6 +1,6 @@
 //! Nodes whose files are damaged, deleted or rolled back (P12).
 //!
-//! `ZWERM_DAMAGE_ROUNDS` sets the rounds of the random test, and `ZWERM_DAMAGE_SEED` chooses other faults.
+//! `ZWERM_DAMAGE_ROUNDS` sets the rounds of the long random test, and `ZWERM_DAMAGE_SEED` chooses other faults.
 
 mod files;
 mod traffic;
@@ -92,7 +92,16 @@ async fn damage(node: &mut Node, snapshot: &Path, rng: &mut Rng) -> Result<Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_damage_to_one_node_loses_nothing_and_stops_nothing() -> Result<()> {
-    let rounds = from_env("ZWERM_DAMAGE_ROUNDS", 10);
+    damage_at_random(3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: ./tests/run --full"]
+async fn many_rounds_of_random_damage_lose_nothing_and_stop_nothing() -> Result<()> {
+    damage_at_random(from_env("ZWERM_DAMAGE_ROUNDS", 10)).await
+}
+
+async fn damage_at_random(rounds: u64) -> Result<()> {
     let mut rng = Rng(from_env("ZWERM_DAMAGE_SEED", 1));
     let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
     let traffic = Traffic::default();
@@ -122,7 +131,8 @@ async fn random_damage_to_one_node_loses_nothing_and_stops_nothing() -> Result<(
         subscribers[subscriber].drain(&nodes, &traffic).await?;
         cluster.all_ready().await?;
         let is_rebuilt = node_id(cluster.node(victim)).await != id;
-        (longest, rebuilds) = (longest.max(one).max(other), rebuilds + u32::from(is_rebuilt));
+        longest = longest.max(one).max(other);
+        rebuilds += u32::from(is_rebuilt);
         println!(
             "round {round}: node {victim}, {description}; rebuilt: {is_rebuilt}; longest pause {:.2?}",
             one.max(other)
@@ -135,7 +145,7 @@ async fn random_damage_to_one_node_loses_nothing_and_stops_nothing() -> Result<(
     println!(
         "{rounds} rounds, {rebuilds} rebuilds, {messages} messages, none lost; longest pause {longest:.2?}"
     );
-    // sled panics on some damaged files, which the node handles, so the logs are not checked for panics.
+    // sled panics on some damaged files, which the node handles.
     cluster.finish_despite_panics().await
 }
 
@@ -154,7 +164,7 @@ async fn replacing_every_node_with_an_empty_one_loses_nothing() -> Result<()> {
     }
     subscriber.drain(&addresses_from(&cluster, 1), &traffic).await?;
     for node in cluster.nodes() {
-        let log = fs::read_to_string(node.log_path())?;
+        let log = node.log()?;
         let changes = log.lines().filter(|line| line.contains("changing the voters of the control group"));
         let voters = changes.filter_map(|line| Some(line.split_once("to=")?.1.matches(',').count() + 1));
         ensure!(voters.into_iter().all(|voters| voters == 3), "the control group has shrunk");

@@ -8,20 +8,20 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, Will, get, until, zwerm_binary};
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, Will, cli, skip};
 
-use self::publisher::{DUP, Publisher, QOS_1, QOS_2, QUOTA_EXCEEDED, RETAINED};
+use self::publisher::{Publisher, QOS_1, QOS_2, QUOTA_EXCEEDED, RETAINED};
 use self::volumes::Volumes;
 
 /// More MiB than a volume has.
 const EVERYTHING: usize = 100;
 
+const NO_VOLUMES: &str = "mounting a tmpfs needs root, unshare and nsenter";
+
 /// Starts nodes on small volumes, or returns `None` if they cannot be mounted.
 async fn start(nodes: u16, settings: &[&str]) -> Result<Option<(Cluster, Volumes)>> {
     let mut cluster = Cluster::configure(nodes, &[&["mqtt.receive_maximum=1000"], settings].concat())?;
     let Some(volumes) = Volumes::mount(&mut cluster).await? else {
-        println!("skipped: mounting a tmpfs needs root, unshare and nsenter");
         return Ok(None);
     };
     cluster.run().await?;
@@ -49,8 +49,7 @@ async fn wait_for(
     what: &str,
     condition: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
-    let check = async || cluster.node(node).status().await.ok().filter(&condition);
-    Ok(until(&format!("{what} on node {node}"), 2 * DEADLINE, check).await?.0)
+    cluster.node(node).wait_for_status(what, 2 * DEADLINE, condition).await
 }
 
 async fn wait_for_all(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
@@ -71,16 +70,10 @@ async fn wait_until_writable(cluster: &Cluster) -> Result<()> {
     wait_for_all(cluster, "writable shards", is_writable).await
 }
 
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> Result<f64> {
-    let page = get(cluster.node(node).http(), "/metrics").await?.body;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value.with_context(|| format!("there is no metric {name}"))?.parse()?)
-}
-
 /// Runs the binary against node 1, and returns its exit code and all its output.
 async fn zwerm(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String)> {
     let http = format!("http://{}", cluster.node(1).http());
-    let output = Command::new(zwerm_binary()?).args(arguments).args(["--http", &http]).output().await?;
+    let output = cli::zwerm(&[arguments, &["--http", &http]].concat()).await?;
     Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 
@@ -90,9 +83,7 @@ async fn resume(cluster: &Cluster, id: &str) -> Result<Client> {
 
 /// Leaves a persistent session that is subscribed to the topic of its name.
 async fn go_offline(cluster: &Cluster, id: &str) -> Result<()> {
-    let mut client = resume(cluster, id).await?;
-    client.subscribe(id, QoS::Two).await?;
-    client.close().await
+    Client::leave_session(Options::new(cluster.mqtt(1), id, Version::V311), id, QoS::Two).await
 }
 
 fn payload(number: usize, size: usize) -> Vec<u8> {
@@ -135,12 +126,13 @@ async fn fill(
     cluster: &Cluster,
     volumes: &Volumes,
     topics: &[&str],
-    load: (usize, usize),
+    size: usize,
+    window: usize,
 ) -> Result<Vec<usize>> {
-    let accepted = flood(cluster, topics, load, usize::MAX).await?;
+    let accepted = flood(cluster, topics, size, window, usize::MAX).await?;
     let free = space(&cluster.node(1).status().await?, "free_bytes");
-    println!("accepted {} messages of {} bytes; {free} bytes are free", accepted.len(), load.0);
-    ensure!(accepted.len() * load.0 > 5_000_000, "too little of the volume was usable");
+    println!("accepted {} messages of {} bytes; {free} bytes are free", accepted.len(), size);
+    ensure!(accepted.len() * size > 5_000_000, "too little of the volume was usable");
     (1..=cluster.nodes().len()).try_for_each(|node| volumes.occupy(node, 6))?;
     wait_until_full(cluster).await?;
     Ok(accepted)
@@ -168,10 +160,10 @@ async fn expect_only_stored_data_to_be_rejected(cluster: &Cluster) -> Result<()>
     let mut live = Client::connect(Options::new(last, "live", Version::V5)).await?;
     live.subscribe("#", QoS::One).await?;
     let mut publisher = Publisher::connect(cluster.mqtt(1), "probe", Version::V5, false).await?;
-    for (kind, topic) in [(QOS_1, "away"), (QOS_2, "away"), (RETAINED, "state"), (QOS_1, "$delayed/1/later")]
+    for (flags, topic) in [(QOS_1, "away"), (QOS_2, "away"), (RETAINED, "state"), (QOS_1, "$delayed/1/later")]
     {
-        let reason = publisher.publish(kind, topic, b"rejected").await?;
-        ensure!(reason == QUOTA_EXCEEDED, "{kind:#x} to {topic} was answered with {reason:#x}");
+        let reason = publisher.publish(flags, topic, b"rejected").await?;
+        ensure!(reason == QUOTA_EXCEEDED, "{flags:?} to {topic} was answered with {reason:#x}");
     }
     ensure!(publisher.publish(QOS_1, "live", b"live").await? == 0);
     ensure!(live.until_fence("live").await?.is_empty(), "a rejected message was delivered");
@@ -179,20 +171,20 @@ async fn expect_only_stored_data_to_be_rejected(cluster: &Cluster) -> Result<()>
     live.close().await
 }
 
-async fn full_volumes_stop_nothing_else(nodes: u16, load: (usize, usize)) -> Result<()> {
-    let Some((mut cluster, volumes)) = start(nodes, &[]).await? else { return Ok(()) };
+async fn full_volumes_stop_nothing_else(nodes: u16, size: usize, window: usize) -> Result<()> {
+    let Some((mut cluster, volumes)) = start(nodes, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     // Tiny messages would take minutes to fill and drain a whole volume.
-    let occupied = if load.0 < 1_000 { 22 } else { 0 };
+    let occupied = if size < 1_000 { 22 } else { 0 };
     (1..=nodes.into()).try_for_each(|node| volumes.occupy(node, occupied))?;
-    let accepted = fill(&cluster, &volumes, &["away"], load).await?;
+    let accepted = fill(&cluster, &volumes, &["away"], size, window).await?;
     expect_only_stored_data_to_be_rejected(&cluster).await?;
     let (_, status) = zwerm(&cluster, &["status"]).await?;
     ensure!(
         status.contains("the volume is full") && status.contains(r#"largest queues are "away""#),
         "{status}"
     );
-    ensure!(metric(&cluster, 1, "zwerm_messages_rejected_no_space_total").await? >= 5.0);
+    ensure!(cluster.node(1).metric("zwerm_messages_rejected_no_space_total").await? >= 5.0);
 
     for node in 1..=nodes.into() {
         cluster.node_mut(node).kill().await?;
@@ -205,7 +197,7 @@ async fn full_volumes_stop_nothing_else(nodes: u16, load: (usize, usize)) -> Res
     old.expect_only_pings().await?;
 
     let mut away = resume(&cluster, "away").await?;
-    expect_messages(&mut away, accepted, load.0).await?;
+    expect_messages(&mut away, accepted, size).await?;
     old.acknowledgement().await?;
     ensure!(away.until_fence("waited").await?.is_empty(), "a rejected message was queued");
     wait_until_writable(&cluster).await?;
@@ -223,34 +215,37 @@ async fn full_volumes_stop_nothing_else(nodes: u16, load: (usize, usize)) -> Res
 
 #[tokio::test]
 async fn a_cluster_full_of_large_messages_keeps_running() -> Result<()> {
-    full_volumes_stop_nothing_else(3, (60_000, 1_000)).await
+    full_volumes_stop_nothing_else(3, 60_000, 1_000).await
 }
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn a_cluster_full_of_medium_messages_keeps_running() -> Result<()> {
-    full_volumes_stop_nothing_else(3, (1_500, 1_000)).await
+    full_volumes_stop_nothing_else(3, 1_500, 1_000).await
 }
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn a_cluster_full_of_tiny_messages_keeps_running() -> Result<()> {
-    full_volumes_stop_nothing_else(3, (100, 1_000)).await
+    full_volumes_stop_nothing_else(3, 100, 1_000).await
 }
 
 #[tokio::test]
 async fn a_single_node_full_of_large_messages_keeps_running() -> Result<()> {
-    full_volumes_stop_nothing_else(1, (60_000, 1_000)).await
+    full_volumes_stop_nothing_else(1, 60_000, 1_000).await
 }
 
 #[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
 async fn a_single_node_full_of_unbatched_tiny_messages_keeps_running() -> Result<()> {
-    full_volumes_stop_nothing_else(1, (100, 3)).await
+    full_volumes_stop_nothing_else(1, 100, 3).await
 }
 
 #[tokio::test]
 async fn a_cluster_below_feature_level_4_keeps_running_when_full() -> Result<()> {
-    let Some((cluster, volumes)) = start(3, &["cluster.max_level=3"]).await? else { return Ok(()) };
+    let Some((cluster, volumes)) = start(3, &["cluster.max_level=3"]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
-    fill(&cluster, &volumes, &["away"], (60_000, 100)).await?;
+    fill(&cluster, &volumes, &["away"], 60_000, 100).await?;
     expect_only_stored_data_to_be_rejected(&cluster).await?;
     ensure!(zwerm(&cluster, &["ctl", "client", "delete", "away"]).await?.0 == Some(0));
     wait_until_writable(&cluster).await?;
@@ -259,36 +254,40 @@ async fn a_cluster_below_feature_level_4_keeps_running_when_full() -> Result<()>
 
 #[tokio::test]
 async fn deleting_a_client_frees_its_share_of_interleaved_queues() -> Result<()> {
-    for size in [60_000, 1_500] {
-        let Some((cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
-        go_offline(&cluster, "kept").await?;
-        go_offline(&cluster, "deleted").await?;
-        // Ordinary compaction would tolerate this much garbage.
-        let topics = ["kept", "deleted", "kept"];
-        let accepted = fill(&cluster, &volumes, &topics, (size, 100)).await?;
-        let (code, output) = zwerm(&cluster, &["ctl", "client", "delete", "deleted", "--json"]).await?;
-        ensure!(
-            code == Some(0) && serde_json::from_str::<Value>(&output)?["was_connected"] == false,
-            "{output}"
-        );
-        wait_until_writable(&cluster).await?;
-        let (code, output) = zwerm(&cluster, &["ctl", "client", "delete", "deleted"]).await?;
-        ensure!(code == Some(1) && output.contains(r#"unknown client "deleted""#), "{output}");
+    delete_one_of_two_queues(60_000).await
+}
 
-        let mut subscriber = resume(&cluster, "kept").await?;
-        expect_messages(&mut subscriber, accepted.into_iter().filter(|number| number % 3 != 1), size).await?;
-        let (_, output) = zwerm(&cluster, &["ctl", "client", "delete", "kept"]).await?;
-        ensure!(output.contains("and disconnected the client"), "{output}");
-        subscriber.expect_closed().await?;
-        ensure!(!resume(&cluster, "kept").await?.session_present());
-        cluster.finish().await?;
-    }
-    Ok(())
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn deleting_a_client_frees_its_share_of_interleaved_queues_of_medium_messages() -> Result<()> {
+    delete_one_of_two_queues(1_500).await
+}
+
+async fn delete_one_of_two_queues(size: usize) -> Result<()> {
+    let Some((cluster, volumes)) = start(3, &[]).await? else { return skip(NO_VOLUMES) };
+    go_offline(&cluster, "kept").await?;
+    go_offline(&cluster, "deleted").await?;
+    // Ordinary compaction would tolerate this much garbage.
+    let topics = ["kept", "deleted", "kept"];
+    let accepted = fill(&cluster, &volumes, &topics, size, 100).await?;
+    let (code, output) = zwerm(&cluster, &["ctl", "client", "delete", "deleted", "--json"]).await?;
+    ensure!(code == Some(0) && serde_json::from_str::<Value>(&output)?["was_connected"] == false, "{output}");
+    wait_until_writable(&cluster).await?;
+    let (code, output) = zwerm(&cluster, &["ctl", "client", "delete", "deleted"]).await?;
+    ensure!(code == Some(1) && output.contains(r#"unknown client "deleted""#), "{output}");
+
+    let mut subscriber = resume(&cluster, "kept").await?;
+    expect_messages(&mut subscriber, accepted.into_iter().filter(|number| number % 3 != 1), size).await?;
+    let (_, output) = zwerm(&cluster, &["ctl", "client", "delete", "kept"]).await?;
+    ensure!(output.contains("and disconnected the client"), "{output}");
+    subscriber.expect_closed().await?;
+    ensure!(!resume(&cluster, "kept").await?.session_present());
+    cluster.finish().await
 }
 
 #[tokio::test]
 async fn wills_are_stored_and_qos_2_stays_exactly_once_at_the_limit() -> Result<()> {
-    let Some((cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
+    let Some((cluster, volumes)) = start(3, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     let will = Will { topic: "away".into(), payload: "will".into(), qos: QoS::One, retain: false };
     let dying = Client::connect(Options::new(cluster.mqtt(2), "dying", Version::V5).with_will(will)).await?;
@@ -316,14 +315,14 @@ async fn wills_are_stored_and_qos_2_stays_exactly_once_at_the_limit() -> Result<
 
 #[tokio::test]
 async fn a_retransmission_waits_for_space_instead_of_being_rejected() -> Result<()> {
-    let Some((cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+    let Some((cluster, volumes)) = start(1, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
-    for (kind, payload) in [(QOS_1, "at least once"), (QOS_2, "exactly once")] {
+    for (flags, payload) in [(QOS_1, "at least once"), (QOS_2, "exactly once")] {
         volumes.occupy(1, 70)?;
         wait_until_full(&cluster).await?;
         let mut publisher = Publisher::connect(cluster.mqtt(1), payload, Version::V5, true).await?;
-        ensure!(publisher.publish(kind, "away", b"new").await? == QUOTA_EXCEEDED);
-        publisher.send(kind | DUP, "away", payload.as_bytes()).await?;
+        ensure!(publisher.publish(flags, "away", b"new").await? == QUOTA_EXCEEDED);
+        publisher.send(flags.retransmitted(), "away", payload.as_bytes()).await?;
         publisher.expect_only_pings().await?;
         volumes.vacate(1)?;
         ensure!(publisher.acknowledgement().await? == 0);
@@ -336,7 +335,7 @@ async fn a_retransmission_waits_for_space_instead_of_being_rejected() -> Result<
 #[tokio::test]
 async fn trimming_drops_the_oldest_messages_of_the_largest_queue_and_rejects_nothing() -> Result<()> {
     let Some((cluster, _volumes)) = start(3, &["storage.when_full=trim_largest_queues"]).await? else {
-        return Ok(());
+        return skip(NO_VOLUMES);
     };
     go_offline(&cluster, "small").await?;
     go_offline(&cluster, "large").await?;
@@ -352,7 +351,7 @@ async fn trimming_drops_the_oldest_messages_of_the_largest_queue_and_rejects_not
     expect_messages(&mut large, first + 1..count, size).await?;
     let mut trimmed = 0.0;
     for node in 1..=3 {
-        trimmed += metric(&cluster, node, r#"zwerm_messages_dropped_total{reason="trimmed"}"#).await?;
+        trimmed += cluster.node(node).metric(r#"zwerm_messages_dropped_total{reason="trimmed"}"#).await?;
     }
     ensure!(trimmed >= first as f64, "{first} messages were dropped, and {trimmed} counted");
     ensure!(
@@ -363,7 +362,7 @@ async fn trimming_drops_the_oldest_messages_of_the_largest_queue_and_rejects_not
 
 #[tokio::test]
 async fn the_ballast_keeps_a_node_running_when_another_program_fills_the_volume() -> Result<()> {
-    let Some((mut cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+    let Some((mut cluster, volumes)) = start(1, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     let accepted = flood(&cluster, &["away"], 1_500, 10, 100).await?;
     for is_stopped in [false, true] {
@@ -389,16 +388,14 @@ async fn the_ballast_keeps_a_node_running_when_another_program_fills_the_volume(
 
 #[tokio::test]
 async fn one_full_node_gives_up_leadership_drops_out_and_catches_up() -> Result<()> {
-    let Some((mut cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
+    let Some((mut cluster, volumes)) = start(3, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     let before = wait_for(&cluster, 3, "leadership", |status| status["drain"]["groups_led"] != 0).await?;
     volumes.occupy(3, 65)?;
     wait_for(&cluster, 3, "the end of leadership", |status| status["drain"]["groups_led"] == 0).await?;
     let accepted = flood(&cluster, &["away"], 60_000, 20, 700).await?;
     ensure!(accepted.len() == 700, "one full node stopped the cluster");
-    let has_dropped_out =
-        async || cluster.node(3).log_tail(usize::MAX).contains("this node keeps trying").then_some(());
-    until("node 3 to drop out", DEADLINE, has_dropped_out).await?;
+    cluster.node(3).wait_for_log(&["this node keeps trying"]).await?;
 
     volumes.vacate(3)?;
     cluster.all_ready().await?;
@@ -418,13 +415,13 @@ fn damage_queues(volumes: &Volumes, node: usize) -> Result<()> {
 
 #[tokio::test]
 async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_copy() -> Result<()> {
-    let Some((cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
+    let Some((cluster, volumes)) = start(3, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "node-2"]).await?;
     ensure!(code == Some(0) && output.contains("the data is intact"), "{output}");
-    ensure!(metric(&cluster, 2, "zwerm_scrub_passes_total").await? == 2.0);
+    ensure!(cluster.node(2).metric("zwerm_scrub_passes_total").await? == 2.0);
 
     damage_queues(&volumes, 2)?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify", "node-2"]).await?;
@@ -444,7 +441,7 @@ async fn verify_reports_damage_also_after_the_rebuild_and_low_space_deletes_the_
 
 #[tokio::test]
 async fn the_status_reports_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
-    let Some((mut cluster, volumes)) = start(3, &[]).await? else { return Ok(()) };
+    let Some((mut cluster, volumes)) = start(3, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
@@ -460,13 +457,13 @@ async fn the_status_reports_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
         status.contains("PROBLEM: storage is damaged: ") && status.contains("cannot be rebuilt yet"),
         "{status}"
     );
-    ensure!(metric(&cluster, 1, "zwerm_storage_damaged").await? == 1.0);
+    ensure!(cluster.node(1).metric("zwerm_storage_damaged").await? == 1.0);
     cluster.finish().await
 }
 
 #[tokio::test]
 async fn verify_names_the_damage_of_a_single_node_before_it_exits() -> Result<()> {
-    let Some((mut cluster, volumes)) = start(1, &[]).await? else { return Ok(()) };
+    let Some((mut cluster, volumes)) = start(1, &[]).await? else { return skip(NO_VOLUMES) };
     go_offline(&cluster, "away").await?;
     flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     damage_queues(&volumes, 1)?;

@@ -10,10 +10,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, until, zwerm_binary};
-
-use crate::storage::backup::cli_output;
+use zwerm_harness::cli::zwerm_json;
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Version, until, zwerm_binary};
 
 /// With these settings, a few hundred messages cause snapshots and purge the start of the log.
 const SNAPSHOTS: &[&str] = &["cluster.shards=1", "cluster.snapshot_entries=100"];
@@ -157,7 +156,7 @@ impl Recovered {
         let mut cluster = Cluster::configure(1, &[])?;
         let backup = self.directory.path().join("backup");
         let data_dir = cluster.node(1).data_dir();
-        cli_output(&["restore", &backup.to_string_lossy(), "--data-dir", &data_dir.to_string_lossy()])
+        zwerm_json(&["restore", &backup.to_string_lossy(), "--data-dir", &data_dir.to_string_lossy()])
             .await?;
         cluster.run().await?;
         ctl_json(&cluster, 1, &["user", "show", "anna"]).await?;

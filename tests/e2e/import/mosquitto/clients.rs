@@ -8,13 +8,13 @@ use super::wire::{Connection, Login};
 
 const PLUGIN: &str = "plugin @DYNSEC\nplugin_opt_config_file @DIR/dynsec.json\n";
 
-async fn on_both(setup: &Setup, ports: u16, scenario: impl Fn() -> Result<()>) -> Result<()> {
+async fn on_both(setup: &Setup, ports: u16, scenario: impl AsyncFn() -> Result<()>) -> Result<()> {
     let mut mosquitto = setup.mosquitto(ports).await?;
-    scenario().context("with mosquitto")?;
+    scenario().await.context("with mosquitto")?;
     mosquitto.kill().await?;
     setup.import(&[]).await?;
     let cluster = setup.node().await?;
-    scenario().context("with zwerm")?;
+    scenario().await.context("with zwerm")?;
     cluster.finish().await
 }
 
@@ -28,12 +28,12 @@ async fn a_guest_receives_only_what_dynamic_security_lets_it_receive() -> Result
     });
     let conf = format!("listener @PORT0 127.0.0.1\nallow_anonymous true\n{PLUGIN}");
     let setup = Setup::new(&[("mosquitto.conf", conf), ("dynsec.json", file.to_string())])?;
-    on_both(&setup, 1, || {
-        let mut guest = Connection::admitted(setup.port(0), Login::anonymous("guest"))?;
-        ensure!(guest.subscribe(&["#", "payroll/#"])?.len() == 2, "a subscription was refused");
-        let mut writer = Connection::admitted(setup.port(0), Login::anonymous("writer"))?;
-        writer.publish(&["payroll/anna", "news/today", "news/end"], false)?;
-        let received = guest.before("news/end")?;
+    on_both(&setup, 1, async || {
+        let mut guest = Connection::admitted(setup.port(0), Login::anonymous("guest")).await?;
+        ensure!(guest.subscribe(&["#", "payroll/#"]).await?.len() == 2, "a subscription was refused");
+        let mut writer = Connection::admitted(setup.port(0), Login::anonymous("writer")).await?;
+        writer.publish(&["payroll/anna", "news/today", "news/end"], false).await?;
+        let received = guest.before("news/end").await?;
         ensure!(received == ["news/today"], "the guest received {received:?}");
         Ok(())
     })
@@ -51,15 +51,16 @@ fn plug_and_monitor() -> Result<Setup> {
 #[tokio::test]
 async fn a_will_outside_the_acl_is_discarded_and_its_client_is_admitted() -> Result<()> {
     let setup = plug_and_monitor()?;
-    on_both(&setup, 1, || {
-        let mut monitor = Connection::admitted(setup.port(0), Login::user("monitor", "monitor", "pw"))?;
-        monitor.subscribe(&["#"])?;
+    on_both(&setup, 1, async || {
+        let mut monitor =
+            Connection::admitted(setup.port(0), Login::user("monitor", "monitor", "pw")).await?;
+        monitor.subscribe(&["#"]).await?;
         // With one client ID, each will is published or discarded before the next connection begins.
         for topic in ["tele/will", "$SYS/will", "stat/will"] {
             let login = Login { will_topic: Some(topic), ..Login::user("plug", "plug", "pw") };
-            Connection::admitted(setup.port(0), login)?;
+            Connection::admitted(setup.port(0), login).await?;
         }
-        let received = monitor.before("stat/will")?;
+        let received = monitor.before("stat/will").await?;
         ensure!(received.is_empty(), "unauthorized wills were published to {received:?}");
         Ok(())
     })
@@ -69,13 +70,14 @@ async fn a_will_outside_the_acl_is_discarded_and_its_client_is_admitted() -> Res
 #[tokio::test]
 async fn an_unreadable_subscription_is_granted_and_delivers_nothing() -> Result<()> {
     let setup = plug_and_monitor()?;
-    on_both(&setup, 1, || {
-        let mut monitor = Connection::admitted(setup.port(0), Login::user("monitor", "monitor", "pw"))?;
-        monitor.publish(&["cmnd/retained"], true)?;
-        let mut plug = Connection::admitted(setup.port(0), Login::user("plug", "plug", "pw"))?;
-        ensure!(plug.subscribe(&["cmnd/#", "stat/#"])?.len() == 2, "a subscription was refused");
-        monitor.publish(&["cmnd/live", "stat/end"], false)?;
-        let received = plug.before("stat/end")?;
+    on_both(&setup, 1, async || {
+        let mut monitor =
+            Connection::admitted(setup.port(0), Login::user("monitor", "monitor", "pw")).await?;
+        monitor.publish(&["cmnd/retained"], true).await?;
+        let mut plug = Connection::admitted(setup.port(0), Login::user("plug", "plug", "pw")).await?;
+        ensure!(plug.subscribe(&["cmnd/#", "stat/#"]).await?.len() == 2, "a subscription was refused");
+        monitor.publish(&["cmnd/live", "stat/end"], false).await?;
+        let received = plug.before("stat/end").await?;
         ensure!(received.is_empty(), "the plug received {received:?}");
         Ok(())
     })
@@ -91,17 +93,20 @@ async fn a_listener_without_the_security_plugin_stays_open() -> Result<()> {
         "per_listener_settings true\nlistener @PORT0 127.0.0.1\n{PLUGIN}listener @PORT1 127.0.0.1\nallow_anonymous true\n"
     );
     let setup = Setup::new(&[("mosquitto.conf", conf), ("dynsec.json", file.to_string())])?;
-    on_both(&setup, 2, || {
+    on_both(&setup, 2, async || {
         for login in
             [Login::anonymous("c"), Login::user("c", "stranger", "x"), Login::user("c", "anna", "wrong")]
         {
-            ensure!(Connection::open(setup.port(0), login)?.is_none(), "{login:?} was admitted");
-            let mut client = Connection::admitted(setup.port(1), login)?;
-            ensure!(client.publish(&["a"], false)?.len() == 1, "{login:?} may not publish");
-            ensure!(client.subscribe(&["#"])?.len() == 1, "{login:?} may not subscribe");
+            ensure!(Connection::open(setup.port(0), login).await?.is_none(), "{login:?} was admitted");
+            let mut client = Connection::admitted(setup.port(1), login).await?;
+            ensure!(client.publish(&["a"], false).await?.len() == 1, "{login:?} may not publish");
+            ensure!(client.subscribe(&["#"]).await?.len() == 1, "{login:?} may not subscribe");
         }
-        let mut anna = Connection::admitted(setup.port(0), Login::user("c", "anna", "pw"))?;
-        ensure!(anna.publish(&["a"], false)?.is_empty(), "the open listener's rule applies to the other one");
+        let mut anna = Connection::admitted(setup.port(0), Login::user("c", "anna", "pw")).await?;
+        ensure!(
+            anna.publish(&["a"], false).await?.is_empty(),
+            "the open listener's rule applies to the other one"
+        );
         Ok(())
     })
     .await
@@ -111,10 +116,10 @@ async fn a_listener_without_the_security_plugin_stays_open() -> Result<()> {
 async fn an_empty_password_file_admits_no_name() -> Result<()> {
     let conf = "listener @PORT0 127.0.0.1\nallow_anonymous true\npassword_file @DIR/passwd\n";
     let setup = Setup::new(&[("mosquitto.conf", conf), ("passwd", "")])?;
-    on_both(&setup, 1, || {
-        Connection::admitted(setup.port(0), Login::anonymous("c"))?;
+    on_both(&setup, 1, async || {
+        Connection::admitted(setup.port(0), Login::anonymous("c")).await?;
         ensure!(
-            Connection::open(setup.port(0), Login::user("c", "admin", "x"))?.is_none(),
+            Connection::open(setup.port(0), Login::user("c", "admin", "x")).await?.is_none(),
             "a name was admitted"
         );
         Ok(())
@@ -128,9 +133,9 @@ async fn a_client_cannot_choose_its_topics_where_the_user_name_is_the_client_id(
     let passwords = password_file(&["pump"], "pw");
     let setup =
         Setup::new(&[("mosquitto.conf", conf), ("passwd", &passwords), ("acl", "pattern state/%c\n")])?;
-    on_both(&setup, 1, || {
-        let mut pump = Connection::admitted(setup.port(0), Login::user("valve", "pump", "pw"))?;
-        let accepted = pump.publish(&["state/pump", "state/valve"], false)?;
+    on_both(&setup, 1, async || {
+        let mut pump = Connection::admitted(setup.port(0), Login::user("valve", "pump", "pw")).await?;
+        let accepted = pump.publish(&["state/pump", "state/valve"], false).await?;
         ensure!(accepted.iter().eq(["state/pump"]), "it may publish to {accepted:?}");
         Ok(())
     })

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use zwerm_harness::repository;
 
 use super::setup::{Setup, password_file};
 use super::wire::{Connection, Login};
@@ -120,7 +121,7 @@ async fn a_missing_database_is_reported_and_container_paths_can_be_mapped() -> R
     ensure_mentions(&error, &["/container/config/passwd was not found", "--map-path"])?;
 
     fs::create_dir(setup.dir().join("volume/data"))?;
-    let database = concat!(env!("CARGO_MANIFEST_DIR"), "/import/databases/halves.db");
+    let database = repository().join("tests/external/import/databases/halves.db");
     fs::copy(database, setup.dir().join("volume/data/mosquitto.db"))?;
     let report = setup.import(&["--map-path", "/container=volume"]).await?;
     ensure!(!report.contains("was not found"), "{report}");
@@ -143,13 +144,16 @@ async fn plugins_of_version_2_1_apply_to_the_listeners_that_use_them() -> Result
     let cluster = setup.node().await?;
     let topics = ["home/anna", "other"];
     ensure!(
-        Connection::open(setup.port(0), Login::anonymous("c"))?.is_none(),
+        Connection::open(setup.port(0), Login::anonymous("c")).await?.is_none(),
         "an anonymous client was admitted"
     );
-    let accepted =
-        Connection::admitted(setup.port(0), Login::user("c", "anna", "pw"))?.publish(&topics, false)?;
+    let accepted = Connection::admitted(setup.port(0), Login::user("c", "anna", "pw"))
+        .await?
+        .publish(&topics, false)
+        .await?;
     ensure!(accepted.iter().eq(["home/anna"]), "anna may publish to {accepted:?}");
-    let accepted = Connection::admitted(setup.port(1), Login::anonymous("c"))?.publish(&topics, false)?;
+    let accepted =
+        Connection::admitted(setup.port(1), Login::anonymous("c")).await?.publish(&topics, false).await?;
     ensure!(accepted.len() == 2, "at the open listener a client may publish to {accepted:?}");
     cluster.finish().await
 }

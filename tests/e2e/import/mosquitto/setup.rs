@@ -10,9 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::Sha512;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
-use zwerm_harness::{Cluster, DEADLINE, PortBlock, mosquitto_installation, until, zwerm_binary};
-
 use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::{Cluster, DEADLINE, PortBlock, mosquitto_installation, until, zwerm_binary};
 
 /// The files of one broker. In their texts, `@DIR`, `@PORT0`, `@PORT1` and `@DYNSEC` are replaced with the directory, two ports and
 /// the path of the dynamic security plugin.

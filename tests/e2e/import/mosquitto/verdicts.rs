@@ -57,11 +57,11 @@ fn seeds() -> Result<Range<usize>> {
 /// Returns the number of topics that each admitted client receives from the node.
 async fn compare(case: &Case, setup: &Setup) -> Result<Vec<usize>> {
     let mut mosquitto = setup.mosquitto(u16::try_from(case.listeners.len())?).await?;
-    let before = probe(case, setup).context("probing mosquitto")?;
+    let before = probe(case, setup).await.context("probing mosquitto")?;
     mosquitto.kill().await?;
     let report = setup.import(&["--version", "2.0"]).await?;
     let mut cluster = setup.node().await?;
-    let after = probe(case, setup).context("probing zwerm")?;
+    let after = probe(case, setup).await.context("probing zwerm")?;
     cluster.node_mut(1).kill().await?;
     cluster.finish().await?;
     for (((protection, login), old), new) in clients(case).map(|(_, client)| client).zip(&before).zip(&after)
@@ -143,21 +143,26 @@ fn clients(case: &Case) -> impl Iterator<Item = (u16, (Protection, Login<'static
     })
 }
 
-fn probe(case: &Case, setup: &Setup) -> Result<Vec<Verdicts>> {
+async fn probe(case: &Case, setup: &Setup) -> Result<Vec<Verdicts>> {
     let password = if case.listeners[0].has_plugin() { PLUGIN_PASSWORD } else { FILE_PASSWORD };
-    let mut writer = Connection::admitted(setup.port(0), Login::user(WRITER, WRITER, password))?;
-    ensure!(writer.publish(&TOPICS, true)?.len() == TOPICS.len(), "the writer may not publish everywhere");
+    let mut writer = Connection::admitted(setup.port(0), Login::user(WRITER, WRITER, password)).await?;
+    ensure!(
+        writer.publish(&TOPICS, true).await?.len() == TOPICS.len(),
+        "the writer may not publish everywhere"
+    );
     let filters = [&FILTERS[..], &TOPICS].concat();
-    let verdicts = clients(case).map(|(index, (_, login))| {
-        let Some(mut client) = Connection::open(setup.port(index), login)? else {
-            return Ok(Verdicts::default());
+    let mut verdicts = Vec::new();
+    for (index, (_, login)) in clients(case) {
+        let Some(mut client) = Connection::open(setup.port(index), login).await? else {
+            verdicts.push(Verdicts::default());
+            continue;
         };
-        let publishes = client.publish(&TOPICS, false)?;
-        client.subscribe(&["#"])?;
-        let receives_by_hash = client.unsubscribe(&["#"])?;
-        let subscribes = client.subscribe(&filters)?;
-        let receives = client.unsubscribe(&filters)?;
-        Ok(Verdicts { connects: true, publishes, subscribes, receives_by_hash, receives })
-    });
-    verdicts.collect()
+        let publishes = client.publish(&TOPICS, false).await?;
+        client.subscribe(&["#"]).await?;
+        let receives_by_hash = client.unsubscribe(&["#"]).await?;
+        let subscribes = client.subscribe(&filters).await?;
+        let receives = client.unsubscribe(&filters).await?;
+        verdicts.push(Verdicts { connects: true, publishes, subscribes, receives_by_hash, receives });
+    }
+    Ok(verdicts)
 }

@@ -1,17 +1,11 @@
-//! A blocking MQTT 5.0 client that returns reason codes instead of treating them as errors.
+//! An MQTT 5.0 client that reports what a broker allows, instead of treating a denial as an error.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
-use zwerm_harness::DEADLINE;
-
-const CONNACK: u8 = 2;
-const PUBLISH: u8 = 3;
-const PUBACK: u8 = 4;
-const SUBACK: u8 = 9;
-const UNSUBACK: u8 = 11;
+use zwerm_harness::raw::{self, Connect, Frame, PUBACK, Publish, SUBACK, UNSUBACK};
+use zwerm_harness::{Message, QoS, Version, Will};
 
 /// The fields of a CONNECT packet.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,49 +29,50 @@ impl<'a> Login<'a> {
 /// Dropping it closes the socket without a DISCONNECT, so that the will is published.
 #[derive(Debug)]
 pub(super) struct Connection {
-    socket: TcpStream,
-    /// The topic and retain flag of each message that has arrived.
-    received: Vec<(String, bool)>,
+    raw: raw::Connection,
+    /// The messages that have arrived and have not been returned yet.
+    received: Vec<Message>,
 }
 
 impl Connection {
-    /// `None` if the broker refuses the client.
-    pub(super) fn open(port: u16, login: Login<'_>) -> Result<Option<Self>> {
-        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-        socket.set_read_timeout(Some(DEADLINE))?;
-        socket.set_nodelay(true)?;
-        let flags = 0x02 | login.will_topic.map_or(0, |_| 0x04) | login.user.map_or(0, |_| 0xC0);
-        let mut body = [string("MQTT")?, vec![5, flags, 0, 0, 0], string(login.client_id)?].concat();
-        if let Some(topic) = login.will_topic {
-            body.extend([vec![0], string(topic)?, string("offline")?].concat());
-        }
+    /// Connects, or returns `None` if the broker refuses the client.
+    pub(super) async fn open(port: u16, login: Login<'_>) -> Result<Option<Self>> {
+        let will = |topic: &str| Will {
+            topic: topic.into(),
+            payload: "offline".into(),
+            qos: QoS::Zero,
+            retain: false,
+        };
+        let mut connect =
+            Connect { will: login.will_topic.map(will), ..Connect::new(Version::V5, login.client_id) };
         if let Some((name, password)) = login.user {
-            body.extend([string(name)?, string(password)?].concat());
+            connect = connect.with_login(name, password);
         }
-        let mut connection = Self { socket, received: Vec::new() };
-        connection.send(0x10, &body)?;
-        let reason = connection.expect(CONNACK)?[1];
+        let mut raw = raw::Connection::open((Ipv4Addr::LOCALHOST, port).into()).await?;
+        let reason = raw.handshake(&connect).await?.reason_code()?;
         ensure!(matches!(reason, 0 | 0x85..=0x87), "{login:?} got CONNACK {reason:#x}");
-        Ok((reason == 0).then_some(connection))
+        Ok((reason == 0).then_some(Self { raw, received: Vec::new() }))
     }
 
-    /// The same for a client that must be admitted.
-    pub(super) fn admitted(port: u16, login: Login<'_>) -> Result<Self> {
-        Self::open(port, login)?.with_context(|| format!("{login:?} was refused"))
+    /// Connects a client that must be admitted.
+    pub(super) async fn admitted(port: u16, login: Login<'_>) -> Result<Self> {
+        Self::open(port, login).await?.with_context(|| format!("{login:?} was refused"))
     }
 
     /// Publishes to each topic with QoS 1, and returns the topics that were accepted.
-    pub(super) fn publish(&mut self, topics: &[&str], retain: bool) -> Result<BTreeSet<String>> {
+    pub(super) async fn publish(&mut self, topics: &[&str], retain: bool) -> Result<BTreeSet<String>> {
         let mut accepted = BTreeSet::new();
         // Both brokers accept this many unacknowledged messages.
         for batch in topics.chunks(16) {
             for (id, topic) in (1..).zip(batch) {
-                self.send(0x32 | u8::from(retain), &[string(topic)?, vec![0, id, 0, b'x']].concat())?;
+                self.raw
+                    .send(&Publish { retain, ..Publish::new(topic, b"x", QoS::One, id) }.encode(Version::V5))
+                    .await?;
             }
             for _ in batch {
-                let ack = self.expect(PUBACK)?;
-                if ack.get(2).is_none_or(|reason| *reason < 0x80) {
-                    accepted.insert(batch[usize::from(ack[1]) - 1].to_owned());
+                let ack = self.expect(PUBACK).await?;
+                if ack.reason_code()? < 0x80 {
+                    accepted.insert(batch[usize::from(ack.packet_id()?) - 1].to_owned());
                 }
             }
         }
@@ -85,81 +80,38 @@ impl Connection {
     }
 
     /// Subscribes with QoS 0, and returns the filters that were granted.
-    pub(super) fn subscribe(&mut self, filters: &[&str]) -> Result<BTreeSet<String>> {
-        let mut body = vec![0, 1, 0];
-        for filter in filters {
-            body.extend([string(filter)?, vec![0]].concat());
-        }
-        self.send(0x82, &body)?;
-        let ack = self.expect(SUBACK)?;
+    pub(super) async fn subscribe(&mut self, filters: &[&str]) -> Result<BTreeSet<String>> {
+        self.raw.send(&raw::subscribe(Version::V5, 1, filters, QoS::Zero)).await?;
+        let ack = self.expect(SUBACK).await?.body;
         let reasons = &ack[ack.len() - filters.len()..];
         let granted = filters.iter().zip(reasons).filter(|(_, reason)| **reason < 0x80);
         Ok(granted.map(|(filter, _)| (*filter).to_owned()).collect())
     }
 
     /// Ends subscriptions, and returns the topics of the retained messages that they have delivered.
-    pub(super) fn unsubscribe(&mut self, filters: &[&str]) -> Result<BTreeSet<String>> {
+    pub(super) async fn unsubscribe(&mut self, filters: &[&str]) -> Result<BTreeSet<String>> {
         // Both brokers queue retained messages with the SUBACK and send them before they complete an UNSUBSCRIBE.
-        let filters = filters.iter().map(|filter| string(filter)).collect::<Result<Vec<_>>>()?;
-        self.send(0xA2, &[vec![0, 1, 0], filters.concat()].concat())?;
-        self.expect(UNSUBACK)?;
-        Ok(self.received.drain(..).filter(|(_, retain)| *retain).map(|(topic, _)| topic).collect())
+        self.raw.send(&raw::unsubscribe(Version::V5, 1, filters)).await?;
+        self.expect(UNSUBACK).await?;
+        Ok(self.received.drain(..).filter(|message| message.retain).map(|message| message.topic).collect())
     }
 
     /// Waits for a message on a topic, and returns the topics of the messages before it.
-    pub(super) fn before(&mut self, fence: &str) -> Result<Vec<String>> {
-        while !self.received.iter().any(|(topic, _)| topic == fence) {
-            self.read()?;
+    pub(super) async fn before(&mut self, fence: &str) -> Result<Vec<String>> {
+        while !self.received.iter().any(|message| message.topic == fence) {
+            self.received.push(self.raw.next().await?.message(Version::V5)?);
         }
-        Ok(self.received.drain(..).map(|(topic, _)| topic).take_while(|topic| topic != fence).collect())
+        Ok(self.received.drain(..).map(|message| message.topic).take_while(|topic| topic != fence).collect())
     }
 
-    fn send(&mut self, header: u8, body: &[u8]) -> Result<()> {
-        let mut packet = vec![header];
-        let mut length = body.len();
-        while length >= 0x80 {
-            packet.push(u8::try_from(length & 0x7F)? | 0x80);
-            length >>= 7;
-        }
-        packet.push(u8::try_from(length)?);
-        packet.extend(body);
-        Ok(self.socket.write_all(&packet)?)
-    }
-
-    fn expect(&mut self, wanted: u8) -> Result<Vec<u8>> {
+    /// Returns the next packet with this first byte, and keeps the messages that arrive before it.
+    async fn expect(&mut self, first_byte: u8) -> Result<Frame> {
         loop {
-            let (kind, body) = self.read()?;
-            if kind == wanted {
-                return Ok(body);
+            let frame = self.raw.next().await?;
+            if frame.first_byte == first_byte {
+                return Ok(frame);
             }
-            ensure!(kind == PUBLISH, "expected packet type {wanted}, got {kind}: {body:x?}");
+            self.received.push(frame.message(Version::V5)?);
         }
     }
-
-    fn read(&mut self) -> Result<(u8, Vec<u8>)> {
-        let mut byte = || {
-            let mut byte = [0];
-            self.socket.read_exact(&mut byte).map(|()| byte[0])
-        };
-        let header = byte()?;
-        let mut length = 0;
-        for shift in [0, 7, 14, 21] {
-            let digit = byte()?;
-            length |= usize::from(digit & 0x7F) << shift;
-            if digit < 0x80 {
-                break;
-            }
-        }
-        let mut body = vec![0; length];
-        self.socket.read_exact(&mut body)?;
-        if header >> 4 == PUBLISH {
-            let end = 2 + usize::from(u16::from_be_bytes([body[0], body[1]]));
-            self.received.push((String::from_utf8(body[2..end].to_vec())?, header & 1 == 1));
-        }
-        Ok((header >> 4, body))
-    }
-}
-
-fn string(text: &str) -> Result<Vec<u8>> {
-    Ok([&u16::try_from(text.len())?.to_be_bytes()[..], text.as_bytes()].concat())
 }

@@ -11,8 +11,8 @@ use zwerm_harness::{Certificates, Cluster, DEADLINE, zwerm_binary};
 use super::provider::{Key, Request, Server};
 
 const PAGES: &str = concat!(
-    include_str!("../../../docs/guides/users-and-roles.md"),
-    include_str!("../../../docs/guides/jwt.md")
+    include_str!("../../../../docs/guides/users-and-roles.md"),
+    include_str!("../../../../docs/guides/jwt.md")
 );
 const KEYCLOAK: &str = "https://id.example.org";
 

@@ -7,11 +7,9 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};
 use sha2::Sha256;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
-use zwerm_harness::{Cluster, DEADLINE, until};
+use zwerm_harness::raw::{Connect, Connection, DISCONNECT};
+use zwerm_harness::{Cluster, DEADLINE, Version, until};
 
 use super::provider::{Key, Server, token};
 
@@ -19,45 +17,28 @@ const ACCEPTED: u8 = 0;
 const BAD_PASSWORD: u8 = 0x86;
 
 /// Connects with MQTT 5.0 and the token as the password, and returns the reason code of CONNACK.
-async fn connect(cluster: &Cluster, token: &str) -> Result<(u8, TcpStream)> {
-    // The flags ask for a clean start and announce a password. There is no keep-alive, property or client ID.
-    let body = [
-        b"\0\x04MQTT\x05\x42\0\0\0\0\0".as_slice(),
-        &u16::try_from(token.len())?.to_be_bytes(),
-        token.as_bytes(),
-    ]
-    .concat();
-    ensure!((128..128 * 128).contains(&body.len()), "the remaining length must take two bytes");
-    let header = [0x10, 0x80 | u8::try_from(body.len() % 128)?, u8::try_from(body.len() / 128)?];
-    let mut stream = TcpStream::connect(cluster.mqtt(1)).await?;
-    stream.write_all(&[&header, body.as_slice()].concat()).await?;
-    Ok((next_packet(&mut stream).await?[3], stream))
+async fn connect(cluster: &Cluster, token: &str) -> Result<(u8, Connection)> {
+    let mut connection = Connection::open(cluster.mqtt(1)).await?;
+    let connack =
+        connection.handshake(&Connect { password: Some(token), ..Connect::new(Version::V5, "") }).await?;
+    Ok((connack.reason_code()?, connection))
 }
 
-/// Reads a packet that is shorter than 128 bytes.
-async fn next_packet(stream: &mut TcpStream) -> Result<Vec<u8>> {
-    let mut packet = vec![0; 2];
-    timeout(DEADLINE, stream.read_exact(&mut packet)).await??;
-    packet.resize(2 + usize::from(packet[1]), 0);
-    stream.read_exact(&mut packet[2..]).await?;
-    Ok(packet)
-}
-
-async fn expect(cluster: &Cluster, token: &str, expected: u8) -> Result<TcpStream> {
-    let (reason, stream) = connect(cluster, token).await?;
+async fn expect(cluster: &Cluster, token: &str, expected: u8) -> Result<Connection> {
+    let (reason, connection) = connect(cluster, token).await?;
     ensure!(reason == expected, "expected {expected:#x}, got {reason:#x} for {token}");
-    Ok(stream)
+    Ok(connection)
 }
 
 /// Retries until the token is accepted, because downloads are rate limited.
-async fn eventually_accepted(cluster: &Cluster, token: &str) -> Result<TcpStream> {
+async fn eventually_accepted(cluster: &Cluster, token: &str) -> Result<Connection> {
     let accepted = async || connect(cluster, token).await.ok().filter(|(reason, _)| *reason == ACCEPTED);
     Ok(until("a login with the new key", DEADLINE, accepted).await?.0.1)
 }
 
-async fn expect_disconnect(stream: &mut TcpStream) -> Result<()> {
-    let packet = next_packet(stream).await?;
-    ensure!((packet[0], packet[2]) == (0xe0, 0xa0), "expected DISCONNECT 0xa0, got {packet:x?}");
+async fn expect_disconnect(connection: &mut Connection) -> Result<()> {
+    let reason = connection.expect(DISCONNECT).await?.reason_code()?;
+    ensure!(reason == 0xa0, "expected DISCONNECT 0xa0, got {reason:#x}");
     Ok(())
 }
 
@@ -109,8 +90,7 @@ async fn a_key_withdrawn_from_a_url_loses_its_connections_and_other_keys_keep_th
     keys.send_replace(json!([unchanged.jwk, new.jwk]));
     eventually_accepted(&cluster, &new.token(&anna())?).await?;
     expect_disconnect(&mut intruder).await?;
-    bystander.write_all(&[0xc0, 0]).await?;
-    ensure!(next_packet(&mut bystander).await? == [0xd0, 0], "expected PINGRESP");
+    bystander.ping().await?;
 
     keys.send_replace(json!([]));
     let token = unchanged.token(&anna())?;

@@ -46,7 +46,8 @@ impl Traffic {
                 .publish(TOPIC, &payload(number), QoS::One, false)
                 .await
                 .context("a healthy node failed to acknowledge")?;
-            (longest, sent) = (longest.max(started.elapsed()), sent + 1);
+            longest = longest.max(started.elapsed());
+            sent += 1;
         }
         client.close().await?;
         Ok(longest)
@@ -100,7 +101,7 @@ impl Subscriber {
             if missing.is_empty() {
                 self.complete_below = traffic.acknowledged();
                 // The node may be disconnecting it just now.
-                client.close().await.ok();
+                let _ = client.close().await;
                 return Ok(());
             }
         }
