@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 from processes import Process, Workspace
 from waiting import wait_for
 
-PREFIX = Path(__file__).resolve().parents[2] / ".tools/home-assistant"
+PREFIX = Path(__file__).resolve().parents[3] / ".tools/home-assistant"
 URL = "http://127.0.0.1:8123"
 FLOWS = "/api/config/config_entries/flow"
 START_TIMEOUT_SECONDS = 900

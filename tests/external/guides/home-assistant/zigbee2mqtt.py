@@ -8,7 +8,7 @@ from urllib.request import urlopen
 from processes import Process, Workspace
 
 HERE = Path(__file__).resolve().parent
-NODE = HERE.parents[1] / ".tools/home-assistant/bin/node"
+NODE = HERE.parents[2] / ".tools/home-assistant/bin/node"
 RADIO = "http://127.0.0.1:9000"
 
 # These keys are not part of the guide, because a reader already has them.
