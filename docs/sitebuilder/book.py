@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from . import api_routes, contents, markdown
+from . import api_routes, contents, markdown, source_paths
 from .contents import Entry
 from .errors import BuildError
 from .links import Linker, Repository
@@ -26,6 +26,7 @@ def assemble(root: Path, work: Path, repository: Repository | None) -> dict[str,
     linker = Linker(root, listed, repository)
     pages: dict[Entry, str] = {}
     copies = dict(SETTINGS)
+    missing_paths: list[str] = []
     for entry in listed:
         text = (root / entry.source).read_text(encoding="utf-8")
         if entry.source == contents.OPENAPI:
@@ -33,8 +34,9 @@ def assemble(root: Path, work: Path, repository: Repository | None) -> dict[str,
             copies[entry.source] = f"src/{entry.path.removesuffix('.md')}/openapi.json"
         else:
             pages[entry] = markdown.pin_anchors(linker.rewrite(entry, text))
-    if linker.problems:
-        raise BuildError(*linker.problems)
+            missing_paths += source_paths.problems(root, entry.source, text)
+    if linker.problems or missing_paths:
+        raise BuildError(*linker.problems, *missing_paths)
 
     for entry, text in pages.items():
         with_parent(work / "src" / entry.path).write_text(text, encoding="utf-8")

@@ -14,6 +14,8 @@ INDEX = "docs/README.md"
 HOME = "README.md"
 # A link to this file leads to the generated API reference.
 OPENAPI = "crates/admin/src/openapi.json"
+# These pages must be in the site, so that their links are checked.
+PAGES = ("*.md", "deploy/*.md", "docs/**/*.md")
 
 ROW = re.compile(r"\|\s*\[(?P<title>[^\]]+)\]\((?P<target>[^)#]+)\)\s*\|")
 
@@ -38,7 +40,7 @@ def site_path(source: str) -> str:
 
 
 def read(root: Path) -> list[Entry]:
-    """Returns the pages in order. Fails unless the index lists every page in docs/ exactly once."""
+    """Returns the pages in order. Fails unless the index lists each page that `PAGES` matches exactly once."""
     entries = [Entry("", "Overview", HOME, site_path(HOME)), Entry("", "Contents", INDEX, site_path(INDEX))]
     problems = []
     section = ""
@@ -56,7 +58,7 @@ def read(root: Path) -> list[Entry]:
                 problems.append(f'{place} has the same address as "{other.title}"; list each page once')
             else:
                 entries.append(Entry(section, row["title"], source, site_path(source)))
-    pages = {page.relative_to(root).as_posix() for page in (root / "docs").rglob("*.md")}
+    pages = {page.relative_to(root).as_posix() for pattern in PAGES for page in root.glob(pattern)}
     for page in sorted(pages - {entry.source for entry in entries}):
         problems.append(f"{page} is missing from the contents; add a table row for it to {INDEX}")
     if problems:

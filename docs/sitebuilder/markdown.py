@@ -33,6 +33,12 @@ def rewrite_links(page: str, rewrite: Callable[[str, bool, int], str | None]) ->
     return re.sub(f"{FENCED_CODE}|{INLINE_CODE}|{DEFINITION}|{LINK}", replace, page, flags=re.MULTILINE)
 
 
+def inline_code(page: str) -> list[tuple[str, int]]:
+    """Returns the text in backticks outside code blocks, with its line numbers."""
+    matches = re.finditer(f"{FENCED_CODE}|{INLINE_CODE}", page, flags=re.MULTILINE)
+    return [(match[0].strip("`"), page.count("\n", 0, match.start()) + 1) for match in matches if match["ticks"]]
+
+
 def anchor(heading: str) -> str:
     """Returns the anchor that GitHub generates for a heading."""
     text = rewrite_links(heading, lambda *_: None)

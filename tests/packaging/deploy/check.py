@@ -24,11 +24,11 @@ import jsonschema
 import yaml
 
 HERE = pathlib.Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = HERE.parents[2]
 CHART = ROOT / "deploy/helm/zwerm"
-HELM = HERE.parent / ".tools/helm"
+HELM = ROOT / "tests/.tools/helm"
 SNAPSHOT = HERE / "rendered/zwerm.toml"
-sys.path.insert(0, str(HERE.parent / "clients"))
+sys.path.insert(0, str(ROOT / "tests/external/clients"))
 
 from objects import VERSIONS, Rendered, by_each_other, by_schema, refuse, schemas_bite  # noqa: E402
 from report import Report  # noqa: E402

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
-use zwerm_harness::{Certificates, Client, Cluster, DEADLINE, Options, QoS, Version, until};
+use zwerm_harness::{Certificates, Client, Cluster, DEADLINE, Options, QoS, Version, skip, until};
 
-const UNIT: &str = include_str!("../../deploy/systemd/zwerm.service");
+const UNIT: &str = include_str!("../../../deploy/systemd/zwerm.service");
 
 fn values(directive: &str) -> impl Iterator<Item = &'static str> {
     UNIT.lines().filter_map(move |line| line.strip_prefix(directive)?.strip_prefix('='))
@@ -54,8 +54,8 @@ fn the_unit_hides_neither_the_memory_size_nor_other_groups() {
 
 #[tokio::test]
 async fn the_unit_allows_every_system_call_of_a_node_with_a_socket_group() -> Result<()> {
-    if !super::has_tools(&["systemd-analyze", "strace"])? {
-        return Ok(());
+    if let Some(reason) = super::missing_tool(&["systemd-analyze", "strace"]) {
+        return skip(&reason);
     }
     let dir = TempDir::new()?;
     let trace = dir.path().join("trace").display().to_string();

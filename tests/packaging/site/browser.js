@@ -11,7 +11,7 @@ import { createServer } from "node:http";
 import { delimiter, extname, join } from "node:path";
 import { after, afterEach, describe, it } from "node:test";
 import { pathToFileURL } from "node:url";
-import playwright from "../dashboard/node_modules/playwright-core/index.js";
+import playwright from "../../external/dashboard/node_modules/playwright-core/index.js";
 
 const [site, screenshots] = process.argv.slice(2);
 /** The site must work below the root of a server, too. */
