@@ -1,7 +1,7 @@
 # The zwerm image. Build it with BuildKit from the repository root:
-#   docker build -f deploy/Dockerfile -t zwerm:0.3.0 .
+#   docker build -f deploy/Dockerfile -t zwerm:0.4.0 .
 # For a multi-platform image:
-#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.3.0 --push .
+#   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.4.0 --push .
 # Both stages use the same Debian release, so that the C library versions match.
 
 # The compiler runs natively on the build platform, and cross-compiles if the target differs.

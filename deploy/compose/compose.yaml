@@ -4,7 +4,7 @@
 # The nodes serve MQTT on ports 1883 to 1885, and health, metrics and status on ports 8080 to 8082.
 
 x-node: &node
-  image: zwerm:0.3.0
+  image: zwerm:0.4.0
   build:
     context: ../..
     dockerfile: deploy/Dockerfile

@@ -15,7 +15,7 @@ import urllib.request
 
 from load import Load
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 CHART = os.environ.get("ZWERM_CHART") or ROOT / "deploy/helm/zwerm"
 HELM = os.environ.get("HELM", str(ROOT / "tests/.tools/helm"))
 PATIENCE = 600  # seconds; most waits end within one of its tenths

@@ -471,7 +471,7 @@ def restricted(stage):
         {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "nothing", "namespace": "restricted"},
          "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}}))
     release = Release("restricted", values={"networkPolicy": {"egress": []}})
-    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.3.0", ok=False)
+    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.4.0", ok=False)
     if "violates PodSecurity" not in refused.stderr:
         raise AssertionError(f"the standard is not enforced: {refused.stdout}{refused.stderr}")
     release.install()
@@ -526,7 +526,9 @@ def versions(stage):
             if (level := change(chart, tag, max_level=old)) != old:
                 raise AssertionError(f"the level rose from {old} to {level} although it was held")
         change(CHART, "")
-        until("the feature level rises", lambda: release.status(release.pod(0))["levels"]["cluster"] > old)
+        # A version that adds no feature level stays at the old one.
+        newest = release.status(release.pod(0))["levels"]["newest"]
+        until(f"feature level {newest}", lambda: release.status(release.pod(0))["levels"]["cluster"] == newest)
     release.uninstall()
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from debian_machine import run, without_init
 from programs import Failure
 
-BUILD = Path(__file__).resolve().parents[2] / "deploy/release/build-deb"
+BUILD = Path(__file__).resolve().parents[3] / "deploy/release/build-deb"
 # The warnings that lintian may report, and why. The package has no overrides, so they stay visible.
 ACCEPTED_WARNINGS = {
     "initial-upload-closes-no-bugs": "it applies only to uploads to Debian's archive",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from programs import expect, run
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 BUILD = ROOT / "deploy/release/build"
 VERSION: str = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))["workspace"]["package"]["version"]
 PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
