@@ -20,12 +20,13 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       command: .ci/run
-      timeout-minutes: 150
+      timeout-minutes: 90
       privileged: true
       cache-name: ci
-      # .ci/run builds in this copy, and rewrites only the files that changed, so Cargo can reuse the rest.
-      cache-path: ~/.cache/zwerm-ci/copy
-      logs: ~/.cache/zwerm-ci/copy/target/*.log
+      cache-path: |
+        target
+        tests/.tools
+      logs: target/*.log
 
   site:
     name: Documentation site

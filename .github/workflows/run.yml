@@ -26,7 +26,7 @@ on:
         type: string
         default: ""
       cache-path:
-        description: A directory to cache in addition to the downloaded packages.
+        description: The directories to cache in addition to the downloaded packages, one per line.
         type: string
         default: ""
       artifact-name:

@@ -1,4 +1,4 @@
-# Runs the suites that are too slow for every commit: all of them once a week, or one or all on request.
+# Runs the suites that ./tests/run --full leaves out: all of them once a week, or one or all on request.
 name: Slow tests
 
 on:
@@ -10,7 +10,7 @@ on:
         description: The suite, as in ./tests/run --SUITE
         type: choice
         default: all
-        options: [all, peers, guides, release, kubernetes, long]
+        options: [all, guides, release, kubernetes, long]
 
 permissions:
   contents: read
@@ -19,16 +19,6 @@ concurrency:
   group: slow-tests-${{ github.ref }}-${{ inputs.suite || 'all' }}
 
 jobs:
-  peers:
-    if: contains(fromJSON('["all", "peers"]'), inputs.suite || 'all')
-    uses: ./.github/workflows/run.yml
-    with:
-      command: ./tests/run --peers
-      timeout-minutes: 180
-      privileged: true
-      cache-name: peers
-      logs: target/*.log
-
   guides:
     if: contains(fromJSON('["all", "guides"]'), inputs.suite || 'all')
     uses: ./.github/workflows/run.yml
