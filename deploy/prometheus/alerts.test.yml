@@ -39,6 +39,24 @@ tests:
               description: 'The node accepts no clients. Its /readyz endpoint lists the reasons.'
               manual: docs/operations/monitoring.md#prometheus-alerts
 
+  # A single panic fires the alert, which ends after an hour. The restart of node b does not fire it.
+  - name: ZwermPanicked
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_panics_total{job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_panics_total{job="zwerm", instance="b"}', values: 3x9 0x90}
+    alert_rule_test:
+      - {alertname: ZwermPanicked, eval_time: 9m, exp_alerts: []}
+      - alertname: ZwermPanicked
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: a, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'A connection on a ended with a panic.'
+              description: 'This is a bug in zwerm. Search the log for "panicked at", and report it.'
+              manual: docs/operations/monitoring.md#internal-errors
+      - {alertname: ZwermPanicked, eval_time: 71m, exp_alerts: []}
+
   - name: ZwermQuorumLost
     interval: 1m
     input_series:

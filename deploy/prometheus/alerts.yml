@@ -25,6 +25,15 @@ groups:
           description: 'The node accepts no clients. Its /readyz endpoint lists the reasons.'
           manual: docs/operations/monitoring.md#prometheus-alerts
 
+      # A panic that ends the node resets this counter, and shows only in the log and as a restart.
+      - alert: ZwermPanicked
+        expr: increase(zwerm_panics_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A connection on {{ $labels.instance }} ended with a panic.'
+          description: 'This is a bug in zwerm. Search the log for "panicked at", and report it.'
+          manual: docs/operations/monitoring.md#internal-errors
+
       - alert: ZwermQuorumLost
         expr: zwerm_alarm{name="quorum_lost"} == 1
         for: 1m
