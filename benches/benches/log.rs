@@ -1,7 +1,7 @@
 //! Microbenchmarks of the Raft log on one node: proposals are appended, synced and applied, singly and concurrently
 //! (group commit).
 //!
-//! The log is in the system's temporary directory, with fsync. For three nodes, see `src/bin/raft_cost.rs`.
+//! The log is in the system's temporary directory, with fsync. For three nodes, see `src/commands/raft_cost.rs`.
 
 #![expect(clippy::expect_used, reason = "a benchmark that cannot be set up has nothing to measure")]
 

@@ -173,13 +173,12 @@ fn nats(dir: &Path, ports: &[Ports], index: usize) -> String {
     if ports.len() > 1 {
         let routes: Vec<String> =
             ports.iter().map(|ports| format!("\"nats://127.0.0.1:{}\"", ports.cluster)).collect();
-        // writing to a string cannot fail
-        writeln!(
+        // Writing to a string cannot fail.
+        let _ = writeln!(
             text,
             "cluster {{ name: compared, listen: \"127.0.0.1:{cluster}\", routes: [{}] }}",
             routes.join(", ")
-        )
-        .ok();
+        );
     }
     text
 }

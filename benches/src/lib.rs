@@ -1,9 +1,9 @@
 //! Multi-process benchmarks: `zwerm bench` against a local cluster, the comparison with other brokers, scaling, and
 //! disk cost.
 //!
-//! The `zwerm-bench` crate generates the load, and the `zwerm-tests` harness starts the nodes. `broker` and
-//! `running_broker` run brokers with comparable settings, and `work` performs one measurement. The binaries are in
-//! `src/bin/`, and the microbenchmarks in `benches/`. Start at [`compare`], [`growth`], [`fleet`] and [`disk`].
+//! The `zwerm-bench` crate generates the load, and `zwerm-harness` starts the nodes. `broker` and `running_broker` run
+//! brokers with comparable settings, and `work` performs one measurement. The program's subcommands are in
+//! `src/commands/`, and the microbenchmarks in `benches/`. Start at [`compare`], [`growth`], [`fleet`] and [`disk`].
 
 pub mod broker;
 pub mod compare;

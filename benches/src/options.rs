@@ -1,4 +1,4 @@
-//! Command-line options and output handling shared by the benchmark binaries.
+//! Command-line options and output handling shared by the benchmarks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use zwerm_harness::{BenchEnvironment, GeneratedSection, build_zwerm};
 
-/// Options shared by the benchmark binaries.
+/// Options shared by the benchmarks.
 #[derive(Debug, Args)]
 pub struct Options {
     /// Run only measurements whose name contains this text; may be repeated [default: all]

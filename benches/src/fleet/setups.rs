@@ -52,8 +52,14 @@ pub(super) const MEMORY: &str = "/phases/0/bytes_each";
 pub(super) const P99_BEFORE: &str = "/phases/1/latency/p99";
 pub(super) const P99_DURING: &str = "/phases/2/latency/p99";
 
-/// The name of a setup, and one of its figures.
-pub(super) type Figure = (&'static str, &'static str);
+/// One figure of one setup.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Figure {
+    /// The name of the setup.
+    pub(super) setup: &'static str,
+    /// A JSON pointer into its report.
+    pub(super) pointer: &'static str,
+}
 
 /// The limit for a figure or a ratio.
 #[derive(Debug, Clone, Copy)]
@@ -78,44 +84,44 @@ const fn ratio(name: &'static str, figure: Figure, divisor: Figure, bound: Bound
 pub(super) const TARGETS: [Target; 7] = [
     ratio(
         "CPU per clean join, 9 nodes against 3",
-        ("9 nodes, clean", CPU),
-        ("3 nodes, clean", CPU),
+        Figure { setup: "9 nodes, clean", pointer: CPU },
+        Figure { setup: "3 nodes, clean", pointer: CPU },
         Bound::AtMost(1.5),
     ),
     ratio(
         "CPU per persistent join, 9 nodes against 3",
-        ("9 nodes, persistent", CPU),
-        ("3 nodes, persistent", CPU),
+        Figure { setup: "9 nodes, persistent", pointer: CPU },
+        Figure { setup: "3 nodes, persistent", pointer: CPU },
         Bound::AtMost(1.5),
     ),
     ratio(
         "CPU per clean join, against mosquitto",
-        ("1 node, clean", CPU),
-        ("mosquitto, clean", CPU),
+        Figure { setup: "1 node, clean", pointer: CPU },
+        Figure { setup: "mosquitto, clean", pointer: CPU },
         Bound::AtMost(1.5),
     ),
     ratio(
         "CPU per persistent join, against mosquitto",
-        ("1 node, persistent", CPU),
-        ("mosquitto, persistent", CPU),
+        Figure { setup: "1 node, persistent", pointer: CPU },
+        Figure { setup: "mosquitto, persistent", pointer: CPU },
         Bound::AtMost(2.5),
     ),
     Target {
         name: "Resident bytes per persistent device on one node",
-        figure: ("1 node, persistent", MEMORY),
+        figure: Figure { setup: "1 node, persistent", pointer: MEMORY },
         divisor: None,
         bound: Bound::AtMost(1_500.0),
     },
     ratio(
         "Joins per second, default against unlimited admission",
-        ("default admission", RATE),
-        ("unlimited admission", RATE),
+        Figure { setup: "default admission", pointer: RATE },
+        Figure { setup: "unlimited admission", pointer: RATE },
         Bound::AtLeast(0.8),
     ),
     ratio(
         "p99 latency of connected clients, during against before",
-        ("default admission", P99_DURING),
-        ("default admission", P99_BEFORE),
+        Figure { setup: "default admission", pointer: P99_DURING },
+        Figure { setup: "default admission", pointer: P99_BEFORE },
         Bound::AtMost(5.0),
     ),
 ];
@@ -126,8 +132,8 @@ mod tests {
 
     #[test]
     fn every_target_refers_to_setups() {
-        for (name, _) in TARGETS.iter().flat_map(|target| target.divisor.into_iter().chain([target.figure])) {
-            assert!(SETUPS.iter().any(|setup| setup.name == name), "{name}");
+        for figure in TARGETS.iter().flat_map(|target| target.divisor.into_iter().chain([target.figure])) {
+            assert!(SETUPS.iter().any(|setup| setup.name == figure.setup), "{figure:?}");
         }
     }
 }

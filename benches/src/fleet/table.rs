@@ -34,8 +34,10 @@ pub fn text(environment: &BenchEnvironment, rounds: &[Round]) -> String {
     lines.push(format!("|---|{}", "---|".repeat(COLUMNS.len())));
     for setup in SETUPS.iter().filter(|setup| rounds.iter().any(|round| round.contains_key(setup.name))) {
         let cells = COLUMNS.map(|(_, pointer)| {
-            let values: Vec<f64> =
-                rounds.iter().filter_map(|round| value(round, (setup.name, pointer))).collect();
+            let values: Vec<f64> = rounds
+                .iter()
+                .filter_map(|round| value(round, Figure { setup: setup.name, pointer }))
+                .collect();
             median(&values).map_or_else(|| "–".to_owned(), short)
         });
         lines.push(format!("| {} | {} |", setup.name, cells.join(" | ")));
@@ -46,8 +48,8 @@ pub fn text(environment: &BenchEnvironment, rounds: &[Round]) -> String {
     lines.join("\n")
 }
 
-fn value(round: &Round, (setup, pointer): Figure) -> Option<f64> {
-    round.get(setup)?.pointer(pointer)?.as_f64()
+fn value(round: &Round, figure: Figure) -> Option<f64> {
+    round.get(figure.setup)?.pointer(figure.pointer)?.as_f64()
 }
 
 /// Returns the row of a target, or `None` if its setups did not run.

@@ -1,24 +1,16 @@
-//! Smoke test of the scaling benchmark: every figure is measured at the smallest and the largest size.
-
-use std::process::Command;
+//! The scaling benchmark measures every figure at the smallest and the largest size.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 use zwerm_benches::growth::series::{SERIES, Workload};
 
+use crate::quick_run::{QuickRun, ensure_nothing_lost};
+
 #[test]
+#[ignore = "slow: ./tests/run --full"]
 fn every_figure_is_measured_at_both_ends() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let json = dir.path().join("reports.json");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_growth"));
-    command.args(["--quick", "--no-build", "--json"]).arg(&json);
-    let output = command.output().context("running growth")?;
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    println!("{stdout}{stderr}");
-    ensure!(output.status.success(), "growth exited with {}", output.status);
+    let QuickRun { tables, reports } = QuickRun::of(&["growth"])?;
     for series in SERIES {
-        let from = stdout
+        let from = tables
             .lines()
             .skip_while(|line| !line.starts_with(&format!("| {} | {}", series.name, series.points[0].name)));
         let table: Vec<&str> = from.take_while(|line| !line.is_empty()).collect();
@@ -34,14 +26,8 @@ fn every_figure_is_measured_at_both_ends() -> Result<()> {
             }
         }
     }
-    let reports: Value = serde_json::from_slice(&std::fs::read(&json)?)?;
-    let reports = reports.pointer("/reports").and_then(Value::as_array).context("no reports")?;
     let loads = SERIES.iter().flat_map(|series| series.loads);
     let loads = loads.filter(|load| matches!(load.workload, Workload::Bench(_))).count();
     ensure!(reports.len() == 2 * loads, "{} reports of {loads} loads at two sizes", reports.len());
-    for report in reports {
-        let lost = report.pointer("/report/messages/lost").and_then(Value::as_u64).unwrap_or_default();
-        ensure!(lost == 0, "zwerm lost messages: {report}");
-    }
-    Ok(())
+    reports.iter().try_for_each(ensure_nothing_lost)
 }

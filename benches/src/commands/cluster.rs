@@ -1,9 +1,9 @@
-//! A cluster of this machine under load: starts nodes, does what `zwerm bench` does, and stops them.
+//! Starts a local cluster, runs a workload of `zwerm bench` against it, and stops it.
 //!
-//! Run with `--release`; the nodes are the `zwerm` beside this program, or `ZWERM_BIN`.
+//! The nodes run `ZWERM_BIN`, or the `zwerm` binary next to this program.
 
 use anyhow::{Result, ensure};
-use clap::Parser;
+use clap::Args;
 use tokio::runtime::Runtime;
 use zwerm_bench::{Arguments as Load, Scenario};
 use zwerm_benches::work::send_across;
@@ -11,16 +11,16 @@ use zwerm_harness::Cluster;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches --bin cluster -- --nodes 3 pub-sub --pairs 4 -q 1 -m 50000
-  cargo run --release -p zwerm-benches --bin cluster -- --set storage.sync=os durable --messages 100000
-  cargo run --release -p zwerm-benches --bin cluster -- --nodes 9 fleet --devices 9000 --at-once 1800 --keep";
+  cargo run --release -p zwerm-benches -- cluster --nodes 3 pub-sub --pairs 4 -q 1 -m 50000
+  cargo run --release -p zwerm-benches -- cluster --set storage.sync=os durable --messages 100000
+  cargo run --release -p zwerm-benches -- cluster --nodes 9 fleet --devices 9000 --at-once 1800 --keep";
 
 /// Start a local cluster and run a `zwerm bench` workload against it
-#[derive(Debug, Parser)]
+#[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 // The implicit group name would collide with that of the flattened struct.
 #[group(skip)]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Nodes to start
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=12))]
     nodes: u16,
@@ -34,8 +34,8 @@ struct Arguments {
     load: Load,
 }
 
-fn main() -> Result<()> {
-    let Arguments { nodes, across, set, mut load } = Arguments::parse();
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let Arguments { nodes, across, set, mut load } = arguments;
     zwerm_bench::raise_open_files()?;
     let common = &mut load.common;
     ensure!(

@@ -1,31 +1,31 @@
-//! zwerm beside mosquitto, rumqttd, rmqttd and nats-server: medians and ratios of the same loads.
+//! Compares zwerm with Mosquitto, rumqttd, rmqttd and nats-server under the same workloads.
 //!
-//! Run with `--release`. What is compared and how is in `zwerm_benches::compare`.
+//! `zwerm_benches::compare` describes the measurements.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use zwerm_benches::broker::Broker;
 use zwerm_benches::compare::document::{MARKS, text};
-use zwerm_benches::compare::rounds::{Plan, run};
+use zwerm_benches::compare::rounds::{self, Plan};
 use zwerm_benches::options::Options;
 use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches --bin compare -- --document docs/internals/performance.md
-  cargo run --release -p zwerm-benches --bin compare -- --rounds 1 --only '50 pairs' --broker zwerm --broker mosquitto
-  cargo run -p zwerm-benches --bin compare -- --quick
+  cargo run --release -p zwerm-benches -- compare --document docs/internals/performance.md
+  cargo run --release -p zwerm-benches -- compare --rounds 1 --only '50 pairs' --broker zwerm --broker mosquitto
+  cargo run -p zwerm-benches -- compare --quick
 
-Brokers are looked for on the PATH; ZWERM_BIN names another zwerm than the one built here.";
+The other brokers are taken from the PATH. ZWERM_BIN selects the zwerm binary to measure.";
 
-/// Compares zwerm with other brokers on this machine
-#[derive(Debug, Parser)]
+/// Compare zwerm with other brokers on this machine
+#[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Number of times to repeat each measurement
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -42,14 +42,13 @@ struct Arguments {
     options: Options,
 }
 
-fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     arguments.options.prepare()?;
-    let plan = plan(&arguments)?;
+    let plan = plan(arguments)?;
     let environment = BenchEnvironment::detect();
     let mut reports = Vec::new();
     let runtime = Runtime::new()?;
-    let results = runtime.block_on(run(&plan, |scenario, broker, report| {
+    let results = runtime.block_on(rounds::run(&plan, |scenario, broker, report| {
         reports.push(json!({ "scenario": scenario, "broker": broker.name(), "report": report }));
         Ok(())
     }))?;

@@ -1,10 +1,7 @@
-//! What an event with a callback costs a server of Socket.IO that has all hands full.
+//! Measures the CPU time that a saturated Socket.IO server spends on an event with an acknowledgment.
 //!
-//!     cargo run --release -p zwerm-benches --bin events -- --pid PID --ws 127.0.0.1:8083 --mqtt 127.0.0.1:1883
-//!
-//! Prints the processor time of the server for each event, in microseconds. Clients and back end are as small as they can be:
-//! what is not measured should not be what is slow. Without `--mqtt` the server answers `message-with-ack` itself.
-//! Start at [`measure`].
+//! The clients and the backend are minimal, so that the server is the bottleneck. Without `--mqtt`, the server must
+//! acknowledge `message-with-ack` itself. Start at [`measure`].
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -12,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, BytesMut};
-use clap::Parser;
+use clap::Args;
 use mqttbytes::v4::{Connect, Packet, PubAck, Publish, Subscribe, read};
 use mqttbytes::{Error, QoS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -20,6 +17,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use zwerm_bench::cpu_seconds;
+
+const EXAMPLES: &str = "\
+Example:
+  cargo run --release -p zwerm-benches -- events --pid PID --ws 127.0.0.1:8083 --mqtt 127.0.0.1:1883
+
+It prints the server's CPU time per event, in microseconds.";
 
 const CLIENTS: u32 = 100;
 /// Events in flight per client.
@@ -36,8 +39,9 @@ const MAX_PACKET_SIZE: usize = 1 << 20;
 const READ_CAPACITY: usize = 64 * 1024;
 
 /// Measure the cost of an acknowledged event on a Socket.IO server
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Arguments {
     /// Process ID of the server
     #[arg(long)]
     pid: u32,
@@ -177,9 +181,9 @@ impl Client {
 
 /// Returns the CPU time per event and the events per second.
 async fn measure(arguments: Arguments) -> Result<(Duration, f64)> {
-    let mut back_end = JoinSet::new();
+    let mut backend = JoinSet::new();
     if let Some(address) = arguments.mqtt {
-        back_end.spawn(answer(address));
+        backend.spawn(answer(address));
         sleep(Duration::from_millis(500)).await;
     }
     let mut clients = Vec::new();
@@ -198,8 +202,8 @@ async fn measure(arguments: Arguments) -> Result<(Duration, f64)> {
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn main() -> Result<()> {
-    let measured = timeout(Duration::from_secs(120), measure(Arguments::parse())).await;
+pub(crate) async fn run(arguments: Arguments) -> Result<()> {
+    let measured = timeout(Duration::from_secs(120), measure(arguments)).await;
     let (each, rate) =
         measured.context("timed out: not all events were acknowledged within two minutes")??;
     eprintln!("{rate:.0} events per second");

@@ -1,16 +1,16 @@
-//! Measures what Raft costs on this machine: `cargo run --release -p zwerm-benches --bin raft_cost -- [DIR]`.
+//! Measures the cost of Raft on this machine.
 //!
-//! Three nodes in one process with 17 groups each (control and 16 shards), sled and `fdatasync` under DIR
-//! (default: the system's temporary directory). Prints the idle CPU of all three together, then proposals per
-//! second and their latency for some numbers of concurrent proposers, with the syncs they took. No network
-//! is measured: requests are encoded but carried in memory.
+//! Three nodes run in one process, with 17 groups each (the control group and 16 shards), on sled with `fdatasync`. The
+//! benchmark prints their idle CPU usage, and then the throughput, latency and syncs for several numbers of concurrent
+//! proposers. The network is not measured: requests are encoded, but delivered in memory.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
+use clap::Args;
 use tokio::task::JoinSet;
 use zwerm_benches::NoopMachine;
 use zwerm_raft::{Config, Group, GroupId, Host, MemoryNetwork, Role};
@@ -20,10 +20,16 @@ const GROUPS: u32 = 17;
 const IDLE: Duration = Duration::from_secs(10);
 const LOAD: Duration = Duration::from_secs(4);
 
+/// Measure the throughput, latency and CPU time of Raft alone
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Directory on the disk to measure [default: the system's temporary directory]
+    dir: Option<PathBuf>,
+}
+
 #[tokio::main(worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let root =
-        std::env::args_os().nth(1).map_or_else(std::env::temp_dir, PathBuf::from).join("zwerm-raft-cost");
+pub(crate) async fn run(arguments: Arguments) -> Result<()> {
+    let root = arguments.dir.unwrap_or_else(std::env::temp_dir).join("zwerm-raft-cost");
     let network = MemoryNetwork::new();
     let mut hosts = Vec::new();
     for node in 1..=3 {
@@ -49,16 +55,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Initializes all groups and returns the leader's handle for each.
-async fn bootstrap(hosts: &[Host]) -> Result<Vec<Group>, Box<dyn Error>> {
+async fn bootstrap(hosts: &[Host]) -> Result<Vec<Group>> {
     let mut leaders = Vec::new();
     for id in (0..GROUPS).map(GroupId) {
         let groups: Vec<Group> = hosts.iter().filter_map(|host| host.group(id)).collect();
-        let first = groups.first().ok_or("no group")?;
+        let first = groups.first().context("no group")?;
         first.initialize(BTreeSet::from([1, 2, 3])).await?;
         let mut status = first.watch();
         let leader = status.wait_for(|status| status.leader.is_some()).await?.leader;
         let leader =
-            groups.into_iter().zip(1..).find(|(_, node)| Some(*node) == leader).ok_or("no leader")?.0;
+            groups.into_iter().zip(1..).find(|(_, node)| Some(*node) == leader).context("no leader")?.0;
         leader.watch().wait_for(|status| status.state == Role::Leader).await?;
         leaders.push(leader);
     }
@@ -66,15 +72,15 @@ async fn bootstrap(hosts: &[Host]) -> Result<Vec<Group>, Box<dyn Error>> {
 }
 
 /// CPU time of this process in milliseconds.
-fn cpu_ms() -> Result<u64, Box<dyn Error>> {
+fn cpu_ms() -> Result<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let fields: Vec<&str> = stat.rsplit(')').next().ok_or("no stat")?.split_whitespace().collect();
-    let ticks: u64 = fields.get(11).ok_or("no utime")?.parse::<u64>()?
-        + fields.get(12).ok_or("no stime")?.parse::<u64>()?;
+    let fields: Vec<&str> = stat.rsplit(')').next().context("no stat")?.split_whitespace().collect();
+    let ticks: u64 = fields.get(11).context("no utime")?.parse::<u64>()?
+        + fields.get(12).context("no stime")?.parse::<u64>()?;
     Ok(ticks * 10)
 }
 
-async fn idle() -> Result<(), Box<dyn Error>> {
+async fn idle() -> Result<()> {
     let start = Instant::now();
     let before = cpu_ms()?;
     tokio::time::sleep(IDLE).await;
@@ -83,19 +89,14 @@ async fn idle() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn load(
-    hosts: &[Host],
-    leaders: &[Group],
-    groups: usize,
-    proposers: usize,
-) -> Result<(), Box<dyn Error>> {
+async fn load(hosts: &[Host], leaders: &[Group], groups: usize, proposers: usize) -> Result<()> {
     let syncs = || hosts.iter().map(|host| host.flush_stats().syncs).sum::<u64>();
     let start = Instant::now();
     let cpu = cpu_ms()?;
     let before = syncs();
     let mut work = JoinSet::new();
     for proposer in 0..proposers {
-        let group = leaders.get(proposer % groups).ok_or("no such group")?.clone();
+        let group = leaders.get(proposer % groups).context("no such group")?.clone();
         work.spawn(propose_until(group, start + LOAD));
     }
     let mut latencies: Vec<Duration> = work.join_all().await.into_iter().flatten().collect();

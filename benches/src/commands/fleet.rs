@@ -1,4 +1,4 @@
-//! What a joining device costs: on nine nodes against three, against mosquitto, and with admission control.
+//! Measures the cost of a joining device: on nine nodes against three, against Mosquitto, and with admission control.
 //!
 //! `zwerm_benches::fleet` describes the measurements.
 
@@ -6,25 +6,25 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Parser;
+use clap::Args;
 use serde_json::json;
 use tokio::runtime::Runtime;
-use zwerm_benches::fleet::rounds::{Plan, run};
+use zwerm_benches::fleet::rounds::{self, Plan};
 use zwerm_benches::fleet::table::{MARKS, text};
 use zwerm_benches::options::Options;
 use zwerm_harness::{BenchEnvironment, zwerm_binary};
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches --bin fleet -- --document docs/internals/performance.md
-  ZWERM_BIN=target/release/zwerm cargo run -p zwerm-benches --bin fleet -- --only admission
+  cargo run --release -p zwerm-benches -- fleet --document docs/internals/performance.md
+  ZWERM_BIN=target/release/zwerm cargo run -p zwerm-benches -- fleet --only admission
 
 ZWERM_BIN selects the binary to measure. mosquitto is taken from the PATH.";
 
-/// Measures what a fleet of devices costs when it connects and subscribes
-#[derive(Debug, Parser)]
+/// Measure what a fleet of devices costs when it connects and subscribes
+#[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Maximum number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -38,8 +38,8 @@ struct Arguments {
     options: Options,
 }
 
-fn main() -> Result<()> {
-    let Arguments { rounds, minutes, generator, options } = Arguments::parse();
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let Arguments { rounds, minutes, generator, options } = arguments;
     options.prepare()?;
     let plan = Plan {
         generator: generator.map_or_else(zwerm_binary, Ok)?,
@@ -49,7 +49,7 @@ fn main() -> Result<()> {
         tiny: options.quick,
     };
     let environment = BenchEnvironment::detect();
-    let rounds = Runtime::new()?.block_on(run(&plan))?;
+    let rounds = Runtime::new()?.block_on(rounds::run(&plan))?;
     let reports: Vec<_> = rounds.iter().map(|round| json!(round)).collect();
     options.write_results(&environment, &reports, &MARKS, &text(&environment, &rounds))
 }

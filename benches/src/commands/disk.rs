@@ -1,9 +1,9 @@
-//! What a message for a durable session costs: time beside a bare `fdatasync`, processor, bytes written, room.
+//! Measures the latency, CPU time, disk writes and disk space of a message to a persistent session.
 //!
-//! Run with `--release`. What is measured and how is in `zwerm_benches::disk`.
+//! `zwerm_benches::disk` describes the measurements.
 
 use anyhow::{Context as _, Result, ensure};
-use clap::Parser;
+use clap::Args;
 use serde_json::json;
 use tokio::runtime::Runtime;
 use zwerm_benches::disk::{LOADS, Load, MARKS, text};
@@ -12,15 +12,15 @@ use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches --bin disk -- --document docs/internals/performance.md
-  TMPDIR=/mnt/data cargo run --release -p zwerm-benches --bin disk -- --only '50 kB'
+  cargo run --release -p zwerm-benches -- disk --document docs/internals/performance.md
+  TMPDIR=/mnt/data cargo run --release -p zwerm-benches -- disk --only '50 kB'
 
-The disk is that of TMPDIR. ZWERM_BIN names another zwerm than the one built here.";
+The disk is that of TMPDIR. ZWERM_BIN selects the binary to measure.";
 
-/// Measures what durable messages cost on a disk of this machine
-#[derive(Debug, Parser)]
+/// Measure what durable messages cost on a disk of this machine
+#[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Number of times to repeat each workload
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -28,8 +28,8 @@ struct Arguments {
     options: Options,
 }
 
-fn main() -> Result<()> {
-    let Arguments { rounds, options } = Arguments::parse();
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let Arguments { rounds, options } = arguments;
     let only = &options.only;
     let is_wanted =
         |load: &Load| only.is_empty() || only.iter().any(|words| load.to_string().contains(words));
