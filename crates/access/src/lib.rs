@@ -37,6 +37,7 @@ mod forwarding;
 mod imported;
 mod lint;
 mod pattern;
+mod peer_name;
 mod policy;
 mod reader;
 mod rule;
@@ -51,6 +52,7 @@ pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forward
 pub use imported::{ImportedTopic, Subject};
 pub use lint::{Lint, has_foreign_placeholder};
 pub use pattern::{MAX_TOPIC, NamePattern, PatternError};
+pub use peer_name::{NameKind, PeerName};
 pub use policy::{
     ANONYMOUS, ClientIds, EVERYONE, MAX_NAME, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy,
     RefusedPublish, Role, Settings, UnreachableRule, UnverifiedNames, User, WideSubscriptions,

@@ -72,13 +72,14 @@ impl Broker {
         local.rules.follow(&cluster.ctx);
         let rules = Arc::clone(&local.rules);
         let (subscription_events, publish_events) = SubscriptionEvents::new(&cluster, &local);
+        let tasks = Tasks::new(cluster.watchdog.clone());
         let context = Arc::new(ClientContext {
             retained: Arc::new(Retained { cluster: cluster.clone(), counters, rules, sys }),
             cluster,
             local,
             clients,
             subscription_events,
-            tasks: Tasks::default(),
+            tasks,
             token_keys: OnceLock::new(),
             queue: config.queue,
             validate_payload_format: config.validate_payload_format,
@@ -88,19 +89,21 @@ impl Broker {
         });
         let cluster = context.cluster.clone();
         let local = Arc::clone(&context.local);
-        context.tasks.spawn(async move { publish_outboxes(&cluster, &local, outbox).await });
+        context.tasks.spawn_essential("outbox publisher", async move {
+            publish_outboxes(&cluster, &local, outbox).await
+        });
         let cluster = context.cluster.clone();
         let local = Arc::clone(&context.local);
-        context.tasks.spawn(async move { rebalance(&cluster, &local).await });
-        context.tasks.spawn(publish_events);
+        context.tasks.spawn_essential("rebalancer", async move { rebalance(&cluster, &local).await });
+        context.tasks.spawn("subscription events", publish_events);
         let partitioned = Arc::new(AtomicBool::new(false));
         let claims = Arc::new(Claims::new(Arc::clone(&context), &config, Arc::clone(&partitioned)));
         let maintained = Arc::clone(&context);
-        context.tasks.spawn(async move {
+        context.tasks.spawn_essential("housekeeping", async move {
             run_housekeeping(&maintained, &partitioned, config.partition_timeout).await
         });
         let reviewed = Arc::clone(&context);
-        context.tasks.spawn(async move { review(&reviewed).await });
+        context.tasks.spawn_essential("access review", async move { review(&reviewed).await });
         Self { context, claims }
     }
 
@@ -120,6 +123,8 @@ impl Broker {
     /// # Errors
     /// See [`AttachError`].
     pub async fn attach(&self, connect: &Connect, identity: Identity) -> Result<Attached, AttachError> {
+        #[cfg(feature = "sabotage")]
+        zwerm_sabotage::crash::inject("connection");
         self.claims.attach(connect, identity, false).await
     }
 

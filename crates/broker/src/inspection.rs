@@ -35,7 +35,7 @@ pub struct LiveSubscription {
 
 impl LiveSubscription {
     /// Returns `None` for a persistent session, whose subscriptions are read from its shard.
-    fn new(filter: TopicFilter, subscriber: Arc<Subscriber>) -> Option<Self> {
+    fn of_entry((filter, subscriber): (TopicFilter, Arc<Subscriber>)) -> Option<Self> {
         let Subscriber { client_id, options, subscription_id, durable, .. } = &*subscriber;
         (!durable).then(|| Self {
             client_id: client_id.clone(),
@@ -131,7 +131,7 @@ impl LiveConnection {
     /// Returns the subscriptions of a clean session, sorted by filter.
     #[must_use]
     pub fn subscriptions(&self) -> Vec<LiveSubscription> {
-        self.subscriptions.of(self.mailbox.key()).into_iter().filter_map(LiveSubscription::new).collect()
+        self.subscriptions.of(self.mailbox.key()).into_iter().filter_map(LiveSubscription::of_entry).collect()
     }
 }
 
@@ -165,7 +165,7 @@ impl Broker {
         keys.sort_unstable();
         keys.dedup();
         let all = keys.into_iter().flat_map(|key| subscriptions.of(key));
-        all.filter(|(filter, _)| filter.matches(topic)).filter_map(LiveSubscription::new).collect()
+        all.filter(|(filter, _)| filter.matches(topic)).filter_map(LiveSubscription::of_entry).collect()
     }
 
     /// Calls `visit` for each subscription of a clean session, in no particular order. It yields between steps, so a
@@ -174,7 +174,7 @@ impl Broker {
         let mut from = Some(0);
         while let Some(key) = from {
             let (page, next) = self.context.local.subscriptions.page_from(key, SUBSCRIPTIONS_PER_STEP);
-            page.into_iter().filter_map(LiveSubscription::new).for_each(&mut visit);
+            page.into_iter().filter_map(LiveSubscription::of_entry).for_each(&mut visit);
             from = next;
             tokio::task::yield_now().await;
         }

@@ -62,8 +62,13 @@ impl SysPublisher {
             let previous =
                 before.get(&topic).filter(|previous| previous.payload().as_ref() == value.as_bytes());
             let message = previous.cloned().unwrap_or_else(|| {
-                let flags = (QoS::AtMostOnce, false);
-                let message = Arc::new(Message::plain(SYS.into(), topic.clone(), flags, Bytes::from(value)));
+                let message = Arc::new(Message::plain(
+                    SYS.into(),
+                    topic.clone(),
+                    QoS::AtMostOnce,
+                    false,
+                    Bytes::from(value),
+                ));
                 changed.push((scope, Arc::clone(&message)));
                 message
             });

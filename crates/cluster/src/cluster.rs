@@ -17,7 +17,7 @@ use zwerm_control::{
 };
 use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, Lanes};
 use zwerm_peers::{LocalNode, Traffic};
-use zwerm_raft::{Health, NodeId};
+use zwerm_raft::{Health, NodeId, Watchdog};
 use zwerm_shards::{Connections, Exclusives, Queues, Replicas, Retained, RoutedShards, Shards, Takeovers};
 use zwerm_state_machine::records::{Node, Presence, set_connector, set_credentials};
 
@@ -91,6 +91,8 @@ pub struct ClusterParts {
     /// The Raft heartbeat interval.
     pub(crate) heartbeat: Duration,
     pub(crate) tasks: Tasks,
+    /// Where every component of the node reports an essential task that has ended. See [`Cluster::failed`].
+    pub watchdog: Watchdog,
     /// Cancelled at the start of shutdown, to stop lease renewal.
     pub(crate) leaving: CancellationToken,
     /// Cancelled when a Raft group fails, or when this binary does not support the cluster's feature level.

@@ -21,6 +21,8 @@ pub enum Failure {
     Level(LevelError),
     /// A Raft group has stopped for a reason that only the server log shows.
     GroupStopped,
+    /// The task with this name, which the node cannot work without, has panicked or returned. That is a bug.
+    TaskEnded(&'static str),
 }
 
 impl Cluster {
@@ -33,14 +35,39 @@ impl Cluster {
             biased;
             fault = self.health.wait_for(Fault::is_fatal) => Failure::Storage(fault),
             successor = self.rebuild.admitted() => Failure::Rebuild(successor),
-            () = self.broken.cancelled() => match (self.feature_gate.error(), self.health.fault()) {
-                (Some(error), _) => Failure::Level(error),
-                // A group stopped because it needed the unreadable data.
-                (None, Some(fault)) if !fault.is_fatal() => Failure::Storage(Fault { kind: FaultKind::Untrusted, ..fault }),
-                (None, Some(fault)) => Failure::Storage(fault),
-                (None, None) => Failure::GroupStopped,
-            },
+            () = self.broken.cancelled() => self.known_cause().unwrap_or(Failure::GroupStopped),
+            // Several tasks return when their Raft group stops, so a known cause takes precedence.
+            task = self.watchdog.ended() => self.known_cause().unwrap_or(Failure::TaskEnded(task)),
         }
+    }
+
+    fn known_cause(&self) -> Option<Failure> {
+        if let Some(error) = self.feature_gate.error() {
+            return Some(Failure::Level(error));
+        }
+        let fault = self.health.fault()?;
+        // If the fault is not fatal by itself, a group stopped because it needed the unreadable data.
+        let kind = if fault.is_fatal() { fault.kind } else { FaultKind::Untrusted };
+        Some(Failure::Storage(Fault { kind, ..fault }))
+    }
+}
+
+/// Runs a task until a test makes it panic or return.
+#[cfg(feature = "sabotage")]
+pub(crate) async fn with_injected_crash(name: &str, task: impl Future<Output = ()>) {
+    use zwerm_sabotage::crash;
+
+    if !crash::is_enabled() {
+        return task.await;
+    }
+    let injected = async {
+        while !crash::inject(name) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        () = task => {}
+        () = injected => {}
     }
 }
 

@@ -46,7 +46,7 @@ pub use zwerm_peers::{
     PeerStream, PeerTls, PlaintextPolicy, TcpDial, TlsDial, TlsError, TlsProblem, Traffic, TrafficSnapshot,
     tcp_incoming, tls_incoming,
 };
-pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
+pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role, Watchdog};
 pub use zwerm_shards::{
     CaughtUp, Connections, Found, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage, Queues,
     RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict, TakeoverResult,

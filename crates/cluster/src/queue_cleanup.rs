@@ -94,8 +94,9 @@ impl Cluster {
         let cluster = self.clone();
         let client_id = client_id.to_owned();
         let (done, result) = oneshot::channel();
-        self.tasks
-            .spawn(async move { done.send(cluster.claim_and_release(client_id).await).unwrap_or_default() });
+        self.tasks.spawn("session deletion", async move {
+            done.send(cluster.claim_and_release(client_id).await).unwrap_or_default()
+        });
         result.await.unwrap_or(Err(ShardError::Unavailable))
     }
 

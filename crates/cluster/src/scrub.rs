@@ -80,7 +80,8 @@ impl Scrub {
     pub(crate) fn new(
         ctx: NodeContext,
         config: ScrubConfig,
-        (stores, disk_work): (Stores, DiskWork),
+        stores: Stores,
+        disk_work: DiskWork,
         replicas: Arc<Replicas>,
         auditor: Arc<Auditor>,
     ) -> Self {

@@ -217,16 +217,27 @@ impl Peer for Service {
         let from = self.caller(&request)?;
         let LaneCalls { ctx, inbound, callbacks } = &self.lanes;
         let incarnation = ctx.own.incarnation();
-        let receiver_info = (incarnation, Arc::clone(&ctx.clock));
-        let acks = accept_lane(inbound, callbacks.as_ref(), from, receiver_info, request.into_inner());
+        let acks = accept_lane(
+            inbound,
+            callbacks.as_ref(),
+            from,
+            incarnation,
+            Arc::clone(&ctx.clock),
+            request.into_inner(),
+        );
         Ok(with_incarnation(Response::new(acks), incarnation))
     }
 
     async fn settle(&self, request: Request<SettleRequest>) -> Result<Response<SettleReply>, Status> {
         let from = self.caller(&request)?;
         let LaneCalls { ctx, inbound, callbacks } = &self.lanes;
-        let incarnations = (ctx.own.boot_incarnation, ctx.own.incarnation());
-        let reply = inbound.settle(callbacks.as_ref(), from, incarnations, &request.into_inner())?;
+        let reply = inbound.settle(
+            callbacks.as_ref(),
+            from,
+            ctx.own.boot_incarnation,
+            ctx.own.incarnation(),
+            &request.into_inner(),
+        )?;
         Ok(Response::new(reply))
     }
 
@@ -265,10 +276,10 @@ impl Peer for Service {
         let (sender, receiver) = mpsc::channel(RETAINED_QUEUE);
         let (complete, end) = oneshot::channel();
         let retained = Arc::clone(&self.shards.retained);
-        self.shards.tasks.spawn(async move {
+        self.shards.tasks.spawn("peer request", async move {
             stream_retained(&retained, shards.into_iter().zip(after), &filter, &sender).await;
             // A failed send means that the caller is gone.
-            complete.send(()).unwrap_or_default();
+            let _ = complete.send(());
         });
         // A response that was truncated by shutdown must not look complete.
         let end = futures::StreamExt::filter_map(futures::stream::once(end), |end| {

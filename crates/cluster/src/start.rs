@@ -17,7 +17,7 @@ use zwerm_control::{
 };
 use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
-use zwerm_raft::{Health, Host};
+use zwerm_raft::{Health, Host, Watchdog};
 use zwerm_shards::{
     Auditor, Batches, Exclusives, LeaderTasks, LocalRetained, LookupServer, OutboxMessage, QueueServer,
     Queues, ReadIndex, ReadIndexClient, RemoteQueues, ReplicaOpener, ReplicaReconciler, Replicas, Retained,
@@ -46,7 +46,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the volume cannot be read, its feature level is unsupported, or Raft does not start.
     pub async fn start(
-        config: Config,
+        mut config: Config,
         stores: Stores,
         dial: Arc<dyn Dial>,
         incoming: Incoming,
@@ -56,6 +56,7 @@ impl Cluster {
         if let Some(formation) = &known {
             check(config.levels, level_from_wire(formation.level))?;
         }
+        config.raft.watchdog = Watchdog::default();
         let health = Health::default();
         let stores = health.observe(stores);
         let base = BaseServices::new(&config, stores.clone(), health, dial).await?;
@@ -108,10 +109,18 @@ impl Cluster {
             feature_gate: control_plane.feature_gate,
             heartbeat: config.raft.heartbeat,
             tasks,
+            watchdog: config.raft.watchdog.clone(),
             leaving,
             broken,
         }));
         Ok((cluster, messages))
+    }
+}
+
+/// Runs an essential task that is no longer needed once the node leaves.
+async fn until_leaving(leaving: CancellationToken, task: impl Future<Output = ()>) {
+    if leaving.run_until_cancelled(task).await.is_none() {
+        std::future::pending().await
     }
 }
 
@@ -201,9 +210,11 @@ impl BaseServices {
         let member = Arc::clone(&membership);
         let led = Arc::clone(&groups);
         let proposals = Arc::new(ProposalRouter::new(ctx.clone(), member, led, peers.clone()));
-        let (tasks, broken, leaving): (Tasks, _, _) = Default::default();
+        let tasks = Tasks::new(config.raft.watchdog.clone());
+        let broken = CancellationToken::new();
+        let leaving = CancellationToken::new();
         let led = Arc::clone(&groups);
-        tasks.spawn(async move { led.run_route_rounds(rounds).await });
+        tasks.spawn_essential("route rounds", async move { led.run_route_rounds(rounds).await });
         Ok(Self {
             ctx,
             tasks,
@@ -238,10 +249,15 @@ impl BaseServices {
             shards: config.shards,
             replicas: config.replicas,
         };
-        let member = (Arc::clone(&node_info), Arc::clone(membership));
-        let others = (peers.clone(), Arc::clone(&self.rollbacks));
-        let bootstrap =
-            Arc::new(Bootstrap::new(ctx.clone(), member, others, feature_gate.clone(), bootstrap_config));
+        let bootstrap = Arc::new(Bootstrap::new(
+            ctx.clone(),
+            Arc::clone(&node_info),
+            Arc::clone(membership),
+            peers.clone(),
+            Arc::clone(&self.rollbacks),
+            feature_gate.clone(),
+            bootstrap_config,
+        ));
         let member = Arc::clone(membership);
         let led = Arc::clone(groups);
         let admission =
@@ -258,10 +274,13 @@ impl BaseServices {
             Arc::new(LeaseGrantor::new(ctx.clone(), Arc::clone(membership), led, reported, config.lease));
         let (routes, route_queue) = RouteClient::new(Arc::clone(&ctx.own));
         let publisher = RoutePublisher::new(ctx.clone(), Arc::clone(proposals), config.lease.interval);
-        tasks.spawn(publisher.run(route_queue));
+        tasks.spawn_essential("route publisher", publisher.run(route_queue));
         let (barrier, mut waiting) = Barrier::new(Arc::clone(&ctx.control));
         let proposal_queues = Arc::clone(proposals);
-        tasks.spawn(async move { run_barrier(&proposal_queues, &mut waiting).await });
+        tasks.spawn_essential(
+            "route barrier",
+            async move { run_barrier(&proposal_queues, &mut waiting).await },
+        );
         let lease = Arc::default();
         let watermarks = Arc::default();
         ControlPlane {
@@ -287,7 +306,7 @@ impl BaseServices {
         let to = Arc::clone(&lanes);
         let back = Arc::clone(&callbacks);
         let resolver = InDoubtResolver::new(ctx.clone(), peers.clone(), to, Arc::clone(&in_doubt), back);
-        tasks.spawn(async move { resolver.run().await });
+        tasks.spawn_essential("resolver of deliveries in doubt", async move { resolver.run().await });
         Forwarding { callbacks, inbound, lanes, in_doubt }
     }
 
@@ -319,13 +338,23 @@ impl BaseServices {
         let auditor = Arc::new(Auditor::new(ctx.clone(), Arc::clone(&read_index), self.health.clone()));
         let asking = Arc::clone(&read_index);
         let sweeping = Arc::clone(&exclusives);
-        tasks.spawn(async move { asking.run(&mut waiting).await });
-        tasks.spawn(async move { sweeping.run_sweeper().await });
+        tasks.spawn_essential("read index", async move { asking.run(&mut waiting).await });
+        tasks.spawn_essential(
+            "sweeper of exclusive subscriptions",
+            async move { sweeping.run_sweeper().await },
+        );
         let local_retained = Arc::new(LocalRetained::new(ctx.clone(), Arc::clone(groups), clone_replicas()));
         let lookups = Arc::new(LookupServer::new(ctx.clone(), Arc::clone(groups), clone_replicas()));
-        let leaders = (Arc::clone(&ctx.control), Arc::clone(proposals));
-        let nearest = (Arc::clone(&local_retained), Arc::clone(&lookups));
-        let retained = Retained::start(member(), leaders, peers.clone(), nearest, read_index_client, tasks);
+        let retained = Retained::start(
+            member(),
+            Arc::clone(&ctx.control),
+            Arc::clone(proposals),
+            peers.clone(),
+            Arc::clone(&local_retained),
+            Arc::clone(&lookups),
+            read_index_client,
+            tasks,
+        );
         let control = Arc::clone(&ctx.control);
         let watermarks = Arc::clone(&control_plane.watermarks);
         let routed = RoutedShards::new(control, watermarks, control_plane.barrier.clone(), tasks.clone());
@@ -358,62 +387,80 @@ impl BaseServices {
             barrier: control_plane.barrier.clone(),
         };
         let node_info = Arc::clone(&control_plane.node_info);
-        let reached = (Arc::clone(groups), peers.clone());
-        let heartbeat =
-            LeaseRenewer::new(ctx.clone(), node_info, reached, Arc::clone(&control_plane.grantor), targets);
-        let until = leaving.clone();
-        tasks.spawn(async move {
-            until.run_until_cancelled(heartbeat.run()).await;
-        });
+        let heartbeat = LeaseRenewer::new(
+            ctx.clone(),
+            node_info,
+            Arc::clone(groups),
+            peers.clone(),
+            Arc::clone(&control_plane.grantor),
+            targets,
+        );
+        tasks.spawn_essential(
+            "lease renewal",
+            until_leaving(leaving.clone(), async move { heartbeat.run().await }),
+        );
         let rejoining = ctx.clone();
-        let until = leaving.clone();
         let local = Arc::clone(local);
         let health = self.health.clone();
-        tasks.spawn(async move {
-            until.run_until_cancelled(rejoin_when_fenced(&rejoining, &health, || local.fenced())).await;
-        });
+        let rejoin = async move { rejoin_when_fenced(&rejoining, &health, || local.fenced()).await };
+        tasks.spawn_essential("rejoining", until_leaving(leaving.clone(), rejoin));
         let bootstrap = Arc::clone(&control_plane.bootstrap);
         let grantor = Arc::clone(&control_plane.grantor);
-        tasks.spawn(async move { bootstrap.run().await });
-        tasks.spawn(async move { grantor.run().await });
+        tasks.spawn("bootstrap", async move { bootstrap.run().await });
+        let granting = async move { grantor.run().await };
+        #[cfg(feature = "sabotage")]
+        let granting = crate::failure::with_injected_crash("lease grantor", granting);
+        tasks.spawn_essential("lease grantor", granting);
         let reconciling = ctx.clone();
         let led = Arc::clone(groups);
         let every = config.lease.interval / 2;
         let replace_after = config.replace_after;
-        tasks.spawn(async move { reconcile_members(&reconciling, &led, every, replace_after).await });
+        tasks.spawn_essential("member reconciler", async move {
+            reconcile_members(&reconciling, &led, every, replace_after).await
+        });
         let gone = ctx.clone();
         let led = Arc::clone(groups);
         let departed = control_plane.bootstrap.departed().clone();
-        tasks.spawn(async move {
+        tasks.spawn("departure", async move {
             if await_departure(&gone, &led).await {
                 departed.cancel();
             }
         });
         let control = Arc::clone(&ctx.control);
         let member = Arc::clone(membership);
-        tasks.spawn(async move { persist_level(&control, &member).await });
+        tasks.spawn_essential("feature level writer", async move { persist_level(&control, &member).await });
         let draining = ctx.clone();
         let led = Arc::clone(groups);
-        tasks.spawn(async move { yield_while_draining(&draining, &led).await });
+        tasks.spawn_essential("yielding while draining", async move {
+            yield_while_draining(&draining, &led).await
+        });
         let damaged = ctx.clone();
         let led = Arc::clone(groups);
         let health = self.health.clone();
-        tasks.spawn(async move { yield_while_damaged(&damaged, &led, &health).await });
+        tasks.spawn_essential("yielding while damaged", async move {
+            yield_while_damaged(&damaged, &led, &health).await
+        });
         let full = ctx.clone();
         let led = Arc::clone(groups);
-        tasks.spawn(async move { yield_while_full(&full, &led).await });
+        tasks.spawn_essential("yielding while full", async move { yield_while_full(&full, &led).await });
         let rebuild = Arc::clone(&control_plane.rebuild);
-        tasks.spawn(async move { rebuild.run().await });
+        tasks.spawn("rebuild", async move { rebuild.run().await });
     }
 
     /// Starts the storage scrub.
     fn scrub(&self, config: &Config, stores: Stores, shard_services: &ShardServices) -> Arc<Scrub> {
         let replicas = Arc::clone(&shard_services.replicas);
         let auditor = Arc::clone(&shard_services.auditor);
-        let disk = (stores, self.volume.disk_work.clone());
-        let scrub = Arc::new(Scrub::new(self.ctx.clone(), config.scrub, disk, replicas, auditor));
+        let scrub = Arc::new(Scrub::new(
+            self.ctx.clone(),
+            config.scrub,
+            stores,
+            self.volume.disk_work.clone(),
+            replicas,
+            auditor,
+        ));
         let running = Arc::clone(&scrub);
-        self.tasks.spawn(async move { running.run().await });
+        self.tasks.spawn_essential("scrub", async move { running.run().await });
         scrub
     }
 
@@ -432,10 +479,15 @@ impl BaseServices {
         let clone_replicas = || Arc::clone(&shard_services.replicas);
         let bootstrap = || Arc::clone(&control_plane.bootstrap);
         let led = || Arc::clone(groups);
-        let disk = (led(), self.volume.clone());
         let shard_handles = Arc::clone(&shard_services.shards);
-        let server =
-            Arc::new(BackupServer::new(ctx.clone(), disk, clone_replicas(), shard_handles, tasks.clone()));
+        let server = Arc::new(BackupServer::new(
+            ctx.clone(),
+            led(),
+            self.volume.clone(),
+            clone_replicas(),
+            shard_handles,
+            tasks.clone(),
+        ));
         let lease = Arc::clone(&control_plane.lease);
         let service = Service {
             callers: CallerCheck::new(ctx.own.id, Arc::clone(&self.cluster_id)),
@@ -465,7 +517,7 @@ impl BaseServices {
             relays: Arc::clone(relays),
             inspections: Arc::clone(inspections),
         };
-        tasks.spawn_uncancelled(serve(service, incoming, peers.traffic(), tasks.stopping()));
+        tasks.spawn_service("peer server", serve(service, incoming, peers.traffic(), tasks.stopping()));
         BackupCoordinator::new(ctx.clone(), member(), Arc::clone(proposals), peers.clone(), server)
     }
 
@@ -491,10 +543,16 @@ impl BaseServices {
             tasks.clone(),
         );
         let group_opener = GroupOpener::new(own(), Arc::clone(groups), tasks.clone(), broken.clone());
-        let timing = (config.raft.heartbeat, config.lease.interval);
-        let checks = (proposal_queues(), Arc::clone(&shard_services.auditor));
-        let expiry = config.session_expiry_maximum;
-        let leader_tasks = LeaderTasks::new(ctx.clone(), checks, outbox, tasks.clone(), timing, expiry);
+        let leader_tasks = LeaderTasks::new(
+            ctx.clone(),
+            proposal_queues(),
+            Arc::clone(&shard_services.auditor),
+            outbox,
+            tasks.clone(),
+            config.raft.heartbeat,
+            config.lease.interval,
+            config.session_expiry_maximum,
+        );
         let feature_gate = control_plane.feature_gate.clone();
         let opener = ReplicaOpener::new(
             group_opener.clone(),
@@ -503,13 +561,18 @@ impl BaseServices {
             shard_handles(),
             leader_tasks,
         );
-        let disk = (Arc::clone(groups), volume.clone());
-        let reconciler =
-            ReplicaReconciler::new(ctx.clone(), disk, Arc::clone(replicas), opener, broken.clone());
+        let reconciler = ReplicaReconciler::new(
+            ctx.clone(),
+            Arc::clone(groups),
+            volume.clone(),
+            Arc::clone(replicas),
+            opener,
+            broken.clone(),
+        );
         let replica = self.control_replica(control_plane, lanes);
         let member = Arc::clone(membership);
         let bootstrap = Arc::clone(&control_plane.bootstrap);
-        tasks.spawn(async move {
+        tasks.spawn_essential("replica reconciler", async move {
             let formation = member.formed().await;
             batches.start(formation.shards);
             bootstrap.greeted().await;

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use zwerm_cluster::PeerName;
-use zwerm_cluster::level::REPLICA_CHOICES;
-use zwerm_gateway_socketio::RelayRule;
+use zwerm_access::PeerName;
 use zwerm_http_client::Url;
+use zwerm_socketio::event::RelayRule;
+use zwerm_state_machine::level::REPLICA_CHOICES;
 
 use super::keys::{LISTENER_KEYS, SECTIONS, inapplicable_reason};
 use super::load::Origins;

@@ -59,7 +59,7 @@ impl Connection {
     /// Disconnects without causing the will to be published.
     pub(crate) async fn close(self) {
         // Whatever was not acknowledged is sent again on the next connection.
-        timeout(CLOSE_TIMEOUT, self.client.close()).await.ok();
+        let _ = timeout(CLOSE_TIMEOUT, self.client.close()).await;
     }
 }
 

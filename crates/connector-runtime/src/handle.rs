@@ -2,13 +2,11 @@
 
 use serde_json::{Map, Value};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use zwerm_api_types::{
     ConnectorChange, ConnectorTest, ConnectorTestRequest, ConnectorWorker, MissingFile, NodeId, NodeRef,
 };
 use zwerm_broker::Broker;
-use zwerm_cluster::{Cluster, Node};
+use zwerm_cluster::{Cluster, Node, Tasks};
 use zwerm_connector::{Context, Failure, Secrets, TestReport};
 use zwerm_state_machine::Control;
 use zwerm_state_machine::records::Connector;
@@ -59,16 +57,17 @@ pub struct Connectors {
 }
 
 impl Connectors {
-    /// Starts running connectors on this node. The task ends when `stop` is cancelled and the workers have given up
+    /// Starts running connectors on this node. The task ends when `tasks` stop and the workers have given up
     /// their sessions, which must be before the broker stops.
     #[must_use]
-    pub fn start(broker: &Broker, settings: Settings, stop: CancellationToken) -> (Self, JoinHandle<()>) {
+    pub fn start(broker: &Broker, settings: Settings, tasks: &Tasks) -> Self {
         let Settings { secrets, max_message_bytes } = settings;
         let workers = LocalWorkers::default();
         let supervisor = Supervisor::new(broker.clone(), secrets.clone(), max_message_bytes);
         let cluster = broker.cluster().clone();
         let handle = Self { cluster: cluster.clone(), secrets: secrets.clone(), workers: workers.clone() };
-        let task = tokio::spawn(async move {
+        let stop = tasks.stopping();
+        tasks.spawn_service("connector supervisor", async move {
             let checks = watch::Sender::default();
             tokio::join!(
                 supervisor.run(checks.subscribe(), &workers, &stop),
@@ -76,7 +75,7 @@ impl Connectors {
                 stop.run_until_cancelled(clean_up_sessions(&cluster)),
             );
         });
-        (handle, task)
+        handle
     }
 
     /// Returns all connectors, sorted by name.

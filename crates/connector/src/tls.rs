@@ -55,6 +55,7 @@ impl TlsFiles {
     ///
     /// # Errors
     /// Fails if a file cannot be read or used.
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     pub async fn load(&self, secrets: &Secrets) -> Result<ClientConfig, Failure> {
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()

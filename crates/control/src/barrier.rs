@@ -91,7 +91,7 @@ pub async fn run_barrier(proposals: &ProposalRouter, queue: &mut BarrierQueue) {
         proposals.propose(barrier_request()).await;
         for passed in waiting.drain(..) {
             // A waiter that is gone has lost its connection.
-            passed.send(()).unwrap_or_default();
+            let _ = passed.send(());
         }
     }
 }

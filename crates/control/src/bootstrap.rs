@@ -99,8 +99,10 @@ impl Bootstrap {
     #[must_use]
     pub fn new(
         ctx: NodeContext,
-        (node_info, membership): (Arc<NodeInfoSource>, Arc<Membership>),
-        (peers, rollbacks): (Peers, Arc<RollbackDetector>),
+        node_info: Arc<NodeInfoSource>,
+        membership: Arc<Membership>,
+        peers: Peers,
+        rollbacks: Arc<RollbackDetector>,
         feature_gate: FeatureGate,
         config: BootstrapConfig,
     ) -> Self {

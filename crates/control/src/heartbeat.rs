@@ -65,7 +65,8 @@ impl LeaseRenewer {
     pub fn new(
         ctx: NodeContext,
         node_info: Arc<NodeInfoSource>,
-        (groups, peers): (Arc<Groups>, Peers),
+        groups: Arc<Groups>,
+        peers: Peers,
         grantor: Arc<LeaseGrantor>,
         targets: GrantTargets,
     ) -> Self {

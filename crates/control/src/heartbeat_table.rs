@@ -127,6 +127,10 @@ impl HeartbeatTable {
         let known = *self.applied.borrow();
         let advanced = seen.advance(&control, index, known);
         if let Some(advanced) = advanced {
+            debug_assert!(
+                known < advanced && advanced <= index,
+                "the barrier advances, but not past this node"
+            );
             self.applied.send_replace(advanced);
         }
         is_up.then_some(advanced.unwrap_or(known))

@@ -148,19 +148,19 @@ impl LeaseGrantor {
     }
 
     /// Handles a report of an incarnation that was granted a lease before.
-    pub(crate) fn handle_report(&self, sender: (NodeId, u64), applied: u64) {
+    pub(crate) fn handle_report(&self, node: NodeId, incarnation: u64, applied: u64) {
         if self.groups.leads(CONTROL) {
-            self.record(sender, applied);
+            self.record(node, incarnation, applied);
         }
     }
 
-    fn record(&self, sender: (NodeId, u64), applied: u64) -> Option<u64> {
+    fn record(&self, node: NodeId, incarnation: u64, applied: u64) -> Option<u64> {
         let control = || {
             // The index changes after the state, so reading it first gives one that the state covers.
             let index = *self.ctx.control.applied().borrow();
             (self.ctx.control.state(), index)
         };
-        self.heartbeats.record(control, sender, applied)
+        self.heartbeats.record(control, node, incarnation, applied)
     }
 
     /// Handles a heartbeat. Returns a grant, or `None` if this node cannot grant a lease now.

@@ -66,7 +66,8 @@ impl LeaseStream {
     async fn handle(&mut self, beat: Heartbeat) -> Option<Grant> {
         self.awaited = self.awaited.max(beat.awaited);
         let Some(sender) = beat.node.as_ref().map(|node| (node.id, node.incarnation)) else {
-            self.grantor.handle_report(self.holder?, beat.applied);
+            let (node, incarnation) = self.holder?;
+            self.grantor.handle_report(node, incarnation, beat.applied);
             return None;
         };
         let grant = self.grantor.handle_heartbeat(beat).await?;

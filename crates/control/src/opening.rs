@@ -49,8 +49,14 @@ impl GroupOpener {
 
     /// Opens the control group of the cluster that this node belongs to.
     pub async fn open_control(&self, formation: &BootstrapInfo, replica: ControlReplica) {
-        let machine = (Box::new(replica) as Box<dyn Machine>, InitialRole::Voter);
-        self.open(CONTROL, machine, initial_voters(formation), CancellationToken::new()).await;
+        self.open(
+            CONTROL,
+            Box::new(replica),
+            InitialRole::Voter,
+            initial_voters(formation),
+            CancellationToken::new(),
+        )
+        .await;
     }
 
     /// Opens one group and supervises it until `watching` is cancelled. If it cannot be opened, the node shuts down.
@@ -83,7 +89,7 @@ impl GroupOpener {
         }
         let mut role = group.role();
         let broken = self.broken.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn("Raft group watcher", async move {
             // An error means that the group was closed, for example at shutdown.
             let ended = watching.run_until_cancelled(role.wait_for(Option::is_none)).await;
             // An intentional close cancels `watching` first, but on a busy host both events are seen at once.

@@ -86,7 +86,7 @@ pub(crate) async fn run_rounds(
         let Some(index) = commit(ctx, group, round).await else { return };
         // The round lasts until all nodes have applied it, so rounds grow when the cluster is slow.
         let mut applied = heartbeats.watch_applied();
-        let _either = timeout(MAX_ROUND_WAIT, applied.wait_for(|applied| *applied >= index)).await;
+        let _ = timeout(MAX_ROUND_WAIT, applied.wait_for(|applied| *applied >= index)).await;
     };
     pace(queue, run).await;
 }
@@ -166,7 +166,7 @@ async fn commit(ctx: &NodeContext, group: &Group, mut round: Vec<Proposal>) -> O
 fn answer(done: oneshot::Sender<Outcome>, outcome: Outcome) -> Option<u64> {
     let index = outcome.as_ref().ok().map(|proposed| proposed.index);
     // A proposer that is gone has timed out, and retries.
-    done.send(outcome).unwrap_or_default();
+    let _ = done.send(outcome);
     index
 }
 

@@ -41,6 +41,7 @@ impl Versions {
             if index > min_applied_index {
                 break;
             }
+            debug_assert!(version > self.watermark, "a route watermark only advances");
             self.watermark = version;
             self.pending.pop_front();
         }
@@ -57,6 +58,10 @@ impl RouteWatermarks {
             let versions = state.shards.entry(shard).or_default();
             let newest = versions.pending.back().map_or(versions.watermark, |(_, version)| *version);
             if version > newest {
+                debug_assert!(
+                    versions.pending.back().is_none_or(|(last, _)| *last <= index),
+                    "pending versions are in log order"
+                );
                 versions.pending.push_back((index, version));
                 if versions.pending.len() > MAX_PENDING_VERSIONS {
                     versions.pending.pop_front();

@@ -241,7 +241,7 @@ impl RoutePublisher {
         }
         // A waiter that is gone has lost its connection.
         for routed in self.waiting.drain(..) {
-            routed.send(()).unwrap_or_default();
+            let _ = routed.send(());
         }
     }
 

@@ -195,8 +195,14 @@ impl ControlReplica {
     }
 
     fn publish(&mut self, index: u64) {
+        debug_assert!(index >= self.view.latest_index(), "the applied index never decreases");
         self.view.latest_index.store(index, Ordering::Release);
         if std::mem::take(&mut self.touched) {
+            debug_assert!(self.machine.level() >= self.view.level(), "the feature level never decreases");
+            debug_assert!(
+                self.machine.access().version >= self.view.access_version(),
+                "the version of the access policy never decreases"
+            );
             if self.topology_changed {
                 (self.before)(&self.machine, index);
             }

@@ -155,8 +155,6 @@ pub struct Counters {
     pub certificates_reloaded_total: Counter,
     /// Failed certificate reloads.
     pub certificates_broken_total: Counter,
-    /// Connection tasks that panicked. Each one is a bug.
-    pub connections_panicked_total: Counter,
     /// Errors returned by `accept`.
     pub accept_errors_total: Counter,
     /// Times that a client was throttled by its rate limit.
@@ -210,7 +208,6 @@ impl Default for Counters {
             authentications_failed_total: Counter::default(),
             certificates_reloaded_total: Counter::default(),
             certificates_broken_total: Counter::default(),
-            connections_panicked_total: Counter::default(),
             accept_errors_total: Counter::default(),
             clients_held_total: Counter::default(),
             publishers_held_total: Counter::default(),

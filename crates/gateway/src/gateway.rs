@@ -8,11 +8,11 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::io::AsyncRead;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 use zwerm_authn::{KeySource, Tokens, disconnect_on_withdrawal, revoke};
 use zwerm_broker::Broker;
+use zwerm_cluster::Tasks;
 use zwerm_transport::upgrade::Upgrade;
 use zwerm_transport::{
     Accept, Bind, CertificateError, Certificates, Link, ReloadHandle, UnixSocket, watch, watch_and_count,
@@ -60,7 +60,7 @@ pub struct Gateway {
     memory_pressure: Arc<MemoryPressure>,
     files: ReloadHandle,
     /// The listeners and background tasks, such as file watchers.
-    tasks: JoinSet<()>,
+    tasks: Tasks,
 }
 
 /// A listener that is bound but not accepting yet.
@@ -99,19 +99,25 @@ impl Gateway {
         let accept_gate = connections.accept_gate();
         let files = connections.0.files.clone();
         let memory_pressure = connections.memory_pressure();
-        let tasks = JoinSet::new();
+        let tasks = Tasks::until(shutdown.clone(), connections.0.broker.cluster().watchdog.clone());
         let mut gateway =
             Self { addresses: Vec::new(), counters, accept_gate, memory_pressure, files, tasks };
-        gateway.start_admission(&connections, shutdown);
+        gateway.start_admission(&connections);
         for users in connections.0.config.user_files() {
-            gateway.tasks.spawn(revoke(
-                Arc::clone(&users),
-                connections.0.config.user_files(),
-                connections.0.broker.clone(),
-                shutdown.child_token(),
-            ));
+            gateway.tasks.spawn_uncancelled(
+                "revocation of users",
+                revoke(
+                    Arc::clone(&users),
+                    connections.0.config.user_files(),
+                    connections.0.broker.clone(),
+                    shutdown.child_token(),
+                ),
+            );
             let interval = connections.0.config.file_interval;
-            gateway.tasks.spawn(watch(users, interval, gateway.files(), shutdown.child_token()));
+            gateway.tasks.spawn_service(
+                "users file watcher",
+                watch(users, interval, gateway.files(), shutdown.child_token()),
+            );
         }
         if let Some(tokens) = &connections.0.config.tokens {
             gateway.watch_token_keys(tokens, &connections, shutdown);
@@ -124,7 +130,7 @@ impl Gateway {
             }
             gateway.serve(listener, &connections, shutdown);
         }
-        gateway.tasks.spawn(E::run(connections, shutdown.child_token()));
+        gateway.tasks.spawn_uncancelled("Socket.IO service", E::run(connections, shutdown.child_token()));
         Ok(gateway)
     }
 
@@ -137,14 +143,11 @@ impl Gateway {
     }
 
     /// Publishes the accept rate limit, and keeps adjusting it if it is adaptive.
-    fn start_admission<E>(&mut self, connections: &Connections<E>, shutdown: &CancellationToken) {
+    fn start_admission<E>(&self, connections: &Connections<E>) {
         let rate = connections.0.config.connect_rate.map_or(0, |(rate, _)| rate.get());
         self.counters.connect_rate_limit.set(rate.into());
         let adapting = adapt_rate(Arc::clone(&connections.0.admission), Arc::clone(&self.counters));
-        let stop = shutdown.child_token();
-        self.tasks.spawn(async move {
-            stop.run_until_cancelled(adapting).await;
-        });
+        self.tasks.spawn("admission control", adapting);
     }
 
     /// Reloads the JWT key files when they change, and disconnects the clients of withdrawn keys.
@@ -157,10 +160,16 @@ impl Gateway {
         for source in tokens.key_sources() {
             let KeySource::File(keys) = source else { continue };
             let interval = connections.0.config.file_interval;
-            self.tasks.spawn(watch(Arc::clone(keys), interval, self.files(), shutdown.child_token()));
+            self.tasks.spawn_service(
+                "JWT key file watcher",
+                watch(Arc::clone(keys), interval, self.files(), shutdown.child_token()),
+            );
         }
         let broker = connections.0.broker.clone();
-        self.tasks.spawn(disconnect_on_withdrawal(Arc::clone(tokens), broker, shutdown.child_token()));
+        self.tasks.spawn_uncancelled(
+            "withdrawal of JWT keys",
+            disconnect_on_withdrawal(Arc::clone(tokens), broker, shutdown.child_token()),
+        );
     }
 
     fn serve<E: Extension>(
@@ -178,13 +187,10 @@ impl Gateway {
             let interval = connections.0.config.file_interval;
             let counters = Arc::clone(&self.counters);
             let count = move |is_used| counters.certificates_reloaded(is_used);
-            self.tasks.spawn(watch_and_count(
-                certificates,
-                interval,
-                self.files(),
-                count,
-                shutdown.child_token(),
-            ));
+            self.tasks.spawn_service(
+                "certificate watcher",
+                watch_and_count(certificates, interval, self.files(), count, shutdown.child_token()),
+            );
         }
         let options = AcceptOptions {
             max_connections: config.max_connections,
@@ -201,7 +207,7 @@ impl Gateway {
                 let listener = Listener::new(socket, bind, options, counters);
                 let connections = connections.clone();
                 let serve = move |stream, peer, stop| connections.serve(stream, peer, stop);
-                self.tasks.spawn(listener.run(serve, stop));
+                self.tasks.spawn_service("listener", listener.run(serve, stop));
             }
             OpenSocket::Tcp(socket) => {
                 let listener = Listener::new(socket, bind, options, counters);
@@ -227,7 +233,7 @@ impl Gateway {
         let connections = connections.clone();
         let serve =
             move |stream, peer, stop| Arc::clone(&handshake).serve(connections.clone(), stream, peer, stop);
-        self.tasks.spawn(listener.run(serve, stop));
+        self.tasks.spawn_service("listener", listener.run(serve, stop));
     }
 
     /// Returns the bound addresses in configuration order, with the actual port where 0 was requested.
@@ -261,8 +267,8 @@ impl Gateway {
     }
 
     /// Waits until all connections have closed after shutdown was requested.
-    pub async fn stopped(mut self) {
-        while self.tasks.join_next().await.is_some() {}
+    pub async fn stopped(self) {
+        self.tasks.join().await;
     }
 }
 

@@ -76,6 +76,7 @@ pub fn client(roots: RootCertStore) -> anyhow::Result<Client> {
     client_with(trusting(roots)?)
 }
 
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
 fn trusting(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?

@@ -16,6 +16,7 @@ use zwerm_transport::certificates;
 use super::client::client_with;
 
 /// Creates a client that accepts only the first certificate in `file`, which the key `setting` names.
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
 pub(super) fn pinned_client(setting: &'static str, file: &Path) -> anyhow::Result<Client> {
     let certificate = certificates(setting, file)?.into_iter().next();
     let certificate = certificate.with_context(|| format!("{} contains no certificate", file.display()))?;

@@ -110,6 +110,7 @@ async fn connections_are_reused_and_one_that_the_server_closes_fails_no_request(
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
 async fn the_certificate_must_come_from_a_trusted_authority() {
     let dir = TempDir::new().unwrap();
     let [own, other] = ["ca.pem", "other.pem"].map(|name| {

@@ -95,7 +95,7 @@ impl OutputDir {
                 fs::rename(&from, &to).with_context(|| format!("failed to write {}", to.display()))?;
             } else {
                 // This import did not produce the file, so remove any copy from an earlier one.
-                fs::remove_file(&to).ok();
+                let _ = fs::remove_file(&to);
             }
             self.staged.pop();
         }
@@ -111,13 +111,13 @@ impl OutputDir {
 impl Drop for OutputDir {
     fn drop(&mut self) {
         for name in &self.staged {
-            fs::remove_file(self.staged_path(name)).ok();
+            let _ = fs::remove_file(self.staged_path(name));
         }
         for subdir in &self.new_subdirs {
-            fs::remove_dir(subdir).ok();
+            let _ = fs::remove_dir(subdir);
         }
         if self.is_new {
-            fs::remove_dir(&self.path).ok();
+            let _ = fs::remove_dir(&self.path);
         }
     }
 }

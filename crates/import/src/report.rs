@@ -130,9 +130,9 @@ impl Report {
             }
             while let Some(Note { location, quote, explanation, .. }) = notes.next() {
                 // Writing to a `String` cannot fail.
-                write!(text, "\n{location}{}{quote}", if quote.is_empty() { "" } else { "  " }).ok();
+                let _ = write!(text, "\n{location}{}{quote}", if quote.is_empty() { "" } else { "  " });
                 if notes.peek().is_none_or(|next| next.explanation != *explanation) {
-                    write!(text, "\n    {}\n", explanation.replace('\n', "\n    ")).ok();
+                    let _ = write!(text, "\n    {}\n", explanation.replace('\n', "\n    "));
                 }
             }
         }

@@ -75,7 +75,7 @@ pub(crate) async fn serve(local: Arc<Local>, stop: CancellationToken) {
         let replies = handler.and_then(|handler| (handler.start)(&local, &request.query).ok());
         let replies = replies.unwrap_or_else(|| stream::iter([empty(Outcome::Unsupported)]).boxed());
         // A failed send means that the caller is gone.
-        respond.send(replies.take_until(stop.clone().cancelled_owned()).boxed()).unwrap_or_default();
+        let _ = respond.send(replies.take_until(stop.clone().cancelled_owned()).boxed());
     }
 }
 

@@ -117,7 +117,8 @@ pub fn accept_lane(
     state: &InboundState,
     inbound: &dyn Inbound,
     from: NodeId,
-    (own_incarnation, clock): (u64, Arc<Clock>),
+    own_incarnation: u64,
+    clock: Arc<Clock>,
     batches: Streaming<ForwardBatch>,
 ) -> Acks {
     let producer = state.producer(inbound, from);

@@ -122,14 +122,16 @@ impl Lanes {
         stale.iter().for_each(|lane| lane.close());
     }
 
-    /// Returns the state that all lanes share.
-    fn shared_state(&self) -> (Arc<LaneCounters>, Arc<InDoubtDeliveries>) {
-        (Arc::clone(&self.counters), Arc::clone(&self.in_doubt))
-    }
-
     fn open(&self, node: NodeId, incarnation: u64) -> Arc<Lane> {
-        let lane = Arc::new(Lane::new(node, incarnation, self.limits, self.shared_state()));
-        self.tasks.spawn_uncancelled(run_lane(Arc::clone(&lane), self.peers.clone(), self.sender.clone()));
+        let lane = Arc::new(Lane::new(
+            node,
+            incarnation,
+            self.limits,
+            Arc::clone(&self.counters),
+            Arc::clone(&self.in_doubt),
+        ));
+        self.tasks
+            .spawn_uncancelled("lane", run_lane(Arc::clone(&lane), self.peers.clone(), self.sender.clone()));
         lane
     }
 

@@ -328,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
         self.queue(&Packet::Disconnect(Disconnect::with_reason(ReasonCode::Success)))?;
         self.writer.write_all_buf(&mut self.output).await?;
         // The broker may close first once it has read DISCONNECT.
-        self.writer.shutdown().await.ok();
+        let _ = self.writer.shutdown().await;
         Ok(())
     }
 }

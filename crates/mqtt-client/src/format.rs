@@ -129,7 +129,7 @@ impl Format {
 
 fn put(line: &mut Vec<u8>, value: impl Display) {
     // Writing to a `Vec` cannot fail.
-    write!(line, "{value}").ok();
+    let _ = write!(line, "{value}");
 }
 
 fn escaped(letter: Option<char>) -> Result<u8, String> {

@@ -168,7 +168,7 @@ where
             () = sleep_until(last.unwrap_or_else(Instant::now) + IDLE_TIMEOUT), if last.is_some() && !is_idle => {}
         }
     }
-    source.finish().await.ok();
+    let _ = source.finish().await;
     target.finish().await.context("destination broker")?;
     Ok(copied)
 }

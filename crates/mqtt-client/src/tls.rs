@@ -42,6 +42,7 @@ impl TlsArguments {
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid, or if there is no CA to trust.
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     pub(super) fn connector(&self) -> anyhow::Result<TlsConnector> {
         let provider = Arc::new(ring::default_provider());
         let mut roots = RootCertStore::empty();
@@ -150,6 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     async fn insecure_skips_only_the_host_name_check() {
         let dir = tempfile::tempdir().unwrap();
         let make = |file: &str| {

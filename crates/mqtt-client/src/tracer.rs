@@ -26,7 +26,7 @@ impl PacketTracer {
 
     fn print(&self, direction: &str, packet: &Packet) {
         // A closed standard output is no reason to exit.
-        writeln!(io::stdout(), "Client {} {direction} {}", self.id, describe(packet)).ok();
+        let _ = writeln!(io::stdout(), "Client {} {direction} {}", self.id, describe(packet));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{DiskWork, Health, HostError};
+use crate::{DiskWork, Health, HostError, Watchdog};
 
 /// Timing and sizes of every Raft group of a [`Host`](crate::Host). The defaults elect a new leader within
 /// about two seconds of a leader's death and tolerate a busy two-core machine.
@@ -48,6 +48,8 @@ pub struct Config {
     pub disk_work: DiskWork,
     /// Where the host reports storage faults.
     pub health: Health,
+    /// Where the host reports a task that has panicked.
+    pub watchdog: Watchdog,
 }
 
 impl Default for Config {
@@ -69,6 +71,7 @@ impl Default for Config {
             propose_timeout: Duration::from_secs(5),
             disk_work: DiskWork::Threads,
             health: Health::default(),
+            watchdog: Watchdog::default(),
         }
     }
 }

@@ -136,7 +136,7 @@ impl Host {
         let host = Arc::downgrade(&inner);
         let groups = move || Some(host.upgrade()?.open_groups());
         let running = ticker::run(inner.config.first_heartbeat, inner.config.heartbeat, groups);
-        *inner.ticker.lock() = Some(tokio::spawn(running));
+        *inner.ticker.lock() = Some(tokio::spawn(inner.config.watchdog.guard("Raft timer", running)));
         Ok(Self { inner })
     }
 
@@ -230,7 +230,7 @@ impl Host {
         let release = Box::new(move |index| log.release(index));
         let reporter =
             StatusReporter { id, raft: raft.clone(), status: sender, role: role_sender, log_size, release };
-        let reporter = tokio::spawn(reporter.run());
+        let reporter = tokio::spawn(config.watchdog.guard("Raft status reporter", reporter.run()));
         let receiver = SnapshotReceiver::new(disk.clone(), Arc::clone(&snapshots));
         let server = Server::new(raft.clone(), id, config, receiver, incoming);
         let group = Group::new(id, *node, raft, status, role, config, server, pacing);

@@ -36,6 +36,7 @@ mod snapshot;
 mod status;
 mod ticker;
 mod transfer;
+mod watchdog;
 
 pub use config::Config;
 pub use disk::{DiskDelay, DiskWork};
@@ -49,6 +50,7 @@ pub use network::{MemoryNetwork, Network, NetworkError, transfer_time};
 pub use pacing::Pace;
 pub use seed::seed;
 pub use status::{GroupStatus, Role};
+pub use watchdog::{PanicGuard, Watchdog};
 
 /// The random ID of a node. It is never reused after the node's volume is lost.
 pub type NodeId = u64;

@@ -27,7 +27,7 @@ use crate::pacing::Pacing;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
 use crate::snapshot::{Snapshot, SnapshotData};
-use crate::{Config, GroupId, Network, NodeId, transfer_time};
+use crate::{Config, GroupId, Network, NodeId, PanicGuard, transfer_time};
 
 /// The factory for one group's clients.
 pub(crate) struct PeerFactory {
@@ -52,6 +52,8 @@ pub(crate) struct Peer {
     disk: Disk,
     records: Option<RecordSender>,
     pacing: Arc<Pacing>,
+    /// openraft does not notice a panic in the task that owns this client, and the peer would fall behind forever.
+    _guard: PanicGuard,
 }
 
 impl RaftNetworkFactory<Types> for PeerFactory {
@@ -67,6 +69,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             disk: self.disk.clone(),
             records: self.records.clone(),
             pacing: Arc::clone(&self.pacing),
+            _guard: self.config.watchdog.on_panic("Raft replication"),
         }
     }
 }
@@ -214,6 +217,15 @@ impl Peer {
     }
 }
 
+/// Returns whether a request of a deposed leader carries a commit index that the same node reached after it was elected again.
+///
+/// openraft 0.10.0-alpha.37 builds such a request if a thread is suspended between checking the leader and reading the commit
+/// index (openraft issue 2245, fixed in 0.10.2). The follower would commit entries that the later term has overwritten.
+/// Only a leader publishes that index, and only for an entry of its own term, so the entry's leader reveals the race.
+fn has_later_leaders_commit(rpc: &AppendEntriesRequest<Types>) -> bool {
+    rpc.leader_commit.is_some_and(|commit| commit.leader_id > rpc.vote.leader_id)
+}
+
 fn append_request(rpc: AppendEntriesRequest<Types>) -> request::Request {
     request::Request::Append(proto::AppendRequest {
         vote: Some(rpc.vote.into()),
@@ -253,6 +265,9 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if has_later_leaders_commit(&rpc) {
+            return Err(NetworkError::from_string("the request is from an earlier term of this node").into());
+        }
         // openraft's timeout is the heartbeat interval, which is shorter than a sync on a slow disk, so the same
         // entries would be resent forever. Heartbeats still time out at that interval in their caller.
         let timeout = self.config.election_max;
@@ -335,5 +350,25 @@ impl RaftNetworkV2<Types> for Peer {
             return Err(unexpected().into());
         };
         parse_transfer(reply).ok_or_else(|| unexpected().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::LogId;
+
+    #[test]
+    fn only_a_commit_of_a_later_term_is_withheld() {
+        let is_withheld = |commit_term: Option<u64>| {
+            let commit = |term| LogId { leader_id: Vote::new(term, 1).leader_id, index: 7 };
+            has_later_leaders_commit(&AppendEntriesRequest {
+                vote: Vote::new_committed(5, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: commit_term.map(commit),
+            })
+        };
+        assert_eq!([None, Some(4), Some(5), Some(6)].map(is_withheld), [false, false, false, true]);
     }
 }

@@ -85,7 +85,7 @@ impl<K: Ord + Clone, V: Clone> FilterTrie<K, V> {
         self.get(filter, key)?; // nothing is copied for what is not there
         let text = filter.parts().filter;
         let removed = if filter.has_wildcard() {
-            Arc::make_mut(&mut self.root).remove(Some(text), 0, (filter, key))
+            Arc::make_mut(&mut self.root).remove(Some(text), 0, filter, key)
         } else {
             let subs = self.exact.get_or_default(text);
             let removed = subs.remove(filter, key);
@@ -195,16 +195,16 @@ impl<K: Ord + Clone, V: Clone> Child<K, V> {
     }
 
     /// Removes an existing subscriber. Returns its value and whether the subtree is still non-empty.
-    fn remove(&mut self, rest: Rest<'_>, depth: usize, subs: (&TopicFilter, &K)) -> (Option<V>, bool) {
+    fn remove(&mut self, rest: Rest<'_>, depth: usize, filter: &TopicFilter, key: &K) -> (Option<V>, bool) {
         match self {
             Self::Leaf(leaf) if leaf.rest.as_deref() != rest => (None, true),
             Self::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
-                (leaf.subs.remove(subs.0, subs.1), !leaf.subs.is_empty())
+                (leaf.subs.remove(filter, key), !leaf.subs.is_empty())
             }
             Self::Node(node) => {
                 let node = Arc::make_mut(node);
-                (node.remove(rest, depth, subs), !node.is_empty())
+                (node.remove(rest, depth, filter, key), !node.is_empty())
             }
         }
     }
@@ -287,21 +287,22 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 
     /// Removes an existing subscriber and prunes the nodes that become empty.
-    fn remove(&mut self, rest: Rest<'_>, depth: usize, subs: (&TopicFilter, &K)) -> Option<V> {
+    fn remove(&mut self, rest: Rest<'_>, depth: usize, filter: &TopicFilter, key: &K) -> Option<V> {
         match Step::next(rest, depth) {
-            Step::Here => remove_from(&mut self.here, subs),
-            Step::Multi => remove_from(&mut self.multi, subs),
-            Step::Tail(text) => self.remove_tail(&Tail(text.into()), subs),
+            Step::Here => remove_from(&mut self.here, filter, key),
+            Step::Multi => remove_from(&mut self.multi, filter, key),
+            Step::Tail(text) => self.remove_tail(&Tail(text.into()), filter, key),
             Step::Single(rest) => {
                 let child = Arc::make_mut(self.single.as_mut()?);
-                let removed = child.remove(rest, depth + 1, subs);
+                let removed = child.remove(rest, depth + 1, filter, key);
                 if child.is_empty() {
                     self.single = None;
                 }
                 removed
             }
             Step::Level(level, rest) => {
-                let (removed, is_nonempty) = self.children.get_mut(level)?.remove(rest, depth + 1, subs);
+                let (removed, is_nonempty) =
+                    self.children.get_mut(level)?.remove(rest, depth + 1, filter, key);
                 if !is_nonempty {
                     self.children.remove(level);
                 }
@@ -310,7 +311,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    fn remove_tail(&mut self, tail: &Tail, (filter, key): (&TopicFilter, &K)) -> Option<V> {
+    fn remove_tail(&mut self, tail: &Tail, filter: &TopicFilter, key: &K) -> Option<V> {
         let tails = Arc::make_mut(self.tails.as_mut()?);
         let subscribers = tails.get_mut(tail)?;
         let removed = subscribers.remove(filter, key);
@@ -382,9 +383,9 @@ impl<'a, K: Ord + Clone, V: Clone> Visited<'a, K, V> {
     }
 }
 
-fn remove_from<K: Ord + Clone, V: Clone>(slot: &mut Slot<K, V>, subs: (&TopicFilter, &K)) -> Option<V> {
+fn remove_from<K: Ord + Clone, V: Clone>(slot: &mut Slot<K, V>, filter: &TopicFilter, key: &K) -> Option<V> {
     let subscribers = Arc::make_mut(slot.as_mut()?);
-    let removed = subscribers.remove(subs.0, subs.1);
+    let removed = subscribers.remove(filter, key);
     if subscribers.is_empty() {
         *slot = None;
     }

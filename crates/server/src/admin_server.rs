@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use zwerm_admin::{ActionLog, Node, NodeControl, NodeView, Server, Settings};
 use zwerm_broker::Broker;
+use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway_socketio::Sockets;
@@ -36,22 +35,21 @@ pub(crate) struct Components {
 
 /// The running HTTP server.
 pub(crate) struct AdminServer {
-    server: Server,
-    /// Answers the queries of other nodes, and reloads the certificate.
-    background: JoinHandle<()>,
-    stop_server: CancellationToken,
+    serving: Tasks,
 }
 
 impl AdminServer {
-    /// Starts the server. The node answers the queries of other nodes until `stop` is cancelled, but serves HTTP until
+    /// Starts the server. The node answers the queries of other nodes until `tasks` stop, but serves HTTP until
     /// [`stop`](Self::stop) is called, so that probes can see that it is shutting down.
     pub(crate) fn start(
-        (listener, settings): (TcpListener, Settings),
+        listener: TcpListener,
+        settings: Settings,
         components: Components,
         config: &Config,
-        stop: &CancellationToken,
+        tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         let Components { broker, view, control, connectors, sockets, files } = components;
+        let serving = Tasks::new(broker.cluster().watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
         let inspector = Inspector::new(Local {
             broker: broker.clone(),
@@ -75,20 +73,24 @@ impl AdminServer {
             actions,
         };
         let certificates = settings.certificates.clone();
-        let reloading = certificates.map(|own| watch(own, CERTIFICATE_POLL_INTERVAL, files, stop.clone()));
-        let answering = inspector.serve(stop.clone());
-        let stop_server = CancellationToken::new();
-        let server = Server::start(listener, node, settings, stop_server.clone())?;
-        let background = tokio::spawn(async move {
+        let reloading =
+            certificates.map(|own| watch(own, CERTIFICATE_POLL_INTERVAL, files, tasks.stopping()));
+        let answering = inspector.serve(tasks.stopping());
+        let server = Server::start(listener, node, settings, serving.stopping())?;
+        serving.spawn_service("HTTP server", async move {
+            if let Err(error) = server.stopped().await {
+                tracing::error!(%error, "failed to serve HTTP");
+            }
+        });
+        tasks.spawn_service("inspection server", async move {
             tokio::join!(answering, OptionFuture::from(reloading));
         });
-        Ok(Self { server, background, stop_server })
+        Ok(Self { serving })
     }
 
-    /// Stops the server and waits for all tasks. The token that was passed to `start` must have been cancelled.
-    pub(crate) async fn stop(self) -> anyhow::Result<()> {
-        self.stop_server.cancel();
-        self.server.stopped().await?;
-        Ok(self.background.await?)
+    /// Stops the server and waits for its connections.
+    pub(crate) async fn stop(self) {
+        self.serving.stop();
+        self.serving.join().await;
     }
 }

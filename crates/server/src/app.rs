@@ -10,13 +10,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::NodeControl;
 use zwerm_broker::{Broker, UnstartedBroker};
-use zwerm_cluster::{Cluster, Failure};
+use zwerm_cluster::{Cluster, Failure, Tasks};
 use zwerm_config::Config;
-use zwerm_gateway::Counters;
 use zwerm_gateway::Gateway;
 use zwerm_gateway_socketio::SocketIo;
 use zwerm_gateway_socketio::SocketIoConfig;
@@ -53,10 +51,12 @@ pub struct App {
     socketio: Option<SocketIoConfig>,
     peers: PeerSecurity,
     identity: Identity,
-    http: (TcpListener, zwerm_admin::Settings),
+    http_listener: TcpListener,
+    http: zwerm_admin::Settings,
     cluster: Cluster,
     broker: Broker,
-    stores: (Stores, SyncTimers),
+    stores: Stores,
+    sync_timers: SyncTimers,
     space: Monitor,
     /// The memory limit in bytes, if known.
     memory: Option<u64>,
@@ -121,15 +121,15 @@ impl App {
         let socketio = settings::socketio(&config.socketio)?;
         let http = settings::http(&config.http)?;
         let security = PeerSecurity::open(&config.cluster, &identity)?;
-        let http = (listen(config.http.bind, "http.bind").await?, http);
+        let http_listener = listen(config.http.bind, "http.bind").await?;
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
-        let stores = storage::open(&config, &identity, memory).await?;
+        let (stores, sync_timers) = storage::open(&config, &identity, memory).await?;
         let unstarted = UnstartedBroker::new(settings::broker(&config));
         let sizing = Sizing::for_dir(&config.node.data_dir);
         let (cluster, outbox) = Cluster::start(
             sizing.cluster(settings::cluster(&config, identity.id, identity.incarnation)),
-            stores.0.clone(),
+            stores.clone(),
             security.dial(),
             security.incoming(peers),
             unstarted.callbacks(),
@@ -137,7 +137,7 @@ impl App {
         .await
         .context("failed to start this node's cluster services")?;
         cluster.shards.limit_message_bytes(sizing.message_bytes());
-        let space = Monitor::start(&config, cluster.clone(), stores.0.clone());
+        let space = Monitor::start(&config, cluster.clone(), stores.clone());
         let broker = Broker::start(unstarted, cluster.clone(), outbox);
         Ok(Self {
             config,
@@ -145,10 +145,12 @@ impl App {
             socketio,
             peers: security,
             identity,
+            http_listener,
             http,
             cluster,
             broker,
             stores,
+            sync_timers,
             space,
             memory,
         })
@@ -158,7 +160,7 @@ impl App {
     /// because of a failure.
     ///
     /// # Errors
-    /// Fails if a client port is in use or the HTTP server fails.
+    /// Fails if a client port is in use or the HTTP server cannot start.
     pub async fn run(
         self,
         shutdown: CancellationToken,
@@ -170,43 +172,61 @@ impl App {
             socketio,
             peers,
             mut identity,
+            http_listener,
             http,
             cluster,
             broker,
             stores,
+            sync_timers,
             space,
             memory,
         } = self;
         // `stop` is separate from `shutdown`, because everything keeps running while the node drains.
         let stop = CancellationToken::new();
+        let tasks = Tasks::until(stop.clone(), cluster.watchdog.clone());
         let keys = KeyFetcher::new(&config.auth.jwt, gateway.tokens.as_ref());
         let policy = PolicyFile::require(&config, &identity, &broker).map(|file| (file, broker.clone()));
-        let required = tokio::spawn(required_policy::require(&config.auth, &broker, &stop));
+        tasks.spawn_uncancelled("policy gate", required_policy::require(&config.auth, &broker, &stop));
         let socketio = SocketIo::new(socketio, broker.clone(), stop.child_token());
         let gateway = socketio.start_gateway(gateway, &stop)?;
         let drainer = Arc::new(Drainer::new(broker.clone(), gateway.accept_gate(), config.node.drain_rate));
-        let storage = StorageView::new(&config, stores, cluster.clone(), space.readings());
-        let lifecycle = (Arc::clone(&drainer), shutdown.clone());
-        let reloader = spawn_reloader(&gateway, &peers, policy, keys, hangups, &stop);
-        let gateway_stats = (gateway.counters(), gateway.files(), gateway.memory_pressure());
-        let (connectors, workers) = connectors::start(&config, &broker, &stop);
-        let services = (broker.clone(), connectors);
-        let view =
-            Arc::new(View::new((&identity, &config), services, gateway_stats, peers, storage, lifecycle));
-        let spans = span_export::spawn(&config, &broker, view.span_counters(), &stop)?;
-        let sampler = view.spawn_sampler(&stop);
-        let control = drainer.clone();
-        let sockets = socketio.sockets();
-        let files = gateway.files();
-        let connectors = view.connectors.clone();
-        let components =
-            Components { broker: broker.clone(), view: view.clone(), control, connectors, sockets, files };
-        let server = AdminServer::start(http, components, &config, &stop)?;
-        let sys_task = spawn_sys_publisher(&config, &broker, view, gateway.counters(), &stop);
+        let storage = StorageView::new(&config, stores, sync_timers, cluster.clone(), space.readings());
+        spawn_reloader(&gateway, &peers, policy, keys, hangups, &tasks);
+        let connectors = connectors::start(&config, &broker, &tasks);
+        let view = Arc::new(View::new(
+            &identity,
+            &config,
+            broker.clone(),
+            connectors.clone(),
+            &gateway,
+            peers,
+            storage,
+            Arc::clone(&drainer),
+            shutdown.clone(),
+        ));
+        span_export::spawn(&config, &broker, view.span_counters(), &tasks)?;
+        view.spawn_sampler(&tasks);
+        let components = Components {
+            broker: broker.clone(),
+            view: view.clone(),
+            control: drainer.clone(),
+            connectors,
+            sockets: socketio.sockets(),
+            files: gateway.files(),
+        };
+        let server = AdminServer::start(http_listener, http, components, &config, &tasks)?;
+        let sys_interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));
+        if !sys_interval.is_zero() {
+            let publisher =
+                sys::publish_sys(broker.clone(), view, gateway.counters(), sys_interval, stop.clone());
+            tasks.spawn_service("$SYS publisher", publisher);
+        }
         let draining = Arc::clone(&drainer);
         let until = stop.clone();
-        let draining = tokio::spawn(async move { draining.run(until).await });
-        let memory_watcher = memory.map(|all| memory::watch(gateway.memory_pressure(), all, stop.clone()));
+        tasks.spawn_service("drainer", async move { draining.run(until).await });
+        if let Some(limit) = memory {
+            tasks.spawn("memory watcher", memory::watch(gateway.memory_pressure(), limit));
+        }
         let mut left = false;
         let mut failed = None;
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
@@ -222,14 +242,11 @@ impl App {
         tracing::info!("stopping: closing client connections");
         gateway.stopped().await;
         tracing::info!("stopping: leaving the cluster");
-        let optional = [sys_task, spans, memory_watcher].into_iter().flatten();
-        for task in [draining, reloader, workers, required, sampler].into_iter().chain(optional) {
-            task.await?;
-        }
+        tasks.join().await;
         space.stop().await?;
         broker.stop().await;
         cluster.stop().await;
-        server.stop().await?;
+        server.stop().await;
         if left {
             identity.set_left()?;
             tracing::info!("this node has left its cluster; if restarted, it joins as a new, empty node");
@@ -303,7 +320,7 @@ fn grace(config: &Config) -> Duration {
     Duration::from_secs(config.node.shutdown_grace)
 }
 
-/// Spawns the task that reloads files until `stop` is cancelled. SIGHUP reloads all files, and the peer credentials and
+/// Spawns the task that reloads files until `tasks` stop. SIGHUP reloads all files, and the peer credentials and
 /// the policy file are also polled for changes. The same task fetches the JWT keys.
 fn spawn_reloader(
     gateway: &Gateway,
@@ -311,8 +328,9 @@ fn spawn_reloader(
     policy: Option<(Arc<PolicyFile>, Broker)>,
     keys: Option<KeyFetcher>,
     hangups: Hangups,
-    stop: &CancellationToken,
-) -> JoinHandle<()> {
+    tasks: &Tasks,
+) {
+    let stop = tasks.stopping();
     let files = gateway.files();
     let peers = peers.watched().map(|own| watch(own, FILE_POLL_INTERVAL, files.clone(), stop.clone()));
     let policy = policy.map(|(own, broker)| {
@@ -325,10 +343,10 @@ fn spawn_reloader(
     let peers = OptionFuture::from(peers);
     let policy = OptionFuture::from(policy);
     let keys = OptionFuture::from(keys);
-    let on_sighup = reload_on_sighup(files, hangups, stop.clone());
-    tokio::spawn(async move {
+    let on_sighup = reload_on_sighup(files, hangups, stop);
+    tasks.spawn_service("file reloader", async move {
         tokio::join!(peers, policy, keys, on_sighup);
-    })
+    });
 }
 
 async fn reload_on_sighup(files: ReloadHandle, mut hangups: Hangups, stop: CancellationToken) {
@@ -338,17 +356,4 @@ async fn reload_on_sighup(files: ReloadHandle, mut hangups: Hangups, stop: Cance
         );
         files.reload();
     }
-}
-
-/// Spawns the `$SYS` publisher, or returns `None` if it is disabled.
-fn spawn_sys_publisher(
-    config: &Config,
-    broker: &Broker,
-    view: Arc<View>,
-    counters: Arc<Counters>,
-    stop: &CancellationToken,
-) -> Option<JoinHandle<()>> {
-    let interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));
-    let publisher = sys::publish_sys(broker.clone(), view, counters, interval, stop.clone());
-    (!interval.is_zero()).then(|| tokio::spawn(publisher))
 }

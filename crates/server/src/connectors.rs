@@ -2,23 +2,18 @@
 
 use std::path::PathBuf;
 
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use zwerm_broker::Broker;
+use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::{Connectors, Secrets, Settings};
 
-/// Runs connectors until `stop` is cancelled.
-pub(crate) fn start(
-    config: &Config,
-    broker: &Broker,
-    stop: &CancellationToken,
-) -> (Connectors, JoinHandle<()>) {
+/// Runs connectors until `tasks` stop.
+pub(crate) fn start(config: &Config, broker: &Broker, tasks: &Tasks) -> Connectors {
     let settings = Settings {
         secrets: Secrets::new(&config.connectors.secrets_dir).protecting(own_secrets(config)),
         max_message_bytes: crate::settings::max_packet_size(&config.mqtt) as usize,
     };
-    Connectors::start(broker, settings, stop.clone())
+    Connectors::start(broker, settings, tasks)
 }
 
 /// Returns the paths with the node's own secrets. An operator may well keep them next to those of connectors.

@@ -264,7 +264,7 @@ impl Identity {
 impl Drop for Identity {
     /// Removes the PID file on a clean exit. After a kill, the stale file shows which process was running.
     fn drop(&mut self) {
-        fs::remove_file(self.dir.join(PID_FILE)).ok();
+        let _ = fs::remove_file(self.dir.join(PID_FILE));
     }
 }
 
@@ -317,8 +317,8 @@ impl Drop for PreparedDataDir {
     fn drop(&mut self) {
         if !self.finished {
             // If the deletion fails, a node still refuses to start from a database without an identity.
-            remove_database(&self.dir).ok();
-            fs::remove_file(self.dir.join(LOCK_FILE)).ok();
+            let _ = remove_database(&self.dir);
+            let _ = fs::remove_file(self.dir.join(LOCK_FILE));
         }
     }
 }

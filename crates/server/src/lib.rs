@@ -16,6 +16,7 @@ pub mod kubernetes;
 mod lifecycle;
 mod memory;
 mod metrics;
+mod panics;
 mod peer_security;
 mod pod_zone;
 mod policy_file;

@@ -40,8 +40,8 @@ pub(crate) async fn run_process(config: &Config, shutdown: &CancellationToken) -
     let zone = crate::pod_zone::resolve(&config.node.zone, |name| std::env::var_os(name));
     let Some(zone) = shutdown.run_until_cancelled(zone).await else { return Ok(NextAction::Exit) };
     config.node.zone = zone?;
-    let (config, dir) = (&config, &config.node.data_dir);
-    let next = match run(config, shutdown).await {
+    let dir = &config.node.data_dir;
+    let next = match run(&config, shutdown).await {
         Err(error) if is_caused_by_full_volume(&error) => {
             tracing::error!(error = format!("{error:#}"), "the volume is full");
             free_space(dir, shutdown).await
@@ -141,6 +141,10 @@ async fn after_failure(
             FaultKind::Unreadable | FaultKind::Untrusted => {}
         },
         Failure::Level(error) => return Err(error).context("this node cannot participate in its cluster"),
+        Failure::TaskEnded(task) => bail!(
+            "an essential task ended unexpectedly ({task}); this is a bug in zwerm, please report it with the preceding log \
+             lines; start this node again"
+        ),
         Failure::GroupStopped => {
             bail!("a Raft group on this node has stopped; see the preceding log lines for the cause")
         }

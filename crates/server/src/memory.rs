@@ -8,9 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use zwerm_gateway::MemoryPressure;
 
 use crate::process;
@@ -71,27 +69,22 @@ fn sysinfo_total() -> Option<u64> {
     None
 }
 
-/// Spawns a task that reports memory usage against the limit `total` until `stop` is cancelled, and warns when memory is
-/// low.
-pub(crate) fn watch(headroom: Arc<MemoryPressure>, total: u64, stop: CancellationToken) -> JoinHandle<()> {
-    tokio::spawn(async move {
-        let mut warned: Option<Instant> = None;
-        while let Some(used) = process::memory() {
-            headroom.record(used, total);
-            if headroom.is_high() && warned.is_none_or(|before| before.elapsed() >= WARN_INTERVAL) {
-                warned = Some(Instant::now());
-                tracing::warn!(
-                    used_mib = used >> 20,
-                    may_use_mib = total >> 20,
-                    "memory is low; publishers are throttled by backpressure; raise the memory limit (the \
+/// Reports memory usage against the limit `total`, and warns when memory is low.
+pub(crate) async fn watch(headroom: Arc<MemoryPressure>, total: u64) {
+    let mut warned: Option<Instant> = None;
+    while let Some(used) = process::memory() {
+        headroom.record(used, total);
+        if headroom.is_high() && warned.is_none_or(|before| before.elapsed() >= WARN_INTERVAL) {
+            warned = Some(Instant::now());
+            tracing::warn!(
+                used_mib = used >> 20,
+                may_use_mib = total >> 20,
+                "memory is low; publishers are throttled by backpressure; raise the memory limit (the \
                      container's limit or limits.memory)"
-                );
-            }
-            if stop.run_until_cancelled(tokio::time::sleep(SAMPLE_INTERVAL)).await.is_none() {
-                return;
-            }
+            );
         }
-    })
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]

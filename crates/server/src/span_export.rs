@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use zwerm_broker::Broker;
+use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_otlp::{Collector, ExportCounters};
 
@@ -16,7 +15,7 @@ pub(crate) fn collector(config: &Config) -> anyhow::Result<Option<Collector>> {
     config.telemetry.otlp.as_deref().map(Collector::new).transpose()
 }
 
-/// Spawns the task that exports spans until `stop` is cancelled, or returns `None` if the export is disabled.
+/// Spawns the task that exports spans until `tasks` stop, unless the export is disabled.
 ///
 /// # Errors
 /// See [`collector`].
@@ -24,10 +23,12 @@ pub(crate) fn spawn(
     config: &Config,
     broker: &Broker,
     counters: Arc<ExportCounters>,
-    stop: &CancellationToken,
-) -> anyhow::Result<Option<JoinHandle<()>>> {
-    let Some(collector) = collector(config)? else { return Ok(None) };
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let Some(collector) = collector(config)? else { return Ok(()) };
     let trace = broker.tracer().follow_sampled();
     let node_name = broker.cluster().own.name.clone();
-    Ok(Some(tokio::spawn(zwerm_otlp::export(trace, collector, node_name, counters, stop.clone()))))
+    let export = zwerm_otlp::export(trace, collector, node_name, counters, tasks.stopping());
+    tasks.spawn_uncancelled("span export", export);
+    Ok(())
 }

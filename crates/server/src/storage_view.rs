@@ -29,7 +29,8 @@ impl StorageView {
     /// Reads the damage record, so it must be called before a rebuilt node deletes that.
     pub(crate) fn new(
         config: &Config,
-        (stores, syncs): (Stores, SyncTimers),
+        stores: Stores,
+        syncs: SyncTimers,
         cluster: Cluster,
         readings: watch::Receiver<Option<Reading>>,
     ) -> Self {

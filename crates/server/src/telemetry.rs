@@ -2,7 +2,6 @@
 //!
 //! The text format escapes control characters, so that client-chosen names cannot inject log lines. Start at [`start_logging`].
 
-use std::any::Any;
 use std::fmt;
 
 use anyhow::Context as _;
@@ -15,6 +14,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use zwerm_config::{LogConfig, LogFormat, log_filter};
 use zwerm_terminal::one_line;
+
+use crate::panics;
 
 /// Libraries that never log, whatever `log.level` says. Their lines can contain URLs, credentials and payloads, and anyone
 /// who can open a connection could make rustls write some. zwerm logs their errors itself.
@@ -39,27 +40,8 @@ pub fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
         LogFormat::Json => log.json().flatten_event(true).finish().with(allowed).try_init(),
     };
     installed.map_err(|error| anyhow::anyhow!("failed to initialize logging: {error}"))?;
-    std::panic::set_hook(Box::new(|panic| {
-        let location = panic.location().map(ToString::to_string).unwrap_or_default();
-        let thread = std::thread::current();
-        let backtrace = std::backtrace::Backtrace::capture();
-        tracing::error!(
-            message = panic_message(panic.payload()),
-            place = location,
-            thread = thread.name().unwrap_or("unnamed"),
-            %backtrace,
-            "a task panicked; this is a bug in zwerm, please report it"
-        );
-    }));
+    panics::install_hook();
     Ok(())
-}
-
-fn panic_message(payload: &(dyn Any + Send)) -> &str {
-    payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message")
 }
 
 /// A log formatter that escapes line breaks, terminal control sequences and bidirectional marks. Panics are exempt,
@@ -80,7 +62,7 @@ where
     ) -> fmt::Result {
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
-        if event.metadata().target() == module_path!() {
+        if event.metadata().target() == panics::LOG_TARGET {
             return writer.write_str(&line);
         }
         writeln!(writer, "{}", one_line(line.trim_end_matches('\n')))

@@ -63,12 +63,12 @@ impl Batches {
             let (client, queue) =
                 ShardClient::new(Arc::clone(&self.shards.counters), Arc::clone(&self.pacer));
             let serving = self.clone();
-            self.tasks.spawn(async move { serving.serve(shard, &queue).await });
+            self.tasks.spawn_essential("proposal queue", async move { serving.serve(shard, &queue).await });
             client
         };
         self.shards.open((0..shards).map(start_queue).collect());
         let shards = Arc::clone(&self.shards);
-        self.tasks.spawn(async move { shards.follow_space().await });
+        self.tasks.spawn_essential("space limit", async move { shards.follow_space().await });
     }
 
     /// Serves one shard's proposal queue until the node shuts down.
@@ -198,7 +198,7 @@ impl Batches {
         let request = KickRequest { client_id: release.client_id.clone(), epoch, incarnation, node };
         let takeover = self.takeovers.take_over(request);
         let releasing = Arc::clone(&self.shards);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("takeover", async move {
             // Until the takeover is complete, new claimants must go through this node, because only it has a record of
             // the previous connection.
             takeover.await;

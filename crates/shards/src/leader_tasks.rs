@@ -41,10 +41,12 @@ impl LeaderTasks {
     #[must_use]
     pub fn new(
         context: NodeContext,
-        (router, auditor): (Arc<ProposalRouter>, Arc<Auditor>),
+        router: Arc<ProposalRouter>,
+        auditor: Arc<Auditor>,
         outbox: mpsc::Sender<OutboxMessage>,
         tasks: Tasks,
-        (heartbeat, retry): (Duration, Duration),
+        heartbeat: Duration,
+        retry: Duration,
         session_expiry_maximum: u32,
     ) -> Self {
         Self { context, router, auditor, outbox, tasks, heartbeat, retry, session_expiry_maximum }
@@ -54,31 +56,31 @@ impl LeaderTasks {
     pub(crate) fn spawn(&self, group: Group, view: Arc<ShardView>, client: ShardClient) {
         let shard = Arc::new((self.clone(), group, view, client));
         let maintained = Arc::clone(&shard);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("shard maintenance", async move {
             let (deps, group, view, client) = &*maintained;
             run_leader_maintenance(&deps.context, deps.heartbeat, group, view, client).await;
         });
         let limited = Arc::clone(&shard);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("session expiry limit", async move {
             let (deps, group, view, client) = &*limited;
             limit_expiry(&deps.context, deps.session_expiry_maximum, group, view, client).await;
         });
         let publisher = Arc::clone(&shard);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("shard outbox", async move {
             let (deps, group, view, client) = &*publisher;
             publish_outbox(&deps.context.control, &deps.outbox, group, view, client).await;
         });
         let audited = Arc::clone(&shard);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("shard audit", async move {
             let (deps, group, view, _) = &*audited;
             view.retired().run_until_cancelled(deps.auditor.watch(shard_of_group(group.id()), view)).await;
         });
         let mover = Arc::clone(&shard);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("shard mover", async move {
             let (deps, group, ..) = &*mover;
             move_shard(&deps.context, &deps.router, group).await;
         });
-        self.tasks.spawn(async move {
+        self.tasks.spawn("shard routes", async move {
             let (deps, group, view, _) = &*shard;
             publish_shard_routes(&deps.context.control, &deps.router, deps.retry, group, view).await;
         });

@@ -97,7 +97,8 @@ impl ReplicaReconciler {
     #[must_use]
     pub fn new(
         context: NodeContext,
-        (groups, volume): (Arc<Groups>, Volume),
+        groups: Arc<Groups>,
+        volume: Volume,
         replicas: Arc<Replicas>,
         opener: ReplicaOpener,
         broken: CancellationToken,

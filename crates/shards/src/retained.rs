@@ -79,9 +79,11 @@ impl Retained {
     #[must_use]
     pub fn start(
         membership: Arc<Membership>,
-        (control, router): (Arc<ControlView>, Arc<ProposalRouter>),
+        control: Arc<ControlView>,
+        router: Arc<ProposalRouter>,
         peers: Peers,
-        (local, server): (Arc<LocalRetained>, Arc<LookupServer>),
+        local: Arc<LocalRetained>,
+        server: Arc<LookupServer>,
         read_index: ReadIndexClient,
         tasks: &Tasks,
     ) -> Self {

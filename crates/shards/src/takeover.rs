@@ -171,9 +171,14 @@ impl Takeovers {
             drop(claim_guard);
             match claimed.previous {
                 Some(previous) => {
-                    let node = (previous.node, previous.incarnation);
                     let epoch = previous.epoch;
-                    self.close_connection(node, &claim.client_id, epoch.saturating_add(1)).await;
+                    self.close_connection(
+                        previous.node,
+                        previous.incarnation,
+                        &claim.client_id,
+                        epoch.saturating_add(1),
+                    )
+                    .await;
                     claim.ended = epoch;
                 }
                 None => sleep(Duration::from_millis(pause)).await,
@@ -218,7 +223,7 @@ impl Takeovers {
         let pending = PendingTakeover { epoch, done: over.clone() };
         self.pending.lock().entry(client_id.clone()).or_default().push(pending);
         let guard = TakeoverGuard { takeovers: Arc::clone(self), client_id, done: over.clone() };
-        self.tasks.spawn(async move {
+        self.tasks.spawn("takeover", async move {
             let guard = guard;
             guard.takeovers.notify(request.node, &request).await;
         });
@@ -235,7 +240,7 @@ impl Takeovers {
             self.connections.wait_closed(client_id, epoch).await;
         };
         // Continue after the timeout regardless.
-        let _in_time = timeout(INPUT_DRAIN_TIMEOUT, ended).await.is_ok();
+        let _ = timeout(INPUT_DRAIN_TIMEOUT, ended).await;
         self.wait_older(&request.client_id, request.epoch).await;
     }
 

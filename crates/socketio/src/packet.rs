@@ -518,7 +518,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_text_does_not_panic(text in ".{0,40}") {
-            let _any = decode(&text).is_ok();
+            let _ = decode(&text);
         }
 
         #[test]
@@ -528,7 +528,7 @@ mod tests {
             let mut decoder = Decoder::new(Revision::Four, 1_000);
             if decoder.decode(Data::Text(changed.into())) == Ok(None) {
                 for _ in 0..MAX_ATTACHMENTS {
-                    let _any = decoder.decode(Data::Binary(Bytes::from_static(b"x"))).is_ok();
+                    let _ = decoder.decode(Data::Binary(Bytes::from_static(b"x")));
                 }
             }
         }

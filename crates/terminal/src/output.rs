@@ -47,7 +47,7 @@ pub fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 
 /// Writes one escaped line to standard error. A failure is ignored, because there is nowhere to report it.
 pub fn note(text: &str) {
-    writeln!(io::stderr(), "{}", one_line(text)).ok();
+    let _ = writeln!(io::stderr(), "{}", one_line(text));
 }
 
 /// Waits until standard output is a pipe without a reader, so that a command notices it without having to write.

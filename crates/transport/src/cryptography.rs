@@ -18,6 +18,7 @@ use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 /// Returns the provider that all listeners share.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let ring = ring::default_provider();
         Arc::new(CryptoProvider {

@@ -208,7 +208,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let _any = parsed(&bytes).0.is_ok();
+            let _ = parsed(&bytes).0;
         }
 
         #[test]
@@ -224,12 +224,12 @@ mod tests {
                 bytes[2..4].copy_from_slice(&rest.to_be_bytes());
             }
             let start: &[u8] = if text { b"PROXY TCP4 " } else { v2::PROTOCOL_PREFIX };
-            let _any = parsed(&[start, &bytes].concat()).0.is_ok();
+            let _ = parsed(&[start, &bytes].concat()).0;
         }
 
         #[test]
         fn any_text_line_is_harmless(line in "PROXY (TCP4|TCP6|UNKNOWN)( [0-9a-f:.]{0,20}){0,6}\r\n") {
-            let _any = parsed(line.as_bytes()).0.is_ok();
+            let _ = parsed(line.as_bytes()).0;
         }
     }
 }

@@ -405,7 +405,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-            let _any = respond(&bytes, &WebSocketPath::Any).is_ok();
+            let _ = respond(&bytes, &WebSocketPath::Any);
         }
 
         #[test]

@@ -77,6 +77,11 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
+    if cfg!(debug_assertions) && matches!(command, Command::Up(_) | Command::Bench(_)) {
+        note(
+            "note: this build is not optimized; for production and measurements, build with `cargo build --release`",
+        );
+    }
     match command {
         Command::Serve(arguments) => serve::run(&arguments),
         Command::Restore(arguments) => restore::run(&arguments),

@@ -27,7 +27,7 @@ pub(crate) fn replace(file: &Path, content: &[u8]) -> io::Result<()> {
         write_with_metadata_of(&file, &temporary, content).and_then(|()| fs::rename(&temporary, &file));
     let Err(error) = replaced else { return Ok(()) };
     // A leftover temporary file would be harmless, except that it contains password hashes.
-    fs::remove_file(&temporary).ok();
+    let _ = fs::remove_file(&temporary);
     let cannot_replace = matches!(
         error.kind(),
         ErrorKind::PermissionDenied | ErrorKind::ResourceBusy | ErrorKind::ReadOnlyFilesystem
@@ -77,7 +77,7 @@ fn overwrite(file: &Path, content: &[u8]) -> io::Result<()> {
         file.sync_all()
     };
     write(content).inspect_err(|_| {
-        write(&old).ok();
+        let _ = write(&old);
     })
 }
 

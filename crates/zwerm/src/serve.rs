@@ -114,7 +114,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let config = arguments.load()?;
     if arguments.check {
         for warning in zwerm_server::check(&config)? {
-            writeln!(io::stderr(), "zwerm: {warning}").ok();
+            let _ = writeln!(io::stderr(), "zwerm: {warning}");
         }
         return Ok(io::stdout().write_all(config.to_string().as_bytes())?);
     }

@@ -90,8 +90,8 @@ fn parse_entry(entry: &Value) -> Result<Vec<Rule>, String> {
     };
     let mut all = Vec::new();
     for topic in topics.iter().map(|topic| ImportedTopic::from_emqx_or_native(topic)) {
-        for decision in &actions {
-            all.extend(rules(*decision, &topic, raw.ipaddr.as_deref())?);
+        for &(effect, action) in &actions {
+            all.extend(rules(effect, action, &topic, raw.ipaddr.as_deref())?);
         }
     }
     Ok(all)

@@ -102,7 +102,7 @@ async fn run_pairs(
 ) -> Result<Vec<[Latencies; 2]>> {
     let pairs = in_parallel(count, CONNECT_CONCURRENCY, |number| Pair::open(run.clone(), number)).await?;
     // The receiver is gone only if the run has already failed.
-    connected.send(()).ok();
+    let _ = connected.send(());
     let mut pairs = pairs.into_iter();
     let now = Instant::now();
     in_parallel(count, count, |number| {

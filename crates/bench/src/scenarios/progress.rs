@@ -31,14 +31,14 @@ impl Progress {
         (self.last_update, self.shown) = (Instant::now(), true);
         let (begin, end) = if self.terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         // Nothing can be done if standard error is closed.
-        write!(io::stderr(), "{begin}{}{end}", text()).ok();
+        let _ = write!(io::stderr(), "{begin}{}{end}", text());
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.shown && self.terminal {
-            write!(io::stderr(), "\r\x1b[K").ok();
+            let _ = write!(io::stderr(), "\r\x1b[K");
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) async fn release_client_ids(cluster: &Cluster, tasks: &Tasks, users: 
     let users: Vec<u64> = users.iter().map(|user| user_hash(user)).collect();
     let cluster = cluster.clone();
     let (done, released) = oneshot::channel::<()>();
-    tasks.spawn(async move {
+    tasks.spawn("release of client IDs", async move {
         if let Err(error) = cluster.shards.disown(&users).await {
             tracing::warn!(
                 %error,

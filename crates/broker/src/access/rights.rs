@@ -90,7 +90,7 @@ impl ClientPermissions {
     pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter) {
         rules.counters.denied_subscribe.add(1);
         let explain = || self.query(rules, |acl| acl.explain_subscription(filter).reason);
-        self.record_denial(rules, now_ms, (DeniedOperation::Subscribe, filter.as_str()), explain);
+        self.record_denial(rules, now_ms, DeniedOperation::Subscribe, filter.as_str(), explain);
     }
 
     /// Counts and records a denied publish or will.
@@ -108,18 +108,26 @@ impl ClientPermissions {
             Some(reason) => Some(reason.to_owned()),
             None => self.query(rules, |acl| acl.explain_publish(topic, retain).reason),
         };
-        self.record_denial(rules, now_ms, (what, topic), explain);
+        self.record_denial(rules, now_ms, what, topic, explain);
     }
 
     fn record_denial(
         &self,
         rules: &Rules,
         now_ms: u64,
-        what: (DeniedOperation, &str),
+        operation: DeniedOperation,
+        topic: &str,
         explain: impl FnOnce() -> Option<String>,
     ) {
-        let at = (now_ms, rules.policy_version());
-        rules.denials.record(at, (&self.client_id, &self.identity), what, || explain().unwrap_or_default());
+        rules.denials.record(
+            now_ms,
+            rules.policy_version(),
+            &self.client_id,
+            &self.identity,
+            operation,
+            topic,
+            || explain().unwrap_or_default(),
+        );
     }
 
     fn client(&self) -> Client<'_> {

@@ -138,8 +138,7 @@ impl Rules {
         let is_revoked = |name| !identity.proof.is_valid(name, identity.users_file.as_deref(), policy);
         let is_excluded = client.user.is_some_and(is_revoked)
             || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
-        let subject = (client.client_id, client.user, client.address);
-        let acl = match policy.find_ban(subject, node.now_ms()) {
+        let acl = match policy.find_ban(client.client_id, client.user, client.address, node.now_ms()) {
             Some(_) => Err(ReasonCode::Banned),
             None if is_excluded => Err(ReasonCode::NotAuthorized),
             None => Ok(programs.compile(client)),

@@ -158,7 +158,7 @@ impl Claims {
         let taken_over = self.close_previous(&client_id, &claimed);
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         let mailbox = Arc::new(Mailbox::new(context.queue, Notifier::new()).with_client(permissions, key));
-        match guard.attach((claimed.epoch, claim_guard.is_awaited()), &mailbox) {
+        match guard.attach(claimed.epoch, claim_guard.is_awaited(), &mailbox) {
             Registered::Superseded => return Err(AttachError::TakenOver),
             Registered::Active => {}
             Registered::ReplacedOlder | Registered::Closing => {
@@ -201,9 +201,16 @@ impl Claims {
         let mailbox = &owned.mailbox;
         let resumed = claimed.resumed.unwrap_or_default();
         let durable = cluster.shard_of(mailbox.client_id()).filter(|_| claimed.durable).map(|shard| {
-            let session = (mailbox.client_id(), owned.epoch, shard);
             let user = mailbox.permissions().identity().user.clone();
-            Box::new(Durable::new(cluster, session, user, mailbox.notifier(), &resumed))
+            Box::new(Durable::new(
+                cluster,
+                mailbox.client_id(),
+                owned.epoch,
+                shard,
+                user,
+                mailbox.notifier(),
+                &resumed,
+            ))
         });
         let is_durable = durable.is_some();
         let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable);
@@ -267,8 +274,13 @@ impl Claims {
     fn record_denied_will(&self, will: &Will, permissions: &ClientPermissions) {
         let ClientContext { local, cluster, .. } = &*self.context;
         local.counters.rejected.add(1);
-        let topic = (&will.topic, will.retain);
-        permissions.record_denied_topic((&local.rules, cluster.now_ms()), DeniedOperation::Will, topic);
+        permissions.record_denied_topic(
+            &local.rules,
+            cluster.now_ms(),
+            DeniedOperation::Will,
+            &will.topic,
+            will.retain,
+        );
     }
 
     /// Returns the user to record as the owner of the client ID.
@@ -464,7 +476,7 @@ impl Drop for PendingClaim {
         let context = Arc::clone(&self.context);
         let client_id = std::mem::take(&mut self.client_id);
         let resume_only = self.resume_only;
-        self.context.tasks.spawn(async move {
+        self.context.tasks.spawn("release of an abandoned claim", async move {
             let Ok(TakeoverResult { claimed, claim_guard, .. }) = reply.await else { return };
             let (fire_will, expiry_s) = abandoned_attach_outcome(claimed.session_present, resume_only);
             let release =
@@ -486,9 +498,9 @@ struct AttachGuard<'a> {
 }
 
 impl AttachGuard<'_> {
-    fn attach(mut self, owned: (u64, bool), mailbox: &Arc<Mailbox>) -> Registered {
+    fn attach(mut self, epoch: u64, is_awaited: bool, mailbox: &Arc<Mailbox>) -> Registered {
         self.finished = true;
-        self.clients.attach(self.client_id, owned, mailbox)
+        self.clients.attach(self.client_id, epoch, is_awaited, mailbox)
     }
 }
 

@@ -153,10 +153,11 @@ impl Attachment {
 
     /// Publishes a message that the broker generates about the client. It bypasses the ACL.
     pub fn announce(&mut self, publish: Publish, now: Instant) -> Admission {
-        let header = (publish.packet_id, publish.qos);
+        let token = publish.packet_id;
+        let qos = publish.qos;
         self.ownership.context.local.counters.published.add(1);
         match Message::from_publish(publish, self.client_id().clone(), now) {
-            Some(message) => self.publish_allowed(message, header, false, false),
+            Some(message) => self.publish_allowed(message, token, qos, false, false),
             None => self.poll_admission(),
         }
     }

@@ -148,7 +148,7 @@ impl Drop for Ownership {
                 reason: DisconnectReason::ConnectionLost,
                 ..Detach::default()
             });
-            self.context.tasks.spawn(cleanup);
+            self.context.tasks.spawn("session teardown", cleanup);
         }
     }
 }

@@ -151,7 +151,7 @@ mod tests {
     fn message(text: &'static str) -> Arc<Message> {
         let topic = TopicName::new("t").unwrap();
         let payload = Bytes::from_static(text.as_bytes());
-        Arc::new(Message::plain("publisher".into(), topic, (QoS::AtLeastOnce, false), payload))
+        Arc::new(Message::plain("publisher".into(), topic, QoS::AtLeastOnce, false, payload))
     }
 
     /// Creates one client per filter, each with a queue limit of `bound` messages, and resolves the topic `t`.

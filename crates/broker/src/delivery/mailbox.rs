@@ -468,7 +468,7 @@ mod tests {
     fn delivery(qos: QoS, text: &'static str, retain: bool) -> Delivery {
         let topic = TopicName::new("t").unwrap();
         let payload = Bytes::from_static(text.as_bytes());
-        let message = Arc::new(Message::plain("p".into(), topic, (qos, retain), payload));
+        let message = Arc::new(Message::plain("p".into(), topic, qos, retain, payload));
         let subscription_ids = SmallVec::new();
         Delivery { message, qos, retain, subscription_ids, dup: false, packet_id: None, group: None }
     }

@@ -101,7 +101,7 @@ mod tests {
     fn item(number: usize) -> Redispatch {
         let topic = TopicName::new("t").unwrap();
         let payload = Bytes::from(number.to_string());
-        let message = Arc::new(Message::plain("p".into(), topic, (QoS::AtLeastOnce, false), payload));
+        let message = Arc::new(Message::plain("p".into(), topic, QoS::AtLeastOnce, false, payload));
         Redispatch { message, group: TopicFilter::new("$share/g/t").unwrap(), ack_guard: None }
     }
 

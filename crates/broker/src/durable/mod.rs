@@ -70,7 +70,9 @@ impl Durable {
     /// Creates the session from the state that the claim with this epoch returned.
     pub(crate) fn new(
         cluster: &Cluster,
-        (client_id, epoch, shard): (&ByteString, u64, u32),
+        client_id: &ByteString,
+        epoch: u64,
+        shard: u32,
         user: Option<ByteString>,
         notifier: &Notifier,
         resumed: &Resumed,

@@ -44,7 +44,7 @@ impl Reassignments {
         self.reply = Some(receiver);
         let cluster = owner.cluster.clone();
         let notifier = owner.notifier.clone();
-        tasks.spawn(async move {
+        tasks.spawn("reassignment of messages", async move {
             let positions = match cluster.shards.reassign(command).await {
                 Ok(positions) => positions,
                 Err(ShardError::Refused { .. }) => Vec::new(),

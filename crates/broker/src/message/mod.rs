@@ -99,8 +99,14 @@ impl Message {
     }
 
     /// Creates a message without properties or expiry.
-    pub(crate) fn plain(publisher: ByteString, topic: TopicName, qos: (QoS, bool), payload: Bytes) -> Self {
-        Self::new(publisher, topic, qos, payload, None, None)
+    pub(crate) fn plain(
+        publisher: ByteString,
+        topic: TopicName,
+        qos: QoS,
+        retain: bool,
+        payload: Bytes,
+    ) -> Self {
+        Self::new(publisher, topic, qos, retain, payload, None, None)
     }
 
     /// Creates a message from a record that another node forwarded.
@@ -141,9 +147,8 @@ impl Message {
         let topic = message::topic(record)?;
         let qos = message::qos(record)?;
         let publisher = record.publisher.as_str().into();
-        let flags = (qos, record.retain);
         let payload = record.payload.clone();
-        let message = Self::new(publisher, topic, flags, payload, properties, expires_at);
+        let message = Self::new(publisher, topic, qos, record.retain, payload, properties, expires_at);
         Ok(match record.version {
             0 => message,
             version => message.with_extras(|extras| extras.version = version),

@@ -76,7 +76,7 @@ impl PendingBarrier {
     pub(super) fn mark_reached(&mut self) {
         for waiter in self.waiting.take().into_iter().flatten() {
             // A waiter that is gone has dropped its guard too.
-            waiter.send(()).unwrap_or_default();
+            let _ = waiter.send(());
         }
     }
 

@@ -143,7 +143,8 @@ impl PeerBatches {
     /// encoding.
     pub(super) fn add_plain(
         &mut self,
-        (lanes, notifier): (&Lanes, &Notifier),
+        lanes: &Lanes,
+        notifier: &Notifier,
         targets: &Targets,
         message: &Message,
         position: &mut Option<BatchPosition>,

@@ -62,10 +62,12 @@ impl Picks {
     /// node may route the message.
     pub(super) fn pick_missing(
         &self,
-        (cluster, incarnation): (&Cluster, Option<u64>),
+        cluster: &Cluster,
+        incarnation: Option<u64>,
         picker: &mut Picker,
         message: &Message,
-        (targets, only): (&Targets, Option<&[TopicFilter]>),
+        targets: &Targets,
+        only: Option<&[TopicFilter]>,
     ) -> Vec<Picked> {
         let own = &cluster.own;
         let lanes = &cluster.lanes;

@@ -280,7 +280,7 @@ impl<T> Pipeline<T> {
         let size = message.size();
         // A QoS 2 message sent to a node that then fails is not sent to another member, so commit it to a shard first.
         let stage = if message.qos() == QoS::ExactlyOnce {
-            Stage::ToRedispatch(Box::new(message, group.clone()))
+            Stage::ToRedispatch(Box::new((message, group.clone())))
         } else {
             Stage::ToRoute(message)
         };
@@ -604,8 +604,8 @@ impl<T> Pipeline<T> {
             return self.route(message, only, &NO_PICKS, acknowledged);
         };
         let targets = self.resolver.resolve(message.topic(), &self.local.subscriptions);
-        let by = (&self.cluster, self.incarnation);
-        let missing = picks.pick_missing(by, &mut self.picker, &message, (&targets, only));
+        let missing =
+            picks.pick_missing(&self.cluster, self.incarnation, &mut self.picker, &message, &targets, only);
         if missing.is_empty() || message.has_expired(Instant::now) {
             return self.route(message, only, picks, acknowledged);
         }
@@ -677,8 +677,14 @@ impl<T> Pipeline<T> {
         let is_from_outbox = borrowed.origin().is_some();
         let mut position = None;
         if only.is_none() {
-            let to = (&*self.cluster.lanes, &self.notifier);
-            if !targets.nodes.is_empty() && !self.peer_batches.add_plain(to, targets, borrowed, &mut position)
+            if !targets.nodes.is_empty()
+                && !self.peer_batches.add_plain(
+                    &self.cluster.lanes,
+                    &self.notifier,
+                    targets,
+                    borrowed,
+                    &mut position,
+                )
             {
                 destinations.extend(plain_nodes(targets, borrowed));
             }

@@ -71,7 +71,7 @@ pub(super) struct SharedCopies {
 impl Stage {
     pub(super) fn new(message: Arc<Message>) -> Self {
         match Delayed::parse(message.topic()) {
-            Some(Ok(delayed)) => Self::ToDelay(Box::new(message, delayed)),
+            Some(Ok(delayed)) => Self::ToDelay(Box::new((message, delayed))),
             Some(Err(Malformed)) => Self::done(ReasonCode::TopicNameInvalid),
             None if message.retain() => Self::ToStore(message),
             None => Self::ToRoute(message),

@@ -184,7 +184,7 @@ impl Subscribing {
         // The semaphore is never closed.
         let Ok(slot) = slot else { return };
         let retained = self.retained;
-        self.tasks.spawn(async move {
+        self.tasks.spawn("subscription change", async move {
             retained.replay(replays).await;
             drop(slot);
         });
@@ -306,11 +306,11 @@ impl Subscribing {
     async fn route_with_timeout(&self, filters: Vec<TopicFilter>, barrier: Option<BarrierSlot>) {
         let routing = self.clone();
         let (done, routed) = oneshot::channel();
-        self.tasks.spawn(async move {
+        self.tasks.spawn("subscription change", async move {
             routing.route(filters).await;
             drop(barrier);
             // The receiver is gone if the wait timed out.
-            done.send(()).unwrap_or_default();
+            let _ = done.send(());
         });
         drop(timeout(QOS_0_ROUTE_TIMEOUT, routed).await);
     }

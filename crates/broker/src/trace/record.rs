@@ -132,8 +132,15 @@ fn excerpt(message: &Message) -> Message {
     };
     let publisher = ByteString::from(&**message.publisher());
     let topic = message.topic().detached();
-    let flags = (message.qos(), message.retain());
-    Message::new(publisher, topic, flags, payload, message.properties().map(context), None)
+    Message::new(
+        publisher,
+        topic,
+        message.qos(),
+        message.retain(),
+        payload,
+        message.properties().map(context),
+        None,
+    )
 }
 
 fn fingerprint(message: &Message) -> u64 {

@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_record_must_satisfy_every_condition() {
         let topic = TopicName::new("plant/4").unwrap();
-        let message = Message::plain("pump".into(), topic, (QoS::AtMostOnce, false), "1".into());
+        let message = Message::plain("pump".into(), topic, QoS::AtMostOnce, false, "1".into());
         let panel = ByteString::from("panel");
         let client = (&panel, Some("::ffff:10.0.4.7".parse().unwrap()));
         let sent = Observation::of_message(Step::Sent, &message).client(client);

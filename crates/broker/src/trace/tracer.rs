@@ -171,7 +171,7 @@ mod tests {
     fn publish(tracer: &Tracer, count: usize) {
         let topic = TopicName::new("t").unwrap();
         let payload = vec![7; 1_000].into();
-        let message = Message::plain("p".into(), topic, (QoS::AtMostOnce, false), payload);
+        let message = Message::plain("p".into(), topic, QoS::AtMostOnce, false, payload);
         for _ in 0..count {
             tracer.record(Observation::of_message(Step::Published, &message));
         }

@@ -54,7 +54,8 @@ impl BackupServer {
     /// Creates a server for the local `replicas`.
     pub(crate) fn new(
         ctx: NodeContext,
-        (groups, volume): (Arc<Groups>, Volume),
+        groups: Arc<Groups>,
+        volume: Volume,
         replicas: Arc<Replicas>,
         shards: Arc<Shards>,
         tasks: Tasks,
@@ -64,7 +65,7 @@ impl BackupServer {
 
     /// Spawns a task that is cancelled at shutdown.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(task);
+        self.tasks.spawn("backup writer", task);
     }
 
     /// Serves the requests of one backup until their stream ends.
@@ -74,7 +75,7 @@ impl BackupServer {
     ) -> mpsc::Receiver<BackupReply> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_REPLIES);
         let server = Arc::clone(self);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("backup server", async move {
             let mut session =
                 BackupSession { server: &server, requests, replies: Replies(sender), held: Vec::new() };
             if let Err(ServeError::Rejected(refused)) = session.run().await {

@@ -241,7 +241,8 @@ async fn claim_as(world: &Cluster, node: NodeId, client: &str) -> Claimed {
 }
 
 /// Runs a complete QoS 2 exchange of a persistent publisher, which leaves the message in its shard's outbox.
-async fn publish_qos2(world: &Cluster, node: NodeId, (client, epoch): (&str, u64), id: u32, payload: String) {
+async fn publish_qos2(world: &Cluster, node: NodeId, owner: (&str, u64), id: u32, payload: String) {
+    let (client, epoch) = owner;
     let message = Message { topic: "t".to_owned(), payload: payload.into(), qos: 2, ..Message::default() };
     let client_id = client.to_owned();
     let receive = || Receive { client_id, epoch, packet_id: id, message: Some(message) };
@@ -273,7 +274,7 @@ async fn publish_outboxes(world: &Cluster) {
             let waiter = AckWaiter::new(Notifier::new());
             node.cluster.shards.enqueue(shard(world), enqueue, || waiter.guard()).unwrap();
             until("a message of an outbox is queued", || waiter.is_complete()).await;
-            published.send(()).unwrap_or_default();
+            let _ = published.send(());
         }
     }
 }

@@ -30,8 +30,12 @@ impl Load {
         let stop = Arc::<AtomicBool>::default();
         let read = Arc::<AtomicU64>::default();
         let session = |number| {
-            let ends = (Arc::clone(&stop), Arc::clone(&read));
-            tokio::spawn(run_session(cluster.clone(), format!("client-{number}"), ends))
+            tokio::spawn(run_session(
+                cluster.clone(),
+                format!("client-{number}"),
+                Arc::clone(&stop),
+                Arc::clone(&read),
+            ))
         };
         Self { sessions: (0..SESSIONS).map(session).collect(), stop, read }
     }
@@ -54,11 +58,7 @@ impl Load {
 }
 
 /// Queues, reads and acknowledges messages for one session. Panics if a message is lost, duplicated or out of order.
-async fn run_session(
-    cluster: Cluster,
-    client_id: String,
-    (stop, all): (Arc<AtomicBool>, Arc<AtomicU64>),
-) -> u64 {
+async fn run_session(cluster: Cluster, client_id: String, stop: Arc<AtomicBool>, all: Arc<AtomicU64>) -> u64 {
     let shard = cluster.shard_of(&client_id).unwrap();
     let claim = Claim {
         client_id: client_id.clone(),
@@ -79,7 +79,6 @@ async fn run_session(
     let mut position = 0;
     let waiter = AckWaiter::new(Notifier::new());
     loop {
-        let ends = stop.load(Ordering::SeqCst);
         // Keep some messages in flight at all times.
         while !ends && sent < read + 16 {
             let payload = sent.to_be_bytes().to_vec().into();

@@ -38,7 +38,7 @@ pub fn take_wills(world: &World<App>, topics: &mut Vec<String>) {
         let mut outbox = node.app.outbox.lock();
         while let Ok(will) = outbox.try_recv() {
             topics.push(will.message.topic.clone());
-            will.published.send(()).unwrap_or_default();
+            let _ = will.published.send(());
         }
     }
 }

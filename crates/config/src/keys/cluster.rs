@@ -1,6 +1,6 @@
 //! The keys of `[cluster]`.
 
-use zwerm_cluster::level::{NEWEST, OLDEST};
+use zwerm_state_machine::level::{NEWEST, OLDEST};
 
 use super::key::{Key, key, within};
 use crate::Config;

@@ -82,7 +82,7 @@ impl Destination {
                 sleep_until(start + Duration::from_millis(*at_ms)).await;
                 let message =
                     Message::new(Metadata { id: MessageId(id), ..metadata() }, payload.to_string().into());
-                outbound.send(Arc::new(message)).await.ok();
+                let _ = outbound.send(Arc::new(message)).await;
             }
             sleep(Duration::from_secs(86_400)).await;
         };

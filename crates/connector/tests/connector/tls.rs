@@ -47,6 +47,7 @@ fn handshake(
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
 async fn the_server_and_its_name_are_verified_and_the_client_certificate_is_sent() {
     let directory = tempfile::tempdir().unwrap();
     let server = identity(&directory, "server");

@@ -233,7 +233,7 @@ impl Frames {
 
     /// Flushes the output and performs the closing handshake, giving up after `within`.
     pub(super) async fn close(self, within: Duration) {
-        let _in_time = timeout(within, self.close_handshake()).await.is_ok();
+        let _ = timeout(within, self.close_handshake()).await;
     }
 
     async fn close_handshake(mut self) {

@@ -286,7 +286,7 @@ impl Owner {
     async fn close(self, hub: &Hub, refusal: RequestError) -> RequestError {
         // An empty payload is malformed, so it makes the connection close.
         let nothing = PollingRequest::Post { body: Bytes::new(), is_binary: false };
-        let _ended = self.forward(hub, nothing).await.is_ok();
+        let _ = self.forward(hub, nothing).await;
         refusal
     }
 }
@@ -350,9 +350,10 @@ impl<M: AppFactory> EngineIo<M> {
                 let mut frames = frames(link, early);
                 frames.queue_raw(first);
                 match self.hub.registry.register() {
-                    Some(permit) => {
-                        let driver =
-                            self.migrated_driver((introduction, connection), permit).with_websocket(frames);
+                    Some((entry, calls)) => {
+                        let driver = self
+                            .migrated_driver(introduction, connection, entry, calls)
+                            .with_websocket(frames);
                         return Some(Upgraded::Connection(Box::new(driver)));
                     }
                     None => frames,
@@ -409,8 +410,10 @@ impl<M: AppFactory> EngineIo<M> {
     /// Creates the driver for a connection that migrated from another node.
     fn migrated_driver(
         &self,
-        (mut introduction, connection): (HandshakeInfo, MovedConnection),
-        (entry, calls): (Entry, Calls),
+        mut introduction: HandshakeInfo,
+        connection: MovedConnection,
+        entry: Entry,
+        calls: Calls,
     ) -> Driver<M::Application> {
         introduction.id.clone_from(&entry.id);
         // The client still uses the ping settings that the previous node sent.

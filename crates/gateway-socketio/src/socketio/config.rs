@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::shared::RelayRule;
+use super::RelayRule;
 use crate::engineio::EngineIoConfig;
 
 /// The maximum number of connections per node. Listener limits do not cover long-polling connections, which have no TCP

@@ -348,8 +348,8 @@ mod tests {
         let chat = Namespace::new("/chat").unwrap();
         let anna = ByteString::from("anna");
         let counters = Arc::<Counters>::default();
-        let list = |id: &'static str, who, since| {
-            directory.register((&id.into(), Arc::clone(&counters)), who, since)
+        let list = |id: &'static str, (namespace, user), since| {
+            directory.register(&id.into(), Arc::clone(&counters), namespace, user, since)
         };
         let one = list("~1", (&main, Some(&anna)), 1);
         let _two = list("~2", (&main, None), 2);

@@ -21,7 +21,6 @@ mod recovery;
 mod request;
 mod sequencer;
 mod service;
-mod shared;
 mod socket;
 mod watch;
 
@@ -30,4 +29,4 @@ pub use self::config::SocketIoConfig;
 pub use self::node_state::SocketIo;
 pub use self::request::{CommandApiError, Sockets};
 pub use self::sequencer::Sequencer;
-pub use self::shared::{RelayRule, RelayRuleError};
+pub use zwerm_socketio::event::{RelayRule, RelayRuleError};

@@ -150,7 +150,7 @@ impl ApiRequest {
                 requester.publish(reply_to.answer(result));
             }
             // Anything that is lost on timeout was never acknowledged.
-            let _in_time = requester.detach().await;
+            let _ = requester.detach().await;
         })
     }
 

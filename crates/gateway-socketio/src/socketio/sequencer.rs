@@ -119,7 +119,7 @@ impl Sequencer {
         let is_allowed =
             messages.iter().filter_map(|it| it.topic.as_ref()).all(|topic| attachment.may_publish(topic));
         if is_allowed && !messages.is_empty() && request.is_command() {
-            return Some(self.command(command, request, messages, attachment, now));
+            return Some(self.command(command, &request, messages, attachment, now));
         }
         let selector = request.selector();
         let is_for_sockets =
@@ -135,7 +135,7 @@ impl Sequencer {
     fn command(
         &mut self,
         command: u64,
-        request: ApiRequest,
+        request: &ApiRequest,
         messages: Vec<Publish>,
         attachment: &mut Attachment,
         now: Instant,

@@ -265,10 +265,15 @@ impl Socket {
     ) {
         let Some(announcement) = self.announcement.take() else { return };
         let counters = Arc::clone(&context.shared.counters);
-        let who = (&self.namespace, self.user.as_ref());
         let since_ms =
             if let Announcement::Migrated { since_ms } = *announcement { since_ms } else { now_ms };
-        let registration = context.shared.extension.directory.register((&self.id, counters), who, since_ms);
+        let registration = context.shared.extension.directory.register(
+            &self.id,
+            counters,
+            &self.namespace,
+            self.user.as_ref(),
+            since_ms,
+        );
         registration.set_rooms(&self.rooms);
         self.registration = Some(registration);
         let Announcement::Connect { pid, payload } = *announcement else { return };
@@ -583,7 +588,7 @@ impl Socket {
         let keeps_session = Detach { fire_will: true, reason, ..Detach::default() };
         if departure == LeaveReason::Closed(CloseReason::Migrated) {
             // Its messages must take effect before any that it sends through the new node.
-            let _in_time = flush(&mut self.attachment).await;
+            let _ = flush(&mut self.attachment).await;
             self.attachment.detach(keeps_session).await;
             return sleep(MOVE_GRACE).await;
         }
@@ -608,7 +613,7 @@ impl Socket {
             }
             return self.attachment.detach(keeps_session).await;
         }
-        let _in_time = flush(&mut self.attachment).await;
+        let _ = flush(&mut self.attachment).await;
         // The will carries the notice, so that back ends get it exactly once even if this node fails.
         self.attachment
             .detach(Detach { session_expiry: Some(0), will_payload: Some(reason), ..keeps_session })

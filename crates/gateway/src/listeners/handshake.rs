@@ -155,8 +155,7 @@ impl<E: Extension> Handshake<E> {
                 refusal.report(&connections, &peer);
                 if let Some(link) = link {
                     let close_timeout = connections.0.config.close_timeout;
-                    let _in_time =
-                        timeout(close_timeout, linger::close(link, Output::default())).await.is_ok();
+                    let _ = timeout(close_timeout, linger::close(link, Output::default())).await;
                 }
                 Box::pin(ready(()))
             }

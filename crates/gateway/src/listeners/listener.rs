@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{SemaphorePermit, watch};
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
@@ -75,9 +75,9 @@ impl<A: Accept> Listener<A> {
                 biased;
                 () = stop.cancelled() => break,
                 Ok(()) = closed.changed() => {}
-                Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                // A panic ends only its connection. The panic hook has logged and counted it.
+                Some(_) = connections.join_next(), if !connections.is_empty() => {
                     self.options.admission.descriptors.release();
-                    record_exit(ended, &self.counters);
                 }
                 accepted = self.accept(), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
@@ -95,9 +95,9 @@ impl<A: Accept> Listener<A> {
                 },
             }
         }
-        let Self { socket, options, counters, .. } = self;
+        let Self { socket, options, .. } = self;
         drop(socket);
-        drain(&mut connections, options.drain_timeout, &counters).await;
+        drain(&mut connections, options.drain_timeout).await;
     }
 
     /// Closes or reopens the socket to match `is_closed`.
@@ -171,24 +171,11 @@ fn concerns_one_connection(kind: io::ErrorKind) -> bool {
     matches!(kind, Kind::ConnectionAborted | Kind::ConnectionReset | Kind::Interrupted)
 }
 
-async fn drain(connections: &mut JoinSet<()>, within: Duration, counters: &Counters) {
-    let all_ended = async {
-        while let Some(ended) = connections.join_next().await {
-            record_exit(ended, counters);
-        }
-    };
+async fn drain(connections: &mut JoinSet<()>, within: Duration) {
+    let all_ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(within, all_ended).await.is_err() {
         warn!(left = connections.len(), "aborting connections that did not close in time");
         connections.shutdown().await;
-    }
-}
-
-fn record_exit(ended: Result<(), JoinError>, counters: &Counters) {
-    if let Err(error) = ended
-        && error.is_panic()
-    {
-        counters.connections_panicked_total.increment();
-        error!(%error, "a connection task panicked");
     }
 }
 
@@ -335,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_ends_one_connection_and_is_counted() {
+    async fn a_panic_ends_only_its_connection() {
         let running = start(10, |mut stream, peer, stop| async move {
             assert_eq!(stream.read_u8().await.unwrap(), b'?', "on purpose");
             greet(stream, peer, stop).await;
@@ -347,7 +334,6 @@ mod tests {
         }
         running.stop.cancel();
         running.task.await.unwrap();
-        assert_eq!(running.counters.connections_panicked_total.get(), 1);
     }
 
     #[test]

@@ -497,15 +497,15 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 Box::pin(attachment.detach(Detach { fire_will, session_expiry, will_payload: None, reason }))
                     .await;
             }
-            let _receiver_dropped = released.send(()).is_err();
+            let _ = released.send(());
         };
         let last_words = flush_and_close(self.link, self.output, cause);
         let close = async {
             if matches!(cause, Cause::Disconnected(_)) {
-                let _in_time = timeout(close_timeout, is_released).await.is_ok();
+                let _ = timeout(close_timeout, is_released).await;
             }
             // Output that is not written in time is dropped. The client can reconnect.
-            let _in_time = timeout(close_timeout, last_words).await.is_ok();
+            let _ = timeout(close_timeout, last_words).await;
         };
         tokio::join!(detach, close);
     }

@@ -245,10 +245,10 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), kinds in prop::collection::vec(97_u8..121, 0..40)) {
-            decode(&[&[131][..], &bytes].concat()).ok();
+            let _ = decode(&[&[131][..], &bytes].concat());
             // Random bytes rarely get far, so prefix them with type tags.
             let mixed: Vec<u8> = kinds.iter().flat_map(|kind| [*kind, 0, 0, 0, 2]).chain(bytes).collect();
-            decode(&[&[131][..], &mixed].concat()).ok();
+            let _ = decode(&[&[131][..], &mixed].concat());
         }
     }
 }

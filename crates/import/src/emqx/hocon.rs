@@ -377,7 +377,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_text_does_not_panic(text in r#"[\[\]{}"\\.,=:#/~$a-cu0-9 \nü]{0,40}"#) {
-            read(&text).ok();
+            let _ = read(&text);
         }
     }
 }

@@ -152,9 +152,9 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            rows(&bytes).ok();
-            rows(&log(&[&bytes])).ok();
-            rows(&[&log(&[])[..], &bytes].concat()).ok();
+            let _ = rows(&bytes);
+            let _ = rows(&log(&[&bytes]));
+            let _ = rows(&[&log(&[])[..], &bytes].concat());
         }
     }
 }

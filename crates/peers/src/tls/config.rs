@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 
+use super::PeerName;
 use super::error::TlsProblem;
-use super::names::PeerName;
 use super::verifier::Verifier;
 
 /// The TLS configurations for new connections.
@@ -23,6 +23,7 @@ pub(super) struct PeerTlsConfig {
 impl PeerTlsConfig {
     /// Builds configurations that present `chain`, and trust certificates that are signed by one of `roots` and match
     /// one of `names`.
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     pub(super) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,

@@ -11,7 +11,6 @@ mod config;
 mod dial;
 mod error;
 mod failures;
-mod names;
 mod shared_secret;
 #[cfg(test)]
 mod tests;
@@ -26,7 +25,7 @@ use arc_swap::ArcSwap;
 pub use accept::tls_incoming;
 pub use dial::TlsDial;
 pub use error::{TlsError, TlsProblem};
-pub use names::PeerName;
+pub use zwerm_access::PeerName;
 
 use config::PeerTlsConfig;
 use failures::HandshakeFailures;

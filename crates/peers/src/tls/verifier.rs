@@ -18,9 +18,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use zwerm_access::NameKind;
 
 use super::PeerName;
-use super::names::Kind;
 
 #[derive(Debug)]
 pub(super) struct Verifier {
@@ -48,8 +48,8 @@ impl Verifier {
             X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
         let names = parsed.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
         let is_ours = |name: &GeneralName<'_>| match name {
-            GeneralName::DNSName(name) => self.names.iter().any(|ours| ours.matches(Kind::Dns, name)),
-            GeneralName::URI(name) => self.names.iter().any(|ours| ours.matches(Kind::Uri, name)),
+            GeneralName::DNSName(name) => self.names.iter().any(|ours| ours.matches(NameKind::Dns, name)),
+            GeneralName::URI(name) => self.names.iter().any(|ours| ours.matches(NameKind::Uri, name)),
             _ => false,
         };
         if names.is_some_and(|names| names.value.general_names.iter().any(is_ours)) {

@@ -110,8 +110,9 @@ fn to_answer(explanation: Explanation, notes: Vec<String>) -> AclTestResponse {
 /// Returns why the client cannot connect at all, regardless of the rules. The policy must not contain expired bans.
 fn connect_rejection(policy: &Policy, request: &AclTestRequest) -> Option<String> {
     let AclTestRequest { client_id, user, from, .. } = request;
-    let who = (client_id.as_deref().unwrap_or_default(), user.as_deref(), *from);
-    if let Some((banned, _)) = policy.find_ban(who, 0) {
+    if let Some((banned, _)) =
+        policy.find_ban(client_id.as_deref().unwrap_or_default(), user.as_deref(), *from, 0)
+    {
         return Some(format!("{banned} is banned"));
     }
     let name = request.user.as_deref()?;

@@ -61,6 +61,7 @@ fn response(status: &str, body: &str) -> String {
 
 /// Starts a server that uses one of `answers` per connection. `None` closes the connection, and an empty string never
 /// responds.
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
 async fn start(answers: Vec<Option<String>>) -> FakeApiServer {
     let authority_key = KeyPair::generate().unwrap();
     let mut authority = CertificateParams::new(Vec::new()).unwrap();
@@ -127,8 +128,8 @@ async fn exchange(
     if answer.is_empty() {
         held.push(stream);
     } else {
-        stream.write_all(answer.as_bytes()).await.ok();
-        stream.shutdown().await.ok();
+        let _ = stream.write_all(answer.as_bytes()).await;
+        let _ = stream.shutdown().await;
     }
     String::from_utf8(request).unwrap()
 }

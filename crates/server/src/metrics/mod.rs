@@ -15,7 +15,6 @@ mod spans;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::{Exposition, Figures, NodeView};
@@ -23,10 +22,10 @@ use zwerm_api_types::{
     Alarm, DrainState, Levels, NodeId, NodeStatus, Readiness, Sample, Sessions, Shards, ThisNode, Totals,
 };
 use zwerm_broker::Broker;
-use zwerm_cluster::{ClusterStatus, Formed};
+use zwerm_cluster::{ClusterStatus, Formed, Tasks};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
-use zwerm_gateway::{Counters, MemoryPressure};
+use zwerm_gateway::{Counters, Gateway, MemoryPressure};
 use zwerm_inspect::alarms::{self, AlarmStarts, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
 use zwerm_transport::ReloadHandle;
@@ -69,18 +68,22 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn new(
-        (identity, config): (&Identity, &Config),
-        (broker, connectors): (Broker, Connectors),
-        (gateway, files, headroom): (Arc<Counters>, ReloadHandle, Arc<MemoryPressure>),
+        identity: &Identity,
+        config: &Config,
+        broker: Broker,
+        connectors: Connectors,
+        gateway: &Gateway,
         peers: PeerSecurity,
         storage: StorageView,
-        (drainer, stopping): (Arc<Drainer>, CancellationToken),
+        drainer: Arc<Drainer>,
+        stopping: CancellationToken,
     ) -> Self {
         let id = identity.id;
         let name = identity.name.clone();
         let started = Instant::now();
         let start_time = SystemTime::now();
-        let sampler = Sampler::new(config, broker.clone(), Arc::clone(&gateway), storage.disk());
+        let (stores, syncs) = storage.disk();
+        let sampler = Sampler::new(config, broker.clone(), gateway.counters(), stores, syncs);
         Self {
             id,
             name,
@@ -88,9 +91,9 @@ impl View {
             broker,
             connectors,
             start_time,
-            gateway,
-            files,
-            headroom,
+            gateway: gateway.counters(),
+            files: gateway.files(),
+            headroom: gateway.memory_pressure(),
             peers,
             storage,
             sampler,
@@ -112,12 +115,14 @@ impl View {
         reasons
     }
 
-    /// Spawns the task that samples this node until `stop` is cancelled.
-    pub(crate) fn spawn_sampler(self: &Arc<Self>, stop: &CancellationToken) -> JoinHandle<()> {
+    /// Spawns the task that samples this node until `tasks` stop.
+    pub(crate) fn spawn_sampler(self: &Arc<Self>, tasks: &Tasks) {
         let view = Arc::clone(self);
-        let stop = stop.clone();
+        let stop = tasks.stopping();
         // Assessing after each sample dates the alarms correctly even if nobody asks for them.
-        tokio::spawn(async move { view.sampler.run(&stop, |cluster| drop(view.assess(cluster))).await })
+        tasks.spawn_service("sampler", async move {
+            view.sampler.run(&stop, |cluster| drop(view.assess(cluster))).await
+        });
     }
 
     /// Returns the counters that the export of spans updates.
@@ -237,6 +242,7 @@ impl NodeView for View {
             f64::from(self.not_ready(&cluster).is_empty()),
         );
         process::metrics(self.start_time, out);
+        crate::panics::metrics(out);
         out.gauge(
             "files_unusable",
             "Number of files whose last reload failed; their previous contents stay active",

@@ -81,8 +81,14 @@ impl Monitor {
         let measured = Arc::clone(&shared);
         let [(first, measuring), (second, reclaiming)] = [mpsc::sync_channel(0), mpsc::sync_channel(0)];
         let threads = [
-            spawn_blocking(move || measured.measure_loop(&measuring)),
-            spawn_blocking(move || shared.reclaim_loop(compaction, &reclaiming)),
+            spawn_blocking(move || {
+                let _guard = measured.cluster.watchdog.on_panic("free space monitor");
+                measured.measure_loop(&measuring);
+            }),
+            spawn_blocking(move || {
+                let _guard = shared.cluster.watchdog.on_panic("space reclamation");
+                shared.reclaim_loop(compaction, &reclaiming);
+            }),
         ];
         Self { readings, threads, stop: (stop.drop_guard(), [first, second]) }
     }

@@ -151,7 +151,7 @@ impl LocalReader {
         let loaded = Arc::clone(&self.loaded);
         let numbers = numbers.collect::<Vec<_>>();
         let wake = self.wakeup.waker();
-        self.tasks.spawn(async move {
+        self.tasks.spawn("queue reader", async move {
             let first = numbers.first().copied();
             let found = messages.load(numbers, MAX_LOAD_BYTES).await;
             let has_first = match found {

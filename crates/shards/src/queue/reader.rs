@@ -83,16 +83,19 @@ impl QueueReader {
     /// Selects the source: a readable local replica if there is one, and otherwise a remote one.
     fn select_source(&mut self) {
         let Some(shard) = self.shard else { return };
-        let session = (&self.client_id, self.epoch);
         self.source = match self.queues.replicas.readable(shard) {
             Some(view) => {
                 let tasks = self.queues.tasks.clone();
                 let notifier = Box::new(self.notifier.clone());
-                Source::Local(LocalReader::new(tasks, view, session, notifier))
+                Source::Local(LocalReader::new(tasks, view, &self.client_id, self.epoch, notifier))
             }
-            None => {
-                Source::Remote(RemoteReader::new(&self.queues.remote, shard, session, self.notifier.clone()))
-            }
+            None => Source::Remote(RemoteReader::new(
+                &self.queues.remote,
+                shard,
+                &self.client_id,
+                self.epoch,
+                self.notifier.clone(),
+            )),
         };
     }
 

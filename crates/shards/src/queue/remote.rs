@@ -60,7 +60,8 @@ impl RemoteQueues {
         all.insert(shard, Arc::clone(&requests));
         let running = Arc::clone(self);
         let table = Arc::clone(&requests);
-        self.tasks.spawn(async move { running.run_stream(shard, &table).await });
+        self.tasks
+            .spawn_essential("remote queue stream", async move { running.run_stream(shard, &table).await });
         requests
     }
 

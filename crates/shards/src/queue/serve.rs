@@ -57,7 +57,7 @@ impl QueueServer {
     ) -> ReceiverStream<Result<DeliverReply, Status>> {
         let (replies, receiver) = mpsc::channel(REPLY_BUFFER);
         let serving = Arc::clone(self);
-        self.tasks.spawn(async move {
+        self.tasks.spawn("queue server", async move {
             if let Err(status) = serving.serve_stream(requests, &replies).await {
                 // If the peer is gone, the error does not need to be delivered.
                 drop(replies.send(Err(status)).await);

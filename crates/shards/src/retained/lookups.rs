@@ -58,7 +58,7 @@ impl Lookups {
     /// Starts the task that sends the batches.
     pub(super) fn start(sender: BatchSender, tasks: &Tasks) -> Self {
         let (lookups, queue) = mpsc::channel(MAX_QUEUED);
-        tasks.spawn(async move { sender.run(queue).await });
+        tasks.spawn_essential("retained lookups", async move { sender.run(queue).await });
         Self(lookups)
     }
 

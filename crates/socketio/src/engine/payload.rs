@@ -323,7 +323,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), is_binary in any::<bool>()) {
             for revision in [Revision::Three, Revision::Four] {
-                let _any = read(&bytes, revision, is_binary).is_ok();
+                let _ = read(&bytes, revision, is_binary);
             }
         }
     }

@@ -7,6 +7,7 @@ mod arguments;
 mod command;
 mod mqtt;
 mod names;
+mod relay_rule;
 mod request;
 mod topics;
 
@@ -14,5 +15,6 @@ pub use self::arguments::{Arguments, BINARY, JSON, JSON_ARRAY, MSGPACK_ARRAY};
 pub use self::command::{Audience, Command, CommandError};
 pub use self::mqtt::{MqttCommand, MqttOptions, PayloadFormat};
 pub use self::names::{escaped, unescaped};
+pub use self::relay_rule::{RelayRule, RelayRuleError};
 pub use self::request::{Request, SocketOperation};
 pub use self::topics::{DeliveryKind, NamespaceTopics};

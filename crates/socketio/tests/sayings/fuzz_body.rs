@@ -81,7 +81,7 @@ fn check_mqtt_mapping(event: &Event, prefix: &Option<NamespaceTopics>) {
         assert_eq!(parsed.each(), arguments.each(), "{payload:?}");
     }
     let _ignored = (Command::parse(name, arguments).is_some(), MqttCommand::parse(name, arguments).is_ok());
-    let _ignored = Request::parse(&payload).is_ok();
+    let _ = Request::parse(&payload);
     let Some(prefix) = prefix else { return };
     if let Some(topic) = prefix.to_all(name) {
         assert_eq!(prefix.classify(&topic), Some(DeliveryKind::Event(name.clone())));

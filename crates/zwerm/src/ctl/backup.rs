@@ -115,7 +115,7 @@ impl PartialFile {
         name.push(".partial");
         let path = PathBuf::from(name);
         // A leftover file may be readable by others, or be a link, so it is replaced. If that fails, so does the next step.
-        fs::remove_file(&path).ok();
+        let _ = fs::remove_file(&path);
         let created = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path);
         let file = created.with_context(|| format!("cannot write {}", path.display()))?;
         Ok(Self { path, file })
@@ -133,7 +133,7 @@ impl PartialFile {
             if last_report.elapsed() >= PROGRESS_INTERVAL && !quiet {
                 last_report = Instant::now();
                 // A failure to show progress must not fail the backup.
-                writeln!(io::stderr(), "{} MiB after {} s", bytes >> 20, started.elapsed().as_secs()).ok();
+                let _ = writeln!(io::stderr(), "{} MiB after {} s", bytes >> 20, started.elapsed().as_secs());
             }
             Ok(())
         };
@@ -156,7 +156,7 @@ impl PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         // After `finish` the file no longer exists under this path, so the error is ignored.
-        fs::remove_file(&self.path).ok();
+        let _ = fs::remove_file(&self.path);
     }
 }
 

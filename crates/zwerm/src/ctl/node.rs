@@ -227,7 +227,7 @@ async fn drain(arguments: DrainArguments) -> anyhow::Result<()> {
             last_report = Instant::now();
             let left = now.clients_left;
             // A failure to show progress must not fail the command.
-            writeln!(io::stderr(), "{} is draining: {left} clients left", node.name).ok();
+            let _ = writeln!(io::stderr(), "{} is draining: {left} clients left", node.name);
         }
     }
     if now.state == DrainState::Serving {

@@ -34,7 +34,7 @@ pub(super) async fn request(target: &Target, request: ChangeRequest) -> anyhow::
     }
     for warning in &outcome.warnings {
         // The request has already succeeded, so a failure to print a warning is ignored.
-        writeln!(io::stderr(), "warning: {}", one_line(warning)).ok();
+        let _ = writeln!(io::stderr(), "warning: {}", one_line(warning));
     }
     print(&format_outcome(&outcome, request.dry_run))
 }

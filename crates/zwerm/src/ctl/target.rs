@@ -236,7 +236,8 @@ impl NodeClient {
         opened.map_err(|(code, answer)| self.response_error(code, &answer))
     }
 
-    fn parse_response<T: DeserializeOwned>(&self, (code, answer): (StatusCode, Bytes)) -> anyhow::Result<T> {
+    fn parse_response<T: DeserializeOwned>(&self, response: (StatusCode, Bytes)) -> anyhow::Result<T> {
+        let (code, answer) = response;
         if code.is_success() {
             return serde_json::from_slice(&answer).with_context(|| {
                 format!("invalid response from {}: this version of zwerm cannot parse it", self.address)

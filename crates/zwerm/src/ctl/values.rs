@@ -89,7 +89,7 @@ pub(super) fn payload_line(payload: &Payload) -> String {
         Some(text) => format!("\"{}\"", one_line(text)),
         None => payload_bytes(payload).unwrap_or_default().iter().fold("0x".to_owned(), |mut hex, byte| {
             // Writing to a `String` cannot fail.
-            write!(hex, "{byte:02x}").ok();
+            let _ = write!(hex, "{byte:02x}");
             hex
         }),
     };

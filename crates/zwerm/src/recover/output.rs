@@ -69,7 +69,7 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         // A file that cannot be deleted is reported by the next recovery.
-        fs::remove_file(&self.partial).ok();
+        let _ = fs::remove_file(&self.partial);
     }
 }
 

@@ -44,7 +44,7 @@ impl ProgressLog {
         if self.printed.elapsed() >= INTERVAL {
             self.printed = Instant::now();
             // A closed standard error must not stop the recovery.
-            writeln!(io::stderr(), "[{} s] {line}", self.started.elapsed().as_secs()).ok();
+            let _ = writeln!(io::stderr(), "[{} s] {line}", self.started.elapsed().as_secs());
         }
     }
 }

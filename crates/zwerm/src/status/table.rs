@@ -374,7 +374,7 @@ impl Table {
                 } else {
                     write!(line, "{cell:<width$}  ")
                 };
-                written.ok();
+                let _ = written;
             }
             text.push_str(line.trim_end());
             text.push('\n');

@@ -100,7 +100,7 @@ impl Process {
         };
         self.remove_pid_file();
         // The receiver is dropped only when the whole program exits.
-        events.send(Event::Exited { number, pid: self.pid, status, requested }).await.ok();
+        let _ = events.send(Event::Exited { number, pid: self.pid, status, requested }).await;
     }
 
     /// Removes the PID file that a killed node leaves behind, so that no one signals a PID that has been reused.
@@ -108,7 +108,7 @@ impl Process {
         let path = self.node.dir.join(PID_FILE);
         let recorded = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
         if recorded == Some(self.pid) {
-            fs::remove_file(&path).ok();
+            let _ = fs::remove_file(&path);
         }
     }
 }
@@ -124,11 +124,11 @@ async fn wait_until_ready(node: &NodePlan, pid: u32, events: &Sender<Event>) {
         };
         if Instant::now() >= next_report {
             next_report += PROGRESS_INTERVAL;
-            events.send(Event::Waiting { number: node.number, reasons }).await.ok();
+            let _ = events.send(Event::Waiting { number: node.number, reasons }).await;
         }
         sleep(READY_POLL_INTERVAL).await;
     }
-    events.send(Event::Ready { number: node.number, pid }).await.ok();
+    let _ = events.send(Event::Ready { number: node.number, pid }).await;
 }
 
 async fn ready(node: &NodePlan) -> Result<Readiness, String> {
@@ -143,7 +143,7 @@ async fn ready(node: &NodePlan) -> Result<Readiness, String> {
 async fn terminate(child: &mut Child, kill: &CancellationToken) -> io::Result<ExitStatus> {
     // `id` returns `None` once the child has been reaped, so this never signals a reused PID.
     if let Some(pid) = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
-        kill_process(pid, Signal::TERM).ok();
+        let _ = kill_process(pid, Signal::TERM);
     }
     tokio::select! {
         waited = timeout(STOP_TIMEOUT, child.wait()) => if let Ok(status) = waited { return status },

@@ -189,7 +189,7 @@ impl<'a> Cluster<'a> {
 /// Prints and flushes one line. Errors are ignored, because a closed standard output must not stop the cluster.
 fn print_line(line: &str) {
     let mut out = io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush()).ok();
+    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 //! simulation enables that feature, so release builds do not contain the hooks (`cargo build` builds only the `zwerm`
 //! package). Builds of the whole workspace contain them, but only `zwerm-sim` ever disables a rule. Start at [`Rule`].
 
+pub mod crash;
+
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// A safety rule that can be disabled. At most one is disabled per process.

@@ -93,6 +93,7 @@ pub struct TlsClient(Arc<ClientConfig>);
 pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
 impl TlsClient {
+    #[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
     fn new(
         root: &CertificateDer<'static>,
         versions: &[&'static SupportedProtocolVersion],

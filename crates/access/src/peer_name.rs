@@ -6,17 +6,19 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerName {
     text: String,
-    kind: Kind,
+    kind: NameKind,
 }
 
 /// The type of a name, which determines the separator of its components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum NameKind {
+    /// A DNS name, whose components are separated by dots.
     Dns,
+    /// A URI, whose components are separated by slashes.
     Uri,
 }
 
-impl Kind {
+impl NameKind {
     fn separator(self) -> char {
         match self {
             Self::Dns => '.',
@@ -27,17 +29,19 @@ impl Kind {
 
 impl PeerName {
     /// Creates a pattern for a DNS name without wildcards.
-    pub(super) fn exactly(name: &str) -> Self {
-        Self { text: name.to_owned(), kind: Kind::Dns }
+    #[must_use]
+    pub fn exactly(name: &str) -> Self {
+        Self { text: name.to_owned(), kind: NameKind::Dns }
     }
 
     /// Returns whether a name from a certificate matches this pattern.
-    pub(super) fn matches(&self, kind: Kind, name: &str) -> bool {
+    #[must_use]
+    pub fn matches(&self, kind: NameKind, name: &str) -> bool {
         let separator = kind.separator();
         let fits = |(pattern, part): (&str, &str)| match kind {
             _ if pattern == "*" => !part.is_empty(),
-            Kind::Dns => pattern.eq_ignore_ascii_case(part),
-            Kind::Uri => pattern == part,
+            NameKind::Dns => pattern.eq_ignore_ascii_case(part),
+            NameKind::Uri => pattern == part,
         };
         self.kind == kind
             && self.text.split(separator).count() == name.split(separator).count()
@@ -49,10 +53,10 @@ impl FromStr for PeerName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let kind = if text.contains("://") { Kind::Uri } else { Kind::Dns };
+        let kind = if text.contains("://") { NameKind::Uri } else { NameKind::Dns };
         let mut parts = text.split(kind.separator());
         let is_valid_part =
-            |part: &str| part == "*" || !part.contains('*') && (kind == Kind::Uri || !part.is_empty());
+            |part: &str| part == "*" || !part.contains('*') && (kind == NameKind::Uri || !part.is_empty());
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) || !parts.clone().all(is_valid_part) {
             return Err(format!(
                 "invalid peer name {text:?}: expected a DNS name or a URI in which * matches one whole component, \
@@ -76,17 +80,17 @@ mod tests {
     fn wildcard_matches_one_whole_component() {
         let matches = |pattern: &str, kind, name| pattern.parse::<PeerName>().unwrap().matches(kind, name);
         let cases = [
-            ("*.zwerm.mqtt.svc", Kind::Dns, "zwerm-0.ZWERM.mqtt.svc", true),
-            ("*.zwerm.mqtt.svc", Kind::Dns, "*.zwerm.mqtt.svc", true),
-            ("*.zwerm.mqtt.svc", Kind::Dns, "a.b.zwerm.mqtt.svc", false),
-            ("*.zwerm.mqtt.svc", Kind::Dns, "zwerm.mqtt.svc", false),
-            ("*.zwerm.mqtt.svc", Kind::Dns, ".zwerm.mqtt.svc", false),
-            ("node", Kind::Dns, "node", true),
-            ("node", Kind::Dns, "node.example", false),
-            ("spiffe://a/ns/*/sa/zwerm", Kind::Uri, "spiffe://a/ns/mqtt/sa/zwerm", true),
-            ("spiffe://a/ns/*/sa/zwerm", Kind::Uri, "spiffe://a/ns/mqtt/x/sa/zwerm", false),
-            ("spiffe://a/zwerm", Kind::Uri, "spiffe://a/Zwerm", false),
-            ("spiffe://a/zwerm", Kind::Dns, "spiffe://a/zwerm", false),
+            ("*.zwerm.mqtt.svc", NameKind::Dns, "zwerm-0.ZWERM.mqtt.svc", true),
+            ("*.zwerm.mqtt.svc", NameKind::Dns, "*.zwerm.mqtt.svc", true),
+            ("*.zwerm.mqtt.svc", NameKind::Dns, "a.b.zwerm.mqtt.svc", false),
+            ("*.zwerm.mqtt.svc", NameKind::Dns, "zwerm.mqtt.svc", false),
+            ("*.zwerm.mqtt.svc", NameKind::Dns, ".zwerm.mqtt.svc", false),
+            ("node", NameKind::Dns, "node", true),
+            ("node", NameKind::Dns, "node.example", false),
+            ("spiffe://a/ns/*/sa/zwerm", NameKind::Uri, "spiffe://a/ns/mqtt/sa/zwerm", true),
+            ("spiffe://a/ns/*/sa/zwerm", NameKind::Uri, "spiffe://a/ns/mqtt/x/sa/zwerm", false),
+            ("spiffe://a/zwerm", NameKind::Uri, "spiffe://a/Zwerm", false),
+            ("spiffe://a/zwerm", NameKind::Dns, "spiffe://a/zwerm", false),
         ];
         for (pattern, kind, name, wanted) in cases {
             assert_eq!(matches(pattern, kind, name), wanted, "{pattern} {name}");

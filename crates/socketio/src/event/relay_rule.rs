@@ -6,8 +6,9 @@
 use std::str::FromStr;
 
 use thiserror::Error;
-use zwerm_socketio::event::{Audience, Command};
-use zwerm_socketio::packet::Event;
+
+use super::{Audience, Command};
+use crate::packet::Event;
 
 /// A relay rule: an event name or prefix, and its audience.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,12 +52,14 @@ impl FromStr for RelayRule {
 }
 
 impl RelayRule {
-    pub(super) fn matches(&self, name: &str) -> bool {
+    /// Returns whether the rule applies to an event.
+    #[must_use]
+    pub fn matches(&self, name: &str) -> bool {
         if self.is_prefix { name.starts_with(&self.name) } else { name == self.name }
     }
 
     /// Returns the equivalent client command for a sender that is in these rooms.
-    pub(super) fn command(&self, event: &Event, rooms: impl Iterator<Item = String>) -> Command {
+    pub fn command(&self, event: &Event, rooms: impl Iterator<Item = String>) -> Command {
         let to = match self.recipients {
             Recipients::All | Recipients::Others => Audience::All,
             Recipients::Rooms => Audience::Rooms(rooms.collect()),
