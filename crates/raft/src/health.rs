@@ -88,7 +88,7 @@ impl Health {
                 return fault.clone();
             }
             // The sender is `self`, so the channel stays open.
-            changes.changed().await.unwrap_or_default();
+            let _ = changes.changed().await;
         }
     }
 

@@ -100,6 +100,10 @@ impl LogSizeTracker {
             before / self.step != *total / self.step
         });
         let mut applied = self.applied.lock();
+        debug_assert!(
+            applied.marks.is_empty() || index > applied.last.index,
+            "entries are applied once, in the order of their indexes"
+        );
         if applied.unsnapshotted == 0 {
             applied.since = before;
         }
@@ -124,13 +128,16 @@ impl LogSizeTracker {
     /// Records that a snapshot has begun.
     pub(crate) fn begin_snapshot(&self) {
         let mut applied = self.applied.lock();
-        (applied.unsnapshotted, applied.entries, applied.is_building) = (0, 0, true);
+        applied.unsnapshotted = 0;
+        applied.entries = 0;
+        applied.is_building = true;
     }
 
     /// Records the size of a snapshot that was built or installed.
     pub(crate) fn record_snapshot(&self, bytes: u64) {
         let mut applied = self.applied.lock();
-        (applied.snapshot, applied.is_building) = (bytes, false);
+        applied.snapshot = bytes;
+        applied.is_building = false;
     }
 
     /// Whether it is time for a snapshot.
@@ -206,8 +213,10 @@ mod tests {
             if tracker.is_snapshot_due() {
                 tracker.begin_snapshot();
                 tracker.record_snapshot(index * 1_000);
-                (snapshots, written) = (snapshots + 1, written + index);
-                (longest, last) = (longest.max(index - last), index);
+                snapshots += 1;
+                written += index;
+                longest = longest.max(index - last);
+                last = index;
             }
         }
         (snapshots, written, longest)

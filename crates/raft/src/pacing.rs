@@ -135,7 +135,7 @@ impl Pacing {
             // It is created before the check, so that no notification is missed.
             let needed = self.needed.notified();
             let Some(until) = self.hold_until(follower) else { return };
-            let _either = timeout_at(until, needed).await;
+            let _ = timeout_at(until, needed).await;
         }
     }
 }

@@ -108,18 +108,29 @@ fn seal(mut record: proto::LogRecord, part_ranges: Vec<Range<usize>>) -> LogReco
     if command.is_some() {
         put_key(COMMAND, body.len(), &mut head);
     }
-    LogRecord { first_index, chunks: split_values(&head, &body, part_ranges) }
+    debug_assert_eq!(
+        head.len() + body.len(),
+        LOG_HEADER + length,
+        "a record has the length that its header states"
+    );
+    let chunks = split_values(&head, &body, part_ranges);
+    // The last entry was removed from `record` above.
+    debug_assert!(
+        chunks.len() == 1 || record.entries.is_empty(),
+        "only a record with one entry has several chunks"
+    );
+    LogRecord { first_index, chunks }
 }
 
 /// Appends a message. Encoding cannot fail, because the buffer can grow.
 fn put(message: &impl Message, out: &mut BytesMut) {
-    let _infallible = message.encode(out);
+    let _ = message.encode(out);
 }
 
 /// Appends the tag and length of a length-delimited field.
 fn put_key(field: u8, len: usize, out: &mut BytesMut) {
     out.put_u8(field << 3 | 2);
-    let _infallible = prost::encode_length_delimiter(len, out);
+    let _ = prost::encode_length_delimiter(len, out);
 }
 
 /// Decodes the entries of one record from its concatenated chunks.

@@ -67,7 +67,7 @@ impl<T: Send + 'static, R: Clone + Send + Sync + 'static> Rounds<T, R> {
         let turn = self.turn.clone();
         let round = async move {
             if enough > 1 {
-                let _either = timeout_at(deadline, filled.notified()).await;
+                let _ = timeout_at(deadline, filled.notified()).await;
             }
             // The semaphore is never closed.
             let _turn = match &turn {
@@ -76,6 +76,7 @@ impl<T: Send + 'static, R: Clone + Send + Sync + 'static> Rounds<T, R> {
             };
             // The slot holds this round, because only a round without callers is replaced.
             let items = slot.lock().take().map(|round| round.items);
+            debug_assert!(items.is_some(), "a round stays open until it starts");
             run(items.unwrap_or_default()).await
         };
         let result = round.boxed().shared();

@@ -144,6 +144,10 @@ impl SnapshotStore {
         }
         let engine = &self.chunks.engine;
         let Chunks { number, count, bytes, is_recorded, .. } = new.chunks.as_ref();
+        debug_assert!(
+            current.as_ref().is_none_or(|current| current.chunks.number != *number),
+            "a new snapshot has its own number"
+        );
         // Sync the chunks before writing the record that refers to them, because only a sync orders commits on disk.
         // The snapshot's state machine records were committed before this, so it makes them durable too.
         engine.sync()?;

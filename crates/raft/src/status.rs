@@ -138,12 +138,13 @@ impl StatusReporter {
                 self.begin_snapshot().await;
             }
             let purge_index = self.log_size.purge_upto(replicated, snapshot, purged);
+            debug_assert!(purge_index <= snapshot, "only entries that a snapshot covers are purged");
             if purge_index > requested.max(purged) {
                 requested = purge_index;
                 self.purge(purge_index).await;
             }
             if has_grown {
-                let _either = tokio::time::timeout(MAX_STALENESS, server.changed()).await;
+                let _ = tokio::time::timeout(MAX_STALENESS, server.changed()).await;
             }
             // Both branches are cancel safe.
             tokio::select! {

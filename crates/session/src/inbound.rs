@@ -50,6 +50,19 @@ impl InboundIdState {
     fn is_pending(&self) -> bool {
         !matches!(self, Self::Received | Self::Resumed)
     }
+
+    /// Returns whether a packet ID may enter this state from `previous`, which is `None` if the ID is free.
+    fn may_follow(&self, previous: Option<&Self>) -> bool {
+        match self {
+            Self::AtLeastOnce | Self::ExactlyOnce | Self::Subscribe(_) | Self::Unsubscribe => {
+                previous.is_none()
+            }
+            Self::Received => matches!(previous, Some(Self::ExactlyOnce)),
+            // The broker may list an ID more than once.
+            Self::Resumed => matches!(previous, None | Some(Self::Resumed)),
+            Self::Completing => matches!(previous, Some(Self::Received | Self::Resumed)),
+        }
+    }
 }
 
 impl Inbound {
@@ -58,6 +71,10 @@ impl Inbound {
     }
 
     pub(crate) fn insert(&mut self, packet_id: PacketId, state: InboundIdState) {
+        debug_assert!(
+            state.may_follow(self.get(packet_id)),
+            "a packet ID belongs to one exchange, which skips no step (S2, S3)"
+        );
         let message = state.is_message();
         let pending = state.is_pending();
         let previous = self.states.insert(packet_id, state);
@@ -75,7 +92,12 @@ impl Inbound {
 
     pub(crate) fn remove(&mut self, packet_id: PacketId) -> Option<InboundIdState> {
         let state = self.states.remove(packet_id);
+        debug_assert!(state.is_some(), "only a packet ID in flight is freed (S2)");
         self.uncount(state.as_ref());
+        debug_assert!(
+            usize::from(self.messages.max(self.pending)) <= self.states.len(),
+            "only packet IDs in flight are counted"
+        );
         state
     }
 
@@ -245,6 +267,10 @@ impl Session {
 
     /// Sends PUBCOMP, which has two reason codes in 5.0 (section 3.7.2.1) and none in 3.x.
     fn send_pubcomp(&mut self, packet_id: PacketId, reason: ReasonCode) {
+        debug_assert!(
+            self.inbound.get(packet_id).is_none(),
+            "PUBCOMP is sent only after the exchange has ended (S3)"
+        );
         let reason = if reason.is_error() { self.unknown_id_reason() } else { ReasonCode::Success };
         self.send(Packet::PubComp(Ack { packet_id, reason, properties: None }));
     }

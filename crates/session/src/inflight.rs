@@ -39,6 +39,7 @@ impl<T> Table<T> {
 
     /// Adds a value whose ID is free.
     fn add(&mut self, packet_id: PacketId, value: T) {
+        debug_assert!(!self.others.contains_key(&packet_id), "a packet ID is in flight at most once (S2)");
         // One message that is never acknowledged must not keep the slots of all later ones.
         while self.ring.len() > 2 * self.occupied + MAX_EXCESS_EMPTY {
             let oldest = self.take(0);
@@ -60,11 +61,13 @@ impl<T> Table<T> {
     /// Empties a slot of the ring.
     fn take(&mut self, offset: usize) -> Option<(PacketId, T)> {
         let taken = self.ring.get_mut(offset)?.take()?;
+        debug_assert_eq!(self.offset(taken.0), offset, "a packet ID is in the slot at its offset");
         self.occupied -= 1;
         while self.ring.front().is_some_and(Option::is_none) {
             self.ring.pop_front();
             self.first = self.first.wrapping_add(1);
         }
+        debug_assert_eq!(self.ring.is_empty(), self.occupied == 0, "only an empty ring has no occupied slot");
         Some(taken)
     }
 }

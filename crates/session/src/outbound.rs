@@ -73,6 +73,7 @@ impl Outbound {
     /// Restores the packet IDs from an earlier connection that await PUBCOMP. They count toward the window and may
     /// exceed it.
     pub(crate) fn resume(&mut self, mut released: Vec<PacketId>) {
+        debug_assert_eq!(self.sent.len(), 0, "packet IDs are restored before any is allocated");
         released.retain(|packet_id| self.sent.insert(*packet_id, OutboundIdState::Released).is_none());
         self.resumed = (!released.is_empty()).then(|| Box::new(released.into_iter()));
     }
@@ -91,23 +92,36 @@ impl Outbound {
     fn reserve(&mut self, packet_id: PacketId, sent: OutboundIdState) -> bool {
         let is_new = self.sent.insert_new(packet_id, sent);
         self.exactly_once += u16::from(is_new && sent != OutboundIdState::AtLeastOnce);
+        debug_assert!(
+            self.sent.len() <= usize::from(self.limit) && self.exactly_once <= self.exactly_once_limit,
+            "a new message never exceeds the window"
+        );
         is_new
     }
 
     fn remove(&mut self, packet_id: PacketId) {
         let removed = self.sent.remove(packet_id);
+        debug_assert!(removed.is_some(), "only a packet ID in flight is freed (S2)");
         self.uncount(removed);
     }
 
     /// Records that PUBREL is sent.
     fn release(&mut self, packet_id: PacketId) {
         let previous = self.sent.insert(packet_id, OutboundIdState::Released);
+        debug_assert!(
+            previous.is_some_and(|state| state != OutboundIdState::AtLeastOnce),
+            "PUBREL is sent only for a QoS 2 message in flight"
+        );
         self.uncount(previous);
     }
 
     fn uncount(&mut self, state: Option<OutboundIdState>) {
         let is_counted = matches!(state, Some(OutboundIdState::ExactlyOnce | OutboundIdState::Receiving));
         self.exactly_once -= u16::from(is_counted);
+        debug_assert!(
+            usize::from(self.exactly_once) <= self.sent.len(),
+            "only messages in flight are counted"
+        );
     }
 
     /// Returns the next free packet ID in round-robin order, so that an ID is not reused right after its
@@ -134,7 +148,8 @@ impl Outbound {
             return None;
         }
         let packet_id = self.allocate();
-        self.reserve(packet_id, sent);
+        let is_new = self.reserve(packet_id, sent);
+        debug_assert!(is_new, "an allocated packet ID is free (S2)");
         Some(packet_id)
     }
 
@@ -191,6 +206,10 @@ impl Outbound {
             // This is a duplicate, and PUBREL is already pending.
             Some(OutboundIdState::Receiving) => return Ok(None),
             Some(OutboundIdState::ExactlyOnce | OutboundIdState::Released) => {
+                debug_assert!(
+                    !durable || self.sent.get(packet_id) == Some(&OutboundIdState::Released),
+                    "a persistent session sends no PUBREL before `Received` (S3)"
+                );
                 self.release(packet_id);
                 ReasonCode::Success
             }

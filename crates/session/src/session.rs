@@ -308,6 +308,7 @@ impl Session {
 
     #[inline]
     pub(crate) fn send(&mut self, packet: Packet) {
+        debug_assert!(!self.is_closed(), "no packet is sent after `Close`");
         self.outputs.push(Output::Send(packet));
     }
 
@@ -450,6 +451,7 @@ impl Session {
     }
 
     pub(crate) fn close(&mut self, ending: Ending) {
+        debug_assert!(!self.is_closed(), "a session is closed only once");
         self.phase = Phase::Closed;
         self.ending = Some(ending);
         self.outbound.clear_resumed();

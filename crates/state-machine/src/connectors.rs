@@ -150,7 +150,8 @@ impl Connectors {
         let connector = Arc::make_mut(self.records.entry(name.to_owned()).or_default());
         name.clone_into(&mut connector.name);
         connector.document.clone_from(&put.document);
-        (connector.workers, connector.changed_ms) = (put.workers, now_ms);
+        connector.workers = put.workers;
+        connector.changed_ms = now_ms;
         connector.ready.resize(connector.ready.len().max(put.workers as usize), 0);
         if put.workers > 1 && connector.share == 0 {
             connector.share = id.max(1);
@@ -160,7 +161,8 @@ impl Connectors {
 
     fn delete(&mut self, name: &str) -> Result<&'static str, Refusal> {
         let connector = self.get_mut(name)?;
-        (connector.workers, connector.document) = (0, String::new());
+        connector.workers = 0;
+        connector.document = String::new();
         Ok("deleted")
     }
 
@@ -208,12 +210,14 @@ impl Connectors {
             return Err(Refusal::Busy);
         }
         if !cleanup.done {
-            (connector.cleaner, connector.cleaner_incarnation) = (cleanup.node, cleanup.incarnation);
+            connector.cleaner = cleanup.node;
+            connector.cleaner_incarnation = cleanup.incarnation;
         } else if connector.is_deleted() {
             self.records.remove(name);
         } else {
             connector.ready.truncate(connector.workers as usize);
-            (connector.cleaner, connector.cleaner_incarnation) = (0, 0);
+            connector.cleaner = 0;
+            connector.cleaner_incarnation = 0;
         }
         Ok(())
     }
@@ -273,7 +277,8 @@ impl Connectors {
     }
 
     pub(crate) fn restore_head(&mut self, head: &ConnectorsHead) {
-        (self.version, self.recent) = (head.version, RecentIds::restore(&head.recent));
+        self.version = head.version;
+        self.recent = RecentIds::restore(&head.recent);
     }
 
     pub(crate) fn restore_connector(&mut self, connector: Connector) {

@@ -25,8 +25,9 @@ impl Delayed {
         self.0.iter().map(|(&(due_ms, number), &bytes)| DelayedRecord { number, due_ms, bytes })
     }
 
-    pub(crate) fn restore(&mut self, record: DelayedRecord) {
-        self.0.insert((record.due_ms, record.number), record.bytes);
+    /// Restores a message, or returns `None` if it is already present.
+    pub(crate) fn restore(&mut self, record: DelayedRecord) -> Option<()> {
+        self.0.insert((record.due_ms, record.number), record.bytes).is_none().then_some(())
     }
 
     /// Removes the first due message, and returns its number and size.

@@ -23,8 +23,9 @@ const NEVER_EXPIRES: u32 = u32::MAX;
 struct Replica {
     shard: Shard,
     view: Shard,
-    /// The allocations and the allocated bytes of all commands.
-    allocated: (u64, u64),
+    /// The number of allocations of all commands.
+    allocations: u64,
+    allocated_bytes: u64,
 }
 
 /// Returns a client ID. Consecutive devices are far apart in key order.
@@ -52,7 +53,8 @@ impl Replica {
             drop(self.shard.take_effects());
             self.view = self.shard.clone();
         });
-        self.allocated = (self.allocated.0 + info.count_total, self.allocated.1 + info.bytes_total);
+        self.allocations += info.count_total;
+        self.allocated_bytes += info.bytes_total;
         assert!(!matches!(reply, Some(Reply::Ignored(_))), "{command:?}: {reply:?}");
         reply.unwrap()
     }
@@ -97,10 +99,11 @@ impl Replica {
 
     /// Runs `act` for every device, and returns the allocated bytes per device.
     fn each(&mut self, title: &str, mut act: impl FnMut(&mut Self, &str)) -> u64 {
-        self.allocated = (0, 0);
+        self.allocations = 0;
+        self.allocated_bytes = 0;
         (0..DEVICES).for_each(|device| act(self, &name(device)));
-        let count = self.allocated.0 / DEVICES;
-        let bytes = self.allocated.1 / DEVICES;
+        let count = self.allocations / DEVICES;
+        let bytes = self.allocated_bytes / DEVICES;
         println!("{title}: {count} allocations of {bytes} B in total");
         bytes
     }

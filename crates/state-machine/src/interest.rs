@@ -50,6 +50,7 @@ impl Interest {
         let was_routed = old.is_some_and(Options::is_routed);
         let is_routed = options.is_some_and(Options::is_routed);
         let route = self.routes.get(filter).copied();
+        debug_assert!(!was_routed || route.is_some(), "a routed subscription has a route");
         let is_needed = match (was_routed, is_routed) {
             (false, true) => {
                 if route.is_some() {
@@ -74,7 +75,9 @@ impl Interest {
         if count(old) == count(new) {
             return;
         }
-        match (self.qos0_counts.get(filter).copied().unwrap_or(0) + count(new)).saturating_sub(count(old)) {
+        let before = self.qos0_counts.get(filter).copied().unwrap_or(0);
+        debug_assert!(before >= count(old), "every subscription that queues QoS 0 messages is counted");
+        match (before + count(new)).saturating_sub(count(old)) {
             0 => self.qos0_counts.remove(filter),
             total => self.qos0_counts.insert(filter.clone(), total),
         };

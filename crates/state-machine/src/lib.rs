@@ -41,6 +41,7 @@ pub mod presence;
 mod reassign;
 mod rebuild;
 mod recent_ids;
+mod recount;
 mod registry;
 mod reseed;
 pub mod reshard;

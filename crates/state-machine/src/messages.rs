@@ -38,6 +38,10 @@ impl Messages {
 
     /// Adds a reference to a message.
     pub(crate) fn add_reference(&mut self, number: u64) {
+        debug_assert!(
+            (1..=self.next()).contains(&number),
+            "only an assigned number or the next one is referenced"
+        );
         let (block, offset) = locate(number);
         self.blocks.entry(block).or_default().add(offset);
     }
@@ -59,7 +63,9 @@ impl Messages {
     /// Removes a reference to a message.
     pub(crate) fn release(&mut self, number: u64) {
         let (block, offset) = locate(number);
-        let Some(found) = self.blocks.get_mut(&block).filter(|found| found.has(offset)) else { return };
+        let found = self.blocks.get_mut(&block).filter(|found| found.has(offset));
+        debug_assert!(found.is_some(), "a message is released no more often than it is referenced");
+        let Some(found) = found else { return };
         if found.remove(offset) {
             self.deleted.push(number);
         }
@@ -89,6 +95,10 @@ impl Messages {
 
     /// Returns the messages to store and the numbers to delete since the last call.
     pub(crate) fn take_effects(&mut self) -> (Vec<(u64, Message)>, Vec<u64>) {
+        debug_assert!(
+            !self.is_referenced(self.next()),
+            "a command stores every new message that it references"
+        );
         let mut deleted = std::mem::take(&mut self.deleted);
         deleted.sort_unstable();
         let mut stored = std::mem::take(&mut self.stored);
@@ -107,8 +117,7 @@ impl Messages {
     }
 
     /// Returns every number with its reference count.
-    #[cfg(test)]
-    fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
         self.blocks.iter().flat_map(|(block, found)| {
             let offsets = (0..64u8).filter(|offset| found.has(*offset));
             offsets.map(move |offset| (block * BLOCK_SIZE + u64::from(offset), found.count(offset)))
@@ -180,6 +189,16 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "released no more often than it is referenced")]
+    fn releasing_a_message_too_often_is_detected() {
+        let mut messages = Messages::default();
+        let number = messages.store_referenced(&Message::default());
+        messages.release(number);
+        messages.release(number);
+    }
+
     proptest! {
         #[test]
         fn message_is_referenced_until_the_last_release(
@@ -202,8 +221,6 @@ mod tests {
                         model.remove(&number);
                         gone.push(number);
                     }
-                } else {
-                    messages.release(number);
                 }
                 prop_assert_eq!(messages.is_referenced(number), model.contains_key(&number));
             }

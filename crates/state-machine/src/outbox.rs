@@ -80,7 +80,8 @@ impl Outbox {
         if let Some(client) = &entry.will_client {
             self.wills.insert(Arc::clone(client), sequence);
         }
-        self.entries.insert(sequence, entry);
+        let previous = self.entries.insert(sequence, entry);
+        debug_assert!(previous.is_none(), "an outbox sequence number is never reused");
     }
 
     /// Removes the first entry if its sequence number is at most `upto`, and returns its message number.
@@ -94,6 +95,10 @@ impl Outbox {
         if let Some(client) = entry.will_client.filter(|client| self.wills.get(client) == Some(&sequence)) {
             self.wills.remove(&client);
         }
+        debug_assert!(
+            !self.entries.is_empty() || (self.bytes == 0 && self.wills.is_empty()),
+            "an empty outbox has no bytes and no wills"
+        );
         Some(entry.message)
     }
 
@@ -155,6 +160,7 @@ impl Outbox {
     /// Restores an entry and returns its message number, or `None` if the record is invalid.
     pub(crate) fn restore(&mut self, record: &OutboxRecord) -> Option<u64> {
         let in_range = (1..=self.last).contains(&record.sequence) && record.number > 0;
+        let is_valid = in_range && !self.entries.contains_key(&record.sequence);
         let target = match record.group.as_str() {
             "" => Target::All,
             group => Target::Group(TopicFilter::new(group).ok()?),
@@ -162,7 +168,7 @@ impl Outbox {
         let picks = record.picks.iter().map(Picked::restore).collect::<Option<_>>()?;
         let will_client = Some(record.will_of.as_str()).filter(|client| !client.is_empty()).map(Arc::from);
         let entry = OutboxEntry { message: record.number, target, picks, will_client, bytes: record.bytes };
-        self.put(record.sequence, in_range.then_some(entry)?);
+        self.put(record.sequence, is_valid.then_some(entry)?);
         Some(record.number)
     }
 }

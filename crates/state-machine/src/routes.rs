@@ -138,7 +138,8 @@ impl RouteDifference {
 /// Splits off as many leading items as there is room for, and reduces the room accordingly.
 fn take<'a, T>(items: &mut &'a [T], room: &mut usize) -> &'a [T] {
     let (taken, rest) = items.split_at(items.len().min(*room));
-    (*items, *room) = (rest, *room - taken.len());
+    *items = rest;
+    *room -= taken.len();
     taken
 }
 

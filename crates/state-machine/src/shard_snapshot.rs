@@ -38,6 +38,9 @@ impl Shard {
     /// Passes the bytes of [`encode_snapshot`](Self::encode_snapshot) to `out` in pieces. Returns the header, which must
     /// overwrite the first bytes, because it contains their checksum.
     pub fn write_snapshot(&self, out: &mut dyn FnMut(&[u8])) -> Vec<u8> {
+        if cfg!(debug_assertions) {
+            self.assert_counts();
+        }
         let mut writer = Writer::new(SHARD, out);
         let mut push = |record| writer.push(&ShardRecord { record: Some(record) });
         push(Record::Head(ShardHead {
@@ -155,7 +158,7 @@ impl Shard {
                 self.exclusives.restore(record).ok_or(damaged("invalid exclusive subscription"))
             }
             Record::Delayed(record) => {
-                self.delayed.restore(record);
+                self.delayed.restore(record).ok_or(damaged("duplicate delayed message"))?;
                 self.add_reference(record.number)
             }
         }
@@ -176,6 +179,9 @@ impl Shard {
         let is_online = owner.map(|(_, entry)| entry.owner.connected);
         let session = Session::restore(record, client).ok_or(damaged("invalid session record"))?;
         let number = session.number();
+        if self.sessions.contains_key(&number) || self.ended.contains_key(&number) {
+            return Err(damaged("duplicate session record"));
+        }
         for received in session.received.values() {
             self.add_reference(received.message)?;
         }

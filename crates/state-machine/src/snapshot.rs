@@ -64,7 +64,7 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn push(&mut self, record: &impl Message) {
         // Encoding cannot fail, because the buffer can grow.
-        let _infallible = record.encode_length_delimited(&mut self.piece);
+        let _ = record.encode_length_delimited(&mut self.piece);
         if self.piece.len() >= PIECE_BYTES {
             self.flush();
         }

@@ -78,6 +78,11 @@ impl SupersededRetained {
             self.bytes -= key.len();
             self.newest.remove(&key);
         }
+        debug_assert_eq!(
+            self.newest.len(),
+            self.eviction_order.len(),
+            "every record is in the eviction order"
+        );
     }
 
     /// Returns the records, oldest first.

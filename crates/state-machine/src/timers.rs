@@ -24,7 +24,8 @@ impl Timers {
             return;
         }
         if let Some(at_ms) = old_ms {
-            self.0.remove(&(at_ms, timer.clone()));
+            let removed = self.0.remove(&(at_ms, timer.clone()));
+            debug_assert!(removed.is_some(), "every deadline in the state has a timer");
         }
         if let Some(at_ms) = new_ms {
             self.0.insert((at_ms, timer.clone()));

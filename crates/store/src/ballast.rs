@@ -33,7 +33,7 @@ impl Ballast {
     pub fn create(&self, bytes: u64) -> io::Result<()> {
         let created = File::create(&self.path).and_then(|file| allocate(&file, bytes));
         if created.is_err() {
-            std::fs::remove_file(&self.path).unwrap_or_default();
+            let _ = std::fs::remove_file(&self.path);
         }
         created
     }

@@ -74,6 +74,7 @@ fn chunk_ranges(len: usize, part_ranges: impl IntoIterator<Item = Range<usize>>)
             at = next;
         }
     }
+    debug_assert_eq!(at, len, "the values cover exactly the bytes that are split");
     if cuts.is_empty() {
         cuts.push(0..0);
     }

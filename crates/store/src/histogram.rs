@@ -102,7 +102,8 @@ impl HistogramSnapshot {
                 let fraction = (rank - below as f64) / (total - below) as f64;
                 return Some(lower + upper.saturating_sub(lower).mul_f64(fraction.clamp(0.0, 1.0)));
             }
-            (lower, below) = (upper, total);
+            lower = upper;
+            below = total;
         }
         Some(lower)
     }

@@ -66,7 +66,8 @@ impl MemoryEngine {
                 None => state.visible.remove(&key),
             };
         }
-        (state.failed, state.fail_sync) = (false, false);
+        state.failed = false;
+        state.fail_sync = false;
     }
 
     /// Returns a fully synced copy of the current contents.

@@ -97,10 +97,17 @@ impl SledEngine {
             .write(true)
             .open(dir.join(DATA_FILE))
             .map_err(StoreError::io("open the data file for syncing"))?;
-        let (unsynced, failed, timer) = Default::default();
         let inode = data.metadata().map_err(StoreError::io("inspect the data file"))?.ino();
-        let engine =
-            Self { db, data: Box::new(data), mode, unsynced, failed, dir: dir.to_owned(), inode, timer };
+        let engine = Self {
+            db,
+            data: Box::new(data),
+            mode,
+            unsynced: AtomicUsize::new(0),
+            failed: AtomicBool::new(false),
+            dir: dir.to_owned(),
+            inode,
+            timer: Arc::default(),
+        };
         sync_directories(dir)?;
         crate::format::check(&engine)?;
         Ok(engine)

@@ -26,7 +26,7 @@ impl SledGuard {
     pub(crate) fn take(database: &Path) -> Option<Self> {
         let guard = Self { database: database.to_owned(), copy: database.join(COPY_DIR) };
         // A start that was interrupted may have left one.
-        fs::remove_dir_all(&guard.copy).ok();
+        let _ = fs::remove_dir_all(&guard.copy);
         let copied = guard
             .copy_files()
             .inspect_err(|error| tracing::debug!(%error, "opening the database without a copy"));
@@ -70,7 +70,7 @@ impl SledGuard {
 impl Drop for SledGuard {
     fn drop(&mut self) {
         // What is left is deleted at the next start.
-        fs::remove_dir_all(&self.copy).ok();
+        let _ = fs::remove_dir_all(&self.copy);
     }
 }
 

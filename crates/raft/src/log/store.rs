@@ -197,6 +197,10 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let group = self.log.group;
+        debug_assert!(
+            self.log.state.lock().vote.is_none_or(|saved| saved.leader_id.term <= vote.leader_id.term),
+            "the term of the saved vote never decreases"
+        );
         self.submit_and_wait(|done| Work::Vote { group, vote: *vote, done }).await?;
         self.log.state.lock().vote = Some(*vote);
         Ok(())

@@ -54,13 +54,16 @@ impl Tail {
             self.first = entry.log_id.index;
             self.written = self.written.min(self.first);
         }
+        debug_assert_eq!(entry.log_id.index, self.next(), "the entries of a log are consecutive");
         self.bytes += cost(&entry);
         self.entries.push_back(entry);
     }
 
     /// Records that the engine has all entries below `index`, unless the log was truncated since `generation`.
     pub(crate) fn written(&mut self, generation: u64, index: u64) {
+        debug_assert!(generation <= self.generation, "the truncation generation never decreases");
         if generation == self.generation {
+            debug_assert!(index <= self.next(), "only appended entries are written");
             self.written = self.written.max(index);
         }
         self.evict();
@@ -111,14 +114,17 @@ impl Tail {
 
     fn pop_front(&mut self) -> bool {
         let Some(entry) = self.entries.pop_front() else { return false };
+        debug_assert_eq!(entry.log_id.index, self.first, "the tail begins at its first index");
         self.bytes -= cost(&entry);
         self.first += 1;
+        debug_assert_eq!(self.entries.is_empty(), self.bytes == 0, "only an empty tail has no bytes");
         true
     }
 
     fn pop_back(&mut self) -> bool {
         let Some(entry) = self.entries.pop_back() else { return false };
         self.bytes -= cost(&entry);
+        debug_assert_eq!(self.entries.is_empty(), self.bytes == 0, "only an empty tail has no bytes");
         true
     }
 }

@@ -155,7 +155,12 @@ impl Writer {
     }
 
     fn send(&self, request: Request) -> io::Result<()> {
-        self.requests.try_send(request).map_err(|_| io::Error::other("the log writer has stopped"))
+        let sent = self.requests.try_send(request);
+        debug_assert!(
+            !matches!(sent, Err(mpsc::error::TrySendError::Full(_))),
+            "the queue has room for every request that holds a permit, and for `Stop`"
+        );
+        sent.map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
     /// Drops the state of a closed group, and returns once all its requests are on disk.

@@ -37,8 +37,14 @@ impl ChunkStore {
         current: Option<u64>,
     ) -> Result<Self, StoreError> {
         let next_number = AtomicU64::new(current.map_or(1, |number| number + 1));
-        let (committing, closed, unused) = Default::default();
-        let store = Self { group, engine, next_number, committing, closed, unused };
+        let store = Self {
+            group,
+            engine,
+            next_number,
+            committing: Mutex::default(),
+            closed: AtomicBool::new(false),
+            unused: Mutex::default(),
+        };
         store.remove(|number| Some(number) != current)?;
         Ok(store)
     }
@@ -173,6 +179,11 @@ impl Draft {
     pub(super) fn finish(mut self, header: &[u8]) -> Result<Chunks, StoreError> {
         self.seal_chunk()?;
         let Self { chunks, mut first, mut batch, .. } = self;
+        debug_assert_eq!(
+            u64::from(chunks.count),
+            chunks.bytes.div_ceil(Batch::MAX_VALUE as u64).max(1),
+            "every chunk of a snapshot except the last is full"
+        );
         overwrite_start(&mut first, header)?;
         batch.put(chunks.store.key(chunks.number, 0), Bytes::from(first));
         chunks.store.commit(batch)?;

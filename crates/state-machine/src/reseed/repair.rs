@@ -57,8 +57,9 @@ impl Control {
         let cluster = Some(Arc::new(Cluster::new(String::new(), Vec::new(), NEWEST, 0)));
         let mut formed = Self { cluster, access, credentials, connectors, ..Self::default() };
         formed.apply(command);
-        (self.access, self.credentials, self.connectors) =
-            (formed.access, formed.credentials, formed.connectors);
+        self.access = formed.access;
+        self.credentials = formed.credentials;
+        self.connectors = formed.connectors;
     }
 }
 

@@ -56,11 +56,11 @@ impl InFlight {
                 entry.picks.iter().filter(|picked| matches!(picked.location, PickLocation::Node { .. }))
             {
                 self.served.entry((shard, sequence)).or_default().insert(picked.group.to_string());
-                self.start((shard, sequence));
+                self.start(shard, sequence);
             }
         }
         for record in state.outbox_dedup.records() {
-            self.start((record.shard, record.newest));
+            self.start(record.shard, record.newest);
             for arrival in record.seen {
                 let position = (record.shard, arrival.sequence);
                 match arrival.destination {
@@ -75,7 +75,7 @@ impl InFlight {
         }
     }
 
-    fn start(&mut self, (shard, sequence): Position) {
+    fn start(&mut self, shard: u32, sequence: u64) {
         let last = self.started.entry(shard).or_default();
         *last = sequence.max(*last);
     }

@@ -283,7 +283,8 @@ impl Target {
             Record::Delayed(delayed) => delayed.number = self.renumber(delayed.number),
             Record::Outbox(OutboxRecord { sequence, number, .. }) => {
                 self.last_outbox_sequence += 1;
-                (*sequence, *number) = (self.last_outbox_sequence, self.renumber(*number));
+                *sequence = self.last_outbox_sequence;
+                *number = self.renumber(*number);
             }
             _ => {}
         }

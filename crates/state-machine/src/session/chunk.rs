@@ -78,6 +78,11 @@ impl Chunk {
 
     /// Appends a message. `before` is the previous chunk, whose options can be shared.
     pub(super) fn push(&mut self, message: u64, bytes: u32, options: DeliveryOptions, before: Option<&Self>) {
+        // A snapshot stores the differences between consecutive numbers.
+        debug_assert!(
+            self.slots.last().is_none_or(|last| last.message <= message),
+            "the message numbers in a queue never decrease"
+        );
         let offset = usize::from(self.first) + self.slots.len();
         let options = self.intern(options, before);
         self.slots.push(Slot { message, bytes, options });

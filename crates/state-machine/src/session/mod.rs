@@ -124,7 +124,9 @@ impl Session {
     /// Applies the settings of a new owner, and ends any replay.
     pub(crate) fn apply_claim(&mut self, claim: &Claim) {
         let QueueLimit { messages, bytes, full } = claim.queue.unwrap_or_default();
-        (self.max_messages, self.max_bytes, self.when_full) = (messages, bytes, full);
+        self.max_messages = messages;
+        self.max_bytes = bytes;
+        self.when_full = full;
         self.window = window_of(claim);
         self.replay = Replay::default();
     }
@@ -247,7 +249,7 @@ fn window_of(claim: &Claim) -> u32 {
 }
 
 impl QueueUsage {
-    fn single(bytes: u32) -> Self {
+    pub(crate) fn single(bytes: u32) -> Self {
         Self { messages: 1, bytes: u64::from(bytes) }
     }
 
@@ -259,6 +261,7 @@ impl QueueUsage {
     pub(crate) fn subtract(&mut self, usage: Self) {
         self.messages -= usage.messages;
         self.bytes -= usage.bytes;
+        debug_assert!(self.messages > 0 || self.bytes == 0, "no bytes are queued without a message");
     }
 }
 

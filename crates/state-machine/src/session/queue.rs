@@ -39,6 +39,11 @@ impl Queue {
         let (index, offset) = locate(self.last);
         let before = self.chunks.get(&index.wrapping_sub(1)).cloned();
         if let Some(chunk) = self.chunks.get_mut(&index) {
+            debug_assert_eq!(
+                usize::from(chunk.first) + chunk.slots.len(),
+                usize::from(offset),
+                "the slots of a chunk are consecutive positions"
+            );
             Arc::make_mut(chunk).push(message, bytes, options, before.as_deref());
         } else {
             let mut chunk = Chunk::new(offset);
@@ -85,6 +90,7 @@ impl Queue {
         self.chunks.get(&index).filter(|chunk| chunk.unfinished() & (1 << offset) != 0)?;
         let chunk = Arc::make_mut(self.chunks.get_mut(&index)?);
         let removed = change(chunk, offset);
+        debug_assert_eq!(chunk.pending & chunk.released, 0, "no position is both pending and released");
         if chunk.is_done() {
             self.chunks.remove(&index);
         }
@@ -98,6 +104,11 @@ impl Queue {
     pub(crate) fn drop_oldest(&mut self) -> Option<Removed> {
         let pending =
             self.chunks.starting_at(&self.oldest).find_map(|(index, chunk)| Some((*index, chunk.oldest()?)));
+        debug_assert_eq!(
+            pending.is_some(),
+            self.usage.messages > 0,
+            "the search hint skips no pending message"
+        );
         let (index, offset) = pending?;
         self.oldest = index;
         self.finish(index * CHUNK_SIZE + u64::from(offset))
@@ -153,7 +164,16 @@ impl Queue {
         let positions = offsets(chunk.pending).map(|offset| index * CHUNK_SIZE + u64::from(offset));
         let removed: Vec<_> = positions.zip(chunk.pending_messages()).collect();
         removed.iter().for_each(|(_, removed)| self.usage.subtract(QueueUsage::single(removed.bytes)));
+        debug_assert!(
+            !self.chunks.is_empty() || self.usage.messages == 0,
+            "a queue without chunks has no messages"
+        );
         Some(removed)
+    }
+
+    /// Returns all pending messages, without removing them.
+    pub(crate) fn pending_messages(&self) -> impl Iterator<Item = Removed> {
+        self.chunks.iter().flat_map(|(_, chunk)| chunk.pending_messages())
     }
 
     pub(super) fn chunks(&self) -> impl Iterator<Item = (u64, &Chunk)> {

@@ -267,7 +267,9 @@ fn run_step(shard: &mut Replica, clients: &mut [ModelClient], step: &Step) {
                     let unsubscribe = Unsubscribe { client_id, epoch: state.epoch, filters };
                     shard.reply(NOW, Command::Unsubscribe(unsubscribe));
                 }
-                (state.subscribed, state.to_vacate, state.last_holder) = (false, true, None);
+                state.subscribed = false;
+                state.to_vacate = true;
+                state.last_holder = None;
             }
         }
         Step::Vacate(client) => {

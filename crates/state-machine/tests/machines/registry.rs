@@ -372,7 +372,8 @@ fn invalid_claim_is_rejected() {
     let bad_will = |topic: &str, qos| {
         let mut claim = with_will(durable(), "w", 0);
         let message = claim.will.as_mut().unwrap().message.as_mut().unwrap();
-        (message.topic, message.qos) = (topic.into(), qos);
+        message.topic = topic.into();
+        message.qos = qos;
         claim
     };
     let mut no_message = with_will(durable(), "w", 0);

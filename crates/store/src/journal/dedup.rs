@@ -50,6 +50,7 @@ impl DedupIndex {
         {
             self.locations.remove(&oldest);
         }
+        debug_assert_eq!(self.locations.len(), self.order.len(), "every value is in the eviction order");
     }
 }
 

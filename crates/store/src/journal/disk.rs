@@ -240,7 +240,8 @@ impl SegmentFile for DiskFile {
         // On Linux this starts writeback of dirty pages without evicting them. `sync_file_range` would require
         // `unsafe`.
         let len = std::num::NonZeroU64::new(bytes.end - bytes.start);
-        let _only_a_hint = fadvise(&self.file, bytes.start, len, Advice::DontNeed);
+        // This is only a hint, so a failure does not matter.
+        let _ = fadvise(&self.file, bytes.start, len, Advice::DontNeed);
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -130,6 +130,7 @@ fn entries(segment: u32, start: u64, parts: &[Part<'_>]) -> Vec<Entry> {
             }
             Part::Duplicate { part, .. } => {
                 let location = entries.get(part).and_then(|entry| entry.location());
+                debug_assert!(location.is_some(), "a duplicate refers to an earlier value of its frame");
                 location.map_or(Entry::Deleted, Entry::Reference)
             }
             Part::Reference { location, .. } => Entry::Reference(location),
@@ -165,6 +166,7 @@ pub(super) fn encode(
     }
     let heads = frame.len();
     parts.iter().for_each(|part| frame.extend(part.value()));
+    debug_assert_eq!(frame.len(), len(parts), "a frame has the length that was computed for it");
     frame.resize(frame.len() + padding, 0);
     let FrameHeader { segment, oldest, generation, mark, number, synced } = stamp;
     let header = [size(heads - HEADER_BYTES), size(frame.len() - heads), segment, oldest, generation];

@@ -149,6 +149,7 @@ impl Index {
         let at = (location.segment, location.offset);
         let cost = match self.ref_counts.get_mut(&at) {
             Some(keys) => {
+                debug_assert!(*keys > 1, "only a value that several keys share has a reference count");
                 *keys -= 1;
                 if *keys == 1 {
                     self.ref_counts.remove(&at);
@@ -157,7 +158,9 @@ impl Index {
             }
             None => cost(key, location),
         };
-        let Some(live) = self.live.get_mut(&location.segment) else { return };
+        let live = self.live.get_mut(&location.segment);
+        debug_assert!(live.is_some(), "the segment of every key is live");
+        let Some(live) = live else { return };
         live.keys -= 1;
         live.bytes = live.bytes.saturating_sub(cost);
         if live.keys == 0 {
@@ -205,11 +208,21 @@ impl Index {
         self.locations.len() as u64
     }
 
+    /// Returns the sum of the key counts of all segments.
+    pub(super) fn live_keys(&self) -> u64 {
+        self.live.values().map(|live| live.keys).sum()
+    }
+
     /// Returns the keys whose values are in a segment, by descending offset. Keys that share a value are adjacent, so
     /// they still share it after compaction.
     pub(super) fn keys_in(&self, segment: u32) -> Vec<Key> {
         let inside = self.locations.iter().filter(|(_, location)| location.segment == segment);
         let mut inside: Vec<_> = inside.collect();
+        debug_assert_eq!(
+            inside.len() as u64,
+            self.live.get(&segment).map_or(0, |live| live.keys),
+            "the key count of a segment is exact"
+        );
         inside.sort_by_key(|(_, location)| Reverse(location.offset));
         inside.into_iter().map(|(key, _)| key.clone()).collect()
     }

@@ -122,7 +122,8 @@ fn content(file: &dyn SegmentFile, mark: u64, segment: u32) -> Result<Option<Seg
         content.writes.extend(
             frame.writes.iter().map(|(key, entry)| (Key::from_slice(key), entry.relocate(start as u64))),
         );
-        (content.next, content.end) = (number + 1, (start + frame.len) as u64);
+        content.next = number + 1;
+        content.end = (start + frame.len) as u64;
     }
     Ok(found)
 }
@@ -179,6 +180,7 @@ pub(super) fn recover(disk: &dyn SegmentDisk, mark: u64, synced: u64) -> Result<
     for (key, entry) in contents.values().flat_map(|content| &content.writes) {
         index.write(key, *entry);
     }
+    debug_assert_eq!(index.keys(), index.live_keys(), "every key is counted in exactly one segment");
     let newest = segments.get(&last.segment).map(|segment| &segment.file);
     newest.into_iter().chain(&spare).try_for_each(|file| check_stale_frames(file.as_ref(), last, &end))?;
     lost.into_iter().try_for_each(|file| clear(file.as_ref()))?;

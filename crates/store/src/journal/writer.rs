@@ -313,6 +313,10 @@ impl Writer {
         let mut shared = self.shared.write();
         for (part, entry) in parts.iter().zip(entries) {
             let key = part.key();
+            debug_assert!(
+                entry.location().is_none_or(|location| location.segment >= self.stamp.oldest),
+                "a new frame refers only to live segments"
+            );
             shared.index.write(key, entry);
             if let (Some(dedup), Entry::New(location)) = (&mut self.dedup, entry) {
                 dedup.record(location);
@@ -321,7 +325,8 @@ impl Writer {
                 content.writes.push((Key::from_slice(key), entry));
             }
         }
-        (self.end, self.stamp.number) = (end, self.stamp.number + 1);
+        self.end = end;
+        self.stamp.number += 1;
         Ok(len)
     }
 
@@ -401,6 +406,11 @@ impl Writer {
         self.allocated = file.size().map_err(StoreError::io("read a journal"))?;
         self.sealed.insert(self.stamp.segment, self.end);
         self.stamp.segment += 1;
+        debug_assert_eq!(
+            self.sealed.len(),
+            (self.stamp.segment - self.stamp.oldest) as usize,
+            "the live segments are consecutive"
+        );
         self.shared.write().files.insert(self.stamp.segment, Arc::clone(&file));
         let end = std::mem::take(&mut self.end);
         let next = self.stamp.number;
@@ -430,6 +440,7 @@ impl Writer {
 
     /// Records the result of a sync of the frames below `next`, and releases the files that they exclude.
     pub(super) fn synced(&mut self, next: u64, synced: io::Result<()>) -> Result<(), StoreError> {
+        debug_assert!(next <= self.stamp.number, "a sync covers only frames that were written");
         if let Err(source) = synced {
             let error = StoreError::Io { action: "sync a journal", source };
             self.fail(&error);
@@ -450,6 +461,7 @@ impl Writer {
 
     /// Keeps a file for reuse if spares are needed and no reader has it, and deletes it otherwise.
     fn reuse(&mut self, file: Arc<dyn SegmentFile>) -> Result<(), StoreError> {
+        debug_assert!(!Arc::ptr_eq(&file, &self.file), "the current file is never reused or deleted");
         let is_large = file.size().is_ok_and(|size| size > self.segment_bytes * 2);
         if self.spare.len() < self.spare_files && !is_large && Arc::strong_count(&file) == 1 {
             self.spare.push(file);
@@ -482,8 +494,10 @@ impl Writer {
             return Ok(false);
         }
         let file = self.shared.write().files.remove(&oldest);
+        debug_assert!(file.is_some(), "every live segment has a file");
         self.retired.extend(file.map(|file| (self.stamp.number, file)));
         self.stamp.oldest += 1;
+        debug_assert!(self.stamp.oldest <= self.stamp.segment, "the current segment is never retired");
         self.moving.clear();
         let summary = summary::key(oldest);
         if self.shared.read().index.get(&summary).is_some() {

@@ -137,7 +137,7 @@ impl MessageLog {
                     continue;
                 }
                 if let Some(run) = self.partial.take() {
-                    shrink(&mut batch, (self.group, self.parts), &run, is_referenced);
+                    shrink(&mut batch, self.group, self.parts, &run, is_referenced);
                 }
                 let found = if_readable(run::first_chunk(engine, self.group, number))?;
                 let Some((first, value)) = found else { continue };
@@ -159,14 +159,13 @@ impl MessageLog {
     pub fn commit(&mut self, is_referenced: impl Fn(u64) -> bool) -> Result<(), StoreError> {
         let mut batch = self.deletions(&is_referenced)?;
         let engine = self.engine.as_ref();
-        let group = (self.group, self.parts);
         if let Some(run) = self.partial.take() {
-            shrink(&mut batch, group, &run, &is_referenced);
+            shrink(&mut batch, self.group, self.parts, &run, &is_referenced);
         }
         for run in std::mem::take(&mut self.stored).into_values() {
             let live = run.live(&is_referenced);
             if !live.messages.is_empty() {
-                live.put(&mut batch, group);
+                live.put(&mut batch, self.group, self.parts);
             } else if let Some(value) = if_readable(engine.get(&Self::key_from(self.group, run.first)))? {
                 // The run was written before a restart, or copied from another replica.
                 run::delete(engine, &mut batch, self.group, run.first, &value)?;
@@ -209,12 +208,12 @@ fn holds_number(stored: &BTreeMap<u64, Run>, number: u64) -> bool {
 
 /// Deletes a run with no referenced message, and rewrites one that is at least half garbage. A record is thus at most
 /// twice its live size, and the bytes rewritten never exceed those first written.
-fn shrink(batch: &mut Batch, group: (u32, PartFinder), run: &Run, is_referenced: &impl Fn(u64) -> bool) {
+fn shrink(batch: &mut Batch, group: u32, parts: PartFinder, run: &Run, is_referenced: &impl Fn(u64) -> bool) {
     let live = run.live(is_referenced);
     if live.messages.is_empty() {
-        batch.delete(MessageLog::key_from(group.0, run.first));
+        batch.delete(MessageLog::key_from(group, run.first));
     } else if live.bytes() * 2 <= run.bytes() {
-        live.put(batch, group);
+        live.put(batch, group, parts);
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::chunking::{PartFinder, part_ranges, split_values};
 use crate::keyspace::{KeySpace, MessageKey, ShardMessage};
@@ -53,7 +53,8 @@ impl Run {
     }
 
     /// Adds the record to a batch.
-    pub(super) fn put(&self, batch: &mut Batch, (group, parts): (u32, PartFinder)) {
+    pub(super) fn put(&self, batch: &mut Batch, group: u32, parts: PartFinder) {
+        debug_assert!(!self.messages.is_empty(), "an empty run is deleted, not written");
         let (head, body) = self.encode();
         for (chunk, value) in (0..).zip(split_values(&head, &body, self.shared_ranges(parts))) {
             batch.put(ShardMessage::key(MessageKey { group, number: self.first, chunk }), value);
@@ -87,6 +88,7 @@ impl Run {
         }
         let Some((number, message)) = last else { return (out, Bytes::new()) };
         self.put_head(&mut out, *number, message);
+        debug_assert_eq!(out.len() + message.len(), length, "a run has the length that its header states");
         (out, message.clone())
     }
 
@@ -114,7 +116,7 @@ impl Run {
         if record_len(&record)? != record.len() {
             return Err(damaged());
         }
-        let _header = record.split_to(HEADER_BYTES);
+        record.advance(HEADER_BYTES);
         let mut messages = Vec::new();
         while !record.is_empty() {
             let number = first.checked_add(take_leb(&mut record)?).ok_or_else(damaged)?;
@@ -256,7 +258,7 @@ fn take_leb(from: &mut Bytes) -> Result<u64, StoreError> {
     for (position, byte) in from.iter().take(10).enumerate() {
         value |= u64::from(byte & 0x7f).checked_shl(7 * position as u32).ok_or_else(damaged)?;
         if byte & 0x80 == 0 {
-            let _read = from.split_to(position + 1);
+            from.advance(position + 1);
             return Ok(value);
         }
     }

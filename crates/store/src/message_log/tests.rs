@@ -48,7 +48,8 @@ fn large_message_is_chunked_and_deleted_as_a_whole() {
         let number = ShardMessage::parse(&key).unwrap().number;
         assert_eq!(MessageLog::numbers(&key, &value).unwrap(), [number]);
     }
-    let (mut log, reader) = (MessageLog::new(7, engine.clone()), log.reader());
+    let reader = log.reader();
+    let mut log = MessageLog::new(7, engine.clone());
     log.forget(2);
     log.commit(|number| number != 2).unwrap();
     assert_eq!(

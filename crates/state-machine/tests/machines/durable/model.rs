@@ -317,7 +317,8 @@ impl Model {
         }
         if let Some(session) = &mut session {
             let limit = claim.queue.unwrap();
-            (session.limit, session.drop_newest) = (limit.messages, limit.full() == QueueFull::DropNewest);
+            session.limit = limit.messages;
+            session.drop_newest = limit.full() == QueueFull::DropNewest;
         }
         let client = Client { epoch: self.epoch, connected: true, session };
         self.clients.insert(claim.client_id.clone(), client);

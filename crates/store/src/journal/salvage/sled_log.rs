@@ -110,7 +110,8 @@ fn resynchronize(bytes: &[u8], damaged: usize, segment: Option<u64>) -> Option<u
         let mut end = start;
         let mut segment = segment;
         while let Some(record) = Record::intact(bytes, end, segment) {
-            (end, segment) = (record.end, Some(record.segment));
+            end = record.end;
+            segment = Some(record.segment);
             if end >= data_end || end - start > Batch::MAX_VALUE {
                 return true;
             }
