@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use prost_build::Config;
+use zwerm_harness::repository;
 
 /// Each proto file, and the crate that contains its generated code.
 const GENERATED: [(&str, &str); 4] =
@@ -27,7 +28,7 @@ fn generate(protos: &Path, proto: &str) -> (String, String) {
 
 #[test]
 fn generated_code_matches_the_proto_files() {
-    let root = super::root().join("..");
+    let root = repository();
     for (proto, crate_name) in GENERATED {
         let (name, text) = generate(&root.join("proto"), proto);
         let checked_in = root.join("crates").join(crate_name).join("src/generated").join(name);
@@ -39,7 +40,7 @@ fn generated_code_matches_the_proto_files() {
         assert!(
             is_same,
             "{} does not match proto/{proto}.proto; regenerate it with ZWERM_BLESS=1 cargo test -p zwerm-tests \
-             --test formats",
+             --test compat",
             checked_in.display(),
         );
     }

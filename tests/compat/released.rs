@@ -1,8 +1,9 @@
 //! Checks the current version against the stored data and the public API of each release.
 //!
 //! The fixtures and scripts are in `released/`. `write.py` created the fixtures with the released binary. `kept.py`
-//! describes and checks the data directories of three nodes and a backup, and `kept_0_2.py` adds the data of the
-//! features of 0.2.0. `surface.py` checks the public API. Every `Release` gets the same checks.
+//! describes and checks the data directories of three nodes and a backup, and `kept_0_2.py` and `kept_0_3.py` add the
+//! data of the features of those versions. `surface.py` checks the public API, and `surface_0_3.py` the kinds of interface
+//! that 0.3.0 added. [`Cluster::finish`] fails each test if a node has panicked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
-use zwerm_harness::{Certificates, Cluster, DEADLINE, Node, Program, Transport, python, until, zwerm_binary};
+use zwerm_harness::{
+    Certificates, Cluster, DEADLINE, Node, Program, Transport, python, repository, until, zwerm_binary,
+};
 
 fn files() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/released")
+    repository().join("tests/compat/released")
 }
 
 async fn run(command: &mut Command) -> Result<Vec<u8>> {
@@ -39,6 +42,11 @@ struct Release {
 const V0_1_0: Release = Release { archive: "kept.tar.gz", surface: "surface.tsv" };
 /// Commit 7815b46, with storage format 3.
 const V0_2_0: Release = Release { archive: "kept-0.2.0.tar.gz", surface: "surface-0.2.0.tsv" };
+/// Commit ca4f501, with feature level 4.
+const V0_3_0: Release = Release { archive: "kept-0.3.0.tar.gz", surface: "surface-0.3.0.tsv" };
+
+/// The zones of the three nodes of 0.3.0, as `kept_0_3.py` defines them.
+const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
 /// The unpacked data that a release wrote.
 struct ReleaseData {
@@ -59,10 +67,16 @@ impl ReleaseData {
         self.dir.path().join(name)
     }
 
-    /// Configures a cluster with the release's users file, without starting it.
+    /// Configures a cluster with the release's users file and zones, without starting it.
     fn cluster(&self, nodes: u16) -> Result<Cluster> {
-        let cluster =
-            Cluster::configure(nodes, &[&format!("auth.users_file={}", self.path("users").display())])?;
+        let users = format!("auth.users_file={}", self.path("users").display());
+        let secrets = format!("connectors.secrets_dir={}", self.path("secrets").display());
+        let mut cluster = Cluster::configure(nodes, &[&users, &secrets])?;
+        if self.release == V0_3_0 {
+            for (number, zone) in (1..=nodes.into()).zip(ZONES) {
+                cluster.node_mut(number).set_settings(&[&users, &secrets, &format!("node.zone={zone}")]);
+            }
+        }
         cluster.node(1).enable_all_transports(&self.certificates)?;
         Ok(cluster)
     }
@@ -80,6 +94,10 @@ fn http(node: &Node) -> String {
     format!("http://{}", node.http())
 }
 
+fn http_of_all(cluster: &Cluster) -> String {
+    cluster.nodes().iter().map(http).collect::<Vec<_>>().join(",")
+}
+
 /// Checks that all stored data is intact, and that the cluster reaches the newest feature level.
 async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -> Result<()> {
     if data.release != V0_1_0 {
@@ -87,6 +105,17 @@ async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -
         check(cluster, "kept_0_2.py", &["--web", &web, "--folder", text(data.dir.path())?]).await?;
     }
     check(cluster, "kept.py", arguments).await?;
+    if data.release == V0_3_0 {
+        let http = http_of_all(cluster);
+        let own = ["--http", &http, "--folder", text(data.dir.path())?];
+        check(cluster, "kept_0_3.py", &[&own, arguments].concat()).await?;
+    }
+    // A node that finds its storage damaged copies the data from the others, which would hide that it could not read its own.
+    for node in cluster.nodes() {
+        for evidence in ["damage.toml", "damaged"].map(|name| node.data_dir().join(name)) {
+            ensure!(!evidence.exists(), "a node considered its data damaged: {} exists", evidence.display());
+        }
+    }
     // A message that is due in a century can only be seen in a backup.
     let dir = tempfile::tempdir()?;
     let backup = dir.path().join("today");
@@ -105,12 +134,18 @@ async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -
     .map(drop)
 }
 
-/// Starts three nodes on the data directories of the release.
-async fn start_cluster(data: &ReleaseData) -> Result<Cluster> {
-    let mut cluster = data.cluster(3)?;
+/// Configures three nodes on the data directories of the release, without starting them.
+fn configure_cluster(data: &ReleaseData) -> Result<Cluster> {
+    let cluster = data.cluster(3)?;
     for number in 1..=3 {
         fs::rename(data.path(&format!("node-{number}")), cluster.node(number).data_dir())?;
     }
+    Ok(cluster)
+}
+
+/// Starts three nodes on the data directories of the release.
+async fn start_cluster(data: &ReleaseData) -> Result<Cluster> {
+    let mut cluster = configure_cluster(data)?;
     cluster.run().await?;
     Ok(cluster)
 }
@@ -151,13 +186,17 @@ async fn check_surface(release: Release) -> Result<()> {
     let data = ReleaseData::unpack(release).await?;
     fs::write(data.path("token"), "0123456789abcdef\n")?;
     let cluster = Cluster::start_with(3, &["mqtt.sys_interval=1"]).await?;
-    let http = cluster.nodes().iter().map(http).collect::<Vec<_>>().join(",");
+    let http = http_of_all(&cluster);
     let surface = files().join(release.surface);
     let zwerm = zwerm_binary()?;
     let dir = text(data.dir.path())?;
     let surface = text(&surface)?;
     let zwerm = text(&zwerm)?;
-    check(&cluster, "surface.py", &["--http", &http, "--folder", dir, "--surface", surface, zwerm]).await?;
+    let arguments = ["--http", &http, "--folder", dir, "--surface", surface, zwerm];
+    check(&cluster, "surface.py", &arguments).await?;
+    if release == V0_3_0 {
+        check(&cluster, "surface_0_3.py", &arguments).await?;
+    }
     cluster.finish().await
 }
 
@@ -231,4 +270,49 @@ async fn the_data_of_0_2_0_is_recovered_intact() -> Result<()> {
 #[tokio::test]
 async fn the_public_api_of_0_2_0_still_works() -> Result<()> {
     check_surface(V0_2_0).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_3_0_opens_intact() -> Result<()> {
+    check_data_directories(V0_3_0).await
+}
+
+/// A node that starts reports the zone in its configuration, so only one that stays down shows the stored zone.
+#[tokio::test]
+async fn the_zones_of_0_3_0_are_kept() -> Result<()> {
+    let data = ReleaseData::unpack(V0_3_0).await?;
+    let mut cluster = configure_cluster(&data)?;
+    for number in 1..=2 {
+        cluster.node_mut(number).start()?;
+    }
+    cluster.all_ready().await?;
+    for number in 1..=2 {
+        let status = cluster.node(number).status().await?;
+        let nodes = status["nodes"].as_array().context("the status lists no nodes")?;
+        for (zone, member) in ZONES.into_iter().zip(1..) {
+            let row = nodes.iter().find(|row| row["name"] == format!("node-{member}"));
+            ensure!(row.is_some_and(|row| row["zone"] == zone), "node-{member} is not in {zone}: {nodes:?}");
+        }
+    }
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_3_0_is_restored_intact() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", None).await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_3_0_is_intact_with_fewer_shards() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", Some(5)).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
+    check_recovery(V0_3_0).await
+}
+
+#[tokio::test]
+async fn the_public_api_of_0_3_0_still_works() -> Result<()> {
+    check_surface(V0_3_0).await
 }

@@ -13,7 +13,7 @@ import sys
 import time
 from datetime import datetime, timezone
 
-sys.path.append(os.path.join(os.path.dirname(__file__), "../../clients"))
+sys.path.append(os.path.join(os.path.dirname(__file__), "../../external/clients"))
 
 from packets import NEVER, PUBCOMP, PUBREC, PUBREL, Client, Message, Unexpected  # noqa: E402
 from report import Report, parse_endpoints  # noqa: E402

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).parent / "../../clients"))
+sys.path.append(str(Path(__file__).parent / "../../external/clients"))
 
 from kept import Nodes, expect, texts
 from packets import DEADLINE
@@ -77,13 +77,14 @@ def check_large_messages(nodes: Nodes) -> None:
     reader.leave()
 
 
-def put_access(program: str, http: str) -> None:
+def run_ctl(program: str, http: str, *arguments: str, password: str = "") -> None:
+    """Runs a `zwerm ctl` command that must succeed."""
+    command = [program, "ctl", *arguments, "--http", http]
+    subprocess.run(command, input=password, text=True, check=True, stdout=subprocess.DEVNULL)
+
+
+def put_access(ctl: Callable[..., None]) -> None:
     """Creates a role, three users and two bans."""
-
-    def ctl(*arguments: str, password: str = "") -> None:
-        command = [program, "ctl", *arguments, "--http", http]
-        subprocess.run(command, input=password, text=True, check=True, stdout=subprocess.DEVNULL)
-
     ctl("role", "allow", "plant", "all", "plant/public/#")
     ctl("role", "deny", "plant", "all", "plant/#")
     for name, password in (USER, DISABLED_USER, BANNED_USER):

@@ -30,7 +30,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-sys.path.append(os.path.join(os.path.dirname(__file__), "../../clients"))
+sys.path.append(os.path.join(os.path.dirname(__file__), "../../external/clients"))
 
 from packets import DEADLINE, Client, Unexpected  # noqa: E402
 from report import Report, parse_endpoints  # noqa: E402
@@ -48,7 +48,7 @@ def run(program, arguments, **environment):
 
 # Where the help does not say what a flag may be given, one of these is understood.
 TRIED = ["1", "x", "20000", "127.0.0.1:1", "http://127.0.0.1:1", "mqtt.max_qos=1", "PUBLISH content-type x", "1h",
-         "127.0.0.1", "mqtt://127.0.0.1:1", "mqtt://127.0.0.1:1/a"]
+         "127.0.0.1", "mqtt://127.0.0.1:1", "mqtt://127.0.0.1:1/a", "1s", "/a=/b"]
 # Exit codes: 0 when it is done, 1 when it failed, 2 when the command line makes no sense.
 CODES = """
 --version
@@ -133,20 +133,25 @@ GIVEN = {
     "mqtt.server_reference": ["a:1 b:2"], "auth.users_file": ["users"], "log.level": ["debug", "info,openraft=error"],
     "listener.kind": ["wss"], "listener.path": ["/mqtt"], "listener.cert": ["server.pem"],
     "listener.key": ["server.key"], "listener.client_ca": ["ca.pem"], "listener.name": ["public"],
-    "listener.users_file": ["users"], "auth.policy_file": ["policy.toml"], "socketio.share": ["typing = others"],
-    "socketio.namespaces": ["/,/chat"], "socketio.origins": ["https://example.org"], "socketio.client": ["token"],
+    "listener.users_file": ["users"], "auth.policy_file": ["policy.toml"], "socketio.relay_events": ["typing = others"],
+    "socketio.namespaces": ["/,/chat"], "socketio.origins": ["https://example.org"],
+    "socketio.client_bundle": ["token"], "socketio.headers": ["host,origin"], "node.zone": ["a"], "http.ui_dir": ["."],
+    "http.cert": ["server.pem"], "http.key": ["server.key"], "telemetry.otlp": ["http://127.0.0.1:1"],
+    "listener.trusted_proxies": ["127.0.0.0/8,unix"], "storage.warn_free": ["auto", "20%", "2GiB"],
+    "storage.min_free": ["auto", "10%", "1GiB"], "storage.ballast": ["auto", "1%", "16MiB"],
     "socketio.ping_interval": ["0.05", "600"], "socketio.ping_timeout": ["0.05", "600"],
 }
 # These keys exclude others or depend on them, so each group is set separately.
 TOGETHER = [
-    {"cluster.secret_file": "secret", "cluster.plain": "accept"},
-    {"cluster.plain": "true"},
+    {"cluster.secret_file": "secret", "cluster.allow_plaintext": "accept"},
+    {"cluster.allow_plaintext": "true"},
     {"cluster.cert": "server.pem", "cluster.key": "server.key", "cluster.ca": "ca.pem",
      "cluster.peer_names": "localhost"},
     {"listener.bind": "unix:/run/zwerm.sock", "listener.socket_mode": "0660", "listener.socket_group": "0"},
     {"auth.jwt.secret_file": "secret", "auth.jwt.audience": "zwerm", "auth.jwt.issuer": "issuer",
      "auth.jwt.user": "name", "auth.jwt.roles": "roles", "auth.jwt.role_prefix": "mqtt-", "auth.jwt.rules": "acl"},
-    {"auth.jwt.keys": "https://127.0.0.1:1/keys", "auth.jwt.ca": "ca.pem", "auth.jwt.audience": "zwerm"},
+    {"auth.jwt.keys": "https://127.0.0.1:1/keys", "auth.jwt.ca": "ca.pem", "auth.jwt.audience": "zwerm",
+     "auth.jwt.audience_claim": "client_id"},
     {"auth.http.url": "https://127.0.0.1:1/login", "auth.http.timeout": "10", "auth.http.cache": "0",
      "auth.http.token_file": "token", "auth.http.ca": "ca.pem"},
 ]

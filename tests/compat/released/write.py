@@ -1,15 +1,19 @@
-"""Has a released zwerm write what the tests beside this hold today's to: kept-VERSION.tar.gz and surface-VERSION.tsv.
+"""Has a released zwerm write what the tests beside this hold today's to: kept-VERSION.tar.gz, surface-VERSION.tsv
+and openapi-VERSION.json.
 
-Usage: ../../.tools/venv/bin/python write.py PROGRAM VERSION    (needs the commands `faketime` and `openssl`)
-PROGRAM is the `zwerm` of the release. Three nodes of it run on loopback addresses that no test uses, with clocks that
+Usage: ../../.tools/venv/bin/python write.py PROGRAM SOURCES VERSION    (needs the commands `faketime` and `openssl`)
+PROGRAM is the `zwerm` of the release, and SOURCES is its source tree.
+Three nodes of it run on loopback addresses that no test uses, with clocks that
 say that it is kept.WRITTEN, are given what kept.py says, make the backup and are killed. Three others are asked what
 surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM ./tests/run released
 
 kept.tar.gz and surface.tsv are from version 0.1.0 (commit 95a1594). The files of 0.2.0 are from commit 7815b46, and also
-contain the data of kept_0_2.py. This program needs a release that has all features of 0.2.0.
+contain the data of kept_0_2.py. Those of 0.3.0 are from commit ca4f501, and also contain the data of kept_0_3.py and the
+lines of surface_0_3.py. This program needs a release that has all features of 0.3.0.
 """
 
 import contextlib
+import functools
 import json
 import os
 import subprocess
@@ -22,7 +26,10 @@ import urllib.request
 from pathlib import Path
 
 import kept_0_2
+import kept_0_3
 import surface
+import surface_0_3
+from admin_api import Api
 from kept import KEPT, USER, WRITTEN, Nodes
 
 ADDRESSES = ["127.7.0.1", "127.7.0.2", "127.7.0.3"]
@@ -62,7 +69,7 @@ def has_snapshot(address):
 
 
 @contextlib.contextmanager
-def running(program, folder, *settings, environment=None, web=False):
+def running(program, folder, *settings, environment=None, web=False, zones=None):
     """Three nodes that are ready; killed at the end."""
     processes = []
     try:
@@ -73,6 +80,7 @@ def running(program, folder, *settings, environment=None, web=False):
             arguments = ["--name", f"node-{number}", "--data-dir", folder / f"node-{number}", "--bootstrap-expect", "3",
                          "--config", listeners, "--http", f"{address}:8080",
                          "--cluster-listen", f"{address}:7100"]
+            arguments += ["--zone", zones[number - 1]] if zones else []
             arguments += [argument for peer in ADDRESSES for argument in ("--peer", f"{peer}:7100")]
             arguments += [argument for setting in settings for argument in ("--set", setting)]
             with open(folder / f"node-{number}.log", "ab") as log:
@@ -96,24 +104,30 @@ def back_up(program, file):
 def write_kept(program, folder, version):
     """Makes kept-VERSION.tar.gz."""
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
-    with running(program, folder, f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", environment=clocks(), web=True):
+    # The ballast would add 64 MiB of padding to each data directory.
+    settings = [f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", "storage.ballast=0", "mqtt.queue_qos0=true",
+                f"connectors.secrets_dir={folder / 'secrets'}"]
+    with running(program, folder, *settings, environment=clocks(), web=True, zones=kept_0_3.ZONES):
         nodes = Nodes([(address, 1883) for address in ADDRESSES])
         for kept in KEPT.values():
             kept.put(nodes)
         kept_0_2.put_large_messages(nodes)
-        kept_0_2.put_access(program, f"http://{ADDRESSES[0]}:8080")
+        ctl = functools.partial(kept_0_2.run_ctl, program, f"http://{ADDRESSES[0]}:8080")
+        kept_0_2.put_access(ctl)
+        _connected = kept_0_3.put(nodes, [Api(f"http://{address}:8080") for address in ADDRESSES], ctl, folder)
         for address in ADDRESSES:
             until(f"a snapshot at {address}", lambda address=address: has_snapshot(address))
         kept_0_2.put_socket(nodes, f"{ADDRESSES[1]}:8083", folder)
         # what shards have to publish is in the queues
         until("an empty outbox", lambda: back_up(program, folder / "cluster.zwermbak")["outbox"] == 0)
     with tarfile.open(Path(__file__).with_name(f"kept-{version}.tar.gz"), "w:gz") as archive:
-        for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE]:
+        for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE,
+                     kept_0_3.GENERATED_FILE]:
             archive.add(folder / name, name)
 
 
-def write_surface(program, folder, version):
-    """Makes surface-VERSION.tsv."""
+def write_surface(program, folder, version, sources):
+    """Makes surface-VERSION.tsv and openapi-VERSION.json."""
     file = Path(__file__).resolve().with_name(f"surface-{version}.tsv")
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
     (folder / "token").write_text("0123456789abcdef\n")
@@ -122,15 +136,17 @@ def write_surface(program, folder, version):
     (folder / "ca.pem").write_bytes((folder / "server.pem").read_bytes())
     with running(program, folder, "mqtt.sys_interval=1"), contextlib.chdir(folder):
         surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES], file)
+        surface_0_3.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", sources, file)
+        file.with_name(f"openapi-{version}.json").write_bytes(asked(ADDRESSES[0], "/api/v1/openapi.json"))
 
 
-def main(program, version):
-    for write in (write_kept, write_surface):
+def main(program, sources, version):
+    for write in (write_kept, functools.partial(write_surface, sources=sources)):
         with tempfile.TemporaryDirectory() as folder:
             write(program, Path(folder), version)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) != 4:
         sys.exit(__doc__)
-    main(os.path.abspath(sys.argv[1]), sys.argv[2])
+    main(os.path.abspath(sys.argv[1]), Path(sys.argv[2]).resolve(), sys.argv[3])

@@ -1,4 +1,4 @@
-//! Compares the OpenAPI document with that of the last release: nothing was removed, and no input became required.
+//! Compares the OpenAPI document with those of the releases: nothing was removed, and no input became required.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,10 @@ use crate::schema::{elements, members, resolve, types};
 /// Returns the document of release 0.2.0.
 pub(crate) fn document() -> Value {
     serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.2.0.json")).unwrap()
+}
+
+fn document_of_0_3_0() -> Value {
+    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.3.0.json")).unwrap()
 }
 
 /// What a document states, in a form that does not depend on the names or the composition of its schemas.
@@ -120,8 +124,11 @@ fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
 
 #[test]
 fn nothing_was_removed_and_no_input_became_required() {
-    let found = incompatibilities(&document(), &generate_openapi().unwrap());
-    assert!(found.is_empty(), "{}", found.join("\n"));
+    let current = generate_openapi().unwrap();
+    for (version, released) in [("0.2.0", document()), ("0.3.0", document_of_0_3_0())] {
+        let found = incompatibilities(&released, &current);
+        assert!(found.is_empty(), "incompatible with {version}:\n{}", found.join("\n"));
+    }
 }
 
 #[test]

@@ -1,0 +1,233 @@
+"""Checks the kinds of interface that version 0.3.0 added to those of surface.py, which has the same usage and the same file.
+
+result    the exit code of a command, or a field and its type in what the command prints with --json
+event     a field and its type in a presence event
+state     the $SYS topic with the state of a connector
+series    a metric with its type, one of its labels, or a value of that label; this includes those that an idle node omits
+chart     a value of the Helm chart with one of its types or choices
+adapter   an export of the Socket.IO adapter, a member of an exported interface, or an error code
+
+The last three are read from the source tree: the generated metrics reference, the schema of the values, and the TypeScript
+declarations. The connector definitions are in connectors-0.3.0.toml, which the commands validate.
+"""
+
+import argparse
+import functools
+import json
+import os
+import re
+import shutil
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+sys.path.append(str(Path(__file__).parent / "../../external/clients"))
+
+from admin_api import Api
+from packets import Client, Unexpected
+from report import Report, parse_endpoints
+from surface import fields, missing_answers, run
+
+Endpoint = tuple[str, int]
+# A line of the file: its kind, and what it states.
+Fact = tuple[str, str]
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parents[2]
+
+CONNECTOR = '[[connector]]\nname = "copy"\ntype = "republish"\nfrom = ["unused/#"]\ntopic = "copy/{topic}"\n'
+# These commands need no cluster.
+LOCAL_COMMANDS = ["ctl connector check connectors-0.3.0.toml", "ctl connector check invalid.toml",
+                  "ctl connector check missing.toml"]
+# These commands run in order. The client `online` is connected, and a message waits for the client `offline`.
+COMMANDS = """
+ctl client list --prefix o --detail
+ctl client show online
+ctl client show offline
+ctl client show nobody
+ctl client queue offline --payload
+ctl client events online
+ctl subscriptions --filter surface/#
+ctl retained list surface/#
+ctl retained get surface/a
+ctl retained get surface/none
+ctl why online surface/a
+ctl why online elsewhere
+ctl top slow --once
+ctl retained delete surface/a
+ctl client kick online
+ctl client delete offline
+ctl token add ci --role operate --for 1h
+ctl token list
+ctl token remove ci
+ctl token remove nobody
+ctl login
+ctl audit --all
+ctl node verify
+ctl connector list
+ctl connector show copy
+ctl connector show nothing
+ctl connector test copy
+ctl connector test nothing
+ctl connector pause copy
+ctl connector resume copy
+ctl connector delete copy
+ctl connector apply copy.toml --dry-run
+ctl connector apply copy.toml
+ctl connector apply invalid.toml
+""".strip().splitlines()
+
+
+def results(program: str, commands: list[str], *flags: str) -> Iterator[Fact]:
+    """Runs each command, and yields its exit code and the fields of its output."""
+    for command in commands:
+        code, output, _ = run(program, [*command.split(), "--json", *flags])
+        yield "result", f"{command}: exit code {code}"
+        if output:
+            yield from (("result", f"{command}: {field} {kind}") for field, kind in fields(json.loads(output)))
+
+
+def command_facts(program: str, endpoint: Endpoint, http: str) -> Iterator[Fact]:
+    """Yields the results of all commands, and the topic with the state of the connector that they use."""
+    shutil.copy(HERE / "connectors-0.3.0.toml", ".")
+    Path("copy.toml").write_text(CONNECTOR)
+    Path("invalid.toml").write_text(CONNECTOR + "nonsense = 1\n")
+    yield from results(program, LOCAL_COMMANDS)
+
+    api = Api(http)
+    watcher = Client(endpoint, "watcher", clean=True, expiry=0)
+    watcher.subscribe("$SYS/brokers/+/connectors/#", 0)
+    api.call("PUT", "/connectors/copy", {"type": "republish", "from": ["unused/#"], "topic": "copy/{topic}"})
+    while (state := watcher.next()).payload != b"running":
+        pass
+    yield "state", state.topic.split("/", 3)[3]
+    watcher.leave()
+
+    offline = Client(endpoint, "offline", clean=True)
+    offline.subscribe("surface/#")
+    offline.leave()
+    online = Client(endpoint, "online", clean=True, expiry=0)
+    online.subscribe("surface/#", 0)
+    online.publish("surface/a", "text", retain=True, ContentType="text/plain", UserProperty=[("a", "b")])
+    yield from results(program, COMMANDS, "--http", http)
+
+
+def event_facts(endpoint: Endpoint) -> Iterator[Fact]:
+    """Yields the fields of each kind of presence event."""
+    watcher = Client(endpoint, "watcher", clean=True, expiry=0)
+    watcher.subscribe("$events/+/device", 1)
+    device = Client(endpoint, "device", clean=True, expiry=0)
+    device.subscribe("a")
+    device.unsubscribe("a")
+    device.leave()
+    topics: set[str] = set()
+    while len(topics) < 4:
+        event = watcher.take()
+        topics.add(event.topic)
+        yield from (("event", f"{event.topic}: {field} {kind}") for field, kind in fields(json.loads(event.payload)))
+    watcher.leave()
+
+
+def series_facts(repository: Path) -> Iterator[Fact]:
+    """Yields the metrics in the reference, which another test keeps equal to what a node exports."""
+    reference = (repository / "docs/reference/metrics.md").read_text()
+    for name, kind, labels in re.findall(r"^\| `(\w+)` \| (\w+) \|(.*?)\|", reference, re.MULTILINE):
+        yield "series", f"{name} {kind}"
+        # The cell lists the labels, and after a colon the values of the last one.
+        names, _, values = (re.findall(r"`([^`]+)`", text) for text in labels.partition(":"))
+        yield from (("series", f"{name} {label}") for label in names)
+        yield from (("series", f"{name} {names[-1]}={value}") for value in values)
+
+
+def chart_facts(repository: Path) -> Iterator[Fact]:
+    """Yields every value that the schema of the chart allows."""
+    root = json.loads((repository / "deploy/helm/zwerm/values.schema.json").read_text())
+
+    def walk(schema: dict[str, Any], path: str) -> Iterator[str]:
+        if "$ref" in schema:
+            yield from walk(root["$defs"][schema["$ref"].rpartition("/")[2]], path)
+        types = schema.get("type", [])
+        yield from (f"{path} {kind}" for kind in ([types] if isinstance(types, str) else types))
+        yield from (f"{path} = {json.dumps(choice)}" for choice in schema.get("enum", []))
+        for alternative in schema.get("anyOf", []) + schema.get("oneOf", []):
+            yield from walk(alternative, path)
+        for name, inner in schema.get("properties", {}).items():
+            yield from walk(inner, f"{path}.{name}")
+        if "items" in schema:
+            yield from walk(schema["items"], f"{path}[]")
+
+    return (("chart", fact) for fact in walk(root, ".Values"))
+
+
+def adapter_facts(repository: Path) -> Iterator[Fact]:
+    """Yields the names in the public interface of the adapter."""
+    sources = repository / "deploy/npm/socket.io-adapter/src"
+    index = (sources / "index.ts").read_text()
+    exports = re.findall(r"^export (?:function|interface|class) (\w+)", index, re.MULTILINE)
+    for names in re.findall(r"^export (?:type )?\{([^}]*)\}", index, re.MULTILINE):
+        exports += [name.split()[-1] for name in names.split(",") if name.strip()]
+    code = "".join(file.read_text() for file in sorted(sources.glob("*.ts")))
+    flags = re.MULTILINE | re.DOTALL
+
+    def members(name: str) -> Iterator[str]:
+        if interface := re.search(rf"^export interface {name}(?: extends (\w+))? \{{(.*?)^\}}", code, flags):
+            yield from re.findall(r"^  (?:readonly )?(\w+\??)[:(]", interface[2], re.MULTILINE)
+            if interface[1]:
+                yield from members(interface[1])
+        elif alias := re.search(rf"^export type {name} =(.*?);", code, flags):
+            yield from re.findall(r'"(\w+)"', alias[1])
+
+    for name in exports:
+        yield "adapter", name
+        yield from (("adapter", f"{name}.{member}") for member in members(name))
+
+
+def all_facts(program: str, endpoint: Endpoint, http: str, repository: Path) -> set[Fact]:
+    """Returns the facts about a program and its source tree. It writes files to the current directory."""
+    return {*command_facts(program, endpoint, http), *event_facts(endpoint), *series_facts(repository),
+            *chart_facts(repository), *adapter_facts(repository)}
+
+
+def write(program: str, endpoint: Endpoint, http: str, repository: Path, file: Path) -> None:
+    """Appends the facts about a release to the file that surface.py wrote."""
+    facts = all_facts(program, endpoint, http, repository)
+    if ("result", f"{LOCAL_COMMANDS[0]}: exit code 0") not in facts:
+        sys.exit("the release rejects connectors-0.3.0.toml")
+    with file.open("a") as output:
+        output.writelines(f"{kind}\t{what}\n" for kind, what in sorted(facts))
+
+
+def check(kind: str, released: Iterable[Fact], current: Iterable[Fact]) -> None:
+    """Fails unless every released fact of this kind still holds."""
+    # In JSON, surface.py accepts null for a field of any type.
+    compared_as = "json" if kind in ("result", "event") else kind
+    wanted = [(compared_as, what) for its_kind, what in released if its_kind == kind]
+    found = {(compared_as, what) for its_kind, what in current if its_kind == kind}
+    if not wanted:
+        raise Unexpected(f"the file has no line of the kind {kind}")
+    if missing := missing_answers(wanted, found):
+        raise Unexpected("not as in the release:\n" + "\n".join(missing))
+
+
+def main() -> None:
+    """Runs one check for each kind."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("--endpoints", required=True, type=parse_endpoints)
+    parser.add_argument("--http", required=True, type=lambda text: text.split(","))
+    parser.add_argument("--folder", required=True)
+    parser.add_argument("--surface", required=True, type=Path)
+    arguments = parser.parse_args()
+    lines = (line.partition("\t") for line in arguments.surface.read_text().splitlines())
+    released = [(kind, what) for kind, _, what in lines]
+    os.chdir(arguments.folder)
+    current = all_facts(arguments.program, arguments.endpoints[0], arguments.http[0], REPOSITORY)
+    report = Report()
+    for kind in ("result", "event", "state", "series", "chart", "adapter"):
+        report.check(kind, functools.partial(check, kind, released, current))
+    report.exit()
+
+
+if __name__ == "__main__":
+    main()
