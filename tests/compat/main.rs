@@ -6,7 +6,8 @@
 //! tests walk the descriptors, so any addition without a sample fails.
 //!
 //! The on-disk framing (versions, lengths, checksums) has golden tests next to the code that implements it. The
-//! `released` module tests whole data directories and backups.
+//! `released` module tests the data directories, backups and public interfaces of each release, and `upgrade` tests rolling
+//! upgrades.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod code;
@@ -14,6 +15,7 @@ mod generate;
 mod released;
 mod upgrade;
 mod upgrade_devices;
+mod upgrade_from_release;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,19 +25,20 @@ use std::path::PathBuf;
 use generate::{example, example_value};
 use prost_reflect::prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
+use zwerm_harness::repository;
 use zwerm_state_machine::level::NEWEST;
 
 const FILE_HEADER: &str = "\
 # level, what, fields, bytes. Never change a line: a new meaning gets a new number and a new line, appended by
-# ZWERM_BLESS=1 cargo test -p zwerm-tests --test formats
+# ZWERM_BLESS=1 cargo test -p zwerm-tests --test compat
 ";
 
-fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+fn samples_file() -> PathBuf {
+    repository().join("tests/compat/samples.tsv")
 }
 
 fn pool() -> DescriptorPool {
-    let protos = root().join("../proto");
+    let protos = repository().join("proto");
     let mut files: Vec<_> = fs::read_dir(&protos).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|kind| kind == "proto"));
     files.sort();
@@ -79,7 +82,7 @@ impl Sample {
 }
 
 fn lines() -> Vec<Sample> {
-    let text = fs::read_to_string(root().join("formats/samples.tsv")).unwrap_or_default();
+    let text = fs::read_to_string(samples_file()).unwrap();
     text.lines().filter(|line| !line.starts_with('#')).map(Sample::parse).collect()
 }
 
@@ -183,7 +186,7 @@ fn every_message_rpc_and_enum_value_has_a_golden_sample() {
     if std::env::var_os("ZWERM_BLESS").is_some() && !missing.is_empty() {
         lines.extend(missing);
         let text: String = lines.iter().map(|line| line.to_tsv() + "\n").collect();
-        fs::write(root().join("formats/samples.tsv"), FILE_HEADER.to_owned() + &text).unwrap();
+        fs::write(samples_file(), FILE_HEADER.to_owned() + &text).unwrap();
         return;
     }
     let missing: Vec<String> = missing.iter().map(Sample::to_tsv).collect();

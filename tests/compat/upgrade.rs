@@ -1,24 +1,16 @@
 //! Rolling upgrades to a new feature level under load, the conversion of the routes, and an attempted rollback.
 //!
 //! `cluster.max_level` simulates the old version by limiting the current binary to that version's feature level.
-//!
-//! One test starts from the real binary of release 0.2.0 instead. It is ignored by default because that binary takes
-//! minutes to build. To run it:
-//!
-//! ```text
-//! git worktree add ../zwerm-0.2.0 7815b46 && (cd ../zwerm-0.2.0 && cargo build --bin zwerm)
-//! cargo build --workspace --bins
-//! ZWERM_RELEASE_BIN=$PWD/../zwerm-0.2.0/target/debug/zwerm cargo test --workspace --test cluster upgrade -- --ignored
-//! ```
+//! `upgrade_from_release` uses the real binary of the previous release instead.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use zwerm_harness::ctl::{ctl_fails, ctl_json};
+use zwerm_harness::rolling_load::{Load, version};
 use zwerm_harness::{Client, Cluster, DEADLINE, Options, get, until};
 use zwerm_state_machine::level::NEWEST;
 
 use crate::upgrade_devices::Devices;
-use zwerm_harness::ctl::{ctl_fails, ctl_json};
-use zwerm_harness::rolling_load::{Load, version};
 
 const OLD_VERSION: &[&str] = &["cluster.max_level=1", "cluster.shards=4"];
 const NEW_VERSION: &[&str] = &["cluster.shards=4"];
@@ -123,14 +115,7 @@ async fn a_rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level
     cluster.finish().await
 }
 
-/// Whether a node runs the current program, judging by the version that it reports for itself.
-async fn runs_current_version(cluster: &Cluster, node: usize) -> Result<bool> {
-    let status = cluster.node(node).status().await?;
-    let version = status["version"].as_str().with_context(|| format!("no version in {status}"))?;
-    Ok(version == env!("CARGO_PKG_VERSION"))
-}
-
-/// Returns the memory that a node of the current version reports for each route.
+/// Returns the memory that a node reports for each route.
 async fn bytes_per_route(cluster: &Cluster, node: usize) -> Result<f64> {
     let metrics = get(cluster.node(node).http(), "/metrics").await?.body;
     let gauge = |name: &str| -> Result<f64> {
@@ -158,12 +143,10 @@ async fn upgrade_and_convert_routes(cluster: &mut Cluster) -> Result<()> {
             levels(cluster, 1, 3, &[&format!("node-{number}")]).await?;
             with_text = bytes_per_route(cluster, 1).await?;
         }
-        cluster.node_mut(number).set_launcher(&[]);
         cluster.node_mut(number).set_settings(&CONVERTED_SETTINGS);
         cluster.node_mut(number).start()?;
         devices.join();
         cluster.all_ready().await?;
-        ensure!(runs_current_version(cluster, number).await?, "node {number} was not upgraded");
     }
     devices.join();
     for number in 1..=CONVERTED_NODES {
@@ -186,25 +169,5 @@ async fn routes_are_converted_under_load_without_loss() -> Result<()> {
     let settings = [&CONVERTED_SETTINGS[..], &["cluster.max_level=3"]].concat();
     let mut cluster = Cluster::start_with(CONVERTED_NODES.try_into()?, &settings).await?;
     upgrade_and_convert_routes(&mut cluster).await?;
-    cluster.finish().await
-}
-
-#[tokio::test]
-#[ignore = "needs the program of release 0.2.0 in ZWERM_RELEASE_BIN"]
-async fn a_cluster_of_the_last_release_is_upgraded_under_load_without_loss() -> Result<()> {
-    let release =
-        std::env::var("ZWERM_RELEASE_BIN").context("ZWERM_RELEASE_BIN must name the released zwerm")?;
-    let mut cluster = Cluster::configure(CONVERTED_NODES.try_into()?, &CONVERTED_SETTINGS)?;
-    for number in 1..=CONVERTED_NODES {
-        // A launcher receives the current program as its first argument. This one runs the release in its place.
-        cluster.node_mut(number).set_launcher(&["sh", "-c", r#"shift; exec "$0" "$@""#, &release]);
-    }
-    cluster.run().await?;
-    for number in 1..=CONVERTED_NODES {
-        ensure!(!runs_current_version(&cluster, number).await?, "{release} is not an older release");
-    }
-    ctl_json(&cluster, 1, &["user", "add", "anna", "--no-password"]).await?;
-    upgrade_and_convert_routes(&mut cluster).await?;
-    ctl_json(&cluster, 3, &["user", "show", "anna"]).await?;
     cluster.finish().await
 }

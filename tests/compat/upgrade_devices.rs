@@ -10,9 +10,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use zwerm_harness::{Client, DEADLINE, Options, QoS, until};
-
 use zwerm_harness::rolling_load::version;
+use zwerm_harness::{Client, DEADLINE, Options, QoS, until};
 
 /// The number of devices that join together: a clean and a persistent session in each protocol version.
 const WAVE: usize = 4;
@@ -88,7 +87,7 @@ impl Device {
                     self.received.fetch_add(1, Ordering::SeqCst);
                     if self.is_persistent() {
                         // If the connection is gone, the next call to receive a message reports it.
-                        client.acknowledge(&message).await.ok();
+                        let _ = client.acknowledge(&message).await;
                     }
                 }
                 // No node is stopped any more, so nothing excuses a failure.
