@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use tokio::net::TcpSocket;
 use tokio::process::Command;
 use zwerm_harness::{Client, Cluster, Options, QoS, Version, zwerm_binary};
 
@@ -152,10 +153,17 @@ async fn a_fleet_joins_and_cleans_up(cluster: &Cluster) -> Result<()> {
 
 #[tokio::test]
 async fn the_error_for_an_unreachable_broker_names_its_address() -> Result<()> {
-    let closed_port = SocketAddr::from(([127, 0, 0, 1], 1));
+    // A socket that is bound but does not listen refuses connections, and keeps other programs off its port.
+    let socket = TcpSocket::new_v4()?;
+    socket.bind("127.0.0.1:0".parse()?)?;
+    let closed_port = socket.local_addr()?;
     let output = run("pub-sub", &[closed_port]).await?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1) && stderr.contains("127.0.0.1:1"), "{}: {stderr}", output.status);
+    ensure!(
+        output.status.code() == Some(1) && stderr.contains(&closed_port.to_string()),
+        "{}: {stderr}",
+        output.status
+    );
     Ok(())
 }
 
