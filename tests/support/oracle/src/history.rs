@@ -115,8 +115,8 @@ pub enum EventKind {
         /// The packet ID of the PUBLISH.
         packet_id: u16,
     },
-    /// The network began to drop all packets of this connection. The server's kernel retransmits what the server had
-    /// written, so that data can arrive at any later time.
+    /// The packets of this connection began to be held up, by the network or by a paused process. What the server had
+    /// already sent can arrive at any later time.
     Stalled,
     /// The connection ended, from the client's point of view.
     End(Ending),
@@ -279,8 +279,8 @@ pub enum Ending {
 /// The tolerances and options for checking a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckOptions {
-    /// How long a superseded connection may still receive packets after a newer one was accepted. It covers network
-    /// delay, and the time until a node notices that it was declared down.
+    /// How long a packet may be in flight to a client. A superseded connection may still receive packets for this long, but
+    /// none that were caused after the takeover.
     pub in_flight_grace: Duration,
     /// How late a will may arrive once all faults are healed.
     pub will_timeout: Duration,

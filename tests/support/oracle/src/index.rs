@@ -230,7 +230,7 @@ impl<'h> HistoryIndex<'h> {
 impl<'h> Indexer<'h> {
     fn event(&mut self, position: usize, event: &'h Event) {
         if let EventKind::Connect { clean, expiry, will } = &event.kind {
-            return self.connect(position, event, *clean, (*expiry, will.as_ref()));
+            return self.connect(position, event, *clean, *expiry, will.as_ref());
         }
         let client = self.clients.get(&*event.client);
         let Some(number) = client.and_then(|client| client.connections.get(&event.connection)).copied()
@@ -268,8 +268,7 @@ impl<'h> Indexer<'h> {
         }
     }
 
-    fn connect(&mut self, position: usize, event: &'h Event, clean: bool, requested: (u32, Option<&Will>)) {
-        let (expiry, will) = requested;
+    fn connect(&mut self, position: usize, event: &'h Event, clean: bool, expiry: u32, will: Option<&Will>) {
         let client = self.clients.entry(&event.client).or_default();
         let mut replaces = None;
         if let Some(number) = client.session {
