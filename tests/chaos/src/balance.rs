@@ -21,7 +21,7 @@ pub(crate) async fn leaders<M: Copy + Debug + Ord>(
     let mut ids = BTreeMap::new();
     let mut leaders = BTreeMap::new();
     let mut shards: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut replicas: _ = 0;
+    let mut replicas = 0;
     for (member, http) in members {
         let status: Value = serde_json::from_str(&get(http, "/api/v1/status").await?.body)?;
         ids.insert(status.pointer("/node/id").context("the status has no node ID")?.to_string(), member);

@@ -178,7 +178,7 @@ impl Client {
     /// Closes a connection without a DISCONNECT, or cleans up after one that has already closed.
     pub(crate) async fn abort(&mut self, connection: Connection) {
         // Sending fails if the task has already finished.
-        connection.stop.send(()).ok();
+        let _ = connection.stop.send(());
         drop(connection.events);
         self.library = connection.task.await.ok().map(|library| (library, connection.requests));
     }
@@ -188,7 +188,7 @@ impl Client {
         if connection.requests.disconnect().is_ok() {
             let closed = async { while connection.next().await != ClientEvent::Ended {} };
             // Close the connection even if the server does not respond.
-            timeout(DISCONNECT_TIMEOUT, closed).await.ok();
+            let _ = timeout(DISCONNECT_TIMEOUT, closed).await;
         }
         self.abort(connection).await;
     }
@@ -264,7 +264,7 @@ async fn drive(
                 if let Some(seen) = recorder.packet(packet) {
                     // If the owner has dropped the receiver, it either wants the connection to continue or is about to
                     // stop it.
-                    events.send(seen).await.ok();
+                    let _ = events.send(seen).await;
                 }
             }
             Ok(None) => {}

@@ -1,7 +1,7 @@
 //! The nodes with their networks and disks, and the injection and healing of each kind of fault.
 //!
-//! The caller decides when faults happen. A process that exits unexpectedly is restarted, as an orchestrator would do.
-//! Start at `Cluster::start`.
+//! The caller decides when faults happen. A node is restarted only to heal a fault that stopped it. Start at
+//! `Cluster::new`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use zwerm_harness::{Signal, get};
 
 use crate::balance::leaders;
@@ -19,13 +19,8 @@ use crate::fault::{Fault, Kind, SMALL_DISK_NODE};
 use crate::network::{CLIENTS, Network, Side};
 use crate::node::Node;
 use crate::plan::ClusterShape;
+use crate::watchdog;
 
-/// The timeout for the initial startup.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval at which nodes are polled.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay before a process that exited unexpectedly is restarted.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The time within which a node in a minority must reject a CONNECT.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,17 +38,14 @@ pub(crate) struct Cluster {
     network: Network,
     /// The disk that can be filled. It exists only in runs with random faults.
     disk: Option<SmallDisk>,
-    /// Processes that exited unexpectedly, and when.
-    exited: Vec<(Side, Instant)>,
 }
 
 impl Cluster {
-    /// Sets up the cluster in `dir`, starts the initial members and waits until they are ready. If `disk_mib` is set,
-    /// one node gets a disk of that size.
+    /// Sets up the cluster in `dir`, without starting a node. If `disk_mib` is set, one node gets a disk of that size.
     ///
     /// # Errors
-    /// The setup fails, or a node does not become ready.
-    pub(crate) async fn start(
+    /// The setup fails.
+    pub(crate) async fn new(
         binary: &Path,
         dir: &Path,
         shape: ClusterShape,
@@ -61,25 +53,32 @@ impl Cluster {
     ) -> Result<Self> {
         let network = Network::build(shape.max_nodes).await?;
         let configure = |side| Node::configure(side, shape, &dir.join(format!("node-{side}")), binary);
-        let mut nodes = (1..=shape.max_nodes).map(configure).collect::<Result<Vec<Node>>>()?;
+        let nodes = (1..=shape.max_nodes).map(configure).collect::<Result<Vec<Node>>>()?;
         let mut disk = None;
         if let Some(mib) = disk_mib {
             let small = nodes.get(usize::from(SMALL_DISK_NODE) - 1).context("no node has the small disk")?;
             disk = Some(SmallDisk::mount(&small.data(), mib).await?);
         }
-        for node in nodes.iter_mut().take(usize::from(shape.initial_nodes)) {
-            node.start()?;
-        }
-        let mut cluster = Self { nodes, network, disk, exited: Vec::new() };
-        timeout(START_TIMEOUT, async {
-            while !cluster.unready().await.is_empty() {
-                cluster.restart_exited();
-                sleep(POLL_INTERVAL).await;
-            }
-        })
-        .await
-        .context("timed out waiting for the cluster to become ready")?;
-        Ok(cluster)
+        Ok(Self { nodes, network, disk })
+    }
+
+    /// Starts the first `count` nodes and waits until they are ready.
+    ///
+    /// # Errors
+    /// A node does not become ready.
+    pub(crate) async fn start(&mut self, count: Side) -> Result<()> {
+        self.nodes.iter_mut().take(usize::from(count)).try_for_each(Node::start)?;
+        watchdog::wait_ready(&mut self.nodes).await
+    }
+
+    /// Returns all nodes of the run.
+    pub(crate) fn nodes(&mut self) -> &mut [Node] {
+        &mut self.nodes
+    }
+
+    /// Returns the network.
+    pub(crate) fn network(&mut self) -> &mut Network {
+        &mut self.network
     }
 
     /// Returns the MQTT address of each node.
@@ -87,13 +86,17 @@ impl Cluster {
         self.nodes.iter().map(Node::mqtt).collect()
     }
 
-    /// Returns the nodes that are, or should be, members of the cluster.
+    /// Returns the running nodes.
     fn members(&self) -> impl Iterator<Item = (Side, &Node)> {
-        (1..).zip(&self.nodes).filter(|(_, node)| node.is_member())
+        (1..).zip(&self.nodes).filter(|(_, node)| node.is_running())
     }
 
-    fn node(&mut self, side: Side) -> Result<&mut Node> {
-        self.nodes.get_mut(usize::from(side).wrapping_sub(1)).context("no such node")
+    /// Returns the node on this side.
+    ///
+    /// # Errors
+    /// There is no such node.
+    pub(crate) fn node(&mut self, side: Side) -> Result<&mut Node> {
+        self.nodes.get_mut(index_of(side)).context("no such node")
     }
 
     /// Injects a fault and returns notes for the report.
@@ -105,7 +108,10 @@ impl Cluster {
         match fault.kind {
             Kind::Kill => self.node(node)?.kill().await?,
             Kind::Pause => self.node(node)?.signal(Signal::STOP)?,
-            Kind::Restart => drop(self.node(node)?.terminate().await?),
+            Kind::Restart => {
+                self.node(node)?.terminate()?;
+                watchdog::wait_for_exit(&mut self.nodes, index_of(node)).await?;
+            }
             Kind::DiskFull => drop(self.disk.as_ref().context("this run has no small disk")?.fill().await?),
             Kind::Wipe => self.node(node)?.wipe().await?,
             Kind::Corrupt => return Ok(vec![self.node(node)?.corrupt().await?]),
@@ -118,7 +124,7 @@ impl Cluster {
             Kind::Leave => {
                 let mut notes = Vec::new();
                 for side in fault.nodes() {
-                    let left = self.node(side)?.leave().await?.as_secs_f64();
+                    let left = self.leave(side).await?.as_secs_f64();
                     notes.push(format!("node {side} left after {left:.1} s"));
                 }
                 return Ok(notes);
@@ -126,6 +132,20 @@ impl Cluster {
             _ => self.partition(fault).await?,
         }
         Ok(Vec::new())
+    }
+
+    /// Decommissions a node and waits for its process to exit. Returns how long that took.
+    async fn leave(&mut self, side: Side) -> Result<Duration> {
+        let begin = Instant::now();
+        let mut command = self.node(side)?.leave_command();
+        let request = async {
+            let output = command.output().await?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.success(), "node {side} failed to leave: {}", stderr.trim());
+            Ok(())
+        };
+        tokio::try_join!(request, watchdog::wait_for_exit(&mut self.nodes, index_of(side)))?;
+        Ok(begin.elapsed())
     }
 
     /// Cuts the links that a network fault affects.
@@ -190,17 +210,18 @@ impl Cluster {
 
     /// Waits until every shard has the expected number of voters, all of them members, and the leader counts of the
     /// nodes differ by at most one. Returns a description of the counts.
-    pub(crate) async fn wait_balanced(&self) -> String {
-        loop {
-            match leaders(self.members().map(|(side, node)| (side, node.http()))).await {
-                Ok(leaders) => {
-                    let counts: Vec<String> =
-                        leaders.iter().map(|(side, count)| format!("node {side} leads {count}")).collect();
-                    return counts.join(", ");
-                }
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
-        }
+    ///
+    /// # Errors
+    /// A node panics, exits or hangs.
+    pub(crate) async fn wait_balanced(&mut self) -> Result<String> {
+        let leaders = watchdog::wait_until(&mut self.nodes, "the shards to be rebalanced", async |nodes| {
+            leaders(nodes.iter().filter(|node| node.is_running()).map(|node| (node.side(), node.http())))
+                .await
+        })
+        .await?;
+        let counts: Vec<String> =
+            leaders.iter().map(|(side, count)| format!("node {side} leads {count}")).collect();
+        Ok(counts.join(", "))
     }
 
     /// Heals a fault.
@@ -210,67 +231,21 @@ impl Cluster {
     pub(crate) async fn heal(&mut self, fault: &Fault) -> Result<()> {
         match fault.kind {
             Kind::Kill | Kind::Restart | Kind::Wipe | Kind::Corrupt => self.node(fault.node)?.start(),
-            Kind::RollBack => self.node(fault.node)?.restore_snapshot().await,
+            Kind::RollBack => {
+                // The node has kept running since the snapshot, and its restart must not hide a hang.
+                watchdog::wait_serving(&mut self.nodes).await?;
+                self.node(fault.node)?.restore_snapshot().await
+            }
             Kind::Pause => self.node(fault.node)?.signal(Signal::CONT),
             Kind::DiskFull => self.disk.as_ref().context("this run has no small disk")?.free(),
             Kind::Join | Kind::Leave => Ok(()),
             _ => self.network.heal().await,
         }
     }
+}
 
-    /// Restarts processes that exited unexpectedly, and returns notes on new exits and failed restarts.
-    pub(crate) fn restart_exited(&mut self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (side, node) in (1..).zip(&mut self.nodes) {
-            if let Some(status) = node.try_exit_status() {
-                self.exited.push((side, Instant::now()));
-                notes.push(format!("node {side} exited unexpectedly: {status}"));
-            }
-        }
-        let (due, waiting): (Vec<_>, Vec<_>) =
-            self.exited.drain(..).partition(|(_, since)| since.elapsed() >= RESTART_DELAY);
-        self.exited = waiting;
-        for (side, _) in due {
-            if let Err(error) = self.node(side).and_then(Node::start) {
-                notes.push(format!("failed to restart node {side}: {error:#}"));
-            }
-        }
-        notes
-    }
-
-    /// Kills and restarts a node that does not recover.
-    ///
-    /// # Errors
-    /// The node cannot be started.
-    pub(crate) async fn force_restart(&mut self, side: Side) -> Result<()> {
-        let node = self.node(side)?;
-        node.kill().await?;
-        node.start()
-    }
-
-    /// Returns the nodes that are not ready, each with the reason.
-    pub(crate) async fn unready(&self) -> Vec<(Side, String)> {
-        let mut unready = Vec::new();
-        for (side, node) in self.members() {
-            if let Some(reason) = Node::unready_reason(node.http()).await {
-                unready.push((side, reason));
-            }
-        }
-        unready
-    }
-
-    /// Prints the last lines of every node's log.
-    pub(crate) fn show_logs(&self) {
-        for (side, node) in (1..).zip(&self.nodes) {
-            let side: Side = side;
-            println!("--- end of the log of node {side}\n{}", node.log_tail());
-        }
-    }
-
-    /// Returns the log lines that report a panic.
-    pub(crate) fn panics(&self) -> Vec<String> {
-        self.nodes.iter().flat_map(Node::panics).collect()
-    }
+fn index_of(side: Side) -> usize {
+    usize::from(side).wrapping_sub(1)
 }
 
 /// Sends an MQTT 5.0 CONNECT that must be rejected, and returns the reason code.

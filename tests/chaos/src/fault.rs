@@ -105,9 +105,9 @@ impl Fault {
         [Some(self.node), self.other].into_iter().flatten()
     }
 
-    /// Returns whether a node starts without data afterward. Such a node is ready only once shards have moved to it.
-    pub(crate) fn empties_a_node(&self) -> bool {
-        matches!(self.kind, Kind::Join | Kind::Wipe | Kind::Corrupt | Kind::RollBack)
+    /// Returns whether what the node has already decided to send to its clients can be held up until the fault is healed.
+    pub(crate) fn stalls_clients(&self) -> bool {
+        matches!(self.kind, Kind::Vanish | Kind::Pause)
     }
 
     /// Returns whether the fault changes the shard placement.

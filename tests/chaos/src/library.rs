@@ -26,8 +26,6 @@ const MAX_INFLIGHT: u16 = 200;
 const REQUEST_CAPACITY: usize = 256;
 /// The timeout for the CONNACK, in seconds.
 const CONNECT_TIMEOUT_SECS: u64 = 5;
-/// A connection that is silent for twice this long is closed. This is the minimum that rumqttc accepts in MQTT 5.0.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// The MQTT protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +42,8 @@ pub(crate) struct Options {
     pub(crate) clean: bool,
     /// The session expiry interval in seconds. It applies only to MQTT 5.0.
     pub(crate) expiry: u32,
+    /// A connection that is silent for twice this long is closed.
+    pub(crate) keep_alive: Duration,
     pub(crate) will: Option<Will>,
 }
 
@@ -136,7 +136,7 @@ impl Library {
                 for packet_id in received {
                     let mut publish = v4::Publish::new("", v4::QoS::ExactlyOnce, []);
                     publish.pkid = *packet_id;
-                    eventloop.state.handle_incoming_packet(v4::Packet::Publish(publish)).ok();
+                    let _ = eventloop.state.handle_incoming_packet(v4::Packet::Publish(publish));
                 }
                 eventloop.state.events.clear();
             }
@@ -151,7 +151,7 @@ impl Library {
                 for packet_id in received {
                     let mut publish = p5::Publish::new("", m5::QoS::ExactlyOnce, Bytes::new(), None);
                     publish.pkid = *packet_id;
-                    eventloop.state.handle_incoming_packet(p5::Packet::Publish(publish)).ok();
+                    let _ = eventloop.state.handle_incoming_packet(p5::Packet::Publish(publish));
                 }
                 eventloop.state.events.clear();
             }
@@ -232,7 +232,7 @@ impl Requests {
 
 fn options_v311(options: &Options, address: SocketAddr) -> v4::MqttOptions {
     let mut raw = v4::MqttOptions::new(&*options.id, address.ip().to_string(), address.port());
-    raw.set_keep_alive(KEEP_ALIVE).set_clean_session(options.clean).set_inflight(MAX_INFLIGHT);
+    raw.set_keep_alive(options.keep_alive).set_clean_session(options.clean).set_inflight(MAX_INFLIGHT);
     if let Some(will) = &options.will {
         let payload = will.message.to_string();
         raw.set_last_will(v4::LastWill::new(&*will.topic, payload, qos_v311(will.qos), will.retain));
@@ -242,7 +242,7 @@ fn options_v311(options: &Options, address: SocketAddr) -> v4::MqttOptions {
 
 fn options_v5(options: &Options, address: SocketAddr) -> v5::MqttOptions {
     let mut raw = v5::MqttOptions::new(&*options.id, address.ip().to_string(), address.port());
-    raw.set_keep_alive(KEEP_ALIVE)
+    raw.set_keep_alive(options.keep_alive)
         .set_clean_start(options.clean)
         .set_connection_timeout(CONNECT_TIMEOUT_SECS);
     raw.set_session_expiry_interval(Some(options.expiry)).set_outgoing_inflight_upper_limit(MAX_INFLIGHT);

@@ -5,11 +5,12 @@
 //! With `--pods`, the nodes are instead the pods of an emulated StatefulSet (`pods`). With `--power-cuts`, one node's
 //! disk loses unsynced writes (`power`).
 //!
-//! The broker is accessed only through its command line, its ports and MQTT. If namespaces are not permitted, the run
-//! prints "skipped" and succeeds. The exit code is 0 if all guarantees held or the run was skipped, and 1 otherwise.
-//! Start at `main`, then `run::run`.
+//! The broker is accessed only through its command line, its ports and MQTT. In every mode, a node that panics, exits
+//! unexpectedly or hangs fails the run (`watchdog`). The exit code is 0 if all guarantees held, 77 if the host lacks a
+//! prerequisite, and 1 if the run failed. Start at `main`, then `run::run`.
 
 mod balance;
+mod bug;
 mod client;
 mod cluster;
 mod damage;
@@ -17,6 +18,7 @@ mod disk;
 mod fault;
 mod library;
 mod load;
+mod log;
 mod measure;
 mod nemesis;
 mod network;
@@ -25,9 +27,11 @@ mod plan;
 mod pods;
 mod power;
 mod report;
+mod retransmission;
 mod run;
 mod sandbox;
 mod scoreboard;
+mod watchdog;
 mod world;
 
 use std::path::PathBuf;
@@ -40,10 +44,12 @@ use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
+use crate::bug::Bug;
 use crate::fault::Kind;
-use crate::network::Network;
 use crate::plan::Plan;
-use crate::sandbox::SandboxState;
+
+/// The exit code if the host lacks a prerequisite. Automake and Meson use it for a skipped test.
+const MISSING_PREREQUISITE: u8 = 77;
 
 /// Injects faults into a real cluster, or scales it, under load, and checks that no guarantee is violated.
 #[derive(Debug, Parser)]
@@ -58,6 +64,9 @@ struct Arguments {
     /// Minimum number of faults, even if they take longer than --seconds
     #[arg(long, default_value_t = 0, value_name = "NUMBER", conflicts_with = "calm")]
     faults: usize,
+    /// Inject every kind of fault at least once, even if that takes longer than --seconds
+    #[arg(long, conflicts_with = "calm")]
+    all_kinds: bool,
     /// Seed for the fault schedule; it is printed so that a run can be repeated [default: random]
     #[arg(long)]
     seed: Option<u64>,
@@ -79,6 +88,12 @@ struct Arguments {
     /// Run the power cuts without fsync, to check that the data loss is detected
     #[arg(long, requires = "power_cuts")]
     unsynced: bool,
+    /// Instead, show that TCP can deliver a message long after a takeover, and that the oracle accepts this
+    #[arg(long, conflicts_with_all = ["pods", "power_cuts", "inject", "seconds", "every", "only", "calm", "json", "scoreboard", "keep"])]
+    retransmission: bool,
+    /// Simulate a bug in the first node, to check that the run fails; the panics need the binary of a workspace build
+    #[arg(long, value_enum, value_name = "BUG")]
+    inject: Option<Bug>,
     /// Inject no faults; run only the load and the oracle
     #[arg(long, conflicts_with = "only")]
     calm: bool,
@@ -124,43 +139,42 @@ fn start() -> Result<ExitCode> {
     if sandbox::is_outside() && !arguments.no_build {
         zwerm_harness::build_zwerm()?;
     }
-    let runtime =
-        || Builder::new_current_thread().enable_all().build().context("failed to start the runtime");
-    match sandbox::enter()? {
-        SandboxState::Unavailable(reason) => {
-            println!("skipped: namespaces are not available on this host: {reason}");
-            Ok(ExitCode::SUCCESS)
-        }
-        SandboxState::Probe => {
-            runtime()?.block_on(async {
-                let mut network = Network::build(1).await?;
-                network.cut(1, network::CLIENTS).await?;
-                network.heal().await
-            })?;
-            Ok(ExitCode::SUCCESS)
-        }
-        SandboxState::Inside => runtime()?.block_on(LocalSet::new().run_until(async {
-            tokio::select! {
-                passed = scenario(&arguments) => Ok(if passed? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
-                interrupted = interrupted() => {
-                    interrupted?;
-                    println!("interrupted");
-                    Ok(ExitCode::FAILURE)
-                }
-            }
-        })),
+    let mut missing = sandbox::enter()?;
+    if missing.is_none() && arguments.power_cuts.is_some() {
+        missing = power::missing_prerequisite()?;
     }
+    if let Some(missing) = missing {
+        eprintln!("zwerm-chaos: nothing was tested, because {missing}");
+        return Ok(ExitCode::from(MISSING_PREREQUISITE));
+    }
+    let runtime =
+        Builder::new_current_thread().enable_all().build().context("failed to start the runtime")?;
+    runtime.block_on(LocalSet::new().run_until(async {
+        tokio::select! {
+            passed = scenario(&arguments) => Ok(if passed? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
+            interrupted = interrupted() => {
+                interrupted?;
+                println!("interrupted");
+                Ok(ExitCode::FAILURE)
+            }
+        }
+    }))
 }
 
 /// Runs the selected scenario and returns whether all guarantees held.
 async fn scenario(arguments: &Arguments) -> Result<bool> {
     if arguments.pods {
         let seed = arguments.seed.unwrap_or_else(rand::random);
-        return pods::run(seed, arguments.keep.as_deref()).await.map(|()| true);
+        return pods::run(seed, arguments.keep.as_deref(), arguments.inject).await.map(|()| true);
     }
     if let Some(cuts) = arguments.power_cuts {
         let sync = if arguments.unsynced { "os" } else { "fsync" };
-        return power::run(arguments.seed.unwrap_or_else(rand::random), cuts, sync).await.map(|()| true);
+        return power::run(arguments.seed.unwrap_or_else(rand::random), cuts, sync, arguments.inject)
+            .await
+            .map(|()| true);
+    }
+    if arguments.retransmission {
+        return retransmission::run().await.map(|()| true);
     }
     run::run(arguments).await
 }

@@ -7,20 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, POLL_INTERVAL};
+use crate::cluster::Cluster;
 use crate::fault::{Fault, Kind};
-use crate::network::Side;
+use crate::watchdog;
 use crate::world::World;
-
-/// A node that is not ready this long after healing is killed and restarted, as an orchestrator would do. The restart
-/// is noted in the report.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of such restarts that a recovery may need before the run fails.
-const MAX_RESTARTS: usize = 3;
-/// The timeout for rebalancing the shards.
-const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The record of an injected fault. Times are relative to the start of the run.
 #[derive(Debug, Clone)]
@@ -48,7 +40,7 @@ pub(crate) struct Schedule {
 /// Injects and heals faults according to the schedule. The cluster is healed and ready afterward.
 ///
 /// # Errors
-/// A fault cannot be injected or healed, or a node does not recover.
+/// A fault cannot be injected or healed, or a node panics, exits unexpectedly or hangs.
 pub(crate) async fn inject_faults(
     cluster: &mut Cluster,
     world: &Rc<World>,
@@ -65,12 +57,14 @@ pub(crate) async fn inject_faults(
         if is_late && incidents.len() >= schedule.min_faults {
             break;
         }
-        sleep_until(next).await;
+        watchdog::watch_until(cluster.nodes(), next).await?;
+        watchdog::wait_serving(cluster.nodes()).await?;
         incidents.push(run_fault(cluster, world, fault).await.with_context(|| fault.to_string())?);
         next = (next + schedule.every).max(Instant::now());
     }
     // Keep the load running, to show that the last fault has no lasting effect.
-    sleep_until(schedule.until.map_or(next, |until| begin + until)).await;
+    watchdog::watch_until(cluster.nodes(), schedule.until.map_or(next, |until| begin + until)).await?;
+    watchdog::wait_serving(cluster.nodes()).await?;
     Ok(incidents)
 }
 
@@ -84,24 +78,17 @@ async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Re
         world.mark_unavailable(fault.nodes());
     }
     let mut notes = cluster.inject(&fault).await?;
-    if fault.kind == Kind::Vanish {
+    if fault.stalls_clients() {
         world.record_stall(fault.node);
     }
-    let heal_at = Instant::now() + fault.duration;
-    while Instant::now() < heal_at {
-        notes.extend(cluster.restart_exited());
-        sleep(POLL_INTERVAL.min(heal_at.saturating_duration_since(Instant::now()))).await;
-    }
+    watchdog::watch_until(cluster.nodes(), Instant::now() + fault.duration).await?;
     notes.extend(cluster.check_during_fault(&fault).await?);
     cluster.heal(&fault).await?;
     let healed = world.now();
-    recover(cluster, if fault.empties_a_node() { REBALANCE_TIMEOUT } else { RECOVERY_TIMEOUT }, &mut notes)
-        .await?;
+    watchdog::wait_ready(cluster.nodes()).await?;
     let ready = world.now();
     if fault.moves_shards() {
-        let leaders = timeout(REBALANCE_TIMEOUT, cluster.wait_balanced())
-            .await
-            .context("timed out waiting for the shards to rebalance")?;
+        let leaders = cluster.wait_balanced().await?;
         let moved = world.now().saturating_sub(ready).as_secs_f64();
         notes.push(format!("shards rebalanced {moved:.1} s after all nodes were ready; {leaders}"));
     }
@@ -113,28 +100,4 @@ async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Re
         println!("            {note}");
     }
     Ok(Incident { fault, at, healed, ready, notes })
-}
-
-/// Waits until all nodes are ready.
-async fn recover(cluster: &mut Cluster, limit: Duration, notes: &mut Vec<String>) -> Result<()> {
-    for _ in 0..=MAX_RESTARTS {
-        let begin = Instant::now();
-        let mut unready: Vec<(Side, String)> = Vec::new();
-        while begin.elapsed() < limit {
-            notes.extend(cluster.restart_exited());
-            unready = cluster.unready().await;
-            if unready.is_empty() {
-                return Ok(());
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        for (side, reason) in unready {
-            notes.push(format!(
-                "node {side} was not ready {} s after it was healed ({reason}); restarted",
-                limit.as_secs()
-            ));
-            cluster.force_restart(side).await?;
-        }
-    }
-    anyhow::bail!("the cluster failed to recover: {}", notes.join("; "))
 }

@@ -1,21 +1,26 @@
 //! A node: a `zwerm serve` process in its own network namespace, with its own directory and log.
 //!
-//! This module starts, stops, pauses and monitors the process. Start at `Node::start`.
+//! This module starts, stops and pauses the process, and knows which exits are expected. Start at `Node::start`, then
+//! `Node::check`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use tokio::process::Child;
-use tokio::time::{Instant, timeout};
-use zwerm_harness::{Signal, get, send_signal};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+use zwerm_harness::{Response, Signal, get, send_signal};
 
 use crate::damage;
+use crate::log::Log;
 use crate::network::{CLIENTS, Network, Side};
 use crate::plan::ClusterShape;
+use crate::watchdog::STALL_LIMIT;
 
 const MQTT_PORT: u16 = 1883;
 const HTTP_PORT: u16 = 8080;
@@ -28,14 +33,6 @@ const TOKEN: &str = "chaos-may-change-nodes";
 /// How long a Socket.IO client may be offline without missing events, in seconds.
 pub(crate) const RECOVERY_SECS: u32 = 20;
 
-/// How long a node may take to stop on SIGTERM.
-pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to transfer its data and leave the cluster.
-pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The number of log lines that are shown when a run fails.
-const TAIL_LINES: usize = 30;
-
 /// A node and, while it runs, its process. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -45,8 +42,10 @@ pub(crate) struct Node {
     /// Environment variables that supplement the configuration file.
     environment: Vec<(String, String)>,
     child: Option<Child>,
-    /// Whether the node was started and has not left the cluster.
-    is_member: bool,
+    log: Log,
+    /// The code with which the current process may exit. Any other exit fails the run.
+    allowed_exit: Option<i32>,
+    stall_limit: Duration,
 }
 
 impl Node {
@@ -98,7 +97,37 @@ impl Node {
         fs::write(dir.join("zwerm.toml"), config)?;
         let binary = binary.to_owned();
         let dir = dir.to_owned();
-        Ok(Self { side: CLIENTS, binary, dir, environment, child: None, is_member: false })
+        let log = Log::create(dir.join("zwerm.log"))?;
+        Ok(Self {
+            side: CLIENTS,
+            binary,
+            dir,
+            environment,
+            child: None,
+            log,
+            allowed_exit: None,
+            stall_limit: STALL_LIMIT,
+        })
+    }
+
+    /// Returns the name of the node, which is also that of its directory.
+    pub(crate) fn name(&self) -> String {
+        self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// Adds an environment variable from the next start on.
+    pub(crate) fn set_variable(&mut self, name: &str, value: &str) {
+        self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Returns how long a wait for this node may see no progress.
+    pub(crate) fn stall_limit(&self) -> Duration {
+        self.stall_limit
+    }
+
+    /// Changes how long a wait for this node may see no progress.
+    pub(crate) fn set_stall_limit(&mut self, limit: Duration) {
+        self.stall_limit = limit;
     }
 
     /// Sets the side on which the node starts next.
@@ -121,8 +150,8 @@ impl Node {
     /// # Errors
     /// The node is already running or cannot be started.
     pub(crate) fn start(&mut self) -> Result<()> {
-        ensure!(self.child.is_none(), "node {} is already running", self.side);
-        let log = File::options().create(true).append(true).open(self.log_path())?;
+        ensure!(self.child.is_none(), "{} is already running", self.name());
+        let log = self.log.append()?;
         let mut command = Network::command(self.side);
         command.arg(&self.binary).arg("serve").arg("--config").arg(self.dir.join("zwerm.toml"));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ZWERM_"))
@@ -132,16 +161,43 @@ impl Node {
         if let Ok(level) = std::env::var("ZWERM_TEST_LOG") {
             command.env("ZWERM_LOG__LEVEL", level);
         }
+        command.env("INJECTED_BUG_FILE", self.bug_path());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         self.child = Some(command.spawn().context("failed to start zwerm serve")?);
-        self.is_member = true;
+        self.allowed_exit = None;
         Ok(())
     }
 
-    /// Returns whether the node is, or should be, a member of the cluster.
-    pub(crate) fn is_member(&self) -> bool {
-        self.is_member
+    /// Checks that no incarnation of the node has panicked, and that the process has not exited unless it was allowed to.
+    ///
+    /// # Errors
+    /// The check fails.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        let status = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        if status.is_some() {
+            self.child = None;
+        }
+        self.check_log()?;
+        status.map_or(Ok(()), |status| self.check_exit(status))
+    }
+
+    fn check_log(&mut self) -> Result<()> {
+        match self.log.find_panic()? {
+            Some(line) => bail!("{} panicked: {line}", self.name()),
+            None => Ok(()),
+        }
+    }
+
+    fn check_exit(&self, status: ExitStatus) -> Result<()> {
+        let is_allowed = status.code().is_some() && status.code() == self.allowed_exit;
+        ensure!(is_allowed, "{} exited unexpectedly with {status}", self.name());
+        Ok(())
+    }
+
+    /// Sets the code with which the current process may exit, because a fault is meant to cause that.
+    pub(crate) fn allow_exit(&mut self, code: Option<i32>) {
+        self.allowed_exit = code;
     }
 
     /// Kills the process and deletes its data.
@@ -182,12 +238,9 @@ impl Node {
         self.start()
     }
 
-    /// Decommissions the node and waits for its process to exit. Returns how long that took.
-    ///
-    /// # Errors
-    /// The request is rejected, or the process does not exit cleanly in time.
-    pub(crate) async fn leave(&mut self) -> Result<Duration> {
-        let begin = Instant::now();
+    /// Allows the node to exit, and returns the command that decommissions it.
+    pub(crate) fn leave_command(&mut self) -> Command {
+        self.allow_exit(Some(0));
         let mut command = Network::command(self.side);
         command.arg(&self.binary).args([
             "ctl",
@@ -196,14 +249,12 @@ impl Node {
             "--http",
             &format!("http://{}", self.http()),
         ]);
-        command.arg("--token-file").arg(token_path(&self.dir));
-        let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "node {} failed to leave: {}", self.side, stderr.trim());
-        let status = self.wait_for_exit(LEAVE_TIMEOUT).await?;
-        ensure!(status.success(), "node {} left with {status}", self.side);
-        self.is_member = false;
-        Ok(begin.elapsed())
+        command.arg("--token-file").arg(token_path(&self.dir)).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    fn pid(&self) -> Result<u32> {
+        self.child.as_ref().and_then(Child::id).with_context(|| format!("{} is not running", self.name()))
     }
 
     /// Sends a signal to the process.
@@ -211,60 +262,67 @@ impl Node {
     /// # Errors
     /// The node is not running.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.child.as_ref().and_then(Child::id);
-        send_signal(pid.with_context(|| format!("node {} is not running", self.side))?, signal)
+        send_signal(self.pid()?, signal)
     }
 
     /// Kills the process with SIGKILL and waits for it to exit. Does nothing if it is not running.
     ///
     /// # Errors
-    /// The process cannot be killed.
+    /// The node has panicked, or had already exited without being allowed to.
     pub(crate) async fn kill(&mut self) -> Result<()> {
-        match self.child.take() {
-            Some(mut child) => child.kill().await.context("kill -9"),
-            None => Ok(()),
-        }
+        let Some(mut child) = self.child.take() else { return Ok(()) };
+        child.start_kill().context("failed to kill the process")?;
+        let status = child.wait().await.context("failed to wait for the process")?;
+        self.check_log()?;
+        if status.signal() == Some(Signal::KILL.as_raw()) { Ok(()) } else { self.check_exit(status) }
     }
 
-    /// Sends SIGTERM and waits for the process to exit.
+    /// Sends SIGTERM, after which the process must exit with code 0.
     ///
     /// # Errors
-    /// The node is not running, or does not stop in time, in which case it is killed.
-    pub(crate) async fn terminate(&mut self) -> Result<ExitStatus> {
-        self.signal(Signal::TERM)?;
-        self.wait_for_exit(STOP_TIMEOUT).await
+    /// The node is not running, has panicked or has already exited.
+    pub(crate) fn terminate(&mut self) -> Result<()> {
+        self.check()?;
+        self.allow_exit(Some(0));
+        self.signal(Signal::TERM)
     }
 
-    /// Waits for the process to exit after a shutdown was requested.
+    /// Sends a GET request to the HTTP API.
     ///
     /// # Errors
-    /// The node is not running, or does not stop in time, in which case it is killed.
-    pub(crate) async fn wait_for_exit(&mut self, within: Duration) -> Result<ExitStatus> {
-        let mut child = self.child.take().context("the node is not running")?;
-        let stopped = timeout(within, child.wait()).await;
-        stopped
-            .with_context(|| format!("node {} did not stop within {} s", self.side, within.as_secs()))?
-            .context("failed to wait for the process")
+    /// The node does not respond.
+    pub(crate) async fn get(&self, path: &str) -> Result<Response> {
+        let response = async { timeout(self.stall_limit, get(self.http(), path)).await? };
+        response.await.with_context(|| format!("{} does not respond", self.name()))
     }
 
-    /// Returns the exit status if the process has exited on its own. The node can then be restarted.
-    pub(crate) fn try_exit_status(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.try_wait().ok()??;
-        self.child = None;
-        Some(status)
+    /// Returns the response of `/api/v1/status`.
+    ///
+    /// # Errors
+    /// The node does not respond with JSON.
+    pub(crate) async fn status(&self) -> Result<Value> {
+        let response = self.get("/api/v1/status").await?;
+        serde_json::from_str(&response.body)
+            .with_context(|| format!("the status of {} is not JSON", self.name()))
     }
 
-    /// Returns whether `/readyz` responds with 200.
-    pub(crate) async fn is_ready(http: SocketAddr) -> bool {
-        Self::unready_reason(http).await.is_none()
-    }
-
-    /// Returns why the node at this address is not ready, or `None` if it is.
-    pub(crate) async fn unready_reason(http: SocketAddr) -> Option<String> {
-        match get(http, "/readyz").await {
-            Ok(response) => (response.status != 200).then_some(response.body),
-            Err(error) => Some(format!("{error:#}")),
+    /// Returns the number of bytes that the node has written to MQTT connections and that TCP has not acknowledged.
+    ///
+    /// # Errors
+    /// The node is not running, or its socket table cannot be read.
+    pub(crate) fn unacknowledged_mqtt_bytes(&self) -> Result<u64> {
+        let table = fs::read_to_string(format!("/proc/{}/net/tcp", self.pid()?))?;
+        let port = format!(":{MQTT_PORT:04X}");
+        let mut bytes = 0;
+        for line in table.lines() {
+            if let [_, local, _, _, queues, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+                && local.ends_with(&port)
+            {
+                let (send_queue, _) = queues.split_once(':').context("invalid socket table")?;
+                bytes += u64::from_str_radix(send_queue, 16)?;
+            }
         }
+        Ok(bytes)
     }
 
     /// Returns the address of the MQTT listener.
@@ -277,27 +335,19 @@ impl Node {
         SocketAddr::from((Network::address(self.side), HTTP_PORT))
     }
 
-    /// Returns the path of the file that receives the process's output.
-    pub(crate) fn log_path(&self) -> PathBuf {
-        self.dir.join("zwerm.log")
+    /// Returns the path of the file through which a bug is injected.
+    pub(crate) fn bug_path(&self) -> PathBuf {
+        self.dir.join("injected-bug")
     }
 
     /// Returns the last lines of the log.
     pub(crate) fn log_tail(&self) -> String {
-        let log = fs::read_to_string(self.log_path()).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default().join("\n")
+        self.log.tail()
     }
 
     /// Returns the directory that acts as the node's volume.
     pub(crate) fn data(&self) -> PathBuf {
         self.dir.join("data")
-    }
-
-    /// Returns the log lines that report a panic.
-    pub(crate) fn panics(&self) -> Vec<String> {
-        let log = fs::read_to_string(self.log_path()).unwrap_or_default();
-        log.lines().filter(|line| line.contains("panicked at")).map(str::to_owned).collect()
     }
 }
 

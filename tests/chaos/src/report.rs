@@ -26,7 +26,7 @@ pub(crate) struct RunRecord {
     pub(crate) incidents: Vec<(Incident, Effect)>,
     /// The time from the end of the load until the system was idle.
     pub(crate) settle_time: Duration,
-    /// Failures that the oracle does not see, such as panics or a run that did not settle.
+    /// Failures that the oracle does not see, such as a run that did not settle.
     pub(crate) notes: Vec<String>,
     /// The number of connections that ended in each way.
     pub(crate) endings: BTreeMap<String, u64>,

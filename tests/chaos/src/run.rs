@@ -17,7 +17,8 @@ use zwerm_harness::{BenchEnvironment, zwerm_binary};
 use zwerm_oracle::{CheckOptions, EventKind, History, check};
 
 use crate::Arguments;
-use crate::cluster::{Cluster, POLL_INTERVAL};
+use crate::bug;
+use crate::cluster::Cluster;
 use crate::fault::{FaultGenerator, Kind};
 use crate::load::{self, CtlConfig, LoadConfig};
 use crate::measure::measure;
@@ -26,11 +27,9 @@ use crate::node::token_path;
 use crate::plan::Plan;
 use crate::report::{Report, RunRecord};
 use crate::scoreboard;
-use crate::world::{ConnectionTarget, Phase, World};
+use crate::watchdog::{self, POLL_INTERVAL};
+use crate::world::{ConnectionTarget, IN_FLIGHT_GRACE, Phase, World};
 
-/// How long an old connection may still deliver packets after a newer one was acknowledged. This process may need that
-/// long to read data that had already reached the host.
-const TAKEOVER_GRACE: Duration = Duration::from_secs(1);
 /// How late a will may be published.
 const WILL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The minimum settling time before the history is closed. It ensures that a will from the end of the load that has not
@@ -46,10 +45,20 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum duration of a fault, as a fraction of the interval between faults.
 const MAX_FAULT_FRACTION: f64 = 0.55;
 
+/// Returns the oracle's tolerances for real processes on a real network.
+pub(crate) fn check_options() -> CheckOptions {
+    CheckOptions {
+        in_flight_grace: IN_FLIGHT_GRACE,
+        will_timeout: WILL_TIMEOUT,
+        check_older_messages: false,
+        ..CheckOptions::default()
+    }
+}
+
 /// Runs the test and returns whether all guarantees held.
 ///
 /// # Errors
-/// The cluster does not start or recover, or a result cannot be written.
+/// A node panics, exits unexpectedly or hangs, the run tests nothing, or a result cannot be written.
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let binary = zwerm_binary()?;
     let surroundings = BenchEnvironment::detect();
@@ -65,27 +74,15 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
 
     let plan = arguments.plan;
     let disk = (plan == Plan::Faults).then_some(arguments.disk);
-    let mut cluster = Cluster::start(&binary, &dir, plan.shape(), disk).await?;
+    let mut cluster = Cluster::new(&binary, &dir, plan.shape(), disk).await?;
     let token = token_path(&dir.join("node-1"));
     let ctl = CtlConfig { binary: binary.clone(), token, policy: dir.join("policy.toml") };
     let outcome = course(arguments, &mut cluster, seed, ctl).await;
-    let (course, history, placed) = match outcome {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            cluster.show_logs();
-            return Err(error);
-        }
-    };
+    let (course, history, placed) = watchdog::conclude(cluster.nodes(), outcome)?;
     if arguments.keep.is_some() {
         write_history(&dir.join("history.txt"), &history, &placed)?;
     }
-    let rules = CheckOptions {
-        in_flight_grace: TAKEOVER_GRACE,
-        will_timeout: WILL_TIMEOUT,
-        check_older_messages: false,
-        ..CheckOptions::default()
-    };
-    let verdicts = check(&history, &rules);
+    let verdicts = check(&history, &check_options());
     let report = Report::new(surroundings, &course, &history, &verdicts);
     print!("{report}");
     for verdict in verdicts.violations.iter().take(5) {
@@ -99,8 +96,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         scoreboard::update(path, &report)?;
     }
     if !report.passed() {
-        cluster.show_logs();
+        watchdog::show_logs(cluster.nodes());
     }
+    ensure!(report.total.acknowledged > 0, "no message was acknowledged, so the run proves nothing");
     Ok(report.passed())
 }
 
@@ -112,6 +110,8 @@ async fn course(
     ctl: CtlConfig,
 ) -> Result<(RunRecord, History, Vec<ConnectionTarget>)> {
     let plan = arguments.plan;
+    cluster.start(plan.initial_nodes()).await?;
+    bug::inject(cluster.nodes(), arguments.inject)?;
     let world = Rc::new(World::new(cluster.addresses(), plan.initial_nodes(), seed));
     let pace = Duration::from_millis(arguments.pace.max(1));
     let size = LoadConfig { pace, followers: arguments.followers, browsers: arguments.browsers };
@@ -128,32 +128,35 @@ async fn course(
             inject_faults(cluster, &world, steps, Schedule { every, until: None, min_faults: 0 }).await?
         }
         None => {
+            let min_faults = arguments.faults.max(if arguments.all_kinds { kinds.len() } else { 0 });
             let generator =
                 FaultGenerator::new(seed, kinds, plan.initial_nodes(), every.mul_f64(MAX_FAULT_FRACTION));
             let until = Some(Duration::from_secs(arguments.seconds));
-            inject_faults(cluster, &world, generator, Schedule { every, until, min_faults: arguments.faults })
-                .await?
+            inject_faults(cluster, &world, generator, Schedule { every, until, min_faults }).await?
         }
     };
+    ensure!(
+        arguments.calm || !incidents.is_empty(),
+        "no fault was injected, so the run proves nothing: raise --seconds, or pass --calm"
+    );
     let end = world.now();
 
     world.set_phase(Phase::Settle);
     println!("{:8.1} s  all faults healed; settling", end.as_secs_f64());
-    let mut notes = settle(cluster, &world).await;
+    let mut notes = Vec::from_iter(settle(cluster, &world).await?);
     let drained = world.now().saturating_sub(end);
     world.close_history();
     let (history, placed) = world.take_history();
     world.set_phase(Phase::Over);
     // The history is closed, so a client that fails to disconnect in time is simply dropped.
-    timeout(DISCONNECT_TIMEOUT, async {
+    let _ = timeout(DISCONNECT_TIMEOUT, async {
         while let Some(client) = clients.join_next().await {
             notes.extend(client.err().map(|error| format!("a client task failed: {error}")));
         }
     })
-    .await
-    .ok();
+    .await;
     notes.extend(world.take_failures());
-    notes.extend(cluster.panics());
+    watchdog::wait_serving(cluster.nodes()).await?;
     let effects = measure(history.events(), &placed, &incidents, end);
     let course = RunRecord {
         seed,
@@ -167,20 +170,18 @@ async fn course(
     Ok((course, history, placed))
 }
 
-/// Waits until all clients have finished and traffic has stopped. Returns notes on anything that went wrong.
-async fn settle(cluster: &mut Cluster, world: &World) -> Vec<String> {
+/// Waits until all clients have finished and traffic has stopped. Returns the reason if that does not happen.
+async fn settle(cluster: &mut Cluster, world: &World) -> Result<Option<String>> {
     let begin = Instant::now();
-    let mut notes = Vec::new();
     loop {
-        notes.extend(cluster.restart_exited());
+        watchdog::check(cluster.nodes())?;
         let (finished, quiet) = world.settle_status();
         if finished && quiet >= QUIET_PERIOD && begin.elapsed() >= MIN_SETTLE_TIME {
-            return notes;
+            return Ok(None);
         }
         if begin.elapsed() >= SETTLE_TIMEOUT {
             let reason = if finished { "messages were still arriving" } else { "clients had not finished" };
-            notes.push(format!("failed to settle within {} s: {reason}", SETTLE_TIMEOUT.as_secs()));
-            return notes;
+            return Ok(Some(format!("failed to settle within {} s: {reason}", SETTLE_TIMEOUT.as_secs())));
         }
         sleep(POLL_INTERVAL).await;
     }

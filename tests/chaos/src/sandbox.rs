@@ -6,6 +6,7 @@
 //! run. Start at `enter`.
 
 use std::env;
+use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
@@ -13,8 +14,8 @@ use anyhow::{Context, Result};
 
 /// The environment variable that is set for the process inside the namespaces.
 const INSIDE_VAR: &str = "ZWERM_CHAOS_INSIDE";
-/// Its value when the process should only probe the namespaces.
-const PROBE: &str = "probe";
+/// Its value if the process needed a user namespace, and so lacks root privileges on the host.
+const UNPRIVILEGED: &str = "unprivileged";
 
 /// The programs needed to create networks and namespaces (Debian packages iproute2, util-linux and mount).
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "ip", "mount"];
@@ -24,59 +25,55 @@ const FLAGS: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child",
 /// Adds a user namespace, which is needed without root privileges.
 const USER_FLAGS: [&str; 2] = ["--user", "--map-root-user"];
 
-/// The state of this process with respect to the sandbox.
-#[derive(Debug)]
-pub(crate) enum SandboxState {
-    /// It is in its own namespaces and should run the test.
-    Inside,
-    /// It is in its own namespaces only to check that the setup works.
-    Probe,
-    /// The host does not permit namespaces, for the given reason.
-    Unavailable(String),
-}
-
 /// Returns whether this is the original process, outside the namespaces.
 pub(crate) fn is_outside() -> bool {
     env::var_os(INSIDE_VAR).is_none()
 }
 
-/// Re-executes the process in its own namespaces. Returns inside them, or with the reason why they are unavailable.
+/// Returns whether this process is inside a user namespace that the run has created.
+pub(crate) fn is_unprivileged() -> bool {
+    env::var_os(INSIDE_VAR).is_some_and(|value| value == UNPRIVILEGED)
+}
+
+/// Re-executes the process in its own namespaces. Returns `None` inside them, or else the prerequisite that the host lacks.
 ///
 /// # Errors
 /// The executable cannot be located, or `unshare` cannot be run.
-pub(crate) fn enter() -> Result<SandboxState> {
-    match env::var(INSIDE_VAR) {
-        Ok(value) if value == PROBE => return Ok(SandboxState::Probe),
-        Ok(_) => return Ok(SandboxState::Inside),
-        Err(_) => {}
+pub(crate) fn enter() -> Result<Option<String>> {
+    if !is_outside() {
+        return Ok(None);
     }
-    if let Some(missing) = TOOLS.into_iter().find(|tool| !is_installed(tool)) {
-        return Ok(SandboxState::Unavailable(format!("the program `{missing}` is not installed")));
+    if let Some(missing) = missing_program(&TOOLS) {
+        return Ok(Some(missing));
     }
     let mut errors = Vec::new();
-    for user in [&[][..], &USER_FLAGS[..]] {
-        let mut probe = unshare(user)?;
-        let output = probe.env(INSIDE_VAR, PROBE).output().context("failed to run unshare")?;
+    for (user, privileges) in [(&[][..], "root"), (&USER_FLAGS[..], UNPRIVILEGED)] {
+        // The probe runs none of this program's code, so that a bug here cannot pass for a missing prerequisite.
+        let output = unshare(user).arg("true").output().context("failed to run unshare")?;
         if output.status.success() {
-            let mut command = unshare(user)?;
-            let error = command.args(env::args_os().skip(1)).env(INSIDE_VAR, "yes").exec();
+            let program = env::current_exe().context("failed to locate the current executable")?;
+            let error =
+                unshare(user).arg(program).args(env::args_os().skip(1)).env(INSIDE_VAR, privileges).exec();
             return Err(error).context("failed to run unshare");
         }
         let stderr = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
         errors.push(if user.is_empty() { stderr } else { format!("with a user namespace: {stderr}") });
     }
-    Ok(SandboxState::Unavailable(errors.join("; ")))
+    Ok(Some(format!("this host does not permit namespaces: {}", errors.join("; "))))
 }
 
-fn unshare(user: &[&str]) -> Result<Command> {
-    let program = env::current_exe().context("failed to locate the current executable")?;
+fn unshare(user: &[&str]) -> Command {
     let mut command = Command::new("unshare");
-    command.args(user).args(FLAGS).arg("--").arg(program);
-    Ok(command)
+    command.args(user).args(FLAGS).arg("--");
+    command
 }
 
-fn is_installed(tool: &str) -> bool {
-    let mut command = Command::new(tool);
-    command.arg("--help").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.status().is_ok()
+/// Describes the first of these programs that is not installed, if any.
+pub(crate) fn missing_program(programs: &[&str]) -> Option<String> {
+    let missing = programs.iter().find(|program| {
+        let mut command = Command::new(program);
+        command.arg("--help").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.status().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
+    missing.map(|program| format!("the program `{program}` is not installed"))
 }

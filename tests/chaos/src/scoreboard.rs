@@ -67,10 +67,6 @@ fn measured(report: &Report) -> String {
         "\nSlowest recovery, from healing a fault until all nodes were ready: {}.",
         seconds(total.recovery_ms)
     ));
-    if !report.notes.is_empty() {
-        line("\nOther events:\n".to_owned());
-        report.notes.iter().for_each(|note| line(format!("* {note}")));
-    }
     if !report.passed() {
         line("\n**Guarantees were violated:**\n".to_owned());
         report.failure_lines().iter().for_each(|failure| line(format!("* {failure}")));
@@ -85,7 +81,7 @@ fn table(rows: &[Row], total: &Row) -> String {
     let lines = [names.join(" | "), ["---"; COLUMNS.len()].join(" | ")].into_iter();
     for cells in lines.chain(rows.iter().chain([total]).map(|row| row.cells().join(" | "))) {
         // Writing to a string cannot fail.
-        writeln!(text, "| {cells} |").ok();
+        let _ = writeln!(text, "| {cells} |");
     }
     text
 }

@@ -17,6 +17,9 @@ use zwerm_oracle::{EventKind, History};
 
 use crate::network::Side;
 
+/// How long a packet may take from a node to the history, unless its connection is recorded as stalled.
+pub(crate) const IN_FLIGHT_GRACE: Duration = Duration::from_secs(1);
+
 /// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -48,7 +51,7 @@ pub(crate) struct World {
     targets: RefCell<Vec<ConnectionTarget>>,
     /// The connections that were accepted and are still open.
     live: RefCell<BTreeMap<Arc<str>, u32>>,
-    /// The node of each connection that has not ended, by client ID and connection number.
+    /// The node of each connection that has neither ended nor stalled, by client ID and connection number.
     open: RefCell<BTreeMap<(Arc<str>, u32), Side>>,
     /// The number of connections that ended in each way.
     endings: RefCell<BTreeMap<String, u64>>,
@@ -96,6 +99,11 @@ impl World {
     /// Records what a client sent or received.
     pub(crate) fn record(&self, client: &Arc<str>, connection: u32, what: EventKind) {
         let now = self.now();
+        // The load never pauses, so a gap means that this process did not run and could not read its connections.
+        let last = self.history.borrow().events().last().map_or(now, |event| event.at);
+        if self.phase() == Phase::Load && now.saturating_sub(last) > IN_FLIGHT_GRACE / 2 {
+            self.record_stalls(now, |_| true);
+        }
         match &what {
             EventKind::ConnAck { .. } => drop(self.live.borrow_mut().insert(Arc::clone(client), connection)),
             EventKind::End(_) => {
@@ -117,12 +125,19 @@ impl World {
         self.open.borrow_mut().insert((Arc::clone(client), connection), node);
     }
 
-    /// Records that the network drops the packets of all open connections to a node.
+    /// Records that the packets of all open connections to a node are held up.
     pub(crate) fn record_stall(&self, node: Side) {
-        let open = self.open.borrow().clone();
-        for ((client, connection), _) in open.into_iter().filter(|(_, target)| *target == node) {
-            self.record(&client, connection, EventKind::Stalled);
-        }
+        self.record_stalls(self.now(), |target| target == node);
+    }
+
+    fn record_stalls(&self, now: Duration, is_affected: impl Fn(Side) -> bool) {
+        let mut history = self.history.borrow_mut();
+        self.open.borrow_mut().retain(|(client, connection), node| {
+            if is_affected(*node) {
+                history.push(now, Arc::clone(client), *connection, EventKind::Stalled);
+            }
+            !is_affected(*node)
+        });
     }
 
     /// Counts a connection that ended in this way.

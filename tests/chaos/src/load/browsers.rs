@@ -72,7 +72,7 @@ impl Browsers {
     }
 
     async fn listen(&mut self) -> Result<()> {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../socketio");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../external/socketio");
         ensure!(
             dir.join("node_modules").is_dir(),
             "the Socket.IO clients are not installed: run ./tests/tools/prepare, or pass --browsers 0"

@@ -34,6 +34,9 @@ use will_client::WillClient;
 /// The delay between connection attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The shortest keep alive that rumqttc accepts in MQTT 5.0.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
 /// The expiry of persistent sessions in seconds, which is longer than any run.
 const SESSION_EXPIRY_SECS: u32 = 3600;
 
@@ -62,7 +65,7 @@ fn options(id: &str, version: Version, session: Session) -> Options {
         (Session::Durable, Version::V5) => SESSION_EXPIRY_SECS,
         (Session::Durable, Version::V311) => u32::MAX,
     };
-    Options { id: id.into(), version, clean, expiry, will: None }
+    Options { id: id.into(), version, clean, expiry, keep_alive: KEEP_ALIVE, will: None }
 }
 
 /// Returns whether a client is one of the persistent subscribers whose takeovers are measured.
@@ -102,7 +105,7 @@ pub(crate) fn spawn(world: &Rc<World>, nodes: Side, config: LoadConfig, ctl: Ctl
 fn spawn_publishers(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, pace: Duration) {
     use Session::{Durable, Transient};
     use Version::{V5, V311};
-    let mut publish = |id: &str, version, session, (topic, qos): (&str, u8), retain, every| {
+    let mut publish = |id: &str, version, session, topic: &str, qos: u8, retain, every| {
         let client = Client::new(world, options(id, version, session));
         let world = Rc::clone(world);
         let topic = Arc::from(topic);
@@ -115,28 +118,29 @@ fn spawn_publishers(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, pac
             &format!("{PROBE_PREFIX}{node}"),
             V5,
             Transient,
-            (&format!("chaos/probe/{node}"), 1),
+            &format!("chaos/probe/{node}"),
+            1,
             false,
             pace,
         );
     }
-    publish("publisher-a", V5, Durable, ("chaos/exact/a", 2), false, pace);
-    publish("publisher-b", V5, Durable, ("chaos/exact/b", 2), false, pace);
-    publish("publisher-c", V311, Durable, ("chaos/exact/c", 2), false, pace);
-    publish("publisher-d", V311, Durable, ("chaos/least/d", 1), false, pace);
-    publish("publisher-e", V311, Transient, ("chaos/exact/e", 2), false, pace);
-    publish("publisher-f", V5, Transient, ("chaos/least/f", 1), false, pace);
-    publish("publisher-s", V5, Durable, ("chaos/shared/s", 1), false, pace);
-    publish("publisher-t", V311, Transient, ("chaos/shared/t", 2), false, pace);
-    publish("publisher-r", V5, Transient, ("chaos/retained/r", 1), true, pace);
-    publish("publisher-q", V5, Durable, ("chaos/retained/q", 1), true, pace);
+    publish("publisher-a", V5, Durable, "chaos/exact/a", 2, false, pace);
+    publish("publisher-b", V5, Durable, "chaos/exact/b", 2, false, pace);
+    publish("publisher-c", V311, Durable, "chaos/exact/c", 2, false, pace);
+    publish("publisher-d", V311, Durable, "chaos/least/d", 1, false, pace);
+    publish("publisher-e", V311, Transient, "chaos/exact/e", 2, false, pace);
+    publish("publisher-f", V5, Transient, "chaos/least/f", 1, false, pace);
+    publish("publisher-s", V5, Durable, "chaos/shared/s", 1, false, pace);
+    publish("publisher-t", V311, Transient, "chaos/shared/t", 2, false, pace);
+    publish("publisher-r", V5, Transient, "chaos/retained/r", 1, true, pace);
+    publish("publisher-q", V5, Durable, "chaos/retained/q", 1, true, pace);
     // These use MQTT 5.0, because MQTT 3.1.1 acknowledges denied messages too (section 3.3.5).
-    publish("publisher-g", V5, Transient, (GUARDED_TOPIC, 1), false, pace);
-    publish("publisher-h", V5, Transient, (GUARDED_TOPIC, 2), false, pace);
-    publish("publisher-w", V5, Durable, (browsers::TOPIC, 2), false, pace * BEAT_INTERVAL_FACTOR);
+    publish("publisher-g", V5, Transient, GUARDED_TOPIC, 1, false, pace);
+    publish("publisher-h", V5, Transient, GUARDED_TOPIC, 2, false, pace);
+    publish("publisher-w", V5, Durable, browsers::TOPIC, 2, false, pace * BEAT_INTERVAL_FACTOR);
     for (name, version) in [("a", V5), ("b", V311)] {
         let topic = format!("chaos/beat/{name}");
-        publish(&format!("beat-{name}"), version, Transient, (&topic, 1), false, pace * BEAT_INTERVAL_FACTOR);
+        publish(&format!("beat-{name}"), version, Transient, &topic, 1, false, pace * BEAT_INTERVAL_FACTOR);
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Each connection has a distinct will. Start at `WillClient::run`.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +17,9 @@ use crate::network::Side;
 use crate::world::{Phase, World};
 
 /// The range of time that a connection lasts, in milliseconds.
-const CONNECTED_MS: (u64, u64) = (1_000, 8_000);
+const CONNECTED_MS: RangeInclusive<u64> = 1_000..=8_000;
 /// The range of time between connections, in milliseconds. It covers values below and above the will delay.
-const OFFLINE_MS: (u64, u64) = (0, 8_000);
+const OFFLINE_MS: RangeInclusive<u64> = 0..=8_000;
 
 /// A client that connects with wills.
 pub(super) struct WillClient {
@@ -77,12 +78,13 @@ impl WillClient {
                 self.client.abort(connection).await;
             }
         }
-        self.wait(OFFLINE_MS).await;
+        self.stay_offline().await;
     }
 
     /// Keeps a connection open for a random time. Returns `false` if it closed earlier.
     async fn stay_connected(&self, connection: &mut Connection) -> bool {
-        let until = Instant::now() + Duration::from_millis(self.world.random(CONNECTED_MS.0, CONNECTED_MS.1));
+        let until = Instant::now()
+            + Duration::from_millis(self.world.random(*CONNECTED_MS.start(), *CONNECTED_MS.end()));
         let mut phases = self.world.phases();
         loop {
             select! {
@@ -93,10 +95,10 @@ impl WillClient {
         }
     }
 
-    async fn wait(&self, (from, to): (u64, u64)) {
+    async fn stay_offline(&self) {
         let mut phases = self.world.phases();
         select! {
-            () = sleep(Duration::from_millis(self.world.random(from, to))) => {}
+            () = sleep(Duration::from_millis(self.world.random(*OFFLINE_MS.start(), *OFFLINE_MS.end()))) => {}
             _ = phases.changed() => {}
         }
     }

@@ -91,11 +91,6 @@ impl ApiServer {
         self.state.borrow_mut().replicas = replicas;
     }
 
-    /// Returns whether this ordinal is within the desired number of replicas.
-    pub(super) fn is_desired(&self, ordinal: usize) -> bool {
-        ordinal < self.state.borrow().replicas
-    }
-
     /// Returns how often the pod with this address has queried the replica count.
     pub(super) fn queries(&self, pod: Ipv4Addr) -> usize {
         self.state.borrow().queries.get(&pod.into()).copied().unwrap_or_default()
@@ -129,7 +124,7 @@ async fn serve_connection(stream: TcpStream, from: IpAddr, tls: TlsAcceptor, sta
             .insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static("application/json"));
         Ok::<_, Infallible>(response)
     });
-    http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();
+    let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
 fn respond<B>(request: &Request<B>, from: IpAddr, state: &mut ApiState) -> (StatusCode, Value) {

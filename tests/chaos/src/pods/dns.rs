@@ -81,7 +81,7 @@ async fn serve(socket: UdpSocket, zone: Zone) {
         let Some(reply) = query.get(..length).and_then(|query| answer(query, &zone.borrow())) else {
             continue;
         };
-        socket.send_to(&reply, from).await.ok();
+        let _ = socket.send_to(&reply, from).await;
     }
 }
 

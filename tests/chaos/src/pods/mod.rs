@@ -27,6 +27,8 @@ use zwerm_harness::{Client, Options, QoS, Version, zwerm_binary};
 use self::backlog::Backlog;
 use self::stateful_set::{Arrival, StatefulSet, Termination, pod_name};
 use self::stream::Stream;
+use crate::bug::{self, Bug};
+use crate::watchdog;
 
 /// The number of pods, as in the rendered configuration.
 const REPLICAS: usize = 3;
@@ -41,29 +43,30 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// A scenario or the setup fails.
-pub(crate) async fn run(seed: u64, keep: Option<&Path>) -> Result<()> {
+pub(crate) async fn run(seed: u64, keep: Option<&Path>, bug: Option<Bug>) -> Result<()> {
     println!("zwerm-chaos: an emulated StatefulSet of {REPLICAS} pods, --seed {seed}");
     let temporary = TempDir::with_prefix("zwerm-pods-")?;
     let dir = keep.unwrap_or(temporary.path());
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let dir = dir.canonicalize()?;
     let mut set = StatefulSet::new(&dir, &zwerm_binary()?).await?;
-    let result = scenarios(&mut set, &dir, &mut StdRng::seed_from_u64(seed)).await;
-    if result.is_err() {
-        set.show_logs();
-    }
-    let panics = set.panics();
-    ensure!(panics.is_empty(), "a node panicked: {panics:?}");
-    result
+    let result = scenarios(&mut set, &dir, &mut StdRng::seed_from_u64(seed), bug).await;
+    watchdog::conclude(set.pods(), result)
 }
 
-async fn scenarios(set: &mut StatefulSet, dir: &Path, random: &mut StdRng) -> Result<()> {
+async fn scenarios(
+    set: &mut StatefulSet,
+    dir: &Path,
+    random: &mut StdRng,
+    mut bug: Option<Bug>,
+) -> Result<()> {
     for round in 0..BOOTSTRAP_ROUNDS {
         if round > 0 {
             set.stop_pods(&all(), Termination::Lost).await?;
         }
         set.create(REPLICAS, &dir.join(format!("set-{round}")))?;
         bootstrap(set, random).await?;
+        bug::inject(set.pods(), bug.take())?;
     }
     for how in [Termination::Deleted, Termination::Lost] {
         restart_all(set, random, how).await?;
@@ -72,7 +75,8 @@ async fn scenarios(set: &mut StatefulSet, dir: &Path, random: &mut StdRng) -> Re
         restart_one_under_load(set, random, pod, how).await?;
     }
     wipe_each_volume(set, random).await?;
-    scaling::scale(set, random).await
+    scaling::scale(set, random).await?;
+    watchdog::wait_serving(set.pods()).await
 }
 
 /// Restarts each pod in turn with an empty volume. The next one is stopped as soon as all are ready.

@@ -137,13 +137,13 @@ async fn kill_while_leaving(
     let before = set.cluster().await?;
     set.scale(pod)?;
     set.begin_to_leave(pod, 0).await?;
-    set.stop_pods(&[pod], Termination::Lost).await?;
+    set.stop_pods_now(&[pod], Termination::Lost).await?;
     let begin = Instant::now();
     ensure!(set.cluster().await? == before, "the cluster ID has changed");
     let gone = begin.elapsed();
     set.scale(SCALED_REPLICAS)?;
     set.rollout(&arrivals(&[pod], random)).await?;
-    set.wait_ready_with_restarts(pod).await?;
+    set.wait_rejoined(pod).await?;
     ensure!(set.cluster().await? == before, "the cluster ID has changed");
     ensure_new_member(set, pod, ids).await?;
     set.wait_balanced().await?;

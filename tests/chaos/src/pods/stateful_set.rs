@@ -4,7 +4,7 @@
 //! chart. Its volume is a directory that is set with `ZWERM_NODE__DATA_DIR`, because all pods would share `/data` here.
 //! Start at `StatefulSet::new`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,27 +12,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use zwerm_harness::{Signal, get, until};
+use tokio::time::{Instant, sleep_until};
 
 use super::api::ApiServer;
 use super::dns::{DOMAIN, DnsServer};
 use crate::balance::leaders;
 use crate::network::{Network, Side};
-use crate::node::{LEAVE_TIMEOUT, Node, STOP_TIMEOUT};
+use crate::node::Node;
+use crate::watchdog;
 
 /// The configuration that the chart renders for three pods. `tests/packaging/deploy` keeps it up to date.
-const CONFIG: &str = include_str!("../../../deploy/rendered/zwerm.toml");
+const CONFIG: &str = include_str!("../../../packaging/deploy/rendered/zwerm.toml");
 
 /// The cluster secret. The configuration refers to the file where the chart mounts it.
 const SECRET: &str = "what-all-pods-of-the-emulated-set-know";
-
-/// How long pods may take to become ready.
-const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// The timeout for rebalancing the shards.
-const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The interval at which pods are polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How a pod is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +78,8 @@ impl StatefulSet {
     /// # Errors
     /// The directory cannot be written, or pods are still running.
     pub(super) fn create(&mut self, replicas: usize, dir: &Path) -> Result<()> {
-        ensure!(self.ordinals().is_empty(), "pods are still running");
+        ensure!(running(&self.pods).next().is_none(), "pods are still running");
+        watchdog::check(&mut self.pods)?;
         self.pods.clear();
         dir.clone_into(&mut self.dir);
         self.scale(replicas)
@@ -120,18 +114,14 @@ impl StatefulSet {
         Node::with_config(CONFIG, &volume, &self.binary, environment)
     }
 
-    /// Returns the ordinals of the running pods.
-    fn ordinals(&self) -> Vec<usize> {
-        (0..self.pods.len()).filter(|ordinal| self.pods.get(*ordinal).is_some_and(Node::is_running)).collect()
-    }
-
-    fn running(&self) -> impl Iterator<Item = (usize, &Node)> {
-        self.pods.iter().enumerate().filter(|(_, pod)| pod.is_running())
+    /// Returns all pods of the current cluster, by ordinal.
+    pub(super) fn pods(&mut self) -> &mut [Node] {
+        &mut self.pods
     }
 
     /// Returns the MQTT addresses of the running pods.
     pub(super) fn brokers(&self) -> Vec<SocketAddr> {
-        self.running().map(|(_, pod)| pod.mqtt()).collect()
+        running(&self.pods).map(|(_, pod)| pod.mqtt()).collect()
     }
 
     /// Returns the pod with this ordinal.
@@ -174,26 +164,33 @@ impl StatefulSet {
         Ok(())
     }
 
+    /// Checks that no pod hangs, which its termination would hide, and then terminates the given ones.
+    ///
+    /// # Errors
+    /// A pod hangs, or `StatefulSet::stop_pods_now` fails.
+    pub(super) async fn stop_pods(&mut self, ordinals: &[usize], how: Termination) -> Result<()> {
+        watchdog::wait_serving(&mut self.pods).await?;
+        self.stop_pods_now(ordinals, how).await
+    }
+
     /// Terminates the pods at the same time. A deleted pod queries the API to learn whether it will be restarted.
     ///
     /// # Errors
-    /// A pod is not running, does not stop in time, or did not query the replica count exactly once.
-    pub(super) async fn stop_pods(&mut self, ordinals: &[usize], how: Termination) -> Result<()> {
+    /// A pod is not running, does not stop cleanly, or did not query the replica count exactly once.
+    pub(super) async fn stop_pods_now(&mut self, ordinals: &[usize], how: Termination) -> Result<()> {
         for &ordinal in ordinals {
             let side = self.pod(ordinal)?.side();
             match how {
                 // Remove the link first, so that not even the kernel notifies the peers.
                 Termination::Lost => self.network.unplug(side).await?,
-                Termination::Deleted => self.pod(ordinal)?.signal(Signal::TERM)?,
+                Termination::Deleted => self.pod_mut(ordinal)?.terminate()?,
             }
         }
         for &ordinal in ordinals {
             match how {
                 Termination::Lost => self.pod_mut(ordinal)?.kill().await?,
                 Termination::Deleted => {
-                    let within = if self.api.is_desired(ordinal) { STOP_TIMEOUT } else { LEAVE_TIMEOUT };
-                    let status = self.pod_mut(ordinal)?.wait_for_exit(within).await?;
-                    ensure!(status.success(), "{} exited with {status}", pod_name(ordinal));
+                    watchdog::wait_for_exit(&mut self.pods, ordinal).await?;
                     self.dns.withdraw(&pod_name(ordinal));
                     let side = self.pod(ordinal)?.side();
                     self.network.unplug(side).await?;
@@ -212,89 +209,73 @@ impl StatefulSet {
     /// Waits until every running pod is ready, and returns how long that took.
     ///
     /// # Errors
-    /// A pod exits or does not become ready in time. The error names the pod and its reason.
+    /// A pod panics, exits or hangs.
     pub(super) async fn ready(&mut self) -> Result<Duration> {
         let begin = Instant::now();
-        for ordinal in self.ordinals() {
-            let waited = timeout(START_TIMEOUT, async {
-                while !Node::is_ready(self.pod(ordinal)?.http()).await {
-                    let ended = self.pod_mut(ordinal)?.try_exit_status();
-                    ensure!(ended.is_none(), "{} exited unexpectedly: {ended:?}", pod_name(ordinal));
-                    sleep(POLL_INTERVAL).await;
-                }
-                Ok(())
-            });
-            if let Ok(done) = waited.await {
-                done?;
-                continue;
-            }
-            let reported = get(self.pod(ordinal)?.http(), "/readyz").await.map(|response| response.body);
-            anyhow::bail!(
-                "{} is not ready after {} s: {reported:?}",
-                pod_name(ordinal),
-                START_TIMEOUT.as_secs()
-            );
-        }
+        watchdog::wait_ready(&mut self.pods).await?;
         Ok(begin.elapsed())
     }
 
-    /// Waits until a pod is ready. If its process exits successfully first, it is restarted, as a kubelet would do.
+    /// Waits until a pod that was removed from the cluster is ready again. It may exit once with code 0 when it learns of
+    /// its removal, and is then restarted as a kubelet would do.
     ///
     /// # Errors
-    /// The pod does not become ready in time, or exits with an error.
-    pub(super) async fn wait_ready_with_restarts(&mut self, ordinal: usize) -> Result<()> {
-        let begin = Instant::now();
-        while !Node::is_ready(self.pod(ordinal)?.http()).await {
-            if let Some(status) = self.pod_mut(ordinal)?.try_exit_status() {
-                ensure!(status.success(), "{} exited with {status}", pod_name(ordinal));
-                self.pod_mut(ordinal)?.start()?;
-            }
-            ensure!(
-                begin.elapsed() < START_TIMEOUT,
-                "timed out waiting for {} to become ready",
-                pod_name(ordinal)
-            );
-            sleep(POLL_INTERVAL).await;
+    /// A pod panics, hangs or exits in any other way.
+    pub(super) async fn wait_rejoined(&mut self, ordinal: usize) -> Result<()> {
+        self.pod_mut(ordinal)?.allow_exit(Some(0));
+        watchdog::wait_until(&mut self.pods, "a removed pod to rejoin", async |pods| {
+            let pod = pods.get(ordinal).context("no such pod")?;
+            if pod.is_running() { watchdog::ensure_ready(pod).await } else { Ok(()) }
+        })
+        .await?;
+        let pod = self.pod_mut(ordinal)?;
+        pod.allow_exit(None);
+        if !pod.is_running() {
+            pod.start()?;
         }
-        Ok(())
+        watchdog::wait_ready(&mut self.pods).await
     }
 
     /// Sends SIGTERM to a pod, and waits until another pod sees that it is leaving.
     ///
     /// # Errors
-    /// The wait times out.
-    pub(super) async fn begin_to_leave(&self, ordinal: usize, seen_by: usize) -> Result<()> {
-        self.pod(ordinal)?.signal(Signal::TERM)?;
+    /// A pod panics, exits unexpectedly or hangs.
+    pub(super) async fn begin_to_leave(&mut self, ordinal: usize, seen_by: usize) -> Result<()> {
+        self.pod_mut(ordinal)?.terminate()?;
         let name = pod_name(ordinal);
-        let observer = self.pod(seen_by)?;
-        let is_leaving = async || {
-            let status = status(observer).await?;
-            let rows = status.get("nodes")?.as_array()?;
+        watchdog::wait_until(&mut self.pods, "a pod to begin leaving", async |pods| {
+            let status = pods.get(seen_by).context("no such pod")?.status().await?;
+            let rows = status.get("nodes").and_then(Value::as_array).context("the status has no nodes")?;
             let row = rows.iter().find(|row| row.get("name").is_some_and(|value| *value == name));
             // A missing row means that the pod has already left.
-            row.is_none_or(|row| row.get("leaving") == Some(&Value::Bool(true))).then_some(())
-        };
-        until("the start of the pod's decommissioning", START_TIMEOUT, is_leaving).await.map(drop)
+            ensure!(
+                row.is_none_or(|row| row.get("leaving") == Some(&Value::Bool(true))),
+                "{name} is not leaving"
+            );
+            Ok(())
+        })
+        .await
     }
 
     /// Waits until every running pod sees exactly the running pods as members, and returns their common cluster ID.
     ///
     /// # Errors
     /// The pods do not agree.
-    pub(super) async fn cluster(&self) -> Result<String> {
-        let names: Vec<String> = self.running().map(|(ordinal, _)| pod_name(ordinal)).collect();
-        let mut known: Option<String> = None;
-        for (_, pod) in self.running() {
-            let sees_all = async || {
-                let status = status(pod).await?;
-                let members = members(&status)?;
-                members.into_keys().eq(names.iter().cloned()).then(|| cluster_id(&status))?
-            };
-            let (reported, _) = until("agreement on the cluster's members", START_TIMEOUT, sees_all).await?;
-            let first = known.get_or_insert_with(|| reported.clone());
-            ensure!(*first == reported, "the pods belong to two clusters: {first} and {reported}");
-        }
-        known.context("there are no pods")
+    pub(super) async fn cluster(&mut self) -> Result<String> {
+        let names: Vec<String> = running(&self.pods).map(|(_, pod)| pod.name()).collect();
+        let ids = watchdog::wait_until(&mut self.pods, "agreement on the members", async |pods| {
+            let mut ids = BTreeSet::new();
+            for (_, pod) in running(pods) {
+                let status = pod.status().await?;
+                let members = members(&status).context("the members are missing or ambiguous")?;
+                ensure!(members.keys().eq(&names), "{} sees the members {members:?}", pod.name());
+                ids.insert(cluster_id(&status).context("the status has no cluster ID")?);
+            }
+            Ok(ids)
+        })
+        .await?;
+        ensure!(ids.len() <= 1, "the pods belong to several clusters: {ids:?}");
+        ids.into_iter().next().context("there are no pods")
     }
 
     /// Returns the node IDs of the members by name, as one pod currently sees them.
@@ -302,10 +283,7 @@ impl StatefulSet {
     /// # Errors
     /// The pod does not return a valid status.
     pub(super) async fn members(&self, ordinal: usize) -> Result<BTreeMap<String, String>> {
-        let status = status(self.pod(ordinal)?).await;
-        status
-            .as_ref()
-            .and_then(members)
+        members(&self.pod(ordinal)?.status().await?)
             .with_context(|| format!("failed to get the members from {}", pod_name(ordinal)))
     }
 
@@ -314,50 +292,31 @@ impl StatefulSet {
     /// leads.
     ///
     /// # Errors
-    /// The wait times out. The error states the unmet condition.
-    pub(super) async fn wait_balanced(&self) -> Result<Vec<usize>> {
-        let begin = Instant::now();
-        loop {
-            match self.spread().await {
-                Ok(leaders) => return Ok(leaders),
-                Err(error) if begin.elapsed() > REBALANCE_TIMEOUT => return Err(error),
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
-        }
+    /// A pod panics, exits or hangs. The error for a hang states the unmet condition.
+    pub(super) async fn wait_balanced(&mut self) -> Result<Vec<usize>> {
+        watchdog::wait_until(&mut self.pods, "the shards to be rebalanced", spread).await
     }
+}
 
-    async fn spread(&self) -> Result<Vec<usize>> {
-        let leaders = leaders(self.running().map(|(ordinal, pod)| (ordinal, pod.http()))).await?;
-        for (ordinal, pod) in self.running() {
-            let status = status(pod).await.context("failed to get the status")?;
-            let rows = status.get("nodes").and_then(Value::as_array).context("the status has no nodes")?;
-            let votes = |row: &&Value| row.get("role").is_some_and(|role| role != "learner");
-            let voters = rows.iter().filter(votes).count();
-            ensure!(voters == leaders.len(), "{} reports {voters} control group voters", pod_name(ordinal));
-        }
-        Ok(leaders.into_values().collect())
-    }
+fn running(pods: &[Node]) -> impl Iterator<Item = (usize, &Node)> {
+    pods.iter().enumerate().filter(|(_, pod)| pod.is_running())
+}
 
-    /// Prints the last lines of every pod's log.
-    pub(super) fn show_logs(&self) {
-        for (ordinal, pod) in self.pods.iter().enumerate() {
-            println!("--- end of the log of {}\n{}", pod_name(ordinal), pod.log_tail());
-        }
+async fn spread(pods: &[Node]) -> Result<Vec<usize>> {
+    let leaders = leaders(running(pods).map(|(ordinal, pod)| (ordinal, pod.http()))).await?;
+    for (_, pod) in running(pods) {
+        let status = pod.status().await?;
+        let rows = status.get("nodes").and_then(Value::as_array).context("the status has no nodes")?;
+        let votes = |row: &&Value| row.get("role").is_some_and(|role| role != "learner");
+        let voters = rows.iter().filter(votes).count();
+        ensure!(voters == leaders.len(), "{} reports {voters} control group voters", pod.name());
     }
-
-    /// Returns the log lines that report a panic.
-    pub(super) fn panics(&self) -> Vec<String> {
-        self.pods.iter().flat_map(Node::panics).collect()
-    }
+    Ok(leaders.into_values().collect())
 }
 
 /// Returns the name of a pod.
 pub(super) fn pod_name(ordinal: usize) -> String {
     format!("zwerm-{ordinal}")
-}
-
-async fn status(pod: &Node) -> Option<Value> {
-    serde_json::from_str(&get(pod.http(), "/api/v1/status").await.ok()?.body).ok()
 }
 
 fn cluster_id(status: &Value) -> Option<String> {

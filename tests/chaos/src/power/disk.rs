@@ -4,7 +4,8 @@
 //! The mounts and devices belong to the run's mount namespace. Start at `Disk::new`.
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,7 @@ use tokio::process::Command;
 
 use super::sectors::{SECTOR_SIZE, Sectors};
 use crate::network::run;
+use crate::sandbox;
 
 /// The size of the disk in bytes. Only written sectors use memory.
 const SIZE: u64 = 2 << 30;
@@ -152,6 +154,26 @@ impl Filesystem for SharedDisk {
     }
 }
 
+/// Describes what this host lacks for an emulated disk, if anything.
+///
+/// # Errors
+/// A device cannot be opened for another reason than that it is missing or forbidden.
+pub(crate) fn missing_prerequisite() -> Result<Option<String>> {
+    if sandbox::is_unprivileged() {
+        return Ok(Some("only root can mount the emulated disk".to_owned()));
+    }
+    for device in ["/dev/fuse", "/dev/loop-control"] {
+        match File::options().read(true).write(true).open(device) {
+            Ok(_) => {}
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+                return Ok(Some(format!("{device} is not available: {error}")));
+            }
+            Err(error) => return Err(error).with_context(|| format!("failed to open {device}")),
+        }
+    }
+    Ok(sandbox::missing_program(&["losetup", "mkfs.ext4", "umount"]))
+}
+
 /// The disk, and the mount point of its file system while it has power.
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -165,7 +187,7 @@ impl Disk {
     /// Creates a disk with an empty file system, which is not mounted yet.
     ///
     /// # Errors
-    /// The host does not permit FUSE or loop devices.
+    /// The disk cannot be served or formatted.
     pub(crate) async fn new(dir: &Path, mounted: &Path) -> Result<Self> {
         let fuse_dir = dir.join("served");
         for dir in [&fuse_dir, mounted] {

@@ -7,11 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{sleep, timeout};
 use zwerm_harness::{Client, Message, Options, QoS, Version};
 
 /// The payload size of each publisher in bytes, below and above the thresholds at which the storage format changes.
@@ -19,8 +17,6 @@ const PAYLOAD_SIZES: [usize; 8] = [0, 0, 100, 1_000, 5_000, 5_000, 50_000, 200_0
 /// The topic of the message that marks the end of the queue. Each marker has a unique payload, because an older one may
 /// be redelivered.
 const FENCE_TOPIC: &str = "queue/fence";
-/// The delay between attempts to connect to a node that has just started.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The progress of one publisher.
 #[derive(Debug, Default)]
@@ -84,15 +80,22 @@ impl Load {
     }
 
     /// Starts the publishers, which run until their connections close.
-    pub(crate) fn publish(&mut self) {
-        let publishers = self.state.iter().zip(PAYLOAD_SIZES).enumerate();
-        self.publishers = publishers
-            .map(|(publisher, (state, size))| {
-                let state = Rc::clone(state);
-                let options = self.options(&format!("publisher-{publisher}"));
-                spawn_local(async move { state.publish_forever(options, publisher, size).await })
-            })
-            .collect();
+    ///
+    /// # Errors
+    /// A publisher cannot connect.
+    pub(crate) async fn publish(&mut self) -> Result<()> {
+        for (publisher, (state, size)) in self.state.iter().zip(PAYLOAD_SIZES).enumerate() {
+            let state = Rc::clone(state);
+            let client = Client::connect(self.options(&format!("publisher-{publisher}"))).await?;
+            self.publishers
+                .push(spawn_local(async move { state.publish_forever(client, publisher, size).await }));
+        }
+        Ok(())
+    }
+
+    /// Returns a number that grows whenever a retained message is acknowledged.
+    pub(crate) fn progress(&self) -> u64 {
+        self.state.iter().map(|state| state.retained.get()).sum()
     }
 
     /// Waits for the publishers to stop after the node was killed.
@@ -175,13 +178,7 @@ impl Load {
 
 impl PublisherState {
     /// Publishes each number to the queue and then as a retained message.
-    async fn publish_forever(&self, options: Options, publisher: usize, size: usize) -> Result<()> {
-        let mut client = loop {
-            match timeout(Duration::from_secs(30), Client::connect(options.clone())).await? {
-                Ok(client) => break client,
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-        };
+    async fn publish_forever(&self, mut client: Client, publisher: usize, size: usize) -> Result<()> {
         let qos = if publisher.is_multiple_of(2) { QoS::One } else { QoS::Two };
         loop {
             let number = self.sent.get() + 1;
