@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn qos_0_messages_are_batched_and_stay_in_order() {
         let callbacks = callbacks();
-        let mailboxes = [(1, "a"), (2, "+")].map(|client| subscribe(&callbacks.local, client));
+        let mailboxes = [(1, "a"), (2, "+")].map(|(key, filter)| subscribe(&callbacks.local, key, filter));
         let mut receiver = callbacks.receiver();
         let notifier = Notifier::new();
         let now = Instant::now();

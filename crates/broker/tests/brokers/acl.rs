@@ -7,14 +7,24 @@ use zwerm_broker::{AttachError, Config, DeniedOperation, Identity, Proof};
 use zwerm_cluster::{ChangeAccess, NodeId};
 use zwerm_wire::{Connect, Protocol, Publish, QoS, ReasonCode, SubscribeFilter};
 
-use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter, will};
+use crate::client::{Brokers, Client, WithBrokers as _, connect, connect_durable, publish, sub_filter, will};
 use zwerm_fixture::soon;
 
 const VERSIONS: [Protocol; 2] = [Protocol::V5, Protocol::V311];
 
-impl Brokers {
+/// Changes the access policy, and connects users.
+pub trait WithPolicy: Sized {
     /// Replaces the policy. The new one is in effect on every node when this returns.
-    pub async fn set_policy(&self, text: &str) {
+    async fn set_policy(&self, text: &str);
+
+    async fn change(&self, changes: Vec<Change>);
+
+    /// Connects a client that is authenticated as `user`.
+    async fn user(&self, node: NodeId, connect: Connect, user: &str) -> Client;
+}
+
+impl WithPolicy for Brokers {
+    async fn set_policy(&self, text: &str) {
         let cluster = self.cluster(1);
         let file = File { name: "policy.toml", text: &format!("version = 1\n{text}") };
         let policy = Policy::read(&[file], &Policy::default()).unwrap().policy;
@@ -28,8 +38,7 @@ impl Brokers {
         soon("the rules are changed", cluster.change_access(change)).await.unwrap();
     }
 
-    /// Connects a client that is authenticated as `user`.
-    pub async fn user(&self, node: NodeId, connect: Connect, user: &str) -> Client {
+    async fn user(&self, node: NodeId, connect: Connect, user: &str) -> Client {
         let identity = Identity { user: Some(user.into()), proof: Proof::Certificate, ..Identity::default() };
         Client::attach_as(self.app(node), connect, identity).await
     }

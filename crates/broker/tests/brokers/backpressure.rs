@@ -6,7 +6,7 @@ use zwerm_broker::{Admission, Config, QueueLimits};
 use zwerm_cluster::forward::LaneLimits;
 use zwerm_wire::{QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, numbers, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, numbers, publish, sub_filter};
 use zwerm_fixture::{soon, until};
 
 fn limited(messages: usize, stall_timeout: Duration) -> Config {

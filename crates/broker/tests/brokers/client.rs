@@ -19,16 +19,32 @@ use zwerm_fixture::{DEADLINE, World, soon, until};
 
 pub type Brokers = World<Broker>;
 
-impl Brokers {
-    pub async fn start(&mut self, node: NodeId, config: Config) {
+/// Runs a broker on each node, and connects clients to them.
+pub trait WithBrokers: Sized {
+    async fn start(&mut self, node: NodeId, config: Config);
+
+    /// Starts all three nodes and waits until they can route messages.
+    async fn form(&mut self, config: &Config);
+
+    async fn formed(config: Config) -> Self;
+
+    /// Connects a client with a persistent session.
+    async fn durable(&self, node: NodeId, id: &str) -> Client;
+
+    async fn client(&self, node: NodeId, id: &str) -> Client;
+
+    async fn shutdown(self);
+}
+
+impl WithBrokers for Brokers {
+    async fn start(&mut self, node: NodeId, config: Config) {
         let unstarted = UnstartedBroker::new(config);
         let callbacks = unstarted.callbacks();
         self.start_with(node, callbacks, |cluster, outbox| Broker::start(unstarted, cluster.clone(), outbox))
             .await;
     }
 
-    /// Starts all three nodes and waits until they can route messages.
-    pub async fn form(&mut self, config: &Config) {
+    async fn form(&mut self, config: &Config) {
         for node in 1..=3 {
             self.start(node, config.clone()).await;
         }
@@ -38,22 +54,21 @@ impl Brokers {
         }
     }
 
-    pub async fn formed(config: Config) -> Self {
+    async fn formed(config: Config) -> Self {
         let mut world = Self::new(3);
         world.form(&config).await;
         world
     }
 
-    /// Connects a client with a persistent session.
-    pub async fn durable(&self, node: NodeId, id: &str) -> Client {
+    async fn durable(&self, node: NodeId, id: &str) -> Client {
         Client::attach(self.app(node), connect_durable(id)).await
     }
 
-    pub async fn client(&self, node: NodeId, id: &str) -> Client {
+    async fn client(&self, node: NodeId, id: &str) -> Client {
         Client::attach(self.app(node), connect(id)).await
     }
 
-    pub async fn shutdown(self) {
+    async fn shutdown(self) {
         for node in self.nodes.values() {
             soon("the broker stops", node.app.stop()).await;
         }

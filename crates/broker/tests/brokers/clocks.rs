@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use zwerm_broker::Config;
 use zwerm_wire::{Publish, QoS};
 
-use crate::client::{Brokers, publish, sub_filter};
+use crate::client::{Brokers, WithBrokers as _, publish, sub_filter};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_survive_clock_skew_larger_than_their_expiry() {

@@ -8,7 +8,7 @@ use zwerm_cluster::level::COMPACT_ROUTES;
 use zwerm_routing::{Interest, RouteTable};
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
-use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, connect, connect_durable, publish, sub_filter};
 use zwerm_fixture::{soon, until};
 
 async fn subscribed(mut client: Client, filter: &str) -> Client {

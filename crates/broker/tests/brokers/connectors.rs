@@ -4,7 +4,8 @@ use zwerm_broker::{AttachError, Config, Identity};
 use zwerm_cluster::NodeId;
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter, will};
+use crate::acl::WithPolicy as _;
+use crate::client::{Brokers, Client, WithBrokers as _, connect, connect_durable, publish, sub_filter, will};
 use zwerm_fixture::soon;
 
 const ID: &str = "$connector/history";

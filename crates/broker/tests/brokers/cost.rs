@@ -15,7 +15,8 @@ use zwerm_broker::{Config, Detach, Identity};
 use zwerm_cluster::LeaseConfig;
 use zwerm_wire::QoS;
 
-use crate::client::{Brokers, Client, connect, publish, sub_filter};
+use crate::acl::WithPolicy as _;
+use crate::client::{Brokers, Client, WithBrokers as _, connect, publish, sub_filter};
 
 const MESSAGES: usize = 50_000;
 

@@ -3,7 +3,7 @@
 use zwerm_broker::Config;
 use zwerm_wire::{Publish, QoS, ReasonCode};
 
-use crate::client::{Brokers, publish, sub_filter};
+use crate::client::{Brokers, WithBrokers as _, publish, sub_filter};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_messages_arrive_later_from_any_publisher_and_node() {

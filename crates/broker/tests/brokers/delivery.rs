@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use zwerm_broker::{Admission, Config, Expiry, Overlapping};
 use zwerm_wire::{MessageProperties, Publish, QoS, ReasonCode, SubscribeFilter};
 
-use crate::client::{Brokers, numbers, publish, sub_filter};
+use crate::client::{Brokers, WithBrokers as _, numbers, publish, sub_filter};
 
 const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 

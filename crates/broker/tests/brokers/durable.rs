@@ -3,7 +3,9 @@
 use zwerm_broker::{Config, Delivery, Identity, Stage};
 use zwerm_wire::{PacketId, QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, connect, connect_durable, numbers, publish, sub_filter};
+use crate::client::{
+    Brokers, Client, WithBrokers as _, connect, connect_durable, numbers, publish, sub_filter,
+};
 use zwerm_fixture::{soon, until};
 
 fn ids(deliveries: &[Delivery]) -> Vec<Option<u16>> {

@@ -10,7 +10,7 @@ use zwerm_wire::{
     TopicFilter, Unsubscribe,
 };
 
-use crate::client::{Brokers, Client, connect, connect_durable, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, connect, connect_durable, publish, sub_filter};
 use zwerm_fixture::{soon, until};
 
 const FILTER: &str = "$exclusive/t/+";

@@ -4,7 +4,7 @@ use zwerm_broker::{Config, recoverable_socket, transient_socket};
 use zwerm_routing::Destination;
 use zwerm_wire::{QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 
 async fn listen(mut client: Client, socket: &str) -> Client {
     let filters = vec![sub_filter(&format!("$io/main/to/{socket}/+"), QoS::AtLeastOnce)];

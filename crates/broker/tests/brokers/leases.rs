@@ -5,7 +5,7 @@ use std::time::Duration;
 use zwerm_broker::{AttachError, Config, Identity};
 use zwerm_wire::{QoS, ReasonCode};
 
-use crate::client::{Brokers, connect, publish, sub_filter};
+use crate::client::{Brokers, WithBrokers as _, connect, publish, sub_filter};
 use zwerm_fixture::{soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use zwerm_broker::{Config, Detach, Identity};
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, connect, publish, sub_filter, will};
+use crate::client::{Brokers, Client, WithBrokers as _, connect, publish, sub_filter, will};
 use zwerm_fixture::{soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

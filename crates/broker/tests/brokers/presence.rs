@@ -3,7 +3,8 @@
 use zwerm_broker::{AttachError, Config, Detach, Identity};
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, connect, publish, sub_filter, will};
+use crate::acl::WithPolicy as _;
+use crate::client::{Brokers, Client, WithBrokers as _, connect, publish, sub_filter, will};
 use zwerm_fixture::{soon, until};
 
 async fn leased() -> Brokers {

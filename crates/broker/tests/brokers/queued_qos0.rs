@@ -3,7 +3,7 @@
 use zwerm_broker::Config;
 use zwerm_wire::{Publish, QoS};
 
-use crate::client::{Brokers, Client, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 use zwerm_fixture::until;
 
 /// Publishes two messages with QoS 0, and then one with QoS 1, whose acknowledgement shows that all three are queued.

@@ -3,7 +3,7 @@
 use zwerm_broker::Config;
 use zwerm_wire::{Publish, QoS, ReasonCode};
 
-use crate::client::{Brokers, Client, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 
 fn retained(topic: &str, payload: &str, id: u16) -> Publish {
     Publish { retain: true, ..publish(topic, payload, QoS::AtLeastOnce, id) }

@@ -6,7 +6,7 @@ use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{Body, Record, Target};
 use zwerm_wire::{PacketId, QoS, TopicFilter, TopicName};
 
-use crate::client::{Brokers, Client, numbers, publish, sub_filter};
+use crate::client::{Brokers, Client, WithBrokers as _, numbers, publish, sub_filter};
 use zwerm_fixture::{address, until};
 
 const MESSAGES: u16 = 300;

@@ -3,7 +3,7 @@
 use zwerm_broker::{AttachError, Config, DeniedOperation, Identity, SysPublisher, SysScope};
 use zwerm_wire::{Connect, PacketId, Protocol, Publish, QoS, ReasonCode, Subscribe, TopicName, Will};
 
-use crate::client::{Brokers, Client, connect, publish, sub_filter, will};
+use crate::client::{Brokers, Client, WithBrokers as _, connect, publish, sub_filter, will};
 
 fn values(uptime: &str) -> Vec<(TopicName, SysScope, String)> {
     let value = |topic, reach, value: &str| (TopicName::new(topic).unwrap(), reach, value.to_owned());

@@ -17,6 +17,7 @@ use crate::queues::{
     CLIENT, Cluster, acknowledge, assert_complete, claim, leader, publish, shard, split_by_replica,
     subscribed, take,
 };
+use crate::recorder::Recorded as _;
 use zwerm_fixture::Disk;
 use zwerm_fixture::{address, soon, until};
 
@@ -241,8 +242,7 @@ async fn claim_as(world: &Cluster, node: NodeId, client: &str) -> Claimed {
 }
 
 /// Runs a complete QoS 2 exchange of a persistent publisher, which leaves the message in its shard's outbox.
-async fn publish_qos2(world: &Cluster, node: NodeId, owner: (&str, u64), id: u32, payload: String) {
-    let (client, epoch) = owner;
+async fn publish_qos2(world: &Cluster, node: NodeId, client: &str, epoch: u64, id: u32, payload: String) {
     let message = Message { topic: "t".to_owned(), payload: payload.into(), qos: 2, ..Message::default() };
     let client_id = client.to_owned();
     let receive = || Receive { client_id, epoch, packet_id: id, message: Some(message) };
@@ -289,12 +289,11 @@ async fn queue_after_restore(bytes: &[u8], publisher: &str) -> Vec<String> {
     const FRESH: u32 = 3;
     let (world, _) = restored(bytes).await;
     let claimed = claim_as(&world, 4, publisher).await;
-    let owner = (publisher, claimed.epoch);
     for id in claimed.resumed.unwrap().received {
-        complete(&world, 4, owner, id).await;
+        complete(&world, 4, publisher, claimed.epoch, id).await;
     }
     for number in 0..FRESH {
-        publish_qos2(&world, 4, owner, 1_001 + number, format!("fresh {number}")).await;
+        publish_qos2(&world, 4, publisher, claimed.epoch, 1_001 + number, format!("fresh {number}")).await;
     }
     let empty = async {
         while !owners::outboxes_are_empty(&world) {
@@ -338,12 +337,12 @@ async fn backup_is_consistent_across_shards_despite_delayed_links() {
     .await;
     let (publisher, from, to) = found.unwrap();
     let requester = (1..=3).find(|node| ![from, to].contains(node)).unwrap();
-    let owner = (publisher.as_str(), claim_as(&world, from, &publisher).await.epoch);
+    let epoch = claim_as(&world, from, &publisher).await.epoch;
     let acknowledged = AtomicUsize::new(0);
     let stop = AtomicBool::new(false);
     let load = async {
         for number in (0_u32..).take_while(|_| !stop.load(Ordering::SeqCst)) {
-            publish_qos2(&world, from, owner, number % 1_000 + 1, number.to_string()).await;
+            publish_qos2(&world, from, &publisher, epoch, number % 1_000 + 1, number.to_string()).await;
             acknowledged.fetch_add(1, Ordering::SeqCst);
         }
     };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use crate::retained::{read, retain};
 use zwerm_fixture::{World, soon, until};
 

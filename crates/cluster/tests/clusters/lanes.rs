@@ -9,7 +9,7 @@ use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{Body, Record, Target};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, until};
 
 /// Forwards one QoS 1 message and returns the waiter for its acknowledgement.

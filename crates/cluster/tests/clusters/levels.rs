@@ -6,6 +6,7 @@ use zwerm_cluster::{Failure, LevelError, LevelTooLow, NodeId, ReplicasError, Sta
 use zwerm_state_machine::records::Claim;
 
 use crate::membership::{Load, Nodes, wait_converged};
+use crate::recorder::Recorded as _;
 use crate::retained::{read, retain};
 use zwerm_fixture::{NodeAddress, soon, until};
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use zwerm_cluster::NodeId;
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use crate::retained::{read_as_of, retain};
 use zwerm_fixture::{World, soon, until};
 

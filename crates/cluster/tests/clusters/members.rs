@@ -8,7 +8,7 @@ use zwerm_cluster::NodeId;
 use zwerm_routing::{Destination, Interest, Matches};
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, soon, until};
 
 /// Sets a route and waits until it is confirmed.

@@ -10,7 +10,7 @@ use zwerm_state_machine::records::{
     Acknowledge, Claim, Enqueue, Message, Placement, Subscribe, Subscription,
 };
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{NodeAddress, World, soon, until};
 
 pub type Nodes = World<App>;
@@ -79,6 +79,7 @@ async fn run_session(cluster: Cluster, client_id: String, stop: Arc<AtomicBool>,
     let mut position = 0;
     let waiter = AckWaiter::new(Notifier::new());
     loop {
+        let ends = stop.load(Ordering::SeqCst);
         // Keep some messages in flight at all times.
         while !ends && sent < read + 16 {
             let payload = sent.to_be_bytes().to_vec().into();

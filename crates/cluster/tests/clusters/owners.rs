@@ -5,7 +5,7 @@ use std::time::Duration;
 use zwerm_cluster::NodeId;
 use zwerm_state_machine::records::{Claim, Claimed, Message, Release, Will};
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, soon, until};
 
 fn new_claim(world: &World<App>, node: NodeId, client_id: &str, will: Option<&str>) -> Claim {

@@ -10,7 +10,7 @@ use zwerm_state_machine::records::{
 };
 use zwerm_wire::QoS;
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, soon, until};
 
 pub type Cluster = World<App>;

@@ -92,32 +92,47 @@ pub fn parts() -> (Arc<Callbacks>, impl FnOnce(&Cluster, mpsc::Receiver<OutboxMe
     (Arc::new(Callbacks(Arc::clone(&recorder))), |_, outbox| App { recorder, outbox: Mutex::new(outbox) })
 }
 
-impl World<App> {
-    pub async fn start(&mut self, node: NodeId) {
+/// Starts nodes whose callbacks are recorded.
+pub trait Recorded: Sized {
+    async fn start(&mut self, node: NodeId);
+
+    /// Starts a node and returns the error if it fails to start.
+    async fn try_start(&mut self, node: NodeId) -> Result<(), StartError>;
+
+    /// Starts a cluster of three nodes.
+    async fn formed() -> Self;
+
+    /// Starts a cluster with the given number of nodes.
+    async fn formed_of(nodes: u64) -> Self;
+
+    /// Starts all nodes and waits until the cluster is ready.
+    async fn form(&mut self);
+
+    fn recorder(&self, node: NodeId) -> &Recorder;
+}
+
+impl Recorded for World<App> {
+    async fn start(&mut self, node: NodeId) {
         let (callbacks, app) = parts();
         self.start_with(node, callbacks, app).await;
     }
 
-    /// Starts a node and returns the error if it fails to start.
-    pub async fn try_start(&mut self, node: NodeId) -> Result<(), StartError> {
+    async fn try_start(&mut self, node: NodeId) -> Result<(), StartError> {
         let (callbacks, app) = parts();
         self.try_start_with(node, callbacks, app).await
     }
 
-    /// Starts a cluster of three nodes.
-    pub async fn formed() -> Self {
+    async fn formed() -> Self {
         Self::formed_of(3).await
     }
 
-    /// Starts a cluster with the given number of nodes.
-    pub async fn formed_of(nodes: u64) -> Self {
+    async fn formed_of(nodes: u64) -> Self {
         let mut world = Self::new(nodes);
         world.form().await;
         world
     }
 
-    /// Starts all nodes and waits until the cluster is ready.
-    pub async fn form(&mut self) {
+    async fn form(&mut self) {
         let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
         for node in nodes {
             self.start(node).await;
@@ -125,7 +140,7 @@ impl World<App> {
         self.ready().await;
     }
 
-    pub fn recorder(&self, node: NodeId) -> &Recorder {
+    fn recorder(&self, node: NodeId) -> &Recorder {
         &self.app(node).recorder
     }
 }

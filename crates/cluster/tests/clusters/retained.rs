@@ -11,7 +11,7 @@ use zwerm_state_machine::records::{Message, Retain};
 use zwerm_wire::TopicFilter;
 
 use crate::lanes::forward;
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, soon, until};
 
 fn message(topic: &str, payload: &str) -> Retain {

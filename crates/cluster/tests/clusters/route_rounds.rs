@@ -8,7 +8,7 @@ use zwerm_cluster::NodeId;
 use zwerm_cluster::level::ROUTE_ROUNDS;
 
 use crate::members::{route, routes};
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::World;
 
 const NODES: u64 = 5;

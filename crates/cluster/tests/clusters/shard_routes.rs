@@ -7,7 +7,7 @@ use zwerm_state_machine::RouteDifference;
 use zwerm_state_machine::records::{Claim, Message, Release, Subscribe, Subscription, Unsubscribe, Will};
 use zwerm_wire::TopicFilter;
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, soon, until};
 
 /// A persistent session and the node that owns it.

@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 
-use crate::recorder::App;
+use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, address, soon};
 
 const CLIENT: &str = "c";
