@@ -262,7 +262,7 @@ async fn connect_waits_for_the_first_key_fetch() {
     let keys = Arc::new(FetchedKeys::new("https://id.example/certs".into()));
     let tokens = Some(Arc::new(Tokens::new(validation(), KeySource::Fetched(Arc::clone(&keys)))));
     let server = Server::start_with(Config { tokens, ..Config::default() }).await;
-    let signer = rcgen::KeyPair::generate().unwrap();
+    let signer = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let claims = json!({ "aud": "mqtt", "sub": "anna", "exp": u64::MAX });
     let parts =
         [json!({ "alg": "ES256", "kid": "1" }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));

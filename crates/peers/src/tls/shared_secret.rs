@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    IsCa, KeyPair, KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
+    IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, date_time_ymd,
 };
 use ring::hkdf;
 use rustls::RootCertStore;
@@ -48,7 +48,7 @@ fn from_secrets(text: &str) -> Result<PeerTlsConfig, TlsProblem> {
     if let Some(second) = second {
         roots.add(derive_ca(second)?.der().clone())?;
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = with_subject_and_validity(CertificateParams::new([NODE_NAME.to_owned()])?, "zwerm node");
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
