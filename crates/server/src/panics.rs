@@ -30,7 +30,7 @@ pub(crate) fn install_hook() {
 
 pub(crate) fn metrics(out: &mut Exposition) {
     out.counter(
-        "panics_total",
+        "panics",
         "Total number of panics that this process survived, such as in a client's connection; each is a bug",
         PANICS.load(Ordering::Relaxed),
     );
