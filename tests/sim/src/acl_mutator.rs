@@ -30,6 +30,8 @@ pub(crate) struct AclMutator {
     pending: Option<PendingChange>,
     /// Whether the last change is known to have been applied, and allows everything.
     is_allowed: bool,
+    /// The percentage of changes that deny the topic.
+    deny_percent: u64,
 }
 
 struct PendingChange {
@@ -41,7 +43,12 @@ struct PendingChange {
 impl AclMutator {
     pub(crate) fn new(mut rng: Rng) -> Self {
         let next_ms = rng.within(PAUSE_MS);
-        Self { rng, next_ms, pending: None, is_allowed: true }
+        Self { rng, next_ms, pending: None, is_allowed: true, deny_percent: 60 }
+    }
+
+    /// Sets the percentage of changes that deny the topic, until the run ends.
+    pub(crate) fn with_deny_percent(self, deny_percent: u64) -> Self {
+        Self { deny_percent, ..self }
     }
 
     /// Returns whether everything is allowed again.
@@ -71,7 +78,7 @@ impl AclMutator {
     fn submit(&mut self, now_ms: u64, is_ending: bool, nodes: &[Node], recorder: &mut Recorder) {
         self.next_ms = now_ms + self.rng.within(PAUSE_MS);
         let index = usize::try_from(self.rng.within(0..nodes.len() as u64)).unwrap_or_default();
-        let denies = !is_ending && self.rng.percent(60);
+        let denies = !is_ending && self.rng.percent(self.deny_percent);
         let Some(response) =
             nodes.get(index).and_then(|node| node.change_access(|version| policy_change(denies, version)))
         else {

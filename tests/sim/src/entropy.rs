@@ -5,24 +5,31 @@
 //! initializes.
 
 use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::rng::Rng;
+use crate::{clock, panics};
 
 thread_local! {
     static STATE: Cell<Rng> = const { Cell::new(Rng::new(0)) };
 }
 
-/// Runs a simulation on a new thread, so that all thread-local random state starts from the seed.
+/// Runs a simulation on a new thread, so that all thread-local random state starts from the seed, and the system's
+/// clocks show simulated time.
 ///
 /// # Errors
-/// Fails if the simulation fails or panics.
+/// Fails if the simulation fails, or if anything on its thread panics.
 pub(crate) fn run_seeded<T: Send + 'static>(
     seed: u64,
     simulation: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let running = std::thread::Builder::new().name(format!("seed {seed}")).spawn(move || {
         STATE.set(Rng::new(seed));
-        simulation()
+        clock::set(0);
+        let result = catch_unwind(AssertUnwindSafe(simulation));
+        // This also covers the panics in destructors, after the last step.
+        panics::check()?;
+        result.map_err(|_| anyhow::anyhow!("the simulation was unwound"))?
     })?;
     running.join().map_err(|_| anyhow::anyhow!("seed {seed} panicked"))?
 }

@@ -6,12 +6,14 @@
 
 mod acl_mutator;
 mod client;
+mod clock;
 mod entropy;
 mod fleet;
 mod heap;
 mod nemesis;
 mod net;
 mod node;
+mod panics;
 mod process;
 mod recorder;
 mod rng;
@@ -84,7 +86,7 @@ struct Arguments {
     /// Adds a subscriber to presence events. Without this flag, one seed in eight has one.
     #[arg(long, conflicts_with_all = ["transient", "scenario"])]
     presence: bool,
-    /// Runs one scripted storage fault instead of random faults.
+    /// Runs a scripted scenario instead of random faults.
     #[arg(long, conflicts_with_all = ["power_cuts", "storage_faults", "transient"])]
     scenario: Option<Scenario>,
     /// Runs this many nodes with bursts of devices, and at random with zones, an upgrade or colliding route hashes.
@@ -171,6 +173,7 @@ fn break_rule(name: &str) -> anyhow::Result<()> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
+    panics::install_hook();
     tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .without_time()
@@ -195,19 +198,24 @@ fn main() -> anyhow::Result<ExitCode> {
     if !arguments.trace {
         let limit = Rlimit { current: Some(MAX_CPU_S), maximum: Some(MAX_CPU_S) };
         // This fails only if a lower limit is already set.
-        setrlimit(Resource::Cpu, limit).unwrap_or_default();
+        let _ = setrlimit(Resource::Cpu, limit);
     }
     arguments.broken.as_deref().map_or(Ok(()), break_rule)?;
     let extended = arguments.extended_topology(seed);
     if extended.is_some_and(|topology| topology.has_collisions) {
         zwerm_sabotage::shorten_route_hashes(topology::SHORT_HASH_MASK);
     }
+    // The route table takes its key when the cluster bootstraps, which is before a scenario starts.
+    if arguments.scenario == Some(Scenario::CollidingRoutes) {
+        zwerm_sabotage::shorten_route_hashes(0);
+    }
     let sessions = if arguments.transient { Sessions::Transient } else { Sessions::Mixed };
     let outcome = world::run(RunConfig {
         seed,
         trace: arguments.trace,
         sessions,
-        basic_clients_only: arguments.no_pipelining,
+        basic_clients_only: arguments.no_pipelining
+            || arguments.scenario.is_some_and(|scenario| !scenario.is_storage_fault()),
         has_observer: arguments.has_observer(seed),
         bias: arguments
             .power_cuts
@@ -215,17 +223,28 @@ fn main() -> anyhow::Result<ExitCode> {
             .or(arguments.storage_faults.then_some(FaultBias::StorageFaults)),
         scenario: arguments.scenario,
         extended,
-    })?;
-    let passed = outcome.report.violations.is_empty() && outcome.errors.is_empty();
-    let max_violations = if arguments.trace { usize::MAX } else { MAX_PRINTED_VIOLATIONS };
-    print_outcome(seed, &outcome, max_violations, &options);
-    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    });
+    let failures = match outcome {
+        Ok(outcome) => {
+            print_outcome(seed, &outcome, if arguments.trace { usize::MAX } else { MAX_PRINTED_VIOLATIONS });
+            outcome.report.violations.len() + outcome.errors.len()
+        }
+        Err(error) => {
+            println!("seed {seed}: the simulation was aborted: {error:#}");
+            1
+        }
+    };
+    if failures == 0 {
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("failures: {failures}; replay: {}", seeds::replay_command(seed, &options));
+    Ok(ExitCode::FAILURE)
 }
 
-fn print_outcome(seed: u64, outcome: &Outcome, max_violations: usize, options: &[String]) {
-    let Outcome { hash, simulated, recorder, report, errors, theme } = outcome;
+fn print_outcome(seed: u64, outcome: &Outcome, max_violations: usize) {
+    let Outcome { hash, traffic_hash, simulated, recorder, report, errors, theme } = outcome;
     println!(
-        "seed {seed}: {:.1} s simulated, trace {hash:016x}, {:?}; {theme}",
+        "seed {seed}: {:.1} s simulated, trace {hash:016x}, traffic {traffic_hash:016x}, {:?}; {theme}",
         simulated.as_secs_f64(),
         report.counts
     );
@@ -236,9 +255,4 @@ fn print_outcome(seed: u64, outcome: &Outcome, max_violations: usize, options: &
         println!("{}", violation.render(&recorder.history, CONTEXT_EVENTS));
     }
     errors.iter().for_each(|error| println!("{error}"));
-    let failures = report.violations.len() + errors.len();
-    if failures > 0 {
-        let options: String = options.iter().map(|option| format!(" {option}")).collect();
-        println!("failures: {failures}; replay: cargo run -p zwerm-sim -- --seed {seed}{options} --trace");
-    }
 }

@@ -18,9 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use xxhash_rust::xxh3::Xxh3;
 use zwerm_cluster::{Dial, Incoming, PeerStream};
 use zwerm_transport::Link;
 
+use crate::clock;
 use crate::rng::Rng;
 
 /// The buffer size of one direction of a connection.
@@ -49,6 +51,8 @@ struct State {
     next_pipe: u64,
     /// The arrival times of the chunks in flight, each with its pipe.
     due: BinaryHeap<Reverse<(u64, u64)>>,
+    /// The hash of all chunks so far, with their pipes and arrival times.
+    traffic: Xxh3,
 }
 
 /// One direction of one connection.
@@ -97,11 +101,19 @@ impl Net {
             pipes: BTreeMap::new(),
             next_pipe: 0,
             due: BinaryHeap::new(),
+            traffic: Xxh3::new(),
         })))
     }
 
-    /// Advances the time, and wakes the readers whose data has arrived.
+    /// Returns a hash of everything that was sent. It differs between two runs as soon as any byte does, even if no client
+    /// notices.
+    pub(crate) fn traffic_hash(&self) -> u64 {
+        self.0.lock().traffic.digest()
+    }
+
+    /// Advances the time, also that of the system's clocks, and wakes the readers whose data has arrived.
     pub(crate) fn advance(&self, now_ms: u64) {
+        clock::set(now_ms);
         self.change(|state| {
             state.now_ms = now_ms;
             let mut wakers = Wakers::new();
@@ -228,6 +240,9 @@ impl State {
         let Some(pipe) = self.pipes.get_mut(&number) else { return };
         let (from, to) = self.delays.get(&(pipe.from, pipe.to)).copied().unwrap_or(self.delay);
         let due = (self.now_ms + self.rng.within(from..to)).max(pipe.last_due);
+        for part in [&number.to_le_bytes(), &due.to_le_bytes(), &bytes[..]] {
+            self.traffic.update(part);
+        }
         pipe.last_due = due;
         pipe.bytes += bytes.len();
         pipe.chunks.push_back((due, bytes));

@@ -6,10 +6,12 @@
 //! [`Node::start`].
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -19,23 +21,23 @@ use zwerm_broker::SharedStrategy;
 use zwerm_cluster::forward::LaneLimits;
 use zwerm_cluster::level::{Levels, NEWEST};
 use zwerm_cluster::{
-    AccessError, ChangeAccess, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig, ScrubConfig,
+    AccessError, ChangeAccess, Dial, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig,
+    ScrubConfig,
 };
 use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
 use zwerm_raft::DiskWork;
 use zwerm_store::{StoreError, Stores};
 use zwerm_transport::Peer;
 
+use crate::clock::EPOCH_MS;
 use crate::net::{HostId, Net, Socket};
+use crate::panics;
 use crate::process::{Parts, Process};
 use crate::recorder::Recorder;
 use crate::rng::Rng;
 use crate::topology::Topology;
 use crate::volume::Volume;
 
-/// The wall-clock time at the start of a simulation, in milliseconds since the Unix epoch. It is deliberately far from
-/// zero.
-const EPOCH_MS: u64 = 1_700_000_000_000;
 /// How long a sync of the disk takes, in microseconds.
 const SYNC_US: std::ops::Range<u64> = 0..3_000;
 /// The number of log entries between two snapshots. It is small so that a short run takes several.
@@ -47,6 +49,8 @@ const SNAPSHOT_BYTES: u64 = 256 << 10;
 const MAX_UNWRITTEN_BYTES: usize = 10_000;
 /// How long a failed node stays down before it is restarted, as systemd would do.
 const RESTART_MS: u64 = 300;
+/// How often a connection's task may be polled within one millisecond.
+const MAX_POLLS_PER_MS: u32 = 100_000;
 
 /// The Socket.IO recovery window in seconds. Some browsers stay offline for longer.
 pub(crate) const RECOVERY_S: u32 = 4;
@@ -150,18 +154,25 @@ impl Node {
         let started = runtime.block_on(async { Instant::now() });
         let config = self.config(&mut rng);
         let process = Arc::<Process>::default();
-        let dial = Arc::new(self.net.dialer(self.host));
+        let dial: Arc<dyn Dial> = Arc::new(self.net.dialer(self.host));
         match opened {
             Ok(stores) => {
-                let network = (Arc::clone(&dial) as _, self.net.listen(self.host));
+                let incoming = self.net.listen(self.host);
                 let mut unused = rng;
                 let successor = zwerm_cluster::Config { id: unused.next_u64(), ..config.clone() };
-                let rebuild = Arc::clone(&process).await_rebuild(successor, self.volume.owner.node, dial);
+                let rebuild =
+                    Arc::clone(&process).await_rebuild(successor, self.volume.owner.node, Arc::clone(&dial));
                 let rebuild = self.may_be_damaged.then_some(rebuild);
                 let shared_strategy = self.settings.shared_strategy;
                 let broker = zwerm_broker::Config { shared_strategy, ..Default::default() };
-                let serving =
-                    Arc::clone(&process).serve((config, broker, self.socketio_config()), stores, network);
+                let serving = Arc::clone(&process).serve(
+                    config,
+                    broker,
+                    self.socketio_config(),
+                    stores,
+                    dial,
+                    incoming,
+                );
                 runtime.spawn(async move {
                     let Err(error) = serving.await else { return };
                     tracing::error!(error = format!("{error:#}"), "failed to start a node");
@@ -229,10 +240,28 @@ impl Node {
                 self.expect_damage(&fault.cause)?;
                 self.volume.damage = Some(fault.cause);
             }
-            other => anyhow::bail!("node {} has failed: {other:?}", self.host),
+            other => return Err(self.unexpected(&other)),
         }
         self.restart = Some((now_ms + RESTART_MS, rng));
         Ok(true)
+    }
+
+    /// Checks that the node has not failed, in a run without faults.
+    ///
+    /// # Errors
+    /// Describes the failure.
+    pub(crate) fn ensure_no_failure(&self) -> anyhow::Result<()> {
+        let failure = self.instance.as_ref().and_then(|instance| instance.process.failure.lock().take());
+        failure.map_or(Ok(()), |failure| Err(self.unexpected(&failure)))
+    }
+
+    fn unexpected(&self, failure: &Failure) -> anyhow::Error {
+        match failure {
+            Failure::TaskEnded(task) => {
+                anyhow!("node {} has failed: an essential task ended: {task}", self.host)
+            }
+            other => anyhow!("node {} has failed: {other:?}", self.host),
+        }
     }
 
     /// Gives a stopped node an empty volume and a new ID.
@@ -350,8 +379,11 @@ impl Node {
     }
 
     /// Runs the node until `now_ms`. If it was paused, its clock first jumps over the missed time.
-    pub(crate) fn run_to(&self, now_ms: u64, was_paused: bool) {
-        let Some(instance) = &self.instance else { return };
+    ///
+    /// # Errors
+    /// Fails if a task has panicked.
+    pub(crate) fn run_to(&self, now_ms: u64, was_paused: bool) -> anyhow::Result<()> {
+        let Some(instance) = &self.instance else { return Ok(()) };
         self.now_ms.store(now_ms, Ordering::Relaxed);
         let until = instance.started + Duration::from_millis(now_ms.saturating_sub(instance.started_ms));
         instance.runtime.block_on(async {
@@ -360,6 +392,7 @@ impl Node {
             }
             tokio::time::sleep_until(until).await;
         });
+        panics::check().with_context(|| format!("a task of node {} failed at {now_ms} ms", self.host))
     }
 
     /// Simulates a power cut. The node loses its tasks, its connections and a random part of its unsynced writes.
@@ -383,7 +416,7 @@ impl Node {
         else {
             return false;
         };
-        instance.runtime.spawn(serving);
+        instance.runtime.spawn(without_busy_loop(serving));
         true
     }
 
@@ -392,9 +425,8 @@ impl Node {
         let (Some(instance), Some(parts)) = (&self.instance, self.parts()) else { return false };
         let peer = loopback_peer();
         let peer = user.into_iter().fold(peer, |peer, user| peer.with_username(user.into()));
-        instance
-            .runtime
-            .spawn(async move { parts.connections.serve(socket, peer, CancellationToken::new()).await });
+        let serving = async move { parts.connections.serve(socket, peer, CancellationToken::new()).await };
+        instance.runtime.spawn(without_busy_loop(serving));
         true
     }
 
@@ -410,7 +442,7 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         instance.runtime.spawn(async move {
             // The caller may have timed out.
-            sender.send(parts.cluster.change_access(change).await).ok();
+            let _ = sender.send(parts.cluster.change_access(change).await);
         });
         Some(receiver)
     }
@@ -450,6 +482,22 @@ impl Node {
 pub(crate) enum Group {
     Control,
     Shard(u32),
+}
+
+/// Runs a connection's task, and panics if it is polled over and over. Simulated time advances only while all tasks are
+/// idle, so the run would otherwise hang until its limit of CPU time.
+async fn without_busy_loop<T>(task: impl Future<Output = T>) -> T {
+    let mut task = pin!(task);
+    let mut polled_at = Instant::now();
+    let mut polls = 0;
+    std::future::poll_fn(|context| {
+        let now = Instant::now();
+        polls = if now == polled_at { polls + 1 } else { 0 };
+        polled_at = now;
+        assert!(polls < MAX_POLLS_PER_MS, "a connection is in a busy loop");
+        task.as_mut().poll(context)
+    })
+    .await
 }
 
 fn loopback_peer() -> Peer {

@@ -37,9 +37,12 @@ impl Process {
     /// Runs the broker until it fails.
     pub(crate) async fn serve(
         self: Arc<Self>,
-        (config, broker, socketio): (Config, zwerm_broker::Config, Option<SocketIoConfig>),
+        config: Config,
+        broker: zwerm_broker::Config,
+        socketio: Option<SocketIoConfig>,
         stores: Stores,
-        (dial, incoming): (Arc<dyn Dial>, Incoming),
+        dial: Arc<dyn Dial>,
+        incoming: Incoming,
     ) -> anyhow::Result<()> {
         let unstarted = UnstartedBroker::new(broker);
         let (cluster, outbox) =

@@ -60,10 +60,7 @@ pub(crate) fn run(batch: &SeedBatch, options: &[String]) -> anyhow::Result<bool>
                 eprint!("{}", String::from_utf8_lossy(&output.stderr));
                 println!("seed {seed} failed ({})", output.status);
                 if output.status.code().is_none() {
-                    let options: String = options.iter().map(|option| format!(" {option}")).collect();
-                    println!(
-                        "killed by a signal; replay: cargo run -p zwerm-sim -- --seed {seed}{options} --trace"
-                    );
+                    println!("killed by a signal; replay: {}", replay_command(seed, options));
                 }
                 failed.fetch_add(1, Ordering::Relaxed);
             }
@@ -89,6 +86,12 @@ pub(crate) fn run(batch: &SeedBatch, options: &[String]) -> anyhow::Result<bool>
         if failed == 0 { "passed".to_owned() } else { format!("{failed} FAILED") }
     );
     Ok(failed == 0)
+}
+
+/// Returns the command that runs a seed again with a full trace.
+pub(crate) fn replay_command(seed: u64, options: &[String]) -> String {
+    let options: String = options.iter().map(|option| format!(" {option}")).collect();
+    format!("cargo run -p zwerm-sim -- --seed {seed}{options} --trace")
 }
 
 fn spawn(seed: u64, options: &[String]) -> anyhow::Result<Child> {

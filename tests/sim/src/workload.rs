@@ -157,7 +157,7 @@ pub(crate) struct AclWorkload {
     pub(crate) hijacker: Option<Hijacker>,
 }
 
-/// Returns the Socket.IO workload of a run, which depends on the seed alone.
+/// Returns the ACL workload of a run, which depends on the seed alone.
 pub(crate) fn acl(seed: u64, sessions: Sessions) -> AclWorkload {
     let mut rng = Rng::new(!seed).fork();
     if !rng.percent(ACL_PERCENT) {
@@ -222,16 +222,10 @@ impl WorkloadBuilder {
         };
         Plan {
             protocol,
-            username: None,
             clean: !is_durable && (protocol != Protocol::V5 || self.rng.percent(50)),
             expiry_s,
             start_within_ms: 500,
-            subscriptions: Vec::new(),
-            publishing: None,
-            will_delay_s: None,
-            responds: false,
-            receive_maximum: None,
-            behavior: Behavior::StaysConnected,
+            ..Plan::clean()
         }
     }
 

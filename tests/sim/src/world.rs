@@ -10,7 +10,7 @@ mod scenarios;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use zwerm_broker::SharedStrategy;
 use zwerm_cluster::level::NEWEST;
 use zwerm_oracle::{Affinity, CheckOptions, Report, ViolationKind, check};
 
@@ -73,6 +73,24 @@ pub(crate) struct RunConfig {
 }
 
 impl RunConfig {
+    /// Returns whether the clients come from the seed, and not from a scenario.
+    fn has_workload(&self) -> bool {
+        self.scenario.is_none_or(Scenario::is_storage_fault)
+    }
+
+    /// Returns the members of a work queue, and the strategy of shared subscriptions.
+    fn workers(&self) -> Workers {
+        match self.scenario {
+            None if self.has_newest_features() => workload::workers(self.seed, self.sessions),
+            Some(Scenario::TopicAffinity) => Workers {
+                clients: Vec::new(),
+                strategy: SharedStrategy::HashTopic,
+                affinity: Some(Affinity::Topic),
+            },
+            _ => Workers::default(),
+        }
+    }
+
     /// Returns whether the run may have clients that rely on the newest feature level.
     fn has_newest_features(&self) -> bool {
         !self.basic_clients_only && !self.extended.is_some_and(|topology| topology.is_upgraded())
@@ -88,7 +106,7 @@ impl RunConfig {
 
     /// Returns the clients that only runs with certain options have.
     fn optional_clients(&self) -> Vec<Client> {
-        let mut clients = if self.scenario.is_some() {
+        let mut clients = if self.scenario.is_some_and(Scenario::is_storage_fault) {
             workload::backlog(self.seed, SCENARIO_OFFLINE_MS)
         } else if self.bias == Some(FaultBias::StorageFaults) && self.sessions == Sessions::Mixed {
             workload::backlog(self.seed, OFFLINE_MS)
@@ -106,6 +124,8 @@ impl RunConfig {
 pub(crate) struct Outcome {
     /// The hash of the history, which is the same for every run of a seed.
     pub(crate) hash: u64,
+    /// The hash of all network traffic, which is the same too.
+    pub(crate) traffic_hash: u64,
     pub(crate) simulated: Duration,
     pub(crate) recorder: Recorder,
     pub(crate) report: Report,
@@ -129,6 +149,8 @@ struct World {
     hijacker: Option<Hijacker>,
     affinity: Option<Affinity>,
     hosts: Vec<HostId>,
+    /// The node that each client of a scenario connects to, by the client's host.
+    pinned: BTreeMap<HostId, HostId>,
     nemesis: Nemesis,
     recorder: Recorder,
     now_ms: u64,
@@ -141,6 +163,7 @@ struct ClientEnvironment<'a> {
     rng: &'a mut Rng,
     net: &'a Net,
     nodes: &'a [Node],
+    pinned: &'a BTreeMap<HostId, HostId>,
     recorder: &'a mut Recorder,
     messages: &'a mut u64,
     is_calm: bool,
@@ -149,11 +172,12 @@ struct ClientEnvironment<'a> {
 }
 
 impl<'a> ClientEnvironment<'a> {
-    /// Connects to a random node, and returns it with the local and the remote socket. Returns `None` if the link is
-    /// cut.
-    fn connect_to_random_node(&mut self, from: HostId) -> Option<(&'a Node, Socket, Socket)> {
-        let host = self.rng.within(0..u64::try_from(self.nodes.len()).unwrap_or_default());
-        let node = self.nodes.get(usize::try_from(host).unwrap_or_default())?;
+    /// Connects to the client's pinned node or else to a random one, and returns it with the local and the remote socket.
+    /// Returns `None` if the link is cut.
+    fn connect_to_node(&mut self, from: HostId) -> Option<(&'a Node, Socket, Socket)> {
+        let random = 1 + self.rng.within(0..self.nodes.len() as u64);
+        let host = self.pinned.get(&from).copied().unwrap_or(random);
+        let node = self.nodes.iter().find(|node| node.host == host)?;
         let (near, far) = self.net.connect(from, node.host)?;
         Some((node, near, far))
     }
@@ -161,12 +185,12 @@ impl<'a> ClientEnvironment<'a> {
 
 impl Environment for ClientEnvironment<'_> {
     fn dial(&mut self, from: HostId, user: Option<&'static str>) -> Option<Socket> {
-        let (node, near, far) = self.connect_to_random_node(from)?;
+        let (node, near, far) = self.connect_to_node(from)?;
         node.accept(far, user).then_some(near)
     }
 
     fn dial_websocket(&mut self, from: HostId) -> Option<Socket> {
-        let (node, near, far) = self.connect_to_random_node(from)?;
+        let (node, near, far) = self.connect_to_node(from)?;
         node.accept_browser(far).then_some(near)
     }
 
@@ -202,14 +226,8 @@ pub(crate) fn run(config: RunConfig) -> anyhow::Result<Outcome> {
 
 fn simulate(config: RunConfig) -> anyhow::Result<Outcome> {
     let mut world = World::new(config)?;
-    let mut errors = Vec::new();
-    if world.run_until(BOOTSTRAP_TIMEOUT_MS, World::is_ready)? {
-        // An aborted run counts as a failure, and its history is still checked and printed.
-        errors.extend(world.run(config.scenario).unwrap_or_else(|error| vec![format!("{error:#}")]));
-    } else {
-        let reasons: Vec<_> = world.nodes.iter().map(|node| (node.host, node.not_ready())).collect();
-        errors.push(format!("the cluster failed to bootstrap: {reasons:?}"));
-    }
+    // An aborted run counts as a failure, and its history is still checked and printed.
+    let errors = world.run(config.scenario).unwrap_or_else(|error| vec![format!("{error:#}")]);
     let mut outcome = world.into_outcome(errors);
     if config.scenario.is_some_and(|scenario| !scenario.is_survivable()) {
         outcome.report.violations.clear();
@@ -221,23 +239,23 @@ impl World {
     fn new(config: RunConfig) -> anyhow::Result<Self> {
         let mut rng = Rng::new(config.seed);
         let net = Net::new(rng.fork());
-        let size = if rng.percent(70) || config.scenario.is_some() { 3 } else { 5 };
+        let size = if rng.percent(70) { 3 } else { 5 };
         let slowest_ms = rng.within(1..8);
         net.set_delay(0, slowest_ms);
         let web = config.has_newest_features().then(|| workload::web(config.seed, config.sessions));
         let web = web.unwrap_or_default();
-        let has_workers = config.has_newest_features() && config.scenario.is_none();
-        let workers =
-            if has_workers { workload::workers(config.seed, config.sessions) } else { Workers::default() };
-        let topology = config.extended.unwrap_or(Topology::plain(size));
-        let has_browsers = !web.browsers.is_empty();
+        let workers = config.workers();
+        let topology =
+            config.scenario.map(Scenario::topology).or(config.extended).unwrap_or(Topology::plain(size));
+        let has_browsers = !web.browsers.is_empty() || config.scenario.is_some_and(Scenario::has_browsers);
         let shared_strategy = workers.strategy;
         let settings = NodeConfig { topology, has_browsers, shared_strategy, has_low_thresholds: true };
         let mut nodes: Vec<Node> = (1..=topology.nodes).map(|host| Node::new(host, &net, settings)).collect();
         for node in &mut nodes {
             node.start(0, rng.fork())?;
         }
-        let mut clients = workload::clients(rng.fork(), config.sessions);
+        let mut clients =
+            if config.has_workload() { workload::clients(rng.fork(), config.sessions) } else { Vec::new() };
         let devices = config.extended.map(|_| workload::devices(config.seed, config.sessions));
         let (pipelining, acl) = config.irregular_clients();
         clients.extend(pipelining.clients);
@@ -274,6 +292,7 @@ impl World {
             hijacker: acl.hijacker,
             affinity: workers.affinity,
             hosts,
+            pinned: BTreeMap::new(),
             nemesis,
             recorder,
             now_ms: 0,
@@ -297,7 +316,7 @@ impl World {
         for node in &mut self.nodes {
             if !self.nemesis.is_stopped(node.host) {
                 let was_paused = self.nemesis.take_resumed(node.host);
-                node.run_to(now_ms, was_paused);
+                node.run_to(now_ms, was_paused)?;
                 if node.supervise(now_ms, &mut self.recorder)? {
                     self.nemesis.disturb(now_ms);
                 }
@@ -308,6 +327,7 @@ impl World {
                 rng: &mut self.rng,
                 net: &self.net,
                 nodes: &self.nodes,
+                pinned: &self.pinned,
                 recorder: &mut self.recorder,
                 messages: &mut self.messages,
                 is_calm: now_ms > self.nemesis.broken_until_ms + CALM_MS,
@@ -379,12 +399,17 @@ impl World {
             && self.acl_mutator.iter().all(AclMutator::is_settled)
     }
 
-    /// Injects the faults and lets everything settle. Returns the failures other than the oracle's violations.
+    /// Bootstraps the cluster, injects the faults and lets everything settle. Returns the failures other than the oracle's
+    /// violations.
     fn run(&mut self, scenario: Option<Scenario>) -> anyhow::Result<Vec<String>> {
+        if !self.run_until(BOOTSTRAP_TIMEOUT_MS, Self::is_ready)? {
+            let reasons: Vec<_> = self.nodes.iter().map(|node| (node.host, node.not_ready())).collect();
+            anyhow::bail!("the cluster failed to bootstrap: {reasons:?}");
+        }
         match scenario {
             None => self.run_workload()?,
             Some(scenario) => {
-                self.run_scenario(scenario).context("P12")?;
+                self.run_scenario(scenario)?;
                 if !scenario.is_survivable() {
                     return Ok(Vec::new());
                 }
@@ -457,6 +482,7 @@ impl World {
             rng: &mut self.rng,
             net: &self.net,
             nodes: &self.nodes,
+            pinned: &self.pinned,
             recorder: &mut self.recorder,
             messages: &mut self.messages,
             is_calm: true,
@@ -525,6 +551,7 @@ impl World {
         let rebuilds: u32 = self.nodes.iter().map(|node| node.rebuilds).sum();
         Outcome {
             hash: self.recorder.hash(),
+            traffic_hash: self.net.traffic_hash(),
             simulated: Duration::from_millis(self.now_ms),
             report,
             errors,

@@ -8,7 +8,7 @@ use std::hash::BuildHasher as _;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use foldhash::fast::RandomState;
+use foldhash::fast::{FixedState, RandomState};
 use smallvec::SmallVec;
 use zwerm_cluster::{Cluster, NodeId};
 use zwerm_routing::{Destination, Interest, Matches};
@@ -137,6 +137,12 @@ struct Generations {
     rules: u64,
 }
 
+/// Hashes a topic for the admission filter. A collision only caches a topic early, so the hash needs no random key, which
+/// would make simulations depend on more than their seed.
+fn admission_hash(topic: &TopicName) -> u64 {
+    FixedState::default().hash_one(topic)
+}
+
 /// One publisher's topic resolver and cache. It allocates nothing while it is empty.
 #[derive(Debug)]
 pub(crate) struct Resolver {
@@ -212,7 +218,7 @@ impl Resolver {
         self.last = Some(Arc::clone(&targets));
         if was_cached && let Some(entry) = self.cache.get_mut(topic) {
             *entry = (Arc::clone(&targets), now);
-        } else if self.admission.check_and_insert(self.cache.hasher().hash_one(topic)) {
+        } else if self.admission.check_and_insert(admission_hash(topic)) {
             if self.cache.len() >= MAX_CACHED_TOPICS {
                 self.cache.clear();
             }

@@ -435,6 +435,10 @@ impl<T> Pipeline<T> {
     /// Moves a completed entry to the front. Redispatched messages must be accepted out of order, or two nodes that
     /// redispatch to each other on stale routes would deadlock.
     fn move_completed_to_front(&mut self) {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RedispatchInAnyOrder) {
+            return;
+        }
         let is_complete = |pending: &Pending<T>| pending.stage.is_complete();
         if let Some(next) = self.pending.iter().take(self.routed).position(is_complete) {
             self.pending.swap(0, next);

@@ -31,6 +31,8 @@ pub(crate) struct BackEnd {
     /// Its two connections. The first one receives the calls.
     links: [Link; 2],
     scripts: Vec<Script>,
+    /// The percentage of steps that wait until the previous one is confirmed.
+    wait_percent: u64,
 }
 
 /// One MQTT connection of the back end.
@@ -71,7 +73,12 @@ impl BackEnd {
             last_id: PacketId::MIN,
             unacknowledged: BTreeMap::new(),
         });
-        Self { host, rng, links, scripts: Vec::new() }
+        Self { host, rng, links, scripts: Vec::new(), wait_percent: 35 }
+    }
+
+    /// Makes it send all steps of a response at once, on one connection.
+    pub(crate) fn never_waiting(self) -> Self {
+        Self { wait_percent: 0, ..self }
     }
 
     pub(crate) fn host(&self) -> HostId {
@@ -126,7 +133,7 @@ impl BackEnd {
         actions.insert(usize::from(self.rng.next_u8()) % actions.len(), Action::Answer);
         let mut link = 0;
         let steps = actions.into_iter().map(|action| {
-            let waits = self.rng.percent(35);
+            let waits = self.rng.percent(self.wait_percent);
             if waits {
                 link = usize::from(self.rng.percent(50));
             }

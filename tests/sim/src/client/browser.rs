@@ -147,6 +147,11 @@ impl Browser {
         }
     }
 
+    /// Returns whether it has asked to recover its session, and has not been answered yet.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.pid.is_some() && self.reconnect_event.is_none()
+    }
+
     fn is_connected(&self) -> bool {
         matches!(self.connection, Some(Connection { is_connected: true, .. }))
     }

@@ -36,6 +36,7 @@ pub(crate) struct Caller {
     next_ms: u64,
     last_received_ms: u64,
     drop_at_ms: u64,
+    drop_percent: u64,
 }
 
 impl Caller {
@@ -51,7 +52,13 @@ impl Caller {
             next_ms: 0,
             last_received_ms: 0,
             drop_at_ms: u64::MAX,
+            drop_percent: DROP_PERCENT,
         }
+    }
+
+    /// Makes it stay connected for every response.
+    pub(crate) fn never_dropping(self) -> Self {
+        Self { drop_percent: 0, ..self }
     }
 
     pub(crate) fn host(&self) -> HostId {
@@ -83,7 +90,7 @@ impl Caller {
         if self.socket.is_none() {
             return Ok(());
         }
-        if self.rng.percent(DROP_PERCENT) {
+        if self.rng.percent(self.drop_percent) {
             self.drop_at_ms = now_ms + self.rng.within(1..150);
         }
         self.calls += 1;

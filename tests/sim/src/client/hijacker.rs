@@ -27,13 +27,20 @@ pub(crate) struct Hijacker {
     socket: Option<(u64, Socket)>,
     /// Whether the owner has connected. Until then, the first user to connect would own the client ID.
     is_owned: bool,
+    /// The percentage of attempts with a clean start.
+    clean_percent: u64,
 }
 
 impl Hijacker {
     /// Creates a client that targets the session of `victim`.
     pub(crate) fn new(victim: Arc<str>, host: HostId, mut rng: Rng) -> Self {
         let next_ms = rng.within(PAUSE_MS);
-        Self { victim, host, rng, next_ms, socket: None, is_owned: false }
+        Self { victim, host, rng, next_ms, socket: None, is_owned: false, clean_percent: 70 }
+    }
+
+    /// Makes every attempt a clean start, which would discard the owner's session.
+    pub(crate) fn always_starting_clean(self) -> Self {
+        Self { clean_percent: 100, ..self }
     }
 
     pub(crate) fn host(&self) -> HostId {
@@ -54,7 +61,7 @@ impl Hijacker {
         let connect = Connect {
             protocol: if self.rng.percent(50) { Protocol::V5 } else { Protocol::V311 },
             bridge: false,
-            clean_start: self.rng.percent(70),
+            clean_start: self.rng.percent(self.clean_percent),
             keep_alive: 60,
             client_id: (&*self.victim).into(),
             will: None,
@@ -68,10 +75,11 @@ impl Hijacker {
             let description = format!("eve wants the session of {}", self.victim);
             env.recorder().push(now_ms, &Arc::from("eve"), 0, EventKind::Fault(description.into()));
             // A write error only means that the node is gone.
-            socket.try_write(&bytes).unwrap_or_default();
+            let _ = socket.try_write(&bytes);
             self.socket = Some((now_ms + LINGER_MS, socket));
         }
     }
+
     fn is_owned(&mut self, env: &mut impl Environment) -> bool {
         let is_owner_connack =
             |event: &Event| event.client == self.victim && matches!(event.kind, EventKind::ConnAck { .. });

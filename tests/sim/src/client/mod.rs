@@ -14,9 +14,11 @@ mod hijacker;
 mod one_shot;
 mod packets;
 mod plan;
+mod scripted;
 mod session;
 mod websocket;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use zwerm_oracle::{Ending, EventKind, Will};
@@ -27,6 +29,7 @@ use crate::recorder::Recorder;
 use crate::rng::Rng;
 use connection::Phase;
 use early_close::EarlyCloses;
+use scripted::QueuedMessage;
 use session::{Outgoing, Session};
 
 pub(crate) use back_end::BackEnd;
@@ -79,6 +82,8 @@ pub(crate) struct Client {
     superseded: Vec<(u64, Connection)>,
     early_closes: EarlyCloses,
     session: Session,
+    /// The messages that a scenario has asked it to publish.
+    queued: VecDeque<QueuedMessage>,
     connect_at_ms: u64,
     publish_at_ms: u64,
     behavior_at_ms: u64,
@@ -103,6 +108,7 @@ impl Client {
             superseded: Vec::new(),
             early_closes: EarlyCloses::default(),
             session: Session::default(),
+            queued: VecDeque::new(),
             connect_at_ms,
             publish_at_ms: 0,
             behavior_at_ms: u64::MAX,
@@ -161,6 +167,7 @@ impl Client {
         connection.is_open()
             && connection.is_flushed()
             && self.session.is_idle()
+            && self.queued.is_empty()
             && subscribed
             && self.superseded.is_empty()
     }
@@ -314,6 +321,7 @@ impl Client {
             return;
         }
         self.publish(connection, now_ms, env);
+        self.publish_queued(connection, now_ms, env);
         if now_ms >= self.behavior_at_ms {
             self.run_behavior(connection, now_ms, env);
         }

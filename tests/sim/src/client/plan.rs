@@ -31,6 +31,40 @@ pub(crate) struct Plan {
     pub(crate) behavior: Behavior,
 }
 
+impl Plan {
+    /// Returns an MQTT 5 client with a clean session that connects at once and does nothing by itself.
+    pub(crate) fn clean() -> Self {
+        Self {
+            protocol: Protocol::V5,
+            username: None,
+            clean: true,
+            expiry_s: 0,
+            start_within_ms: 0,
+            subscriptions: Vec::new(),
+            publishing: None,
+            will_delay_s: None,
+            responds: false,
+            receive_maximum: None,
+            behavior: Behavior::StaysConnected,
+        }
+    }
+
+    /// Like [`clean`](Self::clean), but with a persistent session.
+    pub(crate) fn persistent() -> Self {
+        Self { clean: false, expiry_s: 3_600, ..Self::clean() }
+    }
+
+    /// Adds a subscription that asks for no retained messages.
+    pub(crate) fn subscribed(mut self, filter: &str, qos: QoS) -> Self {
+        self.subscriptions.push(SubscriptionPlan {
+            filter: filter.into(),
+            qos,
+            retained: RetainedRead::Never,
+        });
+        self
+    }
+}
+
 /// A subscription that a client wants to have.
 #[derive(Debug, Clone)]
 pub(crate) struct SubscriptionPlan {

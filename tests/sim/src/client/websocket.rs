@@ -49,7 +49,7 @@ impl WebSocketClient {
              Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
             u8::from(is_recoverable)
         );
-        drop(end.try_write(request.as_bytes()));
+        let _ = end.try_write(request.as_bytes());
         Self {
             socket: WebSocket::from_raw_socket(SyncStream(end), Role::Client, None),
             head: Some(Vec::new()),

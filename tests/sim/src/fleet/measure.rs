@@ -109,10 +109,10 @@ struct Fleet {
 pub(super) fn run(setup: Setup) -> anyhow::Result<Measurement> {
     let mut fleet = Fleet::start(setup)?;
     let settled = fleet.counters()?;
-    (0..IDLE_MS).for_each(|_| fleet.step());
+    fleet.run_for(IDLE_MS)?;
     let before = fleet.counters()?;
     let (mut devices, mut join_ms) = fleet.join(setup)?;
-    (0..TAIL_MS).for_each(|_| fleet.step());
+    fleet.run_for(TAIL_MS)?;
     let after = fleet.counters()?;
     ensure!(settled.leader == after.leader, "the control group changed its leader without a fault");
     let count = setup.devices as f64;
@@ -149,13 +149,13 @@ impl Fleet {
         let mut fleet = Self { net, nodes, now_ms: 0 };
         while let Some(reason) = fleet.nodes.iter().find_map(|node| node.not_ready().pop()) {
             ensure!(fleet.now_ms < TIMEOUT_MS, "the cluster failed to bootstrap: {reason}");
-            (0..POLL_INTERVAL_MS).for_each(|_| fleet.step());
+            fleet.run_for(POLL_INTERVAL_MS)?;
         }
         let mut entries = (0, 0);
         let mut changed_ms = fleet.now_ms;
         // A cluster that never comes to rest is measured anyway, and its log entries show in the idle table.
         while fleet.now_ms < TIMEOUT_MS.min(changed_ms + SETTLE_MS) {
-            (0..5 * POLL_INTERVAL_MS).for_each(|_| fleet.step());
+            fleet.run_for(5 * POLL_INTERVAL_MS)?;
             let Counters { control_entries, shard_entries, .. } = fleet.counters()?;
             if std::mem::replace(&mut entries, (control_entries, shard_entries)) != entries {
                 changed_ms = fleet.now_ms;
@@ -164,10 +164,16 @@ impl Fleet {
         Ok(fleet)
     }
 
-    fn step(&mut self) {
-        self.now_ms += 1;
-        self.net.advance(self.now_ms);
-        self.nodes.iter().for_each(|node| node.run_to(self.now_ms, false));
+    fn run_for(&mut self, ms: u64) -> anyhow::Result<()> {
+        for _ in 0..ms {
+            self.now_ms += 1;
+            self.net.advance(self.now_ms);
+            for node in &self.nodes {
+                node.run_to(self.now_ms, false)?;
+                node.ensure_no_failure()?;
+            }
+        }
+        Ok(())
     }
 
     /// Lets the devices join the nodes in turn. Returns them in that order, and the duration of each join.
@@ -177,7 +183,7 @@ impl Fleet {
         let mut join_ms = Vec::new();
         let deadline_ms = setup.devices * 1_000 / setup.rate + TIMEOUT_MS;
         for elapsed_ms in 1..deadline_ms {
-            self.step();
+            self.run_for(1)?;
             for number in devices.len() as u64..(elapsed_ms * setup.rate / 1_000).min(setup.devices) {
                 let node = &self.nodes[devices.len() % self.nodes.len()];
                 let (near, far) = self.net.connect(DEVICE_HOST, node.host).context("the link is cut")?;
@@ -203,7 +209,7 @@ impl Fleet {
             devices[number - 1].publish(topic, false, self.now_ms)?;
         }
         for _ in 0..TIMEOUT_MS {
-            self.step();
+            self.run_for(1)?;
             sample.iter().try_for_each(|number| devices[*number].poll(self.now_ms))?;
             if sample.iter().all(|number| devices[*number].has_message) {
                 return Ok(());

@@ -65,9 +65,9 @@ fn guide(runs: &[&Measurement], costs: UnitCosts) -> String {
     let mut table = Table::new("Memory per node in GB", runs, |run| format!("{} devices", run.setup.profile));
     for (nodes, millions) in GUIDE {
         let shards = u64::from(nodes).next_power_of_two().max(super::DEFAULT_SHARDS) as f64;
-        let size = (f64::from(nodes), f64::from(millions) * 1e6, shards);
+        let clients = f64::from(millions) * 1e6;
         let label = format!("{millions} million clients on {nodes} nodes");
-        table.row(&label, |run| Memory::estimate(run, costs, size).total());
+        table.row(&label, |run| Memory::estimate(run, costs, nodes.into(), clients, shards).total());
     }
     table.finish()
 }

@@ -10,8 +10,7 @@ use crate::rng::Rng;
 
 const OBSERVER_HOST: HostId = 9_900;
 
-/// Returns whether a seed has an observer by default. It is every eighth, and none of those that `tests/` names,
-/// because another client changes the whole run.
+/// Returns whether a seed has an observer by default. It is every eighth.
 pub(crate) fn has_observer(seed: u64) -> bool {
     seed % 8 == 6
 }

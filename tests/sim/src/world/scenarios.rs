@@ -1,33 +1,86 @@
-//! Scripted storage faults, each of which only one of the broker's safety rules can catch.
+//! Scripted scenarios, each of which leads the cluster into a situation in which one safety rule is all that upholds a
+//! guarantee.
 //!
-//! Random faults are usually caught by several rules, so they would not reveal that one rule is missing. A scenario
-//! runs three nodes under the seed's workload, with an offline persistent session that accumulates messages.
+//! Random faults reach such a situation only in some seeds, and in different ones after every change to the code. A
+//! scenario reaches it with any seed. It passes as it is, and fails when `--break` disables its rule. `script.rs` has the
+//! steps that scenarios are written in. Start at [`World::run_scenario`].
 
-use anyhow::{Context as _, ensure};
+mod access;
+mod delivery;
+mod routes;
+mod script;
+mod shared;
+mod socketio;
+mod storage;
+
+use anyhow::Context as _;
 use clap::ValueEnum;
-use zwerm_cluster::{FaultKind, GroupId, Role};
-use zwerm_store::MessageLog;
 
 use super::World;
-use crate::node::Node;
-use crate::volume::{Directory, Volume, lose_messages};
+use crate::topology::Topology;
 
-/// How long a node may take to notice a fault or to recover from it.
-const TIMEOUT_MS: u64 = 15_000;
-/// How long to watch for something that must not happen.
-const WATCH_MS: u64 = 5_000;
-/// Long enough for the load to write something.
-const WRITE_MS: u64 = 1_500;
-/// Longer than leaders take to settle on their preferred nodes.
-const SETTLE_MS: u64 = 7_000;
+/// The number of nodes in every scenario.
+const NODES: u64 = 3;
 
-/// A scripted storage fault.
+/// A scripted sequence of client actions and faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
+    /// A publisher's node dies before its message has left it.
+    CrashBeforeCommit,
+    /// A shard commits a batch, but its reply is lost.
+    LostShardReply,
+    /// A client connects to another node while its old connection stays open.
+    Takeover,
+    /// A client with a will drops its connection.
+    DroppedConnection,
+    /// A client closes its connection right behind a message that must be stored first.
+    CloseAfterPublish,
+    /// The node of a client dies while presence events have a subscriber.
+    LostClient,
+
+    /// A message is published right after a SUBACK, on a node that learns of routes late.
+    SlowRoute,
+    /// A subscription ends whose route has the same hash as another one.
+    CollidingRoutes,
+    /// All nodes are upgraded to compact routes while a persistent session is subscribed.
+    RouteConversion,
+    /// A client subscribes on a node whose replica lacks the newest retained message.
+    StaleReplica,
+    /// A client subscribes on a node that cannot reach the shard leader of a retained message.
+    UnreachableRetained,
+
+    /// A topic is denied to clients that are already using it.
+    DeniedTopic,
+    /// Another user connects with the client ID of a persistent session.
+    Hijack,
+
+    /// A node delivers QoS 2 messages to a member of a shared subscription, and is declared down before it can confirm
+    /// that.
+    UnconfirmedMember,
+    /// A new shard leader publishes QoS 2 messages again after the members of a shared subscription have changed.
+    RepublishedOutbox,
+    /// A shard publishes messages with one topic to a shared subscription whose members are chosen by topic.
+    TopicAffinity,
+    /// A member of a shared subscription stops acknowledging.
+    HungMember,
+    /// Messages are queued for two offline members of a shared subscription, and only one returns.
+    OfflineMember,
+    /// The last two members of a shared subscription leave two nodes, which redispatch their messages to each other.
+    LastMembersLeave,
+
+    /// A Socket.IO back end sends events to a room right behind a join and a leave.
+    PipelinedRooms,
+    /// A browser waits for admission beyond the deadline of its connection.
+    SlowAdmission,
+    /// A browser's attempt to recover its session is never answered, but keeps the session alive.
+    UnansweredRecovery,
+
     /// A node loses the end of its log while the only other node that has those entries is down.
     LostLogTail,
     /// A node loses its database and its watermark, but not its journals.
     LostDatabase,
+    /// A node's stores open, but the cluster cannot start from them.
+    InvalidRecord,
     /// A node is restored from a snapshot of its volume.
     Rollback,
     /// A node is restored from a snapshot that predates earlier restarts, while all nodes restart.
@@ -45,225 +98,79 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
+    /// Returns whether it is a storage fault. Those run under the seed's workload, and all others bring their own
+    /// clients.
+    pub(crate) fn is_storage_fault(self) -> bool {
+        matches!(
+            self,
+            Self::LostLogTail
+                | Self::LostDatabase
+                | Self::InvalidRecord
+                | Self::Rollback
+                | Self::RollbackAcrossRestarts
+                | Self::UnnoticedRollback
+                | Self::LostMessageIsRead
+                | Self::LostMessageIsScrubbed
+                | Self::LostMessageIsNotCopied
+                | Self::DamageWithoutMajority
+        )
+    }
+
     /// Returns whether acknowledged messages survive the scenario, so that the oracle applies.
     pub(super) fn is_survivable(self) -> bool {
         self != Self::UnnoticedRollback
     }
-}
 
-/// A message that is only on the disk of a node, and the group of its shard.
-#[derive(Debug, Clone, Copy)]
-struct StoredMessage {
-    shard: u32,
-    number: u64,
+    pub(super) fn has_browsers(self) -> bool {
+        matches!(self, Self::PipelinedRooms | Self::SlowAdmission | Self::UnansweredRecovery)
+    }
+
+    pub(super) fn topology(self) -> Topology {
+        let last_old_node = if self == Self::RouteConversion { NODES } else { 0 };
+        Topology { last_old_node, ..Topology::plain(NODES) }
+    }
 }
 
 impl World {
     /// Runs a scenario. An error describes the expectation that failed.
     pub(super) fn run_scenario(&mut self, scenario: Scenario) -> anyhow::Result<()> {
-        self.nodes.iter_mut().for_each(|node| node.may_be_damaged = true);
-        self.run_for(2 * WRITE_MS)?;
-        match scenario {
-            Scenario::LostLogTail => self.lost_log_tail(),
-            Scenario::LostDatabase => self.lost_database(),
-            Scenario::Rollback => self.rollback(0, &[2]),
-            Scenario::RollbackAcrossRestarts => self.rollback(2, &[0, 1, 2]),
-            Scenario::UnnoticedRollback => self.unnoticed_rollback(),
-            Scenario::LostMessageIsRead => {
-                self.lost_message(|node, stored| node.read(stored.shard, stored.number))
-            }
-            Scenario::LostMessageIsScrubbed => self.lost_message(|node, _| node.scrub()),
-            Scenario::LostMessageIsNotCopied => self.lost_message_is_not_copied(),
-            Scenario::DamageWithoutMajority => self.damage_without_majority(),
-        }
-    }
-
-    fn lost_log_tail(&mut self) -> anyhow::Result<()> {
-        self.kill(&[1]);
-        self.run_for(WATCH_MS)?;
-        let before = self.nodes[2].volume.copy();
-        self.run_for(WRITE_MS)?;
-        self.kill(&[0, 2]);
-        self.nodes[2].volume.replace_directory(Directory::Log, &before);
-        self.start(&[1, 2])?;
-        ensure!(
-            !self.happens_within(WATCH_MS, |nodes| nodes[2].parts().is_some())?,
-            "the node started without its log"
-        );
-        self.start(&[0])?;
-        self.expect_rebuild(2)
-    }
-
-    fn lost_database(&mut self) -> anyhow::Result<()> {
-        self.kill(&[0, 1, 2]);
-        let volume = &mut self.nodes[2].volume;
-        let empty = Volume::new(0);
-        volume.replace_directory(Directory::Watermark, &empty);
-        volume.database = empty.database;
-        let journals = volume.journals();
-        self.start(&[2])?;
-        self.run_for(WRITE_MS)?;
-        ensure!(self.nodes[2].volume.journals() == journals, "the node has changed its journals");
-        self.start(&[0, 1])?;
-        self.expect_rebuild(2)
-    }
-
-    fn rollback(&mut self, restarts: usize, stopped: &[usize]) -> anyhow::Result<()> {
-        let snapshot = self.nodes[2].volume.copy();
-        for _ in 0..restarts {
-            self.kill(&[2]);
-            self.start(&[2])?;
-            self.expect_ready()?;
-        }
-        self.run_for(WRITE_MS)?;
-        self.kill(stopped);
-        self.nodes[2].volume = snapshot;
-        self.start(stopped)?;
-        self.expect_rebuild(2)
-    }
-
-    fn unnoticed_rollback(&mut self) -> anyhow::Result<()> {
-        self.kill(&[1]);
-        let snapshot = self.nodes[2].volume.copy();
-        self.run_for(WATCH_MS)?;
-        self.kill(&[0, 2]);
-        self.nodes[2].volume = snapshot;
-        self.start(&[1, 2])?;
-        ensure!(
-            self.happens_within(TIMEOUT_MS, |nodes| nodes[1].is_verified())?,
-            "the other two nodes did not become ready"
-        );
-        self.start(&[0])?;
-        let has_stopped = |nodes: &[Node]| nodes[0].stopped_by == Some(FaultKind::Diverged);
-        ensure!(
-            self.happens_within(TIMEOUT_MS, has_stopped)?,
-            "the node did not detect that its committed entries are contradicted"
-        );
-        ensure!(self.nodes[0].rebuilds == 0, "the node has discarded the only copy");
-        Ok(())
-    }
-
-    fn lost_message(&mut self, find: impl Fn(&Node, StoredMessage)) -> anyhow::Result<()> {
-        let stored = self.stored_message()?;
-        self.drop_messages(2, stored)?;
-        find(&self.nodes[2], stored);
-        self.expect_rebuild(2)
-    }
-
-    fn lost_message_is_not_copied(&mut self) -> anyhow::Result<()> {
-        let stored = self.stored_message()?;
-        self.run_for(SETTLE_MS)?;
-        let group = GroupId(stored.shard + 1);
-        let leads = |node: &Node| node.group(group).is_some_and(|status| status.state == Role::Leader);
-        let leader = self.nodes.iter().position(leads).context("the shard has no leader")?;
-        self.drop_messages(leader, stored)?;
-        let replaced = (leader + 1) % self.nodes.len();
-        self.kill(&[replaced]);
-        self.nodes[replaced].replace_volume(self.rng.next_u64());
-        self.start(&[replaced])?;
-        ensure!(
-            self.happens_within(2 * TIMEOUT_MS, |nodes| nodes[replaced].is_verified())?,
-            "the new node is not ready"
-        );
-        ensure!(self.has_message(replaced, stored)?, "the new replica is missing a message");
-        self.expect_rebuild(leader)
-    }
-
-    fn damage_without_majority(&mut self) -> anyhow::Result<()> {
-        let stored = self.stored_message()?;
-        self.kill(&[1]);
-        self.run_for(WATCH_MS)?;
-        self.drop_messages(2, stored)?;
-        self.nodes[2].scrub();
-        ensure!(
-            !self.happens_within(2 * WATCH_MS, |nodes| nodes[2].rebuilds > 0)?,
-            "the node discarded a replica that the cluster needs"
-        );
-        ensure!(self.nodes[2].not_ready().is_empty(), "the damaged node stopped serving");
-        self.start(&[1])?;
-        self.expect_rebuild(2)
-    }
-
-    /// Waits until a snapshot covers the oldest queued message of a shard on all nodes, and restarts them, so that they have
-    /// it only on their disks.
-    fn stored_message(&mut self) -> anyhow::Result<StoredMessage> {
-        let parts = self.nodes[0].parts().context("the node is not running")?;
-        let replicas = parts.cluster.replicas.all();
-        let (shard, view) = replicas
-            .iter()
-            .max_by_key(|(_, view)| view.state().queued_messages())
-            .context("the node has no shard replica")?;
-        let number = view.state().message_numbers(0).next().context("no message is queued")?;
-        let stored = StoredMessage { shard: *shard, number };
-        let applied = *view.applied().borrow();
-        drop((parts, replicas));
-        let is_covered = |node: &Node| {
-            node.group(GroupId(stored.shard + 1)).is_some_and(|group| group.snapshot >= applied)
+        let script: fn(&mut Self) -> anyhow::Result<()> = match scenario {
+            Scenario::CrashBeforeCommit => Self::crash_before_commit,
+            Scenario::LostShardReply => Self::lost_shard_reply,
+            Scenario::Takeover => Self::takeover,
+            Scenario::DroppedConnection => Self::dropped_connection,
+            Scenario::CloseAfterPublish => Self::close_after_publish,
+            Scenario::LostClient => Self::lost_client,
+            Scenario::SlowRoute => Self::slow_route,
+            Scenario::CollidingRoutes => Self::colliding_routes,
+            Scenario::RouteConversion => Self::route_conversion,
+            Scenario::StaleReplica => Self::stale_replica,
+            Scenario::UnreachableRetained => Self::unreachable_retained,
+            Scenario::DeniedTopic => Self::denied_topic,
+            Scenario::Hijack => Self::hijack,
+            Scenario::UnconfirmedMember => Self::unconfirmed_member,
+            Scenario::RepublishedOutbox => Self::republished_outbox,
+            Scenario::TopicAffinity => Self::topic_affinity,
+            Scenario::HungMember => Self::hung_member,
+            Scenario::OfflineMember => Self::offline_member,
+            Scenario::LastMembersLeave => Self::last_members_leave,
+            Scenario::PipelinedRooms => Self::pipelined_rooms,
+            Scenario::SlowAdmission => Self::slow_admission,
+            Scenario::UnansweredRecovery => Self::unanswered_recovery,
+            Scenario::LostLogTail => Self::lost_log_tail,
+            Scenario::LostDatabase => Self::lost_database,
+            Scenario::InvalidRecord => Self::invalid_record,
+            Scenario::Rollback => |world| world.rollback(0, &[2]),
+            Scenario::RollbackAcrossRestarts => |world| world.rollback(2, &[0, 1, 2]),
+            Scenario::UnnoticedRollback => Self::unnoticed_rollback,
+            Scenario::LostMessageIsRead => Self::lost_message_is_read,
+            Scenario::LostMessageIsScrubbed => Self::lost_message_is_scrubbed,
+            Scenario::LostMessageIsNotCopied => Self::lost_message_is_not_copied,
+            Scenario::DamageWithoutMajority => Self::damage_without_majority,
         };
-        ensure!(
-            self.happens_within(2 * TIMEOUT_MS, |nodes| nodes.iter().all(is_covered))?,
-            "timed out waiting for a snapshot"
-        );
-        self.kill(&[0, 1, 2]);
-        self.start(&[0, 1, 2])?;
-        self.expect_ready()?;
-        ensure!(self.has_message(0, stored)?, "the message is no longer queued");
-        Ok(stored)
-    }
-
-    fn has_message(
-        &self,
-        node: usize,
-        StoredMessage { shard, number }: StoredMessage,
-    ) -> anyhow::Result<bool> {
-        let stores = self.nodes[node].stores().context("the node is not running")?;
-        Ok(MessageLog::new(shard + 1, stores.state).reader().read(&[number])?.iter().all(Option::is_some))
-    }
-
-    fn drop_messages(&self, node: usize, stored: StoredMessage) -> anyhow::Result<()> {
-        let stores = self.nodes[node].stores().context("the node is not running")?;
-        Ok(lose_messages(stores.state.as_ref(), stored.shard + 1)?)
-    }
-
-    fn kill(&mut self, nodes: &[usize]) {
-        self.recorder.fault(self.now_ms, format!("the nodes at the indices {nodes:?} are killed"));
-        nodes.iter().for_each(|node| self.nodes[*node].kill());
-    }
-
-    fn start(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        self.recorder.fault(self.now_ms, format!("the nodes at the indices {nodes:?} are started"));
-        nodes.iter().try_for_each(|node| self.nodes[*node].start(self.now_ms, self.rng.fork()))
-    }
-
-    fn expect_rebuild(&mut self, node: usize) -> anyhow::Result<()> {
-        ensure!(
-            self.happens_within(TIMEOUT_MS, |nodes| nodes[node].rebuilds > 0)?,
-            "the damage was not detected"
-        );
-        self.expect_ready()
-    }
-
-    fn expect_ready(&mut self) -> anyhow::Result<()> {
-        ensure!(
-            self.happens_within(TIMEOUT_MS, |nodes| nodes.iter().all(Node::is_verified))?,
-            "the nodes did not recover"
-        );
-        Ok(())
-    }
-
-    fn run_for(&mut self, ms: u64) -> anyhow::Result<()> {
-        self.happens_within(ms, |_| false).map(drop)
-    }
-
-    /// Runs nodes and clients until a condition holds. Returns false if it does not within `ms`.
-    fn happens_within(&mut self, ms: u64, condition: impl Fn(&[Node]) -> bool) -> anyhow::Result<bool> {
-        for round in 0..ms {
-            self.nemesis.disturb(self.now_ms);
-            self.step(true)?;
-            if round % super::POLL_INTERVAL_MS == 0 && condition(&self.nodes) {
-                return Ok(true);
-            }
+        if scenario.is_storage_fault() {
+            return self.prepare_storage_fault().and_then(|()| script(self)).context("P12");
         }
-        Ok(false)
+        script(self)
     }
 }

@@ -70,11 +70,13 @@ pub enum Rule {
     FreshLookup,
     /// A shard that a node refuses to search is requested again, and does not count as empty (P5).
     RetryRefusedLookup,
+    /// Redispatched messages are accepted in any order, so that two nodes never wait for each other.
+    RedispatchInAnyOrder,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -103,6 +105,7 @@ impl Rule {
         Self::ConvertAllRoutes,
         Self::FreshLookup,
         Self::RetryRefusedLookup,
+        Self::RedispatchInAnyOrder,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -1,23 +1,13 @@
 //! Checks that the cluster survives each scripted storage fault, and fails it when the one rule that catches it is
 //! disabled.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::process::Command;
-
-fn simulate(arguments: &[&str]) -> (bool, String) {
-    // Run at the lowest priority, to use only the CPU time that concurrent tests leave idle.
-    let mut command = Command::new("nice");
-    command.args(["-n", "19", env!("CARGO_BIN_EXE_zwerm-sim")]).args(arguments);
-    let output = command.output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-}
+use crate::simulator::simulate;
 
 fn assert_rule_is_needed(scenario: &str, rule: &str, expected_error: &str) {
     let arguments = ["--seed", "1", "--no-pipelining", "--scenario", scenario];
-    let (passed, output) = simulate(&arguments);
-    assert!(passed, "{output}");
-    let (passed, output) = simulate(&[&arguments[..], &["--break", rule]].concat());
-    assert!(!passed && output.contains(&format!("P12: {expected_error}")), "{output}");
+    simulate(&arguments).assert_passed();
+    simulate(&[&arguments[..], &["--break", rule]].concat())
+        .assert_failed_with(&format!("P12: {expected_error}"));
 }
 
 #[test]
@@ -43,7 +33,7 @@ fn control_group_detects_a_rollback_across_restarts() {
 #[test]
 fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
     // Without the rule, the contradiction reaches openraft, which checks for it only in debug builds.
-    assert_rule_is_needed("unnoticed-rollback", "Divergence", "node 1 has failed: GroupStopped");
+    assert_rule_is_needed("unnoticed-rollback", "Divergence", "a task of node 1 failed");
 }
 
 #[test]
@@ -76,35 +66,23 @@ fn damaged_node_keeps_serving_while_the_cluster_needs_it() {
 
 /// These run at the lowest priority, so they are split to stay far below the time limit of a test.
 fn assert_random_faults_are_survived(seeds: &str) {
-    let (passed, output) = simulate(&["--storage-faults", "--seeds", seeds, "--jobs", "1"]);
-    assert!(passed, "{output}");
+    let output = simulate(&["--storage-faults", "--seeds", seeds, "--jobs", "1"]).assert_passed();
     let rebuilt = output.lines().filter(|line| line.contains(" rebuilds") && !line.contains(" 0 rebuilds"));
     assert!(rebuilt.count() >= 2, "too few faults caused a rebuild: {output}");
 }
 
 #[test]
-fn random_storage_faults_of_seeds_0_to_9_are_survived() {
-    assert_random_faults_are_survived("0..10");
+fn random_storage_faults_of_seeds_0_to_3_are_survived() {
+    assert_random_faults_are_survived("0..4");
 }
 
 #[test]
-fn random_storage_faults_of_seeds_10_to_19_are_survived() {
-    assert_random_faults_are_survived("10..20");
+#[ignore = "slow: ./tests/run --full"]
+fn random_storage_faults_of_seeds_4_to_29_are_survived() {
+    assert_random_faults_are_survived("4..30");
 }
 
 #[test]
-fn random_storage_faults_of_seeds_20_to_29_are_survived() {
-    assert_random_faults_are_survived("20..30");
-}
-
-/// Each seed covers one bug:
-///
-/// * 500046: A full shard rejects a retransmission, and the first copy arrives after later messages (P9).
-/// * 500102: Damage appears only when the Raft state is read, and the node is not rebuilt.
-#[test]
-fn storage_regression_seeds_pass() {
-    for seed in ["500046", "500102"] {
-        let (passed, output) = simulate(&["--storage-faults", "--seed", seed]);
-        assert!(passed, "{output}");
-    }
+fn a_node_is_rebuilt_if_damage_shows_only_when_its_cluster_starts() {
+    simulate(&["--seed", "1", "--no-pipelining", "--scenario", "invalid-record"]).assert_passed();
 }

@@ -1,0 +1,89 @@
+//! Scenarios about acknowledgements, takeovers and the end of a connection (P1, P2, P3, P6, P9 and P14).
+
+use zwerm_oracle::{EventKind, PRESENCE_FILTER};
+use zwerm_wire::QoS;
+
+use super::script::{COMMIT_MS, Roles};
+use crate::client::Plan;
+use crate::world::{IN_FLIGHT_MS, World};
+
+impl World {
+    pub(super) fn crash_before_commit(&mut self) -> anyhow::Result<()> {
+        let Roles { control_leader, shard_leader, follower, shard } = self.roles()?;
+        let plan = Plan::persistent().subscribed("t", QoS::AtLeastOnce);
+        self.connect(&self.name_in(shard, "subscriber")?, control_leader, plan)?;
+        let publisher = self.connect("publisher", follower, Plan::clean())?;
+        self.publish(publisher, "t", QoS::AtLeastOnce, 1)?;
+        self.run_for(COMMIT_MS)?;
+
+        self.stall(follower, control_leader);
+        self.stall(follower, shard_leader);
+        self.client(publisher).queue_publish("t", QoS::AtLeastOnce, false);
+        self.run_for(COMMIT_MS)?;
+        self.crash(follower)?;
+        self.heal(follower, control_leader);
+        self.heal(follower, shard_leader);
+        self.restart(follower)
+    }
+
+    pub(super) fn lost_shard_reply(&mut self) -> anyhow::Result<()> {
+        let Roles { control_leader, shard_leader, follower, shard } = self.roles()?;
+        let plan = Plan::persistent().subscribed("t", QoS::ExactlyOnce);
+        let subscriber = self.connect(&self.name_in(shard, "subscriber")?, control_leader, plan)?;
+        let publisher = self.connect("publisher", follower, Plan::clean())?;
+        // This opens the connection to the shard's leader.
+        self.publish(publisher, "t", QoS::ExactlyOnce, 1)?;
+
+        self.stall(shard_leader, follower);
+        self.client(publisher).queue_publish("t", QoS::ExactlyOnce, false);
+        self.wait_received(subscriber, 2)?;
+        self.cut(shard_leader, follower);
+        self.heal(shard_leader, follower);
+        self.wait_settled(publisher)
+    }
+
+    pub(super) fn takeover(&mut self) -> anyhow::Result<()> {
+        let publisher = self.connect("publisher", 1, Plan::clean())?;
+        let subscriber = self.connect("subscriber", 2, Plan::clean().subscribed("t", QoS::AtLeastOnce))?;
+
+        let host = self.client(subscriber).host();
+        self.pinned.insert(host, 3);
+        self.client(subscriber).take_over();
+        self.wait_until("the new connection is accepted", |world| {
+            world.count(|event| event.connection == 2 && matches!(event.kind, EventKind::ConnAck { .. })) > 0
+        })?;
+        self.run_for(2 * IN_FLIGHT_MS)?;
+        self.publish(publisher, "t", QoS::AtLeastOnce, 1)
+    }
+
+    pub(super) fn dropped_connection(&mut self) -> anyhow::Result<()> {
+        let watcher = self.connect("watcher", 1, Plan::clean().subscribed("w/#", QoS::AtLeastOnce))?;
+        let device = self.connect("device", 2, Plan { will_delay_s: Some(0), ..Plan::clean() })?;
+        self.client(device).drop_connection();
+        self.wait_received(watcher, 1)
+    }
+
+    pub(super) fn close_after_publish(&mut self) -> anyhow::Result<()> {
+        self.connect("subscriber", 1, Plan::clean().subscribed("t", QoS::AtLeastOnce))?;
+        let publisher = self.connect("publisher", 2, Plan::clean())?;
+        // With QoS 0, the connection owes its client no acknowledgement that would keep it open.
+        self.client(publisher).queue_publish("t", QoS::AtMostOnce, true);
+        self.client(publisher).close_without_waiting();
+        self.wait_until("the message must have taken effect", |world| {
+            world.count(|event| event.kind == EventKind::Taken) > 0
+        })
+    }
+
+    pub(super) fn lost_client(&mut self) -> anyhow::Result<()> {
+        let Roles { control_leader, follower, shard, .. } = self.roles()?;
+        let plan = Plan::persistent().subscribed(PRESENCE_FILTER, QoS::AtLeastOnce);
+        self.connect("observer", control_leader, plan)?;
+        self.connect(&self.name_in(shard, "device")?, follower, Plan::clean())?;
+
+        // The device connects only to this node, so the shard releases its client ID before it returns.
+        self.crash(follower)?;
+        self.wait_declared_down(follower)?;
+        self.run_for(4 * COMMIT_MS)?;
+        self.restart(follower)
+    }
+}

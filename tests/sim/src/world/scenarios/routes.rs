@@ -1,0 +1,93 @@
+//! Scenarios about what a new subscription receives: its route (P4) and the retained messages (P5).
+
+use anyhow::Context as _;
+use zwerm_oracle::RetainedRead;
+use zwerm_wire::QoS;
+
+use super::script::{COMMIT_MS, Roles};
+use crate::client::Plan;
+use crate::net::HostId;
+use crate::world::World;
+
+/// The node that the barrier skips if `BarrierCoversAllNodes` is disabled.
+const SKIPPED_NODE: HostId = 2;
+/// The shard whose routes are lost if `ConvertAllRoutes` is disabled.
+const UNCONVERTED_SHARD: u32 = 0;
+
+impl World {
+    pub(super) fn slow_route(&mut self) -> anyhow::Result<()> {
+        if self.control_leader()? == SKIPPED_NODE {
+            self.crash(SKIPPED_NODE)?;
+            self.wait_declared_down(SKIPPED_NODE)?;
+            self.restart(SKIPPED_NODE)?;
+        }
+        let control_leader = self.roles()?.control_leader;
+        let publisher = self.connect("publisher", SKIPPED_NODE, Plan::clean())?;
+        let subscriber = self.connect("subscriber", control_leader, Plan::clean())?;
+
+        self.slow_down(control_leader, SKIPPED_NODE);
+        // A lookup of retained messages would delay the SUBACK, and give the slow node time to catch up.
+        self.client(subscriber).add_subscription("t", QoS::AtLeastOnce, RetainedRead::Never);
+        self.wait_settled(subscriber)?;
+        self.publish(publisher, "t", QoS::AtLeastOnce, 1)?;
+        self.heal(control_leader, SKIPPED_NODE);
+        Ok(())
+    }
+
+    pub(super) fn colliding_routes(&mut self) -> anyhow::Result<()> {
+        let publisher = self.connect("publisher", 1, Plan::clean())?;
+        self.connect("staying", 2, Plan::clean().subscribed("t/0", QoS::AtLeastOnce))?;
+        let leaving = self.connect("leaving", 2, Plan::clean().subscribed("t/1", QoS::AtLeastOnce))?;
+
+        self.client(leaving).disconnect();
+        self.run_for(2 * COMMIT_MS)?;
+        self.publish(publisher, "t/0", QoS::AtLeastOnce, 1)
+    }
+
+    pub(super) fn route_conversion(&mut self) -> anyhow::Result<()> {
+        self.roles()?;
+        // A new leader of the shard would publish its routes again, so the leader is upgraded first.
+        let first = self.shard_leader(UNCONVERTED_SHARD).context("the shard has no leader")?;
+        let plan = Plan::persistent().subscribed("t", QoS::AtLeastOnce);
+        self.connect(&self.name_in(UNCONVERTED_SHARD, "subscriber")?, first, plan)?;
+
+        let others = (1..=self.topology.nodes).filter(|host| *host != first);
+        for host in std::iter::once(first).chain(others) {
+            self.crash(host)?;
+            self.node(host)?.is_old = false;
+            self.restart(host)?;
+            self.roles()?;
+        }
+        self.wait_until("the feature level has risen", Self::is_upgraded)?;
+        let publisher = self.connect("publisher", first, Plan::clean())?;
+        self.publish(publisher, "t", QoS::AtLeastOnce, 1)
+    }
+
+    pub(super) fn stale_replica(&mut self) -> anyhow::Result<()> {
+        self.read_retained_across(Self::stall)
+    }
+
+    pub(super) fn unreachable_retained(&mut self) -> anyhow::Result<()> {
+        self.read_retained_across(Self::cut)
+    }
+
+    /// Replaces a retained message and subscribes to it, while `fault` impairs the link from its shard's leader to the
+    /// subscriber's node.
+    fn read_retained_across(&mut self, fault: fn(&mut Self, HostId, HostId)) -> anyhow::Result<()> {
+        let Roles { shard_leader, follower, shard, .. } = self.roles()?;
+        let topic = self.name_in(shard, "r/")?;
+        let publisher = self.connect("publisher", shard_leader, Plan::clean())?;
+        let subscriber = self.connect("subscriber", follower, Plan::clean())?;
+        self.client(publisher).queue_publish(&topic, QoS::AtLeastOnce, true);
+        self.wait_settled(publisher)?;
+        self.run_for(COMMIT_MS)?;
+
+        fault(self, shard_leader, follower);
+        self.client(publisher).queue_publish(&topic, QoS::AtLeastOnce, true);
+        self.wait_settled(publisher)?;
+        self.client(subscriber).add_subscription(&topic, QoS::AtLeastOnce, RetainedRead::Always);
+        self.run_for(2 * COMMIT_MS)?;
+        self.heal(shard_leader, follower);
+        self.wait_settled(subscriber)
+    }
+}

@@ -1,0 +1,228 @@
+//! The steps that scenarios are written in: they add clients to chosen nodes, inject faults and wait for conditions.
+//!
+//! A step that waits fails the scenario after a timeout, so a scenario cannot pass without reaching its situation. Start
+//! at [`World::roles`].
+
+use anyhow::{Context as _, ensure};
+use zwerm_cluster::{GroupId, Role};
+use zwerm_oracle::{Event, EventKind};
+use zwerm_wire::QoS;
+
+use crate::client::{Client, Plan};
+use crate::net::HostId;
+use crate::node::Node;
+use crate::world::World;
+
+/// How long a scenario waits for a condition.
+const TIMEOUT_MS: u64 = 20_000;
+/// The interval at which a condition is checked.
+const CHECK_INTERVAL_MS: u64 = 10;
+/// The delay of a slow link. It is far above that of the other links, and far below the timeouts of leases and elections.
+pub(super) const SLOW_LINK_MS: u64 = 200;
+/// Long enough for a command to be committed and applied everywhere over healthy links.
+pub(super) const COMMIT_MS: u64 = 150;
+/// The first host ID of the clients of a scenario.
+const FIRST_HOST: HostId = 20_000;
+
+const CONTROL: GroupId = GroupId(0);
+
+/// The three nodes of a cluster, by what they lead.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Roles {
+    pub(super) control_leader: HostId,
+    /// The leader of `shard`.
+    pub(super) shard_leader: HostId,
+    /// The node that leads neither the control group nor `shard`.
+    pub(super) follower: HostId,
+    pub(super) shard: u32,
+}
+
+/// Identifies a client of a scenario.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClientIndex(usize);
+
+impl World {
+    /// Waits until the leaders have settled, and returns the nodes by their roles.
+    pub(super) fn roles(&mut self) -> anyhow::Result<Roles> {
+        self.wait_until("each shard is led by its preferred node", Self::has_preferred_leaders)?;
+        let control_leader = self.control_leader()?;
+        let (shard, shard_leader) = (0..self.topology.shards)
+            .filter_map(|shard| Some((shard, self.shard_leader(shard)?)))
+            .find(|(_, leader)| *leader != control_leader)
+            .context("the leader of the control group leads all shards")?;
+        let mut hosts = self.nodes.iter().map(|node| node.host);
+        let follower = hosts.find(|host| ![control_leader, shard_leader].contains(host));
+        Ok(Roles { control_leader, shard_leader, follower: follower.context("a node is missing")?, shard })
+    }
+
+    fn has_preferred_leaders(&self) -> bool {
+        let Some(parts) = self.nodes[0].parts() else { return false };
+        let control = parts.cluster.control.state();
+        let mut placements = control.placement().iter();
+        placements.all(|placement| self.shard_leader(placement.shard) == placement.voters.first().copied())
+            && self.leader(CONTROL).is_some()
+            && self.is_ready()
+    }
+
+    fn leader(&self, group: GroupId) -> Option<HostId> {
+        let leads = |node: &&Node| node.group(group).is_some_and(|status| status.state == Role::Leader);
+        self.nodes.iter().find(leads).map(|node| node.host)
+    }
+
+    pub(super) fn control_leader(&self) -> anyhow::Result<HostId> {
+        self.leader(CONTROL).context("the control group has no leader")
+    }
+
+    pub(super) fn shard_leader(&self, shard: u32) -> Option<HostId> {
+        self.leader(GroupId(shard + 1))
+    }
+
+    /// Returns a client ID or topic that begins with `prefix` and belongs to `shard`.
+    pub(super) fn name_in(&self, shard: u32, prefix: &str) -> anyhow::Result<String> {
+        let parts = self.nodes.iter().find_map(Node::parts).context("no node is running")?;
+        let mut names = (0..1_000).map(|number| format!("{prefix}{number}"));
+        names.find(|name| parts.cluster.shard_of(name) == Some(shard)).context("no name belongs to the shard")
+    }
+
+    /// Returns the host of a new client that always connects to `node`.
+    pub(super) fn host_at(&mut self, node: HostId) -> HostId {
+        let host = FIRST_HOST + self.pinned.len() as u64;
+        self.pinned.insert(host, node);
+        host
+    }
+
+    /// Connects a new client to `node`, and waits until it has its subscriptions.
+    pub(super) fn connect(&mut self, name: &str, node: HostId, plan: Plan) -> anyhow::Result<ClientIndex> {
+        let index = ClientIndex(self.clients.len());
+        let host = self.host_at(node);
+        self.clients.push(Client::new(name, host, plan, self.rng.fork()));
+        self.wait_settled(index)?;
+        Ok(index)
+    }
+
+    pub(super) fn client(&mut self, ClientIndex(index): ClientIndex) -> &mut Client {
+        &mut self.clients[index]
+    }
+
+    /// Publishes `count` messages, and waits for their acknowledgements.
+    pub(super) fn publish(
+        &mut self,
+        client: ClientIndex,
+        topic: &str,
+        qos: QoS,
+        count: usize,
+    ) -> anyhow::Result<()> {
+        (0..count).for_each(|_| self.client(client).queue_publish(topic, qos, false));
+        self.wait_settled(client)
+    }
+
+    /// Waits until a client has sent what it was told to, and all of that is acknowledged.
+    pub(super) fn wait_settled(&mut self, ClientIndex(index): ClientIndex) -> anyhow::Result<()> {
+        let description = format!("{} has nothing pending", self.clients[index].name);
+        self.wait_until(&description, |world| world.clients[index].is_settled())
+    }
+
+    /// Waits until a client has received `count` messages in all.
+    pub(super) fn wait_received(
+        &mut self,
+        ClientIndex(index): ClientIndex,
+        count: usize,
+    ) -> anyhow::Result<()> {
+        let name = self.clients[index].name.clone();
+        let is_delivery =
+            |event: &Event| event.client == name && matches!(event.kind, EventKind::Delivered { .. });
+        self.wait_until(&format!("{name} has received {count} messages"), |world| {
+            world.count(is_delivery) >= count
+        })
+    }
+
+    /// Waits until a node that is running knows that `host` was declared down.
+    pub(super) fn wait_declared_down(&mut self, host: HostId) -> anyhow::Result<()> {
+        self.wait_until(&format!("node {host} is declared down"), |world| {
+            let mut running = world.nodes.iter().filter_map(Node::parts);
+            running.any(|parts| parts.cluster.control.state().node(host).is_some_and(|node| !node.up))
+        })
+    }
+
+    /// Returns the number of such events in the history.
+    pub(super) fn count(&self, is_counted: impl Fn(&Event) -> bool) -> usize {
+        self.recorder.history.events().iter().filter(|event| is_counted(event)).count()
+    }
+
+    pub(super) fn wait_until(
+        &mut self,
+        description: &str,
+        condition: impl Fn(&Self) -> bool,
+    ) -> anyhow::Result<()> {
+        let deadline_ms = self.now_ms + TIMEOUT_MS;
+        while !condition(self) {
+            ensure!(self.now_ms < deadline_ms, "timed out waiting until {description}");
+            self.run_for(CHECK_INTERVAL_MS)?;
+        }
+        Ok(())
+    }
+
+    /// Runs nodes and clients. From its first fault on, a scenario counts as disturbed.
+    pub(super) fn run_for(&mut self, ms: u64) -> anyhow::Result<()> {
+        for _ in 0..ms {
+            if self.nemesis.disturbed_ms.is_some() {
+                self.nemesis.disturb(self.now_ms);
+            }
+            self.step(true)?;
+        }
+        Ok(())
+    }
+
+    fn record_fault(&mut self, description: String) {
+        self.nemesis.disturb(self.now_ms);
+        self.recorder.fault(self.now_ms, description);
+    }
+
+    /// Holds back everything that `from` sends to `to`.
+    pub(super) fn stall(&mut self, from: HostId, to: HostId) {
+        self.record_fault(format!("the link from {from} to {to} is stalled"));
+        self.net.stall(from, to);
+    }
+
+    /// Delays everything that `from` sends to `to` by [`SLOW_LINK_MS`].
+    pub(super) fn slow_down(&mut self, from: HostId, to: HostId) {
+        self.record_fault(format!("the link from {from} to {to} is slow"));
+        self.net.delay(from, to, Some((SLOW_LINK_MS, SLOW_LINK_MS + 1)));
+    }
+
+    /// Resets the connections between two hosts, which loses the data in flight, and refuses new ones.
+    pub(super) fn cut(&mut self, one: HostId, other: HostId) {
+        self.record_fault(format!("the link between {one} and {other} is cut"));
+        self.net.cut(one, other);
+    }
+
+    /// Ends all faults of the link between two hosts.
+    pub(super) fn heal(&mut self, one: HostId, other: HostId) {
+        self.record_fault(format!("repaired: the link between {one} and {other}"));
+        self.net.heal(one, other);
+        self.net.delay(one, other, None);
+        self.net.delay(other, one, None);
+    }
+
+    pub(super) fn node(&mut self, host: HostId) -> anyhow::Result<&mut Node> {
+        self.nodes
+            .iter_mut()
+            .find(|node| node.host == host)
+            .with_context(|| format!("there is no node {host}"))
+    }
+
+    /// Cuts the power of a node.
+    pub(super) fn crash(&mut self, host: HostId) -> anyhow::Result<()> {
+        self.record_fault(format!("Crash {host}"));
+        let rng = self.rng.fork();
+        self.node(host)?.crash(rng);
+        Ok(())
+    }
+
+    pub(super) fn restart(&mut self, host: HostId) -> anyhow::Result<()> {
+        self.record_fault(format!("repaired: Start({host})"));
+        let now_ms = self.now_ms;
+        let rng = self.rng.fork();
+        self.node(host)?.start(now_ms, rng)
+    }
+}

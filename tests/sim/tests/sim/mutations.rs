@@ -1,0 +1,120 @@
+//! Mutation tests: each scenario passes as it is, and fails with the expected violation when its rule is disabled.
+//! `storage.rs` has those for storage faults.
+
+use crate::simulator::simulate;
+
+#[track_caller]
+fn assert_detected(scenario: &str, rule: &str, violation: &str) {
+    let arguments = ["--seed", "1", "--scenario", scenario];
+    simulate(&arguments).assert_passed();
+    simulate(&[&arguments[..], &["--break", rule]].concat()).assert_failed_with(violation);
+}
+
+#[test]
+fn detects_an_ack_before_all_destinations_accepted() {
+    assert_detected("crash-before-commit", "AcknowledgeWhenSafe", "P1 Lost");
+}
+
+#[test]
+fn detects_a_batch_applied_twice() {
+    assert_detected("lost-shard-reply", "ApplyOnce", "P2 Twice");
+}
+
+#[test]
+fn detects_a_superseded_connection_that_is_still_served() {
+    assert_detected("takeover", "OneOwner", "P3 OldOwner");
+}
+
+#[test]
+fn detects_a_will_published_twice() {
+    assert_detected("dropped-connection", "WillOnce", "P6 WillTwice");
+}
+
+#[test]
+fn detects_packets_dropped_when_their_connection_closes() {
+    assert_detected("close-after-publish", "LastPacketCounts", "P4 Lost");
+}
+
+#[test]
+fn detects_a_missing_presence_event_for_a_client_of_a_failed_node() {
+    assert_detected("lost-client", "ReportLostClients", "P14 Lost");
+}
+
+#[test]
+fn detects_a_suback_before_all_nodes_have_the_route() {
+    assert_detected("slow-route", "RouteBarrier", "P4 Lost");
+}
+
+#[test]
+fn detects_a_barrier_that_skips_one_node() {
+    assert_detected("slow-route", "BarrierCoversAllNodes", "P4 Lost");
+}
+
+#[test]
+fn detects_a_route_that_is_removed_with_a_colliding_one() {
+    assert_detected("colliding-routes", "CountEqualRoutes", "P4 Lost");
+}
+
+#[test]
+fn detects_routes_that_are_lost_in_their_conversion() {
+    assert_detected("route-conversion", "ConvertAllRoutes", "P4 Lost");
+}
+
+#[test]
+fn detects_a_retained_lookup_in_a_stale_replica() {
+    assert_detected("stale-replica", "FreshLookup", "P5 Stale");
+}
+
+#[test]
+fn detects_a_refused_lookup_that_counts_as_empty() {
+    assert_detected("unreachable-retained", "RetryRefusedLookup", "P5 Stale");
+}
+
+#[test]
+fn detects_a_stale_acl_decision_after_a_rule_change() {
+    assert_detected("denied-topic", "JudgeAnew", "P11 Forbidden");
+}
+
+#[test]
+fn detects_a_session_takeover_by_another_user() {
+    assert_detected("hijack", "OwnedByUser", "P1 Session");
+}
+
+#[test]
+fn detects_a_qos_2_message_redispatched_while_it_is_in_doubt() {
+    assert_detected("unconfirmed-member", "SettleBeforeAnother", "P2 Twice");
+}
+
+#[test]
+fn detects_a_republished_qos_2_message_that_goes_to_another_member() {
+    assert_detected("republished-outbox", "PickOnce", "P2 Twice");
+}
+
+#[test]
+fn detects_a_topic_split_among_workers() {
+    assert_detected("topic-affinity", "Affinity", "P13 Split");
+}
+
+#[test]
+fn detects_a_job_stranded_with_a_hung_worker() {
+    assert_detected("hung-member", "Rebalance", "P13 Stranded");
+}
+
+#[test]
+fn detects_a_job_stranded_with_an_offline_worker() {
+    assert_detected("offline-member", "Rebalance", "P13 Stranded");
+}
+
+#[test]
+fn detects_a_deadlock_of_two_nodes_that_redispatch_to_each_other() {
+    assert_detected(
+        "last-members-leave",
+        "RedispatchInAnyOrder",
+        "timed out waiting until publisher has nothing pending",
+    );
+}
+
+#[test]
+fn detects_an_event_that_overtakes_a_join_or_leave() {
+    assert_detected("pipelined-rooms", "RoomsBeforeEvents", "of room room");
+}

@@ -1,0 +1,13 @@
+//! Scenarios for fixed bugs that have no rule to disable.
+
+use crate::simulator::simulate;
+
+#[test]
+fn a_browser_that_waits_for_admission_beyond_its_deadline_causes_no_busy_loop() {
+    simulate(&["--seed", "1", "--scenario", "slow-admission"]).assert_passed();
+}
+
+#[test]
+fn no_will_is_required_of_a_browser_whose_unanswered_recovery_kept_its_session() {
+    simulate(&["--seed", "1", "--scenario", "unanswered-recovery"]).assert_passed();
+}
