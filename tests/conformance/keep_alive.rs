@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tokio::time::sleep;
 
 use crate::case;
@@ -22,6 +22,8 @@ pub(crate) const CASES: &[Case] = &[
 
 /// 1.5 times a keep alive of one second, minus an allowance for clock rounding.
 const ONE_AND_A_HALF: Duration = Duration::from_millis(1_490);
+/// The time between the packets of a steady stream.
+const PACKET_INTERVAL: Duration = Duration::from_millis(100);
 
 async fn silent_client_is_disconnected(env: Env) -> Result<()> {
     let mut client = env.connect(&env.clean("a").keep_alive(1)).await?;
@@ -36,45 +38,35 @@ async fn silent_client_is_disconnected(env: Env) -> Result<()> {
     Ok(())
 }
 
-/// Retries if the host was too slow to send a ping in time.
 async fn a_client_that_pings_stays(env: Env) -> Result<()> {
-    loop {
-        let (outcome, longest) = pings(&env, 2, Duration::from_secs(4)).await?;
-        if outcome.is_ok() || longest < Duration::from_secs(2) {
-            return outcome;
-        }
-    }
-}
-
-/// Pings for `time`, and returns the outcome and the longest gap between pings.
-async fn pings(env: &Env, keep_alive: u16, time: Duration) -> Result<(Result<()>, Duration)> {
-    let mut client = env.connect(&env.clean("a").keep_alive(keep_alive)).await?;
+    const KEEP_ALIVE_S: u16 = 3;
+    let mut client = env.connect(&env.clean("a").keep_alive(KEEP_ALIVE_S)).await?;
     let since = Instant::now();
-    let mut last = Instant::now();
-    let mut longest = Duration::ZERO;
-    while since.elapsed() < time {
-        // This test is about elapsed time, so it has to sleep.
-        sleep(Duration::from_millis(100)).await;
-        let outcome = client.expect_idle().await;
-        longest = longest.max(last.elapsed());
-        last = Instant::now();
-        if outcome.is_err() {
-            return Ok((outcome, longest));
-        }
+    while since.elapsed() < 2 * Duration::from_secs(KEEP_ALIVE_S.into()) {
+        let last_ping = Instant::now();
+        sleep(PACKET_INTERVAL).await;
+        client
+            .expect_idle()
+            .await
+            .with_context(|| format!("{:?} after the last ping", last_ping.elapsed()))?;
     }
-    Ok((client.disconnect().await, longest))
+    client.disconnect().await
 }
 
+/// The messages never stop, so the case times out if they reset the timer.
 async fn outbound_traffic_does_not_reset_keep_alive(env: Env) -> Result<()> {
     let topic = env.topic("t");
+    let mut publisher = env.client("p").await?;
     let mut client = env.connect(&env.clean("a").keep_alive(1)).await?;
     client.subscribe(&[(&topic, 0)]).await?;
-    let mut publisher = env.client("p").await?;
-    let since = Instant::now();
-    // Publish for longer than the keep alive timeout. Outbound messages must not reset it.
-    while since.elapsed() < Duration::from_millis(1_700) {
-        publisher.publish(Publish::new(&topic, "x"), 0).await?;
-        sleep(Duration::from_millis(100)).await;
+    let traffic = async {
+        loop {
+            publisher.publish(Publish::new(&topic, "x"), 0).await?;
+            sleep(PACKET_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        outcome = client.drain_until_disconnect(reason::KEEP_ALIVE) => outcome,
+        failure = traffic => failure,
     }
-    client.drain_until_disconnect(reason::KEEP_ALIVE).await
 }

@@ -40,10 +40,10 @@ mod will;
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
-use zwerm_harness::{Brokers, Cluster, DEADLINE, Node, PortBlock, Transport, until};
+use zwerm_harness::{Brokers, Cluster, DEADLINE, Node, Transport, until};
 
 use crate::case::Case;
 
@@ -121,16 +121,12 @@ async fn statements_hold_with_merged_copies() -> Result<()> {
 /// Starts only one of three nodes. It listens for clients while it waits to bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statements_hold_without_a_cluster() -> Result<()> {
-    let ports = PortBlock::reserve()?;
-    let dir = TempDir::with_prefix("zwerm-alone-")?;
-    let mut node = Node::configure(1, 3, dir.path(), &ports, &[])?;
-    node.start()?;
-    let address = node.mqtt();
+    let mut cluster = Cluster::configure(3, &[])?;
+    cluster.node_mut(1).start()?;
+    let address = cluster.mqtt(1);
     until("a listener for clients", DEADLINE, async || TcpStream::connect(address).await.ok()).await?;
     case::run("a node without a quorum", vec![address], no_quorum::CASES.iter()).await?;
-    let status = node.terminate(DEADLINE).await?;
-    ensure!(status.success(), "the node exited with {status}");
-    Ok(())
+    cluster.finish().await
 }
 
 /// A node that listens for WebSocket clients, too.

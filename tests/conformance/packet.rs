@@ -366,7 +366,8 @@ impl Publish {
     }
 
     pub(crate) fn qos(mut self, qos: u8, id: u16) -> Self {
-        (self.qos, self.id) = (qos, id);
+        self.qos = qos;
+        self.id = id;
         self
     }
 

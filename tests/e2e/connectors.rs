@@ -4,7 +4,7 @@ mod api;
 mod brokers;
 mod cli;
 mod clouds;
-pub mod harness;
+mod harness;
 mod http_server;
 mod kafka;
 mod manual;

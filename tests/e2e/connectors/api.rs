@@ -7,7 +7,7 @@ use zwerm_api_types::{
 };
 use zwerm_harness::{request, until};
 
-use crate::connectors::harness::{ConnectorCluster, PATIENCE, Publisher};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Publisher};
 
 const COPY: &str = "[[connector]]\nname = 'copy'\ntype = 'republish'\nfrom = ['in']\ntopic = 'out'";
 
@@ -30,7 +30,7 @@ async fn wait_for_alarm(nodes: &ConnectorCluster, name: &str, words: &str) -> Re
         let alarms: Page<Alarm> = nodes.call("GET", "/alarms", "").await.ok()?;
         alarms.items.iter().any(|alarm| alarm.name == name && alarm.message.contains(words)).then_some(())
     };
-    until(words, PATIENCE, is_raised).await.map(drop)
+    until(words, CONNECTOR_DEADLINE, is_raised).await.map(drop)
 }
 
 async fn check_errors(nodes: &ConnectorCluster) -> Result<()> {

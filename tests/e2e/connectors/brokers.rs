@@ -9,9 +9,15 @@ mod load;
 mod mosquitto;
 pub(crate) mod remote;
 mod scenario;
+mod slow_to_start;
 pub(crate) mod systems;
 
 use anyhow::{Context, Result};
+
+/// The numbers of messages in each direction. Both streams meet the same faults, but the long one has 500 messages in
+/// flight instead of 50, which exceeds the window of most brokers.
+const SHORT_STREAM: u64 = 2_000;
+const LONG_STREAM: u64 = 20_000;
 
 /// Returns the number of messages to send: `ZWERM_TEST_MESSAGES`, or the default.
 fn message_count(default: u64) -> Result<u64> {
@@ -21,40 +27,22 @@ fn message_count(default: u64) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_bridge_to_mosquitto_loses_nothing() -> Result<()> {
-    scenario::run(&systems::MOSQUITTO).await
+    scenario::run(&systems::MOSQUITTO, SHORT_STREAM).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_bridge_to_aedes_loses_nothing() -> Result<()> {
-    scenario::run(&systems::AEDES).await
+    scenario::run(&systems::AEDES, SHORT_STREAM).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
-async fn the_bridge_to_mosca_loses_nothing() -> Result<()> {
-    scenario::run(&systems::MOSCA).await
+#[ignore = "slow: ./tests/run --full"]
+async fn the_bridge_to_mosquitto_loses_nothing_of_a_long_stream() -> Result<()> {
+    scenario::run(&systems::MOSQUITTO, LONG_STREAM).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
-async fn the_bridge_to_hivemq_loses_nothing() -> Result<()> {
-    scenario::run(&systems::HIVEMQ).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
-async fn the_bridge_to_activemq_classic_loses_nothing() -> Result<()> {
-    scenario::run(&systems::ACTIVEMQ).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
-async fn the_bridge_to_artemis_loses_nothing() -> Result<()> {
-    scenario::run(&systems::ARTEMIS).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
-async fn the_bridge_to_rabbitmq_loses_nothing() -> Result<()> {
-    scenario::run(&systems::RABBITMQ).await
+#[ignore = "slow: ./tests/run --full"]
+async fn the_bridge_to_aedes_loses_nothing_of_a_long_stream() -> Result<()> {
+    scenario::run(&systems::AEDES, LONG_STREAM).await
 }

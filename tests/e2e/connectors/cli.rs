@@ -15,7 +15,7 @@ use zwerm_harness::{
 
 use crate::connectors::brokers::remote::Remote;
 use crate::connectors::brokers::systems::{PASSWORD, mosquitto};
-use crate::connectors::harness::{ConnectorCluster, PATIENCE};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster};
 
 const ALARMS: &str = r#"
 [[connector]]
@@ -40,7 +40,7 @@ async fn zwerm(line: &str, input: &str, code: i32) -> Result<Output> {
     command.args(line.split(' ')).env_clear().kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     child.stdin.take().context("no standard input")?.write_all(input.as_bytes()).await?;
-    let done = timeout(PATIENCE, child.wait_with_output()).await??;
+    let done = timeout(CONNECTOR_DEADLINE, child.wait_with_output()).await??;
     let output = Output { stdout: String::from_utf8(done.stdout)?, stderr: String::from_utf8(done.stderr)? };
     ensure!(done.status.code() == Some(code), "zwerm {line}: {}, {output:?}", done.status);
     Ok(output)

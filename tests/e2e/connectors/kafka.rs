@@ -20,7 +20,7 @@ const MESSAGES_PER_CLIENT: u64 = 3_000;
 const SCRAM: &str = "ca = 'ca.pem'\nsasl = 'scram-sha-512'\nuser = 'zwerm'\npassword_file = 'password'";
 
 #[tokio::test]
-#[ignore = "the other system is slow to install and start; run with ./tests/run --peers"]
+#[ignore = "needs another broker: ./tests/run --peers"]
 async fn kafka_loses_nothing_across_a_change_of_partition_leader() -> Result<()> {
     let kafka = Kafka::start().await?;
     let cluster = ConnectorCluster::start(1).await?;

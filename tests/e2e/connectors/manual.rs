@@ -1,14 +1,12 @@
 //! Reads the examples in the manual, so that the tests run what users copy.
 
-use std::path::Path;
-
 use anyhow::{Context, Result};
 use toml::Table;
+use zwerm_harness::repository;
 
 /// Returns the code blocks in one language from a page in `docs/guides`.
 pub(crate) fn code_blocks(page: &str, language: &str) -> Result<Vec<String>> {
-    let text =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides").join(page))?;
+    let text = std::fs::read_to_string(repository().join("docs/guides").join(page))?;
     let fence = format!("```{language}\n");
     Ok(text.split(&fence).skip(1).filter_map(|rest| Some(rest.split_once("```")?.0.to_owned())).collect())
 }

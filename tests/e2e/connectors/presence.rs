@@ -5,10 +5,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, post, zwerm_binary};
+use zwerm_harness::raw::{Connect, Connection};
+use zwerm_harness::{Client, Cluster, Options, QoS, Version, cli, post};
 
 /// A persistent subscriber to all events.
 struct Observer {
@@ -67,16 +65,8 @@ async fn connect(cluster: &Cluster, node: usize, id: &str) -> Result<Client> {
     Client::connect(Options::new(cluster.mqtt(node), id, Version::V311).durable()).await
 }
 
-/// Connects with a keep alive of one second, and then stays silent, which no client library does.
-async fn connect_silently(node: SocketAddr) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect(node).await?;
-    stream.write_all(b"\x10\x12\x00\x04MQTT\x04\x02\x00\x01\x00\x06silent").await?;
-    ensure!(stream.read_u32().await? == 0x2002_0000, "the silent client was rejected");
-    Ok(stream)
-}
-
 async fn zwerm(arguments: &[&str]) -> Result<()> {
-    let output = Command::new(zwerm_binary()?).args(arguments).kill_on_drop(true).output().await?;
+    let output = cli::zwerm(arguments).await?;
     ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
@@ -89,7 +79,9 @@ async fn events_are_complete_and_in_order() -> Result<()> {
     let _old = connect(&cluster, 2, "old").await?;
     let mut observer = Observer::connect(cluster.mqtt(1)).await?;
     observer.client.subscribe("$events/+/#", QoS::One).await?;
-    let _silent = connect_silently(cluster.mqtt(2)).await?;
+    // A client library would send pings.
+    let silent = Connect { keep_alive: 1, ..Connect::new(Version::V311, "silent") };
+    let _silent = Connection::connect(cluster.mqtt(2), &silent).await?;
 
     let mut first = connect(&cluster, 1, "pump/1").await?;
     first.subscribe("plant/+", QoS::One).await?;

@@ -6,14 +6,12 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 use zwerm_api_types::{ConnectorRow, ConnectorState, ConnectorTest};
+use zwerm_harness::raw::{self, Connection};
 use zwerm_harness::{Client, Cluster, Options, QoS, Transport, Version};
 use zwerm_wire::{self as wire, MessageProperties, Packet, Protocol, Publish, TopicName};
 
-use crate::connectors::harness::{ConnectorCluster, PATIENCE};
+use crate::connectors::harness::{ConnectorCluster, publish_and_wait};
 
 fn loops_detected(row: &ConnectorRow) -> u64 {
     row.workers.iter().filter_map(|worker| worker.events.get("loop_detected")).sum()
@@ -64,78 +62,35 @@ async fn three_clusters_in_a_ring_deliver_everywhere_without_a_storm() -> Result
     Ok(())
 }
 
-/// An MQTT 5 client that shows whole packets.
-struct PacketClient {
-    stream: TcpStream,
-    decoder: wire::Decoder,
-    input: BytesMut,
+/// Connects with MQTT 5 and subscribes with Retain As Published.
+async fn subscribe(address: SocketAddr, filter: &str) -> Result<Connection> {
+    const RETAIN_AS_PUBLISHED: u8 = 0x08;
+    let mut connection = Connection::connect(address, &raw::Connect::new(Version::V5, "")).await?;
+    let mut request = raw::subscribe(Version::V5, 1, &[filter], QoS::Zero);
+    *request.last_mut().context("no subscription options")? |= RETAIN_AS_PUBLISHED;
+    connection.send(&request).await?;
+    connection.expect(raw::SUBACK).await?;
+    Ok(connection)
 }
 
-impl PacketClient {
-    /// Connects and subscribes with Retain As Published.
-    async fn subscribe(address: SocketAddr, filter: &str) -> Result<Self> {
-        let mut decoder = wire::Decoder::new(wire::Role::Client, 1 << 20);
-        decoder.set_protocol(Protocol::V5);
-        let mut client = Self { stream: TcpStream::connect(address).await?, decoder, input: BytesMut::new() };
-        let connect = wire::Connect {
-            protocol: Protocol::V5,
-            bridge: false,
-            clean_start: true,
-            keep_alive: 0,
-            client_id: "".into(),
-            will: None,
-            username: None,
-            password: None,
-            properties: wire::ConnectProperties::default(),
-        };
-        client.send(Packet::Connect(Box::new(connect))).await?;
-        ensure!(matches!(client.next().await?, Packet::ConnAck(_)));
-        let options = wire::SubscribeOptions { retain_as_published: true, ..Default::default() };
-        let filters = vec![wire::SubscribeFilter { filter: wire::TopicFilter::new(filter)?, options }];
-        let packet_id = wire::PacketId::MIN;
-        client
-            .send(Packet::Subscribe(wire::Subscribe {
-                packet_id,
-                subscription_id: None,
-                user: vec![],
-                filters,
-            }))
-            .await?;
-        ensure!(matches!(client.next().await?, Packet::SubAck(_)));
-        Ok(client)
-    }
-
-    async fn send(&mut self, packet: Packet) -> Result<()> {
-        let mut output = BytesMut::new();
-        wire::encode(&packet, Protocol::V5, &mut output)?;
-        Ok(self.stream.write_all(&output).await?)
-    }
-
-    async fn next(&mut self) -> Result<Packet> {
-        loop {
-            if let Some(packet) = self.decoder.decode(&mut self.input)? {
-                return Ok(packet);
-            }
-            ensure!(
-                timeout(PATIENCE, self.stream.read_buf(&mut self.input)).await?? > 0,
-                "the connection closed"
-            );
-        }
-    }
-
-    async fn message(&mut self) -> Result<Publish> {
-        loop {
-            match self.next().await? {
-                Packet::Publish(publish) => return Ok(publish),
-                Packet::PubAck(ack) if !ack.reason.is_error() => {}
-                other => bail!("unexpected {other:?}"),
-            }
-        }
+/// Returns the next message with all its properties.
+async fn next_message(connection: &mut Connection) -> Result<Publish> {
+    let frame = connection.next().await?;
+    let mut decoder = wire::Decoder::new(wire::Role::Client, 1 << 20);
+    decoder.set_protocol(Protocol::V5);
+    match decoder.decode(&mut BytesMut::from(&*raw::packet(frame.first_byte, &[&frame.body])))? {
+        Some(Packet::Publish(publish)) => Ok(publish),
+        other => bail!("expected a message, but received {other:?}"),
     }
 }
 
 /// Publishes a retained message with all properties, and checks what arrives on the other side.
-async fn check_crossing(from: (&mut PacketClient, &str), to: (&mut PacketClient, &str)) -> Result<()> {
+async fn check_crossing(
+    sender: &mut Connection,
+    sent_topic: &str,
+    receiver: &mut Connection,
+    received_topic: &str,
+) -> Result<()> {
     let properties = MessageProperties {
         payload_format: Some(true),
         message_expiry: Some(3_600),
@@ -149,16 +104,16 @@ async fn check_crossing(from: (&mut PacketClient, &str), to: (&mut PacketClient,
         qos: wire::QoS::AtLeastOnce,
         retain: true,
         packet_id: Some(wire::PacketId::MIN),
-        topic: Some(TopicName::new(from.1)?),
+        topic: Some(TopicName::new(sent_topic)?),
         topic_alias: None,
         subscription_ids: Vec::new(),
         properties: Some(Box::new(properties.clone())),
         // This takes several TLS records and WebSocket messages.
         payload: "x".repeat(200_000).into(),
     };
-    from.0.send(Packet::Publish(sent.clone())).await?;
-    let received = to.0.message().await?;
-    assert_eq!((received.topic.as_deref(), received.retain), (Some(to.1), true));
+    publish_and_wait(sender, sent.clone()).await?;
+    let received = next_message(receiver).await?;
+    assert_eq!((received.topic.as_deref(), received.retain), (Some(received_topic), true));
     ensure!(received.payload == sent.payload, "the payload changed");
     let mut found = *received.properties.context("no properties")?;
     ensure!(found.user.pop().is_some_and(|(name, _)| name == "zwerm-via"), "{found:?}");
@@ -176,8 +131,8 @@ async fn properties_and_retained_messages_cross_tls_and_websocket() -> Result<()
         local.write_secret(name, fs::read(path)?)?;
     }
     let mut early = Client::connect(Options::new(remote.mqtt(1), "early", Version::V5)).await?;
-    let mut here = PacketClient::subscribe(local.mqtt()[0], "received/#").await?;
-    let mut there = PacketClient::subscribe(remote.mqtt(1), "up/#").await?;
+    let mut here = subscribe(local.mqtt()[0], "received/#").await?;
+    let mut there = subscribe(remote.mqtt(1), "up/#").await?;
     let transports = [
         ("mqtts", Transport::Tls, "ca = 'ca'\ncert = 'cert'\nkey = 'key'"),
         ("ws", Transport::Ws, ""),
@@ -193,14 +148,14 @@ async fn properties_and_retained_messages_cross_tls_and_websocket() -> Result<()
         );
         local.apply(&definition).await?;
         local.wait_for_state(name, ConnectorState::Running).await?;
-        let stored = here.message().await?;
+        let stored = next_message(&mut here).await?;
         assert_eq!((&*stored.payload, stored.retain), (&b"stored"[..], true));
         let test: ConnectorTest = local.call("POST", &format!("/connectors/{name}/test"), "{}").await?;
         assert_eq!((test.error, test.steps.len()), (None, 3));
-        assert_eq!(there.message().await?.payload, r#"{"test":true}"#);
+        assert_eq!(next_message(&mut there).await?.payload, r#"{"test":true}"#);
         let topic = |prefix| format!("{prefix}/{name}/x");
-        check_crossing((&mut here, &topic("send")), (&mut there, &topic("up"))).await?;
-        check_crossing((&mut there, &topic("down")), (&mut here, &topic("received"))).await?;
+        check_crossing(&mut here, &topic("send"), &mut there, &topic("up")).await?;
+        check_crossing(&mut there, &topic("down"), &mut here, &topic("received")).await?;
     }
 
     // The system's authorities do not include the one that signed the remote certificate.

@@ -13,12 +13,12 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use zwerm_api_types::{ConnectorRow, ConnectorState, ConnectorTest};
 use zwerm_harness::{Certificates, Client, Options, QoS, Version, python};
 
 use self::receiver::{Exchange, RETRY_AFTER_S, Receiver, reserve_port};
-use crate::connectors::harness::{ConnectorCluster, PATIENCE, Publisher, numbered_payload};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Publisher, numbered_payload};
 use crate::connectors::manual::{code_blocks, example};
 use crate::connectors::strict::tls::mutual_tls;
 
@@ -51,24 +51,41 @@ fn assert_repeated(first: &Exchange, second: &Exchange) {
 }
 
 #[tokio::test]
-async fn nothing_is_lost_while_the_receiver_is_down_for_a_minute() -> Result<()> {
+async fn nothing_is_lost_while_the_receiver_is_down() -> Result<()> {
+    survive_an_outage(ConnectorState::Retrying).await
+}
+
+/// Temporary failures make a connector fail once they have lasted for a minute.
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn a_long_outage_is_reported_as_a_failure_and_loses_nothing() -> Result<()> {
+    survive_an_outage(ConnectorState::Failing).await
+}
+
+/// The receiver rejects two requests, and then refuses connections until the connector is in `final_state`.
+async fn survive_an_outage(final_state: ConnectorState) -> Result<()> {
     let cluster = ConnectorCluster::start(1).await?;
     let (mut receiver, mut publisher) = pipeline(&cluster, "outage", "").await?;
     publisher.publish_until(100).await?;
     receiver.assert_complete(100).await?;
     let before = receiver.respond_with(503);
     publisher.publish_until(200).await?;
-    receiver.requests(before + 1).await?;
+    receiver.requests(before + 2).await?;
     receiver.stop();
     publisher.publish_until(1_000).await?;
-    // The duration is the subject of this test: the delay between retries reaches its maximum.
-    sleep(Duration::from_secs(60)).await;
+    let is_unreachable = |row: &ConnectorRow| {
+        let newest = row.workers.first().and_then(|worker| worker.recent_errors.first());
+        newest.is_some_and(|error| !error.message.contains("503 Service Unavailable"))
+    };
+    cluster.wait_for("outage", "a refused connection", is_unreachable).await?;
     cluster.wait_for("outage", "the whole backlog", |row| row.lag_messages == 900).await?;
+    cluster.wait_for_state("outage", final_state).await?;
     let after = receiver.respond_with(200);
     receiver.listen(None).await?;
     assert_eq!(receiver.assert_complete(1_000).await?.duplicates, 0);
     let exchanges = receiver.requests(after + 1).await?;
     assert_repeated(&exchanges[before], &exchanges[after]);
+    cluster.wait_for_state("outage", ConnectorState::Running).await?;
     cluster.finish().await
 }
 
@@ -185,9 +202,11 @@ async fn the_receiver_in_the_guide_verifies_signatures(cluster: &ConnectorCluste
     cluster.write_secret("webhook-secret", format!("{old}\n{new}\n"))?;
     for (payload, next) in [("first", "second"), ("second", "third")] {
         // A changed file restarts the connector, which can repeat a message.
-        while !timeout(PATIENCE, lines.next_line()).await??.context("the receiver exited")?.ends_with(payload)
-        {
-        }
+        while !timeout(CONNECTOR_DEADLINE, lines.next_line())
+            .await??
+            .context("the receiver exited")?
+            .ends_with(payload)
+        {}
         cluster.write_secret("webhook-secret", &new)?;
         sensor.publish("plant/a", next.as_bytes(), QoS::One, false).await?;
     }

@@ -3,37 +3,28 @@
 use std::path::Path;
 
 use anyhow::Result;
-use zwerm_harness::{chromium, python};
+use zwerm_harness::{Cluster, chromium, python, skip};
 
-/// Runs one example on its own cluster, in Chromium or Python.
-async fn run(name: &str, program: &Path) -> Result<()> {
-    let cluster = super::cluster(3, "").await?;
+use super::{NO_CHROMIUM, addresses, cluster, run};
+
+/// Runs one example, in Chromium or Python.
+async fn run_example(cluster: &Cluster, name: &str, program: &Path) -> Result<()> {
     let more = [name, "--program", &program.display().to_string()].map(str::to_owned);
-    super::run("pages.js", &[super::addresses(&cluster), more.to_vec()].concat()).await?;
+    run("pages.js", &[addresses(cluster), more.to_vec()].concat()).await
+}
+
+#[tokio::test]
+async fn the_chat_and_the_chart_of_the_manual_work_across_nodes() -> Result<()> {
+    let Some(chromium) = chromium() else { return skip(NO_CHROMIUM) };
+    let cluster = cluster(3, "").await?;
+    run_example(&cluster, "chat", &chromium).await?;
+    run_example(&cluster, "chart", &chromium).await?;
     cluster.finish().await
-}
-
-async fn run_in_a_browser(name: &str) -> Result<()> {
-    let Some(chromium) = chromium() else {
-        println!(
-            "SKIPPED: there is no chromium on the PATH; ./tests/tools/prepare installs it where the system has it"
-        );
-        return Ok(());
-    };
-    run(name, &chromium).await
-}
-
-#[tokio::test]
-async fn the_chat_of_the_manual_has_rooms_on_all_nodes() -> Result<()> {
-    run_in_a_browser("chat").await
-}
-
-#[tokio::test]
-async fn the_chart_of_the_manual_draws_what_sensors_publish() -> Result<()> {
-    run_in_a_browser("chart").await
 }
 
 #[tokio::test]
 async fn the_back_end_of_the_manual_misses_nothing_while_it_restarts() -> Result<()> {
-    run("backend", &python()?).await
+    let cluster = cluster(3, "").await?;
+    run_example(&cluster, "backend", &python()?).await?;
+    cluster.finish().await
 }

@@ -129,7 +129,7 @@ class Server {
 
   /** Microseconds for each event that is answered, with clients that leave the server no rest. */
   async flooded() {
-    const program = fileURLToPath(new URL("../../target/release/events", import.meta.url));
+    const program = fileURLToPath(new URL("../../../target/release/events", import.meta.url));
     const words = ["--pid", this.process.pid, "--ws", `127.0.0.1:${this.port}`];
     if (this.mqttPort) words.push("--mqtt", `127.0.0.1:${this.mqttPort}`);
     const { stdout } = await promisify(execFile)(program, words.map(String));

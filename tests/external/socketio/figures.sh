@@ -2,7 +2,7 @@
 # A node of its own for figures.js, with an empty folder: figures.sh PORT MQTT HTTP PEERS, four ports
 # ZWERM=PROGRAM names the program; without, it is the one on the PATH.
 set -euo pipefail
-folder=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)/target/figures
+folder=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)/target/figures
 rm -rf "$folder"
 mkdir -p "$folder"
 cat >"$folder/zwerm.toml" <<T

@@ -31,7 +31,7 @@ const { values, positionals } = parseArgs({
 const endpoints = parseEndpoints(values.endpoints);
 const ports = parseEndpoints(values.ws).map(([, port]) => port);
 const report = new Report();
-const manual = await readFile(new URL("../../docs/guides/socketio.md", import.meta.url), "utf8");
+const manual = await readFile(new URL("../../../docs/guides/socketio.md", import.meta.url), "utf8");
 const folder = await mkdtemp(join(tmpdir(), "zwerm-pages-"));
 
 /** The program in the manual that stands behind these words, with one piece of it replaced. */

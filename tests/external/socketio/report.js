@@ -1,7 +1,7 @@
 // What the scripts here say of their cases: a line for each, and the sum in the last one. Knows no protocol.
 
-/** Thrown by a case that cannot be done here; the message says why. */
-export class Skip extends Error {}
+/** Thrown by a case whose feature the client does not have. The message names it, and the caller checks that name. */
+export class Unsupported extends Error {}
 
 export class Report {
   passed = 0;
@@ -16,8 +16,8 @@ export class Report {
       this.passed += 1;
       said = "ok      ";
     } catch (error) {
-      if (error instanceof Skip) {
-        console.log(`skipped ${name}: ${error.message}`);
+      if (error instanceof Unsupported) {
+        console.log(`unsupported ${error.message}: ${name}`);
         return;
       }
       this.failed += 1;

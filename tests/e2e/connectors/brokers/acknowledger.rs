@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::connectors::harness::PATIENCE;
+use crate::connectors::harness::CONNECTOR_DEADLINE;
 
 /// A running server. Dropping it stops it.
 pub(super) struct Acknowledger {
@@ -44,7 +44,8 @@ impl Acknowledger {
 
     /// Waits for this many messages, and then starts counting from zero again.
     pub(super) async fn expect(&self, messages: u64) -> Result<()> {
-        timeout(PATIENCE, self.received.subscribe().wait_for(|received| *received >= messages)).await??;
+        timeout(CONNECTOR_DEADLINE, self.received.subscribe().wait_for(|received| *received >= messages))
+            .await??;
         self.received.send_replace(0);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Benchmarks of the bridge, which print their results. `ZWERM_BIN` must name a release build:
 //!
 //! ```sh
-//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test connectors bench_bridge -- --ignored --nocapture
+//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test e2e bench_bridge -- --ignored --nocapture
 //! ```
 
 use std::fs;
@@ -21,7 +21,7 @@ use super::load::Load;
 use super::message_count;
 use super::remote::Remote;
 use super::systems::mosquitto;
-use crate::connectors::harness::{ConnectorCluster, PATIENCE};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster};
 
 const ROUNDS: usize = 5;
 /// Settings with which mosquitto is limited neither by its window, which is 20 by default, nor by Nagle's algorithm.
@@ -134,7 +134,7 @@ async fn compare_bridges(remote: Destination) -> Result<()> {
     ];
     for (name, source) in bridges {
         let warm_up = end_to_end(Load { messages: 1_000, ..load }, source, &remote);
-        timeout(PATIENCE, warm_up).await?.with_context(|| format!("warming up {name}"))?;
+        timeout(CONNECTOR_DEADLINE, warm_up).await?.with_context(|| format!("warming up {name}"))?;
     }
 
     let mut direct = Vec::new();

@@ -4,10 +4,11 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
+use zwerm_harness::repository;
 
 /// Returns the code block that contains this line.
 pub(super) fn code_block(line: &str) -> Result<String> {
-    let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/bridging.md"))?;
+    let guide = fs::read_to_string(repository().join("docs/guides/bridging.md"))?;
     let mut blocks = guide.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let found = blocks.find(|(_, code)| code.lines().any(|candidate| candidate == line));
     Ok(found.with_context(|| format!("no example in the guide contains {line}"))?.1.to_owned())

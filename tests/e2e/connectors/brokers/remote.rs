@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use zwerm_harness::{PortBlock, Signal, send_signal, until};
 
-use crate::connectors::harness::PATIENCE;
+use crate::connectors::harness::CONNECTOR_DEADLINE;
 
 /// The number of lines of the broker's log that a failed test prints.
 const LOG_TAIL_LINES: usize = 30;
@@ -57,7 +57,7 @@ impl Remote {
     /// Sends a signal, and waits until the broker has exited.
     pub(super) async fn stop(&mut self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
-        timeout(PATIENCE, self.process.wait()).await.context("the broker did not exit")??;
+        timeout(CONNECTOR_DEADLINE, self.process.wait()).await.context("the broker did not exit")??;
         Ok(())
     }
 
@@ -80,7 +80,7 @@ impl Remote {
 
     async fn wait_until_listening(&mut self) -> Result<()> {
         let address = self.address();
-        let outcome = until("the other broker", PATIENCE, async || match self.process.try_wait() {
+        let outcome = until("the other broker", CONNECTOR_DEADLINE, async || match self.process.try_wait() {
             Ok(None) => TcpStream::connect(address).await.ok().map(|_| true),
             _ => Some(false),
         })

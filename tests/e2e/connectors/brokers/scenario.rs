@@ -129,13 +129,14 @@ struct Scenario<'a> {
     streams: Streams,
 }
 
-pub(super) async fn run(system: &System) -> Result<()> {
+/// Runs the scenario with this many messages in each direction, unless `ZWERM_TEST_MESSAGES` overrides the number.
+pub(super) async fn run(system: &System, messages: u64) -> Result<()> {
     let mut remote = Remote::start(system.configure).await?;
-    let outcome = run_against(system, &mut remote).await;
+    let outcome = run_against(system, &mut remote, message_count(messages)?).await;
     outcome.inspect_err(|_| println!("{}", remote.log_tail()))
 }
 
-async fn run_against(system: &System, remote: &mut Remote) -> Result<()> {
+async fn run_against(system: &System, remote: &mut Remote, messages: u64) -> Result<()> {
     let cluster = ConnectorCluster::start(3).await?;
     let relay = Relay::start(remote.address()).await?;
     cluster.write_secret("bridge-password", PASSWORD)?;
@@ -152,8 +153,7 @@ async fn run_against(system: &System, remote: &mut Remote) -> Result<()> {
         }
         _ => Options::new(remote.address(), HISTORIAN, Version::V311),
     };
-    let streams =
-        Streams::start_with(&survivors, remote.address(), historian, message_count(20_000)?).await?;
+    let streams = Streams::start_with(&survivors, remote.address(), historian, messages).await?;
     let mut scenario = Scenario { system, cluster, relay, streams };
     let outcome = scenario.stream_through_faults(remote).await;
     let Scenario { cluster, streams, relay: _relay, .. } = scenario;

@@ -8,7 +8,7 @@ use tokio::process::Command;
 use zwerm_harness::{PortBlock, Signal, mosquitto_installation};
 
 use super::remote::Launch;
-use crate::connectors::harness::installed_peer;
+use crate::connectors::harness::installed_broker;
 
 /// The password of the user `bridge`, which the examples read from the secret file `bridge-password`.
 pub(crate) const PASSWORD: &str = "correct-horse-battery";
@@ -99,7 +99,7 @@ pub(crate) fn mosquitto(directory: &Path, ports: &PortBlock, settings: &str) -> 
 }
 
 fn java(name: &str, ports: &PortBlock) -> Result<Launch> {
-    let home = installed_peer(name)?;
+    let home = installed_broker(name)?;
     let mut broker = Command::new("java");
     broker.args(["-Xmx1g", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]);
     // Libraries unpack native code into the temporary directory, and leave it there when they are killed.
@@ -115,7 +115,7 @@ fn java(name: &str, ports: &PortBlock) -> Result<Launch> {
 
 fn node(name: &str, ports: &PortBlock) -> Result<Launch> {
     let mut broker = Command::new("node");
-    broker.arg(installed_peer(name)?.join("main.js")).arg(ports.port(0).to_string());
+    broker.arg(installed_broker(name)?.join("main.js")).arg(ports.port(0).to_string());
     Ok(Launch { broker, companion: None })
 }
 
@@ -129,7 +129,7 @@ fn rabbitmq(directory: &Path, ports: &PortBlock) -> Result<Launch> {
     );
     fs::write(directory.join("rabbitmq.conf"), configuration)?;
     fs::write(directory.join("plugins"), "[rabbitmq_mqtt].\n")?;
-    let programs = installed_peer("rabbitmq/bin")?;
+    let programs = installed_broker("rabbitmq/bin")?;
     // Erlang would otherwise start its port mapper as a daemon, which outlives the test.
     let mut companion = Command::new(programs.join("epmd"));
     companion.args(["-address", "127.0.0.1", "-port", &port_mapper]);

@@ -10,8 +10,10 @@ use zwerm_api_types::{ConnectorRow, ConnectorState};
 use zwerm_harness::Certificates;
 use zwerm_wire::{Publish, QoS};
 
-use super::plain::{correlated, publish_each, sized, user_property, with_properties};
-use crate::connectors::harness::{ConnectorCluster, Publisher, Sequence, Subscriber, number_of};
+use super::plain::{correlated, sized, user_property, with_properties};
+use crate::connectors::harness::{
+    ConnectorCluster, Publisher, Sequence, Subscriber, number_of, publish_each,
+};
 use crate::connectors::manual::example;
 use crate::connectors::strict::services::{self, DEVICE_KEY, HOST, PASSWORD};
 use crate::connectors::strict::{Rule, Rules, StrictBroker};
@@ -107,7 +109,7 @@ impl Site {
         }
         self.broker.state().received.clear();
         let messages = unfit.into_iter().map(|(_, message)| message).chain(fit.clone());
-        publish_each(self.cluster.mqtt()[0].port(), messages).await?;
+        publish_each(self.cluster.mqtt()[0], messages).await?;
         let has_arrived =
             |received: &[Publish], sent: &Publish| received.iter().any(|m| m.payload == sent.payload);
         let all = "all messages that the service can take";

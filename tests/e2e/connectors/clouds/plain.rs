@@ -1,4 +1,6 @@
-//! A client that sends exactly the packets that a test gives it.
+//! Packets at the limits of the services, and a client that presents them to the strict servers.
+//!
+//! The raw client cannot do that, because these checks need MQTT 3.1, the bridge flag and properties in CONNECT.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use zwerm_wire::{Connect, ConnectProperties, MessageProperties, Packet, Protocol, Publish};
 
-use crate::connectors::harness::PATIENCE;
+use crate::connectors::harness::CONNECTOR_DEADLINE;
 use crate::connectors::strict::framed::{Framed, Stream, publish};
 use crate::connectors::strict::services::HOST;
 
@@ -62,24 +64,7 @@ pub(super) async fn open(port: u16, tls: Option<ClientConfig>, connect: Connect)
     };
     let mut framed = Framed::new(stream, Some(connect.protocol));
     framed.write(&[Packet::Connect(Box::new(connect))]).await?;
-    let response = timeout(PATIENCE, framed.read()).await??;
+    let response = timeout(CONNECTOR_DEADLINE, framed.read()).await??;
     ensure!(matches!(&response, Some((Packet::ConnAck(ack), _)) if !ack.reason.is_error()), "{response:?}");
     Ok(framed)
-}
-
-/// Publishes messages at a zwerm node, and waits for the first acknowledgment of each.
-pub(super) async fn publish_each(port: u16, messages: impl IntoIterator<Item = Publish>) -> Result<()> {
-    let mut framed = open(port, None, connect(Protocol::V5, "")).await?;
-    for message in messages {
-        framed.write(&[Packet::Publish(message)]).await?;
-        match timeout(PATIENCE, framed.read()).await?? {
-            Some((Packet::PubAck(ack), _)) if !ack.reason.is_error() => {}
-            Some((Packet::PubRec(ack), _)) if !ack.reason.is_error() => {
-                framed.write(&[Packet::PubRel(zwerm_wire::Ack::success(ack.packet_id))]).await?;
-                timeout(PATIENCE, framed.read()).await??;
-            }
-            other => anyhow::bail!("the node did not accept a message: {other:?}"),
-        }
-    }
-    Ok(())
 }

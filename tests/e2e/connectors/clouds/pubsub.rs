@@ -13,8 +13,10 @@ use zwerm_api_types::{ConnectorRow, ConnectorState, ConnectorTest};
 use zwerm_harness::{Certificates, request, until};
 use zwerm_wire::MessageProperties;
 
-use super::plain::{publish_each, sized, with_properties};
-use crate::connectors::harness::{ConnectorCluster, PATIENCE, Publisher, Sequence, number_of};
+use super::plain::{sized, with_properties};
+use crate::connectors::harness::{
+    CONNECTOR_DEADLINE, ConnectorCluster, Publisher, Sequence, number_of, publish_each,
+};
 use crate::connectors::manual::example;
 use crate::connectors::strict::pubsub::{
     ACCOUNT, AUDIENCE, Message, PUBLISH_PATH, PubSub, SCOPE, TOKEN_PREFIX,
@@ -35,7 +37,7 @@ async fn assert_complete(server: &PubSub, client: &str, last: u64) -> Result<()>
     let topic = format!("plant/{client}");
     let arrived = async || Some(messages_of(server, &topic)).filter(|found| found.len() as u64 >= last);
     let mut sequence = Sequence::default();
-    for message in until("messages in Pub/Sub", PATIENCE, arrived).await?.0 {
+    for message in until("messages in Pub/Sub", CONNECTOR_DEADLINE, arrived).await?.0 {
         assert_eq!([&message.ordering_key, &message.attributes["mqtt_client"]], [client; 2]);
         sequence.record(number_of(&BASE64_STANDARD.decode(message.data)?)?)?;
     }
@@ -60,17 +62,18 @@ async fn pubsub_receives_everything_that_it_can_take_across_token_renewals() -> 
     server.state().token_lifetime_s = 3;
     server.state().tokens[0] = Instant::now();
     let mut last = 600;
-    let started = Instant::now();
-    let unprompted_renewals = || {
-        let state = server.state();
-        state.tokens.len() - 1 - state.expired_requests
-    };
-    while unprompted_renewals() == 0 {
-        assert!(started.elapsed() < PATIENCE, "tokens are renewed only after they have expired");
+    let is_renewed = async || {
         last += 1;
-        a.publish_until(last).await?;
-        assert_complete(&server, "a", last).await?;
-    }
+        let delivery = async {
+            a.publish_until(last).await?;
+            assert_complete(&server, "a", last).await
+        };
+        let outcome = delivery.await;
+        let state = server.state();
+        let unprompted_renewals = state.tokens.len() - 1 - state.expired_requests;
+        (outcome.is_err() || unprompted_renewals > 0).then_some(outcome)
+    };
+    until("the renewal of a token before it expires", CONNECTOR_DEADLINE, is_renewed).await?.0?;
     assert!(server.state().expired_requests > 0);
     server.state().token_lifetime_s = 3_600;
 
@@ -86,7 +89,7 @@ async fn pubsub_receives_everything_that_it_can_take_across_token_renewals() -> 
         .wait_for("google", "a failure", |row| row.state == ConnectorState::Failing && has_reason(row))
         .await?;
     cluster.write_secret("token", format!("{TOKEN_PREFIX}100\n"))?;
-    server.state().tokens.resize(101, Instant::now() + PATIENCE);
+    server.state().tokens.resize(101, Instant::now() + CONNECTOR_DEADLINE);
     let with_token = example("clouds.md", "google", &local)?.replace("credentials_file", "token_file");
     cluster.apply(&with_token.replace("service-account.json", "token")).await?;
     b.publish_until(601).await?;
@@ -109,8 +112,8 @@ async fn only_what_exceeds_a_limit_is_lost(cluster: &ConnectorCluster, server: &
         with_properties("plant/properties", MessageProperties { user, ..MessageProperties::default() }),
         sized("plant/empty", 0),
     ];
-    publish_each(cluster.mqtt()[0].port(), messages).await?;
-    until("the empty message", PATIENCE, async || messages_of(server, "plant/empty").pop()).await?;
+    publish_each(cluster.mqtt()[0], messages).await?;
+    until("the empty message", CONNECTOR_DEADLINE, async || messages_of(server, "plant/empty").pop()).await?;
     let attributes = messages_of(server, "plant/properties").remove(0).attributes;
     assert_eq!((attributes.len(), attributes["zwerm_id"].len(), &*attributes["96"]), (100, 36, "v"));
     let counts =
@@ -171,7 +174,7 @@ async fn the_token_endpoint_enforces_its_rules() -> Result<()> {
 #[tokio::test]
 async fn pubsub_enforces_its_rules() -> Result<()> {
     let server = PubSub::start(None).await?;
-    server.state().tokens = vec![Instant::now() + PATIENCE, Instant::now()];
+    server.state().tokens = vec![Instant::now() + CONNECTOR_DEADLINE, Instant::now()];
     let publish = async |token: usize, messages: Value| {
         let headers =
             [&*format!("Authorization: Bearer {TOKEN_PREFIX}{token}"), "Content-Type: application/json"];
@@ -209,5 +212,5 @@ async fn pubsub_enforces_its_rules() -> Result<()> {
     }
     let large = json!([{ "data": "A".repeat(4_000_000), "orderingKey": "k" }]);
     let is_throttled = async || (publish(0, large.clone()).await.ok()? == (429, None)).then_some(());
-    until("the throughput limit of an ordering key", PATIENCE, is_throttled).await.map(drop)
+    until("the throughput limit of an ordering key", CONNECTOR_DEADLINE, is_throttled).await.map(drop)
 }

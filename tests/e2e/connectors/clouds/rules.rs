@@ -20,7 +20,7 @@ use zwerm_wire::{
 use super::plain::{connect, correlated, open, sized, user_property, with_properties};
 use crate::connectors::strict::framed::publish;
 use crate::connectors::strict::services::{self, DEVICE, DEVICE_KEY, PASSWORD, USER};
-use crate::connectors::strict::tls::roots;
+use crate::connectors::strict::tls::{provider, roots};
 use crate::connectors::strict::{Rule, Rules, StrictBroker};
 
 /// What a client does on one connection.
@@ -154,11 +154,10 @@ impl Service {
 
     /// The rules that AWS and Event Grid both have, with different limits.
     async fn has_the_limits_of_a_cloud(&self, levels: usize, filters: usize, inflight: usize) -> Result<()> {
-        let anonymous =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots(&self.certificates)?)
-                .with_no_client_auth();
+        let anonymous = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots(&self.certificates)?)
+            .with_no_client_auth();
         self.refuses(Rule::Certificate, |a| a.tls = Some(anonymous)).await?;
         let directory = TempDir::new()?;
         let stranger = Certificates::generate(directory.path())?.rustls()?.client_auth_cert_resolver.clone();
@@ -290,11 +289,19 @@ async fn ibm_mq_and_rsmb_enforce_their_rules() -> Result<()> {
     let rsmb = Service::new(services::RSMB, login)?;
     for service in [&ibm, &rsmb] {
         service.refuses(Rule::Protocol, |a| a.connect.protocol = V5).await?;
-        service.refuses(Rule::Protocol, |a| (a.connect.protocol, a.connect.bridge) = (V311, true)).await?;
+        service
+            .refuses(Rule::Protocol, |a| {
+                a.connect.protocol = V311;
+                a.connect.bridge = true;
+            })
+            .await?;
         service.refuses(Rule::Password, |a| a.connect.password = None).await?;
         service.limits(Rule::ClientId, 23, |a, n| a.connect.client_id = "a".repeat(n).into()).await?;
         service
-            .refuses(Rule::ClientId, |a| (a.connect.protocol, a.connect.client_id) = (V311, "".into()))
+            .refuses(Rule::ClientId, |a| {
+                a.connect.protocol = V311;
+                a.connect.client_id = "".into();
+            })
             .await?;
     }
     ibm.refuses(Rule::Protocol, |a| a.connect.bridge = true).await?;

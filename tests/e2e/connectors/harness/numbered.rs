@@ -10,18 +10,18 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use zwerm_harness::{Client, Options, QoS, Version};
 
-use super::PATIENCE;
+use super::CONNECTOR_DEADLINE;
 
 /// The number of messages that a publisher sends at once, and sends again if it loses its connection.
 const DEFAULT_WINDOW: u16 = 100;
 
 /// Returns the payload of a message.
-pub fn numbered_payload(number: u64) -> Vec<u8> {
+pub(crate) fn numbered_payload(number: u64) -> Vec<u8> {
     format!("{{\"n\":{number}}}").into_bytes()
 }
 
 /// Returns the number in a payload.
-pub fn number_of(payload: &[u8]) -> Result<u64> {
+pub(crate) fn number_of(payload: &[u8]) -> Result<u64> {
     let text = String::from_utf8_lossy(payload);
     let digits = text.strip_prefix("{\"n\":").and_then(|rest| rest.strip_suffix('}'));
     digits.and_then(|digits| digits.parse().ok()).with_context(|| format!("unexpected payload {text:?}"))
@@ -29,16 +29,16 @@ pub fn number_of(payload: &[u8]) -> Result<u64> {
 
 /// Checks that messages arrive at least once and in order: their first occurrences ascend from 1 without a gap.
 #[derive(Debug, Clone, Default)]
-pub struct Sequence {
+pub(crate) struct Sequence {
     /// All numbers up to this one have arrived.
-    pub highest: u64,
+    pub(crate) highest: u64,
     /// The number of messages that arrived again.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
 }
 
 impl Sequence {
     /// Records an arrival, and fails if an earlier message is missing.
-    pub fn record(&mut self, number: u64) -> Result<()> {
+    pub(crate) fn record(&mut self, number: u64) -> Result<()> {
         ensure!(number <= self.highest + 1, "message {number} arrived directly after {}", self.highest);
         if number > self.highest {
             self.highest = number;
@@ -60,12 +60,14 @@ async fn connect(brokers: &[SocketAddr], options: &Options) -> Result<Client> {
             }
         }
     };
-    timeout(PATIENCE, attempts).await.with_context(|| format!("none of {brokers:?} accepted a client"))
+    timeout(CONNECTOR_DEADLINE, attempts)
+        .await
+        .with_context(|| format!("none of {brokers:?} accepted a client"))
 }
 
 /// Publishes numbered messages in the background, as far as it is told to. Dropping it stops it.
 #[derive(Debug)]
-pub struct Publisher {
+pub(crate) struct Publisher {
     limit: watch::Sender<u64>,
     acknowledged: watch::Receiver<u64>,
     task: JoinHandle<Result<()>>,
@@ -73,12 +75,17 @@ pub struct Publisher {
 
 impl Publisher {
     /// Creates a publisher that uses the first of `brokers` that accepts it. It sends nothing yet.
-    pub fn start(brokers: &[SocketAddr], client_id: &str, topic: &str) -> Self {
+    pub(crate) fn start(brokers: &[SocketAddr], client_id: &str, topic: &str) -> Self {
         Self::start_with_window(brokers, client_id, topic, DEFAULT_WINDOW)
     }
 
     /// Creates a publisher that sends `window` messages at once, and then waits until they are acknowledged.
-    pub fn start_with_window(brokers: &[SocketAddr], client_id: &str, topic: &str, window: u16) -> Self {
+    pub(crate) fn start_with_window(
+        brokers: &[SocketAddr],
+        client_id: &str,
+        topic: &str,
+        window: u16,
+    ) -> Self {
         let options = Options::new(brokers[0], client_id, Version::V311).with_publish_window(window);
         let (limit, limits) = watch::channel(0);
         let (progress, acknowledged) = watch::channel(0);
@@ -88,15 +95,15 @@ impl Publisher {
     }
 
     /// Lets it publish all messages up to `last`, without waiting.
-    pub fn release(&self, last: u64) {
+    pub(crate) fn release(&self, last: u64) {
         self.limit.send_replace(last);
     }
 
     /// Publishes all messages up to `last`, and waits until the broker has acknowledged them.
-    pub async fn publish_until(&mut self, last: u64) -> Result<()> {
+    pub(crate) async fn publish_until(&mut self, last: u64) -> Result<()> {
         self.limit.send_modify(|limit| *limit = last.max(*limit));
         while *self.acknowledged.borrow_and_update() < last {
-            let change = timeout(PATIENCE, self.acknowledged.changed()).await;
+            let change = timeout(CONNECTOR_DEADLINE, self.acknowledged.changed()).await;
             if change
                 .with_context(|| format!("publishing stopped at {}", *self.acknowledged.borrow()))?
                 .is_err()
@@ -139,19 +146,19 @@ async fn publish(
 
 /// Receives and checks numbered messages in the background, with a persistent session. Dropping it stops it.
 #[derive(Debug)]
-pub struct Subscriber {
+pub(crate) struct Subscriber {
     sequence: watch::Receiver<Sequence>,
     task: JoinHandle<Result<()>>,
 }
 
 impl Subscriber {
     /// Subscribes at the first of `brokers` that accepts it, and returns after SUBACK.
-    pub async fn start(brokers: &[SocketAddr], client_id: &str, filter: &str) -> Result<Self> {
+    pub(crate) async fn start(brokers: &[SocketAddr], client_id: &str, filter: &str) -> Result<Self> {
         Self::start_with(brokers, Options::new(brokers[0], client_id, Version::V311), filter).await
     }
 
     /// Like [`start`](Self::start), with other options.
-    pub async fn start_with(brokers: &[SocketAddr], options: Options, filter: &str) -> Result<Self> {
+    pub(crate) async fn start_with(brokers: &[SocketAddr], options: Options, filter: &str) -> Result<Self> {
         let options = options.durable();
         let mut client = connect(brokers, &options).await?;
         client.subscribe(filter, QoS::One).await?;
@@ -160,14 +167,14 @@ impl Subscriber {
     }
 
     /// Returns what has arrived so far.
-    pub fn sequence(&self) -> Sequence {
+    pub(crate) fn sequence(&self) -> Sequence {
         self.sequence.borrow().clone()
     }
 
     /// Waits until all messages up to `last` have arrived. Fails on a gap, or if nothing arrives for too long.
-    pub async fn wait_for(&mut self, last: u64) -> Result<Sequence> {
+    pub(crate) async fn wait_for(&mut self, last: u64) -> Result<Sequence> {
         while self.sequence.borrow_and_update().highest < last {
-            match timeout(PATIENCE, self.sequence.changed()).await {
+            match timeout(CONNECTOR_DEADLINE, self.sequence.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => (&mut self.task).await??,
                 Err(_) => bail!("timed out waiting for message {last}: {:?}", self.sequence()),

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 /// Forwards connections from a loopback port to one target. Dropping it closes them.
 #[derive(Debug)]
-pub struct Relay {
+pub(crate) struct Relay {
     address: SocketAddr,
     link: watch::Sender<Link>,
     task: JoinHandle<()>,
@@ -27,7 +27,7 @@ struct Link {
 
 impl Relay {
     /// Starts relaying to `target`.
-    pub async fn start(target: SocketAddr) -> Result<Self> {
+    pub(crate) async fn start(target: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let link = watch::Sender::new(Link::default());
@@ -36,17 +36,17 @@ impl Relay {
     }
 
     /// Returns the address to connect to.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Stops forwarding without closing anything, so that the next cut certainly loses what is sent from now on.
-    pub fn freeze(&self) {
+    pub(crate) fn freeze(&self) {
         self.link.send_modify(|link| link.is_frozen = true);
     }
 
     /// Closes all connections, and new ones too until [`Relay::restore`]. Returns how many were open.
-    pub fn cut(&self) -> usize {
+    pub(crate) fn cut(&self) -> usize {
         let mut open = 0;
         self.link.send_modify(|link| {
             open = link.open_connections;
@@ -56,7 +56,7 @@ impl Relay {
     }
 
     /// Forwards new connections again.
-    pub fn restore(&self) {
+    pub(crate) fn restore(&self) {
         self.link.send_modify(|link| *link = Link { is_cut: false, is_frozen: false, ..*link });
     }
 }

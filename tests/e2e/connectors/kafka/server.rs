@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use zwerm_harness::{Certificates, PortBlock, Signal, send_signal};
 
-use crate::connectors::harness::{PATIENCE, installed_peer};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, installed_broker};
 
 /// The password of the user `zwerm`, for all SASL mechanisms.
 pub(super) const PASSWORD: &str = "kafka-s3cret-91c2";
@@ -128,7 +128,7 @@ impl Kafka {
 
     /// Returns a command for a JVM that uses little CPU time and memory.
     fn java(&self) -> Result<Command> {
-        let installed = installed_peer("kafka")?;
+        let installed = installed_broker("kafka")?;
         let mut command = Command::new("java");
         command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx300m"]);
         command.args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp"]);
@@ -138,8 +138,9 @@ impl Kafka {
     }
 
     async fn run(&self, arguments: &[&str]) -> Result<String> {
-        let output =
-            timeout(PATIENCE, self.java()?.args(arguments).output()).await.context("Java timed out")??;
+        let output = timeout(CONNECTOR_DEADLINE, self.java()?.args(arguments).output())
+            .await
+            .context("Java timed out")??;
         ensure!(output.status.success(), "{arguments:?} failed: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?)
     }

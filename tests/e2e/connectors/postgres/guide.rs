@@ -4,19 +4,13 @@ use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
-use zwerm_harness::{PortBlock, zwerm_binary};
+use zwerm_harness::{PortBlock, check_log_for_panics, zwerm_binary};
 
 use super::server::Postgres;
-use crate::connectors::harness::PATIENCE;
+use crate::connectors::harness::CONNECTOR_DEADLINE;
+use crate::connectors::manual::code_blocks;
 
-const PAGE: &str = include_str!("../../../docs/guides/postgresql.md");
-
-fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
-    PAGE.split("```")
-        .skip(1)
-        .step_by(2)
-        .filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))
-}
+const PAGE: &str = "postgresql.md";
 
 #[tokio::test]
 async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
@@ -30,7 +24,7 @@ async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
          [[listener]]\nkind = 'mqtt'\nbind = '127.0.0.1:{mqtt}'\n"
     );
     fs::write(&config, listeners)?;
-    let mut script: String = blocks("sh").collect();
+    let mut script = code_blocks(PAGE, "sh")?.concat();
     for (written, actual) in [
         ("zwerm serve", format!("zwerm serve --config {}", config.display())),
         ("-p 1883", format!("-p {mqtt}")),
@@ -46,15 +40,19 @@ async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
     // `timeout` signals its whole process group, and thereby the node too.
     let mut command = Command::new("timeout");
     let script = format!("set -ex\ntrap 'jobs -p | xargs -r kill; wait' EXIT\n{script}");
-    command.args([&PATIENCE.as_secs().to_string(), "bash", "-c", &script]).current_dir(directory.path());
+    command
+        .args([&CONNECTOR_DEADLINE.as_secs().to_string(), "bash", "-c", &script])
+        .current_dir(directory.path());
     command.env_clear().env("PATH", path).env("ZWERM_HTTP", format!("http://127.0.0.1:{http}"));
     let output = command.envs(postgres.environment()).output().await?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
+    check_log_for_panics(&directory.path().join("node.log"))
+        .with_context(|| format!("{stdout}\n{stderr}"))?;
     ensure!(output.status.success(), "{stdout}\n{stderr}");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let expected = blocks("text").next().context("the guide shows no result")?;
-    ensure!(words(&stdout).contains(&words(expected)), "{stdout}");
+    let expected = code_blocks(PAGE, "text")?.into_iter().next().context("the guide shows no result")?;
+    ensure!(words(&stdout).contains(&words(&expected)), "{stdout}");
     ensure!(stdout.contains("missing_value"), "{stdout}");
     Ok(())
 }

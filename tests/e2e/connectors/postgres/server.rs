@@ -7,13 +7,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tokio::process::Command;
-use zwerm_harness::{Certificates, PortBlock, Signal, send_signal, until};
+use tokio::time::interval;
+use zwerm_harness::{Certificates, PortBlock, Signal, repository, send_signal, until_ok};
 
-use crate::connectors::harness::{ConnectorCluster, PATIENCE};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster};
 
 /// The password of the role `zwerm`, which starts without any privileges.
 pub(super) const PASSWORD: &str = "pg-s3cret-7f1d";
@@ -59,7 +61,7 @@ async fn output_of(command: &mut Command) -> Result<String> {
 
 /// Returns the directory of the programs. If the server's user cannot run them where they are, they are copied.
 async fn programs(directory: &Path) -> Result<PathBuf> {
-    let link = Path::new(env!("CARGO_MANIFEST_DIR")).join(".tools/bin/postgres");
+    let link = repository().join("tests/.tools/bin/postgres");
     let program = link.canonicalize().context("PostgreSQL is missing: run ./tests/tools/prepare")?;
     let bin = program.parent().context("no directory")?;
     if output_of(Command::from(unprivileged(&program, Path::new("/"))).arg("--version")).await.is_ok() {
@@ -157,12 +159,15 @@ impl Postgres {
 
     /// Waits until a query returns true.
     pub(super) async fn wait_for(&self, query: &str) -> Result<()> {
-        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(200));
+        // Each query starts two processes.
+        let mut rate_limit = interval(Duration::from_millis(200));
         let is_true = async || {
-            ticks.tick().await;
-            self.sql(query).await.ok().filter(|result| result == "t")
+            rate_limit.tick().await;
+            let result = self.sql(query).await?;
+            ensure!(result == "t", "the result is {result:?}");
+            Ok(())
         };
-        until(query, PATIENCE, is_true).await.map(drop)
+        until_ok(query, CONNECTOR_DEADLINE, is_true).await.map(drop)
     }
 
     /// Writes the secret files, and returns the start of a definition that uses them.

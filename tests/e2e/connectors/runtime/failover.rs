@@ -7,7 +7,7 @@ use zwerm_api_types::{ConnectorRow, ConnectorState};
 use zwerm_harness::{Client, Options, QoS, Version, post};
 
 use super::{FENCE, connect, delete, publish, republish, subscriber, wait_for_sessions};
-use crate::connectors::harness::{ConnectorCluster, PATIENCE, Publisher, Subscriber, number_of};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Publisher, Subscriber, number_of};
 
 const MESSAGES: u64 = 3_000;
 
@@ -70,7 +70,7 @@ async fn a_connector_survives_a_kill_a_drain_and_a_shutdown_and_is_deleted_witho
     ensure!(post(drained, "/api/v1/node/undrain", "").await?.status < 300);
     nodes.cluster.all_ready().await?;
     let owner = nodes.owner("copy").await?;
-    ensure!(nodes.cluster.node_mut(owner).terminate(PATIENCE).await?.success());
+    ensure!(nodes.cluster.node_mut(owner).terminate(CONNECTOR_DEADLINE).await?.success());
     wait_for_move(&nodes, owner).await?;
     received.wait_for(MESSAGES).await?;
     drop(received);

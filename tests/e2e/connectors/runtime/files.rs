@@ -13,7 +13,7 @@ use zwerm_api_types::{ConnectorRow, ConnectorState};
 use zwerm_harness::{get, until, zwerm_binary};
 
 use super::{connect, publish};
-use crate::connectors::harness::{ConnectorCluster, PATIENCE};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster};
 use crate::connectors::http_server::{HttpServer, Request};
 
 /// All tokens start with this.
@@ -42,7 +42,7 @@ impl Receiver {
     }
 
     async fn wait_for(&self, text: &str) -> Result<()> {
-        until(text, PATIENCE, async || self.has(text).then_some(())).await.map(drop)
+        until(text, CONNECTOR_DEADLINE, async || self.has(text).then_some(())).await.map(drop)
     }
 
     fn webhook(&self, name: &str, token_file: &str) -> String {
@@ -56,7 +56,7 @@ impl Receiver {
 
 async fn zwerm(arguments: &[&dyn AsRef<OsStr>]) -> Result<()> {
     let mut command = Command::new(zwerm_binary()?);
-    let done = timeout(PATIENCE, command.args(arguments).kill_on_drop(true).output()).await??;
+    let done = timeout(CONNECTOR_DEADLINE, command.args(arguments).kill_on_drop(true).output()).await??;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     Ok(())
 }
@@ -158,7 +158,7 @@ async fn a_connector_follows_its_files_and_is_restored_paused_without_secrets() 
         publish(&mut input, &[("in/probe", "")]).await.ok()?;
         receiver.has("-second").then_some(())
     };
-    until("the new token", PATIENCE, is_rotated).await?;
+    until("the new token", CONNECTOR_DEADLINE, is_rotated).await?;
     nodes.wait_for("hook", "an empty queue", |row| row.lag_messages == 0).await?;
 
     write_atomically(&token, "")?;

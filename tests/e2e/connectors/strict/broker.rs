@@ -18,7 +18,7 @@ use super::connection::{State, serve};
 use super::framed::publish;
 use super::rules::{Budget, Rules};
 use super::tls::optional_mutual_tls;
-use crate::connectors::harness::{PATIENCE, numbered_payload};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, numbered_payload};
 
 /// A running server on a loopback port. Dropping it closes all connections.
 pub(crate) struct StrictBroker {
@@ -54,7 +54,7 @@ impl StrictBroker {
     /// Waits until the state meets a condition, and fails as soon as there is a violation.
     pub(crate) async fn wait_for(&self, what: &str, is_met: impl Fn(&State) -> bool) -> Result<()> {
         let is_over = |state: &State| (is_met(state) || !state.violations.is_empty()).then_some(());
-        until(what, PATIENCE, async || is_over(&self.state())).await?;
+        until(what, CONNECTOR_DEADLINE, async || is_over(&self.state())).await?;
         let violations = &self.state().violations;
         ensure!(violations.is_empty(), "while waiting for {what}, these rules were violated: {violations:?}");
         Ok(())

@@ -169,7 +169,7 @@ impl<'a> Connection<'a> {
     }
 
     async fn run(&mut self, framed: &mut Framed) -> Result<(), End> {
-        let patience = Duration::from_secs(self.connect.keep_alive.into()) * 3 / 2;
+        let keep_alive_timeout = Duration::from_secs(self.connect.keep_alive.into()) * 3 / 2;
         let mut last_input = Instant::now();
         // A token may expire while its connection is open. That ends the connection, but is no violation.
         while self.token_expiry.is_none_or(|expiry| SystemTime::now() < expiry) {
@@ -178,7 +178,8 @@ impl<'a> Connection<'a> {
             if input.is_some() {
                 last_input = Instant::now();
             }
-            Rule::KeepAlive.require(patience.is_zero() || last_input.elapsed() <= patience)?;
+            Rule::KeepAlive
+                .require(keep_alive_timeout.is_zero() || last_input.elapsed() <= keep_alive_timeout)?;
             self.step(input)?;
         }
         Ok(())

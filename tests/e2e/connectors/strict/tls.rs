@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientCertVerifierBuilder, WebPkiClientVerifier};
@@ -24,7 +24,7 @@ fn configure(
     certificates: &Certificates,
     adjust: fn(ClientCertVerifierBuilder) -> ClientCertVerifierBuilder,
 ) -> Result<ServerConfig> {
-    let provider = Arc::new(default_provider());
+    let provider = provider();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(certificates)?), provider.clone());
     let (cert, key) = certificates.server();
@@ -32,6 +32,12 @@ fn configure(
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(adjust(verifier).build()?)
         .with_single_cert(vec![CertificateDer::from_pem_file(cert)?], PrivateKeyDer::from_pem_file(key)?)?)
+}
+
+/// Returns the cryptography for the servers and their test clients.
+#[expect(deprecated, reason = "ring is the only TLS provider; it lacks post-quantum key exchange")]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Returns the authority of the certificates.

@@ -11,7 +11,7 @@ use rustls::ServerConfig;
 use serde_json::Value;
 use zwerm_harness::{PortBlock, until};
 
-use crate::connectors::harness::{PATIENCE, Sequence, number_of};
+use crate::connectors::harness::{CONNECTOR_DEADLINE, Sequence, number_of};
 use crate::connectors::http_server::{HttpServer, Request};
 
 /// The delay that a 429 response asks for. It is longer than the connector's first own delay.
@@ -99,7 +99,7 @@ impl Receiver {
         let check = async || {
             Some(self.state()).filter(|state| is_met(&state.exchanges)).map(|state| state.exchanges.clone())
         };
-        Ok(until(what, PATIENCE, check).await?.0)
+        Ok(until(what, CONNECTOR_DEADLINE, check).await?.0)
     }
 
     /// Waits until the numbered message `last` is accepted. Checks that none is missing or out of order, and that each ID

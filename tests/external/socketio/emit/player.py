@@ -13,7 +13,7 @@ import sys
 import socketio
 
 TRANSPORTS = {"polling": ["polling"], "websocket": ["websocket"], "upgrade": ["polling", "websocket"]}
-PATIENCE = 20  # seconds
+CONNECT_TIMEOUT = 20  # seconds
 
 
 class Player:
@@ -32,7 +32,7 @@ class Player:
         self.client.on("connect_error", lambda *why: refused.append(why), namespace=self.namespace)
         try:
             await self.client.connect(
-                url, auth=auth, transports=TRANSPORTS[transport], namespaces=[self.namespace], wait_timeout=PATIENCE
+                url, auth=auth, transports=TRANSPORTS[transport], namespaces=[self.namespace], wait_timeout=CONNECT_TIMEOUT
             )
         except socketio.exceptions.ConnectionError as error:
             raise ConnectionError(f"{error} {refused}") from error

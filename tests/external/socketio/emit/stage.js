@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { DEADLINE, within } from "../../clients/js/check.mjs";
-import { Skip } from "../report.js";
+import { Unsupported } from "../report.js";
 
 /** What the steps play with: `players` in order of their nodes, and the back end. */
 export class Stage {
@@ -49,9 +49,9 @@ export class Stage {
     await Promise.all(this.players.splice(0).map((player) => player.close()));
   }
 
-  /** What a client does not offer is skipped. */
+  /** Ends a step that uses a feature which this client does not have. */
   needs(feature) {
-    if (!this.client.features.has(feature)) throw new Skip(`${this.client.name} has no ${feature}`);
+    if (!this.client.features.has(feature)) throw new Unsupported(feature);
   }
 
   /** Each player in turn must have heard just these events; the back end sends the fence unless `sender` does. */

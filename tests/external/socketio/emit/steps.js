@@ -8,7 +8,7 @@ import { level, SEVERAL } from "./backend.js";
 
 const BYTES = Uint8Array.of(0, 1, 254, 255);
 const HELLO = ["hello", 1, "2", { 3: "4" }];
-const PATIENCE = 10_000; // milliseconds that others have for an answer
+const ANSWER_TIMEOUT = 10_000; // milliseconds that others have for an answer
 const SOON = 200; // when nobody will answer
 
 /** The answer to a command that a client has sent. */
@@ -47,7 +47,7 @@ const byServer = {
   },
   'socket.timeout(ms).emit("hello", "world", callback)': async (stage, [a], backEnd) => {
     const ask = (name, timeout) => stage.done({ emit: name, args: ["world"], to: [a.id], timeout });
-    const { answers, missing } = await ask("hello", PATIENCE);
+    const { answers, missing } = await ask("hello", ANSWER_TIMEOUT);
     assert.deepEqual([answers, missing], [[{ socket: a.id, args: ["got", "world"] }], []]);
     const late = await ask("silence", SOON);
     assert.deepEqual([late.answers, late.missing], [[], [a.id]]);
@@ -62,7 +62,7 @@ const byServer = {
     await stage.heard([[], [["hello"]], [["hello"]]]);
   },
   'io.timeout(ms).emit("hello", callback)': async (stage, players, backEnd) => {
-    const { answers } = await backEnd.do({ emit: "hello", args: [7], timeout: PATIENCE });
+    const { answers } = await backEnd.do({ emit: "hello", args: [7], timeout: ANSWER_TIMEOUT });
     // Somebody who has just left may be among them.
     const ours = players.map(({ id }) => answers.filter(({ socket }) => socket === id));
     assert.deepEqual(ours, players.map(({ id }) => [{ socket: id, args: ["got", 7] }]));
