@@ -40,6 +40,12 @@ impl PolicyGate {
         self.0.send_replace(State::Missing);
     }
 
+    /// Whether clients are refused only until an operator has applied a policy.
+    #[must_use]
+    pub fn is_awaiting_operator(&self) -> bool {
+        *self.0.borrow() == State::Missing
+    }
+
     /// Admits clients from now on.
     pub fn open(&self) {
         self.0.send_replace(State::Open);

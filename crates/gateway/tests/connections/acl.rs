@@ -42,6 +42,19 @@ async fn nobody_connects_while_the_configured_policy_cannot_be_applied() {
     server.shutdown().await;
 }
 
+#[tokio::test]
+async fn a_required_policy_admits_clients_as_soon_as_it_is_applied() {
+    let server = Server::start().await;
+    server.broker().policy_gate().await_operator();
+    let connect = async || {
+        Client::send_connect(&server, transient(Protocol::V5, "c")).await.next_connack().await.reason
+    };
+    assert_eq!(connect().await, ReasonCode::ServerUnavailable);
+    set_policy(&server.broker(), DENY_SAFE).await;
+    assert_eq!(connect().await, ReasonCode::Success);
+    server.shutdown().await;
+}
+
 const DENY_SAFE: &str =
     "[role.everyone]\nrules = [{ deny = \"all\", topic = \"safe\" }, { allow = \"all\" }]";
 
