@@ -47,7 +47,7 @@ async fn the_guide_takes_sensor_data_into_a_table() -> Result<()> {
     let output = command.envs(postgres.environment()).output().await?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    check_log_for_panics(&directory.path().join("node.log"))
+    check_log_for_panics(&directory.path().join("zwerm-postgres/node.log"))
         .with_context(|| format!("{stdout}\n{stderr}"))?;
     ensure!(output.status.success(), "{stdout}\n{stderr}");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
