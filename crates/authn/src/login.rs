@@ -108,9 +108,9 @@ impl LoginChain {
     /// Returns whether the configured policy is active, waiting if it is about to be applied. Cancel safe.
     async fn has_policy(&self) -> bool {
         let gate = self.broker.policy_gate();
-        // `policy apply` can return before the task that opens the gate has noticed the policy.
-        if gate.is_awaiting_operator() && !self.broker.cluster().control.access().policy.is_initial() {
-            gate.open();
+        if gate.is_awaiting_operator() {
+            // `policy apply` can return before the task that opens the gate has noticed the policy.
+            return gate.open_if_written(&self.broker.cluster().control.access().policy);
         }
         gate.is_open() || timeout(POLICY_TIMEOUT, gate.wait_for_policy()).await.unwrap_or(false)
     }

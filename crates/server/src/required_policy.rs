@@ -32,16 +32,12 @@ async fn open_when_applied(broker: &Broker) {
     let cluster = broker.cluster();
     let gate = broker.policy_gate();
     wait_until_current(cluster).await;
-    let is_applied = || !cluster.control.access().policy.is_initial();
-    if !is_applied() {
-        gate.await_operator();
-        tracing::warn!(
-            "auth.require_policy: all clients are rejected until you run `zwerm ctl policy apply`"
-        );
-        if cluster.control.applied().wait_for(|_| is_applied()).await.is_err() {
-            return;
-        }
+    let try_open = || gate.open_if_written(&cluster.control.access().policy);
+    if try_open() {
+        return;
+    }
+    tracing::warn!("auth.require_policy: all clients are rejected until you run `zwerm ctl policy apply`");
+    if cluster.control.applied().wait_for(|_| try_open()).await.is_ok() {
         tracing::info!("the access policy has been applied; clients are admitted");
     }
-    gate.open();
 }

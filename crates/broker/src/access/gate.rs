@@ -3,6 +3,7 @@
 //! A new cluster allows everything. A node that is configured with a policy must never serve clients by that default.
 
 use tokio::sync::watch;
+use zwerm_access::Policy;
 
 /// Whether this node admits clients. It is open unless the node [closes](Self::close) it. Clones share the state.
 #[derive(Debug, Clone, Default)]
@@ -35,9 +36,16 @@ impl PolicyGate {
         });
     }
 
-    /// Refuses clients until an operator has applied a policy. The node is ready meanwhile, so that the operator can reach it.
-    pub fn await_operator(&self) {
-        self.0.send_replace(State::Missing);
+    /// Opens the gate if an operator has written `policy`, and returns whether it is open. Otherwise clients are refused
+    /// without waiting, but the node is ready, so that the operator can reach it. An open gate stays open.
+    #[must_use]
+    pub fn open_if_written(&self, policy: &Policy) -> bool {
+        self.0.send_modify(|state| {
+            if *state != State::Open {
+                *state = if policy.is_initial() { State::Missing } else { State::Open };
+            }
+        });
+        self.is_open()
     }
 
     /// Whether clients are refused only until an operator has applied a policy.

@@ -45,7 +45,8 @@ async fn nobody_connects_while_the_configured_policy_cannot_be_applied() {
 #[tokio::test]
 async fn a_required_policy_admits_clients_as_soon_as_it_is_applied() {
     let server = Server::start().await;
-    server.broker().policy_gate().await_operator();
+    server.broker().policy_gate().close();
+    assert!(!server.broker().policy_gate().open_if_written(&Policy::default()));
     let connect = async || {
         Client::send_connect(&server, transient(Protocol::V5, "c")).await.next_connack().await.reason
     };
