@@ -141,14 +141,10 @@ async fn after_failure(
             FaultKind::Unreadable | FaultKind::Untrusted => {}
         },
         Failure::Level(error) => return Err(error).context("this node cannot participate in its cluster"),
-        Failure::TaskEnded(task) => {
-            // The returned error is printed as plain text, which a collector of JSON logs would miss.
-            tracing::error!(task, "an essential task ended unexpectedly; stopping this node");
-            bail!(
-                "an essential task ended unexpectedly ({task}); this is a bug in zwerm, please report it with the preceding \
-                 log lines; start this node again"
-            )
-        }
+        Failure::TaskEnded(task) => bail!(
+            "an essential task ended unexpectedly ({task}); this is a bug in zwerm, please report it with the preceding log \
+             lines; start this node again"
+        ),
         Failure::GroupStopped => {
             bail!("a Raft group on this node has stopped; see the preceding log lines for the cause")
         }

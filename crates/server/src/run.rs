@@ -1,6 +1,6 @@
 //! The entry points of the server: validating a configuration, and running a node with it.
 
-use zwerm_config::Config;
+use zwerm_config::{Config, LogFormat};
 use zwerm_terminal::{on_signal, one_line};
 
 use crate::lifecycle::{self, NextAction};
@@ -46,7 +46,7 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     // Use the work-stealing runtime. Pinning each connection to one thread would save a sixth of the CPU at fan-in, but
     // other threads could then not help one whose clients are busy.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;
         let next = lifecycle::run_process(config, &shutdown).await;
         watcher.abort();
@@ -54,5 +54,10 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
             NextAction::Exit => Ok(()),
             NextAction::Restart => Err(lifecycle::restart(&program)),
         }
-    })
+    });
+    // The caller prints the error as plain text, which a collector of JSON logs would miss.
+    if let (Err(error), LogFormat::Json) = (&result, config.log.format) {
+        tracing::error!("{error:#}");
+    }
+    result
 }
