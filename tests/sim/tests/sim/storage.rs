@@ -1,13 +1,17 @@
 //! Checks that the cluster survives each scripted storage fault, and fails it when the one rule that catches it is
 //! disabled.
 
-use crate::simulator::simulate;
+use crate::simulator::{Run, simulate};
 
-fn assert_rule_is_needed(scenario: &str, rule: &str, expected_error: &str) {
+/// Checks that a scenario passes, and runs it again with a rule disabled.
+fn simulate_without_rule(scenario: &str, rule: &str) -> Run {
     let arguments = ["--seed", "1", "--no-pipelining", "--scenario", scenario];
     simulate(&arguments).assert_passed();
     simulate(&[&arguments[..], &["--break", rule]].concat())
-        .assert_failed_with(&format!("P12: {expected_error}"));
+}
+
+fn assert_rule_is_needed(scenario: &str, rule: &str, expected_error: &str) {
+    simulate_without_rule(scenario, rule).assert_failed_with(&format!("P12: {expected_error}"));
 }
 
 #[test]
@@ -33,7 +37,8 @@ fn control_group_detects_a_rollback_across_restarts() {
 #[test]
 fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
     // Without the rule, the contradiction reaches openraft, which checks for it only in debug builds.
-    assert_rule_is_needed("unnoticed-rollback", "Divergence", "a task of node 1 failed");
+    let openraft_assertion = "assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()";
+    simulate_without_rule("unnoticed-rollback", "Divergence").assert_failed_with(openraft_assertion);
 }
 
 #[test]
