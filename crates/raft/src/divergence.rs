@@ -7,26 +7,41 @@ use crate::consensus::{LeaderId, LogId};
 
 /// Returns `true` if `id`, an entry in the log of the leader `sender`, cannot be in a log that contains `committed`.
 ///
-/// The terms in a log never decrease, and a leader that was elected in or after the term of a committed entry has that
-/// entry.
-pub(crate) fn contradicts(committed: LogId, sender: LeaderId, id: LogId) -> bool {
+/// The terms in a log never decrease, and a leader has every entry that was committed before its election. That says nothing
+/// about a sender that is older than `vote`, the latest leader or candidate that this node knows. An entry can be committed
+/// several terms after it was written, and a leader of a term in between may have another one in its place.
+pub(crate) fn contradicts(committed: LogId, vote: LeaderId, sender: LeaderId, id: LogId) -> bool {
     #[cfg(feature = "sabotage")]
     if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Divergence) {
         return false;
     }
     let is_newer_below = id.index <= committed.index && id.leader_id > committed.leader_id;
     let is_older_above = id.index >= committed.index && id.leader_id < committed.leader_id;
-    is_newer_below || (is_older_above && sender >= committed.leader_id)
+    sender >= vote && (is_newer_below || is_older_above)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn leader(term: u64) -> LeaderId {
+        LeaderId { term, node_id: 1 }
+    }
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId { leader_id: leader(term), index }
+    }
+
+    /// Figure 8 of the Raft paper: the leader of term 4 commits an entry of term 2, and a request of term 3 arrives late.
+    #[test]
+    fn a_deposed_leader_may_lack_an_older_entry_that_was_committed_after_its_term() {
+        assert!(!contradicts(id(2, 2), leader(4), leader(3), id(3, 2)));
+        assert!(!contradicts(id(2, 2), leader(4), leader(3), id(1, 2)));
+        assert!(contradicts(id(2, 2), leader(4), leader(5), id(3, 2)));
+    }
+
     #[test]
     fn only_a_log_without_the_committed_entry_contradicts_it() {
-        let leader = |term| LeaderId { term, node_id: 1 };
-        let id = |term, index| LogId { leader_id: leader(term), index };
         for (sender, term, index, expected) in [
             (5, 5, 10, false),
             (5, 4, 9, false),
@@ -40,7 +55,7 @@ mod tests {
             (7, 4, 12, true),
         ] {
             assert_eq!(
-                contradicts(id(5, 10), leader(sender), id(term, index)),
+                contradicts(id(5, 10), leader(5), leader(sender), id(term, index)),
                 expected,
                 "{sender} {term} {index}"
             );

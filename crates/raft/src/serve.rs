@@ -12,7 +12,7 @@ use openraft::raft::{
 };
 use prost::Message;
 
-use crate::consensus::{LogId, SnapshotMeta, Types, Vote};
+use crate::consensus::{LeaderId, LogId, SnapshotMeta, Types, Vote};
 use crate::divergence::contradicts;
 use crate::proto::{
     self, Malformed, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply,
@@ -134,8 +134,18 @@ impl Server {
 
     /// Stops this node if the log of the sender, which contains `ids`, lacks what is committed here.
     fn check_history(&self, vote: Vote, mut ids: impl Iterator<Item = LogId>) -> Result<(), HandleError> {
-        let Some(committed) = self.raft.metrics().borrow_watched().local_committed else { return Ok(()) };
-        let Some(id) = ids.find(|id| contradicts(committed, vote.leader_id, *id)) else { return Ok(()) };
+        let (committed, known) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            // The vote in the metrics changes only once it is on disk, which can be after the commit index has changed.
+            let current =
+                LeaderId { term: metrics.current_term, node_id: metrics.current_leader.unwrap_or(0) };
+            (metrics.local_committed, metrics.vote.leader_id.max(current))
+        };
+        let Some(committed) = committed else { return Ok(()) };
+        let Some(id) = ids.find(|id| contradicts(committed, known, vote.leader_id, *id)) else {
+            return Ok(());
+        };
         let cause = format!(
             "group {} has committed entry {} of term {} on this node, but its leader {:016x} has entry {} of term {}",
             self.group,
