@@ -31,7 +31,7 @@ pub use aliases::CurrentNames;
 pub use error::{ConfigError, Origin};
 pub use jwt::{ANY_AUDIENCE, jwks_url};
 pub use load::{Override, Sources};
-pub use log_filter::log_filter;
+pub use log_filter::{log_filter, log_level_warning};
 pub use one_or_more::OneOrMore;
 pub use show::reference;
 pub use value::{ByteSize, FileMode, PeerPlaintext, Seconds, SpaceAmount};

@@ -1,6 +1,6 @@
 //! The entry points of the server: validating a configuration, and running a node with it.
 
-use zwerm_config::{Config, LogFormat};
+use zwerm_config::{Config, log_level_warning};
 use zwerm_terminal::{on_signal, one_line};
 
 use crate::lifecycle::{self, NextAction};
@@ -20,6 +20,7 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         .iter()
         .map(|warning| format!("warning: auth.policy_file: {}", one_line(warning)))
         .collect();
+    warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
     // This is only a warning, because the configuration is still valid for a node from a release without peer
     // authentication.
     if let Some(problem) = PeerSecurity::check(&config.cluster)? {
@@ -46,7 +47,7 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     // Use the work-stealing runtime. Pinning each connection to one thread would save a sixth of the CPU at fan-in, but
     // other threads could then not help one whose clients are busy.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let result = runtime.block_on(async {
+    runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;
         let next = lifecycle::run_process(config, &shutdown).await;
         watcher.abort();
@@ -54,10 +55,5 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
             NextAction::Exit => Ok(()),
             NextAction::Restart => Err(lifecycle::restart(&program)),
         }
-    });
-    // The caller prints the error as plain text, which a collector of JSON logs would miss.
-    if let (Err(error), LogFormat::Json) = (&result, config.log.format) {
-        tracing::error!("{error:#}");
-    }
-    result
+    })
 }

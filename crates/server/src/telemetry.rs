@@ -12,7 +12,7 @@ use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use zwerm_config::{LogConfig, LogFormat, log_filter};
+use zwerm_config::{LogConfig, LogFormat, log_filter, log_level_warning};
 use zwerm_terminal::one_line;
 
 use crate::panics;
@@ -41,6 +41,10 @@ pub fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
     };
     installed.map_err(|error| anyhow::anyhow!("failed to initialize logging: {error}"))?;
     panics::install_hook();
+    if let Some(warning) = log_level_warning(&config.level) {
+        // This filter would hide a warning.
+        tracing::error!("{warning}");
+    }
     Ok(())
 }
 

@@ -112,7 +112,7 @@ fn blocking(mut builder: Builder, work: impl Future<Output = anyhow::Result<()>>
 }
 
 /// Joins an error and its causes into one line, omitting repeated text.
-fn format_error_chain(error: &anyhow::Error) -> String {
+pub(crate) fn format_error_chain(error: &anyhow::Error) -> String {
     let mut line = String::new();
     for cause in error.chain() {
         let cause = cause.to_string();

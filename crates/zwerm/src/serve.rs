@@ -6,7 +6,9 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use zwerm_config::{Config, ConfigError, Override, Sources};
+use zwerm_config::{Config, ConfigError, LogFormat, Override, Sources};
+
+use crate::cli::format_error_chain;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -123,7 +125,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Err(error) = zwerm_bench::raise_open_files() {
         tracing::warn!(%error, "failed to raise the limit of open files; continuing with the current limit");
     }
-    zwerm_server::run(&config)
+    zwerm_server::run(&config).inspect_err(|error| {
+        // The caller prints the error as plain text, which a collector of JSON logs would miss.
+        if config.log.format == LogFormat::Json {
+            tracing::error!("{}", format_error_chain(error));
+        }
+    })
 }
 
 #[cfg(test)]
