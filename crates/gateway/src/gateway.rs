@@ -34,7 +34,9 @@ const MIN_WEBSOCKET_MESSAGE_LIMIT: usize = 1024 * 1024;
 #[derive(Debug, Error)]
 pub enum StartError {
     /// Binding failed, because the address is in use, not local or not permitted.
-    #[error("failed to listen for MQTT clients on {bind}: {source}")]
+    #[error(
+        "failed to listen for MQTT clients on {bind}: {source}; stop the process that uses the port, or change listener.bind"
+    )]
     Bind {
         /// The address.
         bind: Bind,

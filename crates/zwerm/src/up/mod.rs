@@ -11,12 +11,13 @@ mod supervisor;
 
 use std::ffi::OsString;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
 use plan::{NodePlan, Plan, PlanOptions};
 use zwerm_server::identity;
+use zwerm_terminal::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -68,14 +69,14 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let data = &arguments.data;
     let plan = match arguments.node {
         Some(number) => load_plan_with_node(data, number)?,
-        None => Plan::resume_or_create(data, arguments.plan_options())?,
+        None => plan_cluster(data, arguments.plan_options())?,
     };
     let nodes: Vec<NodePlan> = match arguments.node {
         Some(number) => vec![plan.node(data, number)],
         None => plan.all(data).collect(),
     };
     refuse_running(&nodes)?;
-    refuse_taken_ports(&nodes)?;
+    refuse_taken_ports(&nodes, "choose other ports and another --data")?;
     for node in &nodes {
         plan.prepare(node)?;
     }
@@ -94,7 +95,22 @@ impl Arguments {
     }
 }
 
-fn load_plan_with_node(data: &std::path::Path, number: u16) -> anyhow::Result<Plan> {
+/// Resumes or creates the plan. A new one is saved only if its ports are free, so that the user can retry with others.
+fn plan_cluster(data: &Path, options: PlanOptions) -> anyhow::Result<Plan> {
+    if !identity::is_node_dir(data) && Plan::load(data)?.is_none() {
+        let nodes: Vec<NodePlan> = Plan::new(options)?.all(data).collect();
+        refuse_taken_ports(&nodes, "choose other ports")?;
+        if nodes.iter().all(|node| node.ws.is_none()) {
+            note(
+                "note: the default WebSocket ports are not available, so this cluster serves neither WebSocket nor Socket.IO; \
+                 --ws-port chooses other ports for a new cluster",
+            );
+        }
+    }
+    Plan::resume_or_create(data, options)
+}
+
+fn load_plan_with_node(data: &Path, number: u16) -> anyhow::Result<Plan> {
     let Some(plan) = Plan::load(data)? else {
         bail!(
             "there is no cluster in {}; start one with: zwerm up --data {}",
@@ -153,13 +169,12 @@ fn refuse_running(nodes: &[NodePlan]) -> anyhow::Result<()> {
 }
 
 /// Checks the ports up front, so that a conflict is reported directly instead of in a child's log file.
-fn refuse_taken_ports(nodes: &[NodePlan]) -> anyhow::Result<()> {
+fn refuse_taken_ports(nodes: &[NodePlan], remedy: &str) -> anyhow::Result<()> {
     for node in nodes {
         for (what, address) in node.addresses() {
             TcpListener::bind(address).with_context(|| {
                 format!(
-                    "cannot use {address} (--{what}-port, node {}); stop the process that uses it, or choose other \
-                     ports and another --data",
+                    "cannot use {address} (--{what}-port, node {}); stop the process that uses it, or {remedy}",
                     node.number
                 )
             })?;
@@ -208,13 +223,27 @@ mod tests {
         node.http = taken.local_addr().unwrap();
         node.mqtt.set_port(0);
         node.cluster.set_port(0);
-        let error = message(refuse_taken_ports(std::slice::from_ref(&node)));
+        let error = message(refuse_taken_ports(std::slice::from_ref(&node), "choose other ports"));
         assert!(
             error.starts_with(&format!("cannot use {} (--http-port, node 1); stop the process", node.http)),
             "{error}"
         );
         drop(taken);
-        refuse_taken_ports(&[node]).unwrap();
+        refuse_taken_ports(&[node], "choose other ports").unwrap();
+    }
+
+    #[test]
+    fn a_new_cluster_whose_port_is_taken_is_not_saved() {
+        let data = tempfile::tempdir().unwrap();
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mqtt_port = Some(taken.local_addr().unwrap().port());
+        let options = PlanOptions { nodes: Some(1), mqtt_port, ..PlanOptions::default() };
+        let error = plan_cluster(data.path(), options).unwrap_err().to_string();
+        assert!(
+            error.ends_with("(--mqtt-port, node 1); stop the process that uses it, or choose other ports"),
+            "{error}"
+        );
+        assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
     }
 
     #[test]

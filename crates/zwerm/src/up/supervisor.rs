@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use anyhow::bail;
 use tokio::sync::mpsc;
@@ -20,6 +21,8 @@ use super::process::{Event, Process, last_line};
 
 /// The capacity of the event channel. When it is full the senders wait, which loses nothing.
 const EVENT_CAPACITY: usize = 64;
+/// The time after which a shutdown that has not finished is explained to the user.
+const SLOW_SHUTDOWN: Duration = Duration::from_secs(5);
 
 /// Starts the nodes and waits until all have exited. `is_whole_cluster` is `true` if they make up the entire cluster.
 pub(super) async fn run(data: &Path, nodes: &[NodePlan], is_whole_cluster: bool) -> anyhow::Result<()> {
@@ -43,8 +46,21 @@ pub(super) async fn run(data: &Path, nodes: &[NodePlan], is_whole_cluster: bool)
     }
     drop(sender);
     let mut has_printed_endpoints = !is_whole_cluster;
+    let mut has_explained_delay = false;
+    let slow_shutdown = async {
+        stop.cancelled().await;
+        tokio::time::sleep(SLOW_SHUTDOWN).await;
+    };
+    tokio::pin!(slow_shutdown);
     loop {
         tokio::select! {
+            () = &mut slow_shutdown, if !has_explained_delay => {
+                has_explained_delay = true;
+                print_line(
+                    "still stopping: a node waits while a running node depends on it, such as one that `zwerm up --node` \
+                     started; stop that too, or press Ctrl-C again to stop at once",
+                );
+            }
             event = events.recv() => match event {
                 Some(event) => cluster.handle_event(event),
                 None => break,
