@@ -542,6 +542,8 @@ impl World {
             check_older_messages: true,
             clock_slack: Duration::from_millis(500 + 2 * self.nemesis.jumped_ms),
             affinity: self.affinity,
+            is_single_node: self.nodes.len() == 1,
+            ..CheckOptions::default()
         };
         let mut report = check(&self.recorder.history, &options);
         if self.topology.is_upgraded() {

@@ -172,6 +172,41 @@ pub enum EventKind {
     },
     /// A fault was injected or healed, with its description.
     Fault(Arc<str>),
+    /// This connection is a probe, whose requests P15 bounds. Record it directly after [`Connect`](Self::Connect). A
+    /// probe waits for every answer, and the harness never cuts its connection.
+    Probe {
+        /// The node that it is connected to.
+        node: u64,
+    },
+    /// This connection is a witness, which P15 protects from being closed. Record it directly after
+    /// [`Connect`](Self::Connect). A witness never gives up, and the harness never cuts its connection.
+    Witness {
+        /// The node that it is connected to.
+        node: u64,
+    },
+    /// The harness polled a node's readiness. Only changes need to be recorded. A node that does not answer is not
+    /// ready, and neither is a node before its first such event.
+    Readiness {
+        /// The node.
+        node: u64,
+        /// Whether it reported that it is ready.
+        ready: bool,
+    },
+    /// A fault began, or the active faults changed. The impairment describes all of them, and lasts until the next
+    /// such event or [`Repaired`](Self::Repaired). Record every cycle of a flapping fault, or its beginning twice.
+    Impaired(Impairment),
+    /// No fault is active any more.
+    Repaired,
+}
+
+/// What the active faults do to the cluster, as far as P15 is concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Impairment {
+    /// Whether a majority of every group is still healthy and connected.
+    pub has_majority: bool,
+    /// Whether the faults only delay the nodes, as pauses, partitions and slow or hung disks do. A crash, a restart
+    /// and a damaged or full disk are not interruptions.
+    pub is_interruption: bool,
 }
 
 /// What a presence event says about a connection.
@@ -292,6 +327,10 @@ pub struct CheckOptions {
     pub clock_slack: Duration,
     /// Which messages must go to the same member of a shared subscription.
     pub affinity: Option<Affinity>,
+    /// The cluster's `cluster.failure_timeout`.
+    pub failure_timeout: Duration,
+    /// Whether the cluster has only one node, which must keep its connections through interruptions of any length.
+    pub is_single_node: bool,
 }
 
 /// Which messages must go to the same member of a shared subscription while its members do not change.
@@ -313,6 +352,8 @@ impl Default for CheckOptions {
             check_older_messages: true,
             clock_slack: Duration::from_secs(1),
             affinity: None,
+            failure_timeout: Duration::from_secs(10),
+            is_single_node: false,
         }
     }
 }

@@ -67,7 +67,7 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Subscription<'h> {
     pub(crate) session: usize,
-    connection: usize,
+    pub(crate) connection: usize,
     /// The requested QoS.
     requested_qos: u8,
     pub(crate) share: Option<&'h str>,

@@ -2,7 +2,7 @@
 //! received.
 //!
 //! It is pure and shares no code with the broker. It takes a history and returns verdicts, each naming the violated
-//! guarantee (P1 to P14 in ARCHITECTURE.md) and the events that prove it. Its only source of time is the events.
+//! guarantee (P1 to P15 in ARCHITECTURE.md) and the events that prove it. Its only source of time is the events.
 //!
 //! The harness that drives the clients (the simulation or the chaos test) records a [`History`]. Once all faults are
 //! healed and the cluster is quiescent, it adds an [`EventKind::Drained`] for every connection that it waited for. Start at
@@ -10,6 +10,7 @@
 
 mod access;
 mod affinity;
+mod availability;
 mod duplicate;
 mod exclusive;
 mod history;
@@ -21,12 +22,13 @@ mod presence;
 mod report;
 mod retained;
 mod sockets;
+mod timeline;
 mod topic;
 mod unsolicited;
 mod will;
 
 pub use history::{
-    Action, Affinity, CheckOptions, Ending, Event, EventKind, Filter, Granted, History, Presence,
+    Action, Affinity, CheckOptions, Ending, Event, EventKind, Filter, Granted, History, Impairment, Presence,
     RetainedRead, Stage, Will,
 };
 pub use presence::PRESENCE_FILTER;
@@ -61,6 +63,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(presence::check(history.events()));
     violations.extend(retained::check(&index));
     violations.extend(will::check(&index, options));
+    violations.extend(availability::check(&index, options));
     violations.sort_by_key(|violation| violation.events.last().copied());
     Report { counts: index.counts(), violations }
 }

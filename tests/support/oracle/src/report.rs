@@ -30,6 +30,8 @@ pub enum Guarantee {
     P13,
     /// The presence events of each client are complete and in order.
     P14,
+    /// Ready nodes answer in time, and a short interruption closes no connection.
+    P15,
 }
 
 /// The kind of a violation.
@@ -65,6 +67,12 @@ pub enum ViolationKind {
     Split,
     /// An unsent message stayed with a member of a shared subscription that could not take it, although another could.
     Stranded,
+    /// A node that stayed ready answered a request too late, or never.
+    Slow,
+    /// A node that stayed ready rejected a request, or closed the connection instead of answering.
+    Failed,
+    /// An established connection was closed, although nothing worse than a short interruption had happened.
+    Closed,
 }
 
 /// One violation of a guarantee.

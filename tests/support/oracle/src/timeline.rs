@@ -1,0 +1,122 @@
+//! The periods in which P15 applies, from the faults and the readiness that the harness recorded.
+//!
+//! Start at [`Timeline::build`].
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::history::{CheckOptions, Event, EventKind};
+
+/// How long the cluster may take to recover from a fault. A fault that begins sooner is not a separate one.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+/// A period of a run. One that never ended lasts until `Duration::MAX`.
+pub(crate) type Period = Range<Duration>;
+
+/// The faults and the readiness of the nodes over time.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
+    /// The periods in which each node was ready.
+    ready: BTreeMap<u64, Vec<Period>>,
+    /// The periods in which each node was ready and every group had a majority.
+    serving: BTreeMap<u64, Vec<Period>>,
+    episodes: Vec<Episode>,
+}
+
+/// Faults that overlap, or follow each other within [`RECOVERY`].
+#[derive(Debug)]
+struct Episode {
+    period: Period,
+    faults: usize,
+    has_only_interruptions: bool,
+}
+
+impl Timeline {
+    /// Collects the periods from the events of a history.
+    pub(crate) fn build(events: &[Event]) -> Self {
+        let mut timeline = Self::default();
+        let mut has_majority = true;
+        for event in events {
+            match event.kind {
+                EventKind::Readiness { node, ready } => {
+                    switch(timeline.ready.entry(node).or_default(), ready, event.at);
+                }
+                EventKind::Impaired(impairment) => {
+                    has_majority = impairment.has_majority;
+                    timeline.add_fault(event.at, impairment.is_interruption);
+                }
+                EventKind::Repaired => {
+                    has_majority = true;
+                    if let Some(episode) = timeline.episodes.last_mut() {
+                        episode.period.end = episode.period.end.min(event.at);
+                    }
+                }
+                _ => continue,
+            }
+            for (node, ready) in &timeline.ready {
+                switch(timeline.serving.entry(*node).or_default(), has_majority && is_open(ready), event.at);
+            }
+        }
+        timeline
+    }
+
+    fn add_fault(&mut self, at: Duration, is_interruption: bool) {
+        match self.episodes.last_mut().filter(|episode| at < episode.period.end.saturating_add(RECOVERY)) {
+            Some(episode) => {
+                episode.period.end = Duration::MAX;
+                episode.faults += 1;
+                episode.has_only_interruptions &= is_interruption;
+            }
+            None => self.episodes.push(Episode {
+                period: at..Duration::MAX,
+                faults: 1,
+                has_only_interruptions: is_interruption,
+            }),
+        }
+    }
+
+    /// Returns the longest time within `period` for which a node was ready and every group had a majority.
+    pub(crate) fn longest_service(&self, node: u64, period: &Period) -> Duration {
+        let serving = self.serving.get(&node).into_iter().flatten();
+        let overlaps = serving.map(|it| it.end.min(period.end).saturating_sub(it.start.max(period.start)));
+        overlaps.max().unwrap_or_default()
+    }
+
+    /// Returns whether a node was not ready at some time in `period`. If the node is unknown, any node counts.
+    pub(crate) fn was_unready(&self, node: Option<u64>, period: &Period) -> bool {
+        let covers = |ready: &Period| ready.start <= period.start && period.end <= ready.end;
+        let mut nodes = self.ready.iter().filter(|(id, _)| node.is_none_or(|node| node == **id));
+        nodes.any(|(_, ready)| !ready.iter().any(covers))
+    }
+
+    /// Returns whether a fault may have closed a connection at some time in `period`. A node can be declared down
+    /// shortly after a repair, and it takes a while for the node and then its clients to learn of that.
+    pub(crate) fn may_close(&self, period: &Period, options: &CheckOptions) -> bool {
+        self.episodes.iter().filter(|episode| !episode.is_tolerated(options)).any(|episode| {
+            let noticed = episode.period.end.saturating_add(options.failure_timeout + RECOVERY);
+            episode.period.start <= period.end && period.start <= noticed
+        })
+    }
+}
+
+impl Episode {
+    /// Returns whether every connection must survive the episode.
+    fn is_tolerated(&self, options: &CheckOptions) -> bool {
+        let is_short = self.period.end.saturating_sub(self.period.start) < options.failure_timeout;
+        self.has_only_interruptions && (options.is_single_node || (self.faults == 1 && is_short))
+    }
+}
+
+fn is_open(periods: &[Period]) -> bool {
+    periods.last().is_some_and(|period| period.end == Duration::MAX)
+}
+
+/// Begins or ends a period, unless that has happened already.
+fn switch(periods: &mut Vec<Period>, is_on: bool, at: Duration) {
+    match (is_open(periods), is_on, periods.last_mut()) {
+        (false, true, _) => periods.push(at..Duration::MAX),
+        (true, false, Some(period)) => period.end = at,
+        _ => {}
+    }
+}
