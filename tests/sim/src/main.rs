@@ -7,6 +7,7 @@
 mod acl_mutator;
 mod client;
 mod clock;
+mod disk_speed;
 mod entropy;
 mod fleet;
 mod heap;

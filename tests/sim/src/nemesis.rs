@@ -108,9 +108,6 @@ pub(crate) struct Nemesis {
     repairs: Vec<(u64, Repair)>,
     /// The nodes that are partitioned, paused or crashed.
     impaired: BTreeSet<HostId>,
-    stopped: BTreeSet<HostId>,
-    /// The paused nodes that have just been resumed.
-    resumed: BTreeSet<HostId>,
     /// The total size of all clock jumps, in milliseconds.
     pub(crate) jumped_ms: u64,
     /// When a fault that the cluster needs time to recover from was last active.
@@ -125,6 +122,12 @@ pub(crate) struct Targets<'a> {
     pub(crate) clients: &'a [HostId],
     pub(crate) net: &'a Net,
     pub(crate) recorder: &'a mut Recorder,
+}
+
+impl Targets<'_> {
+    fn node(&mut self, host: HostId) -> Option<&mut Node> {
+        self.nodes.iter_mut().find(|node| node.host == host)
+    }
 }
 
 impl Nemesis {
@@ -147,8 +150,6 @@ impl Nemesis {
             next_upgrade_ms: 0,
             repairs: Vec::new(),
             impaired: BTreeSet::new(),
-            stopped: BTreeSet::new(),
-            resumed: BTreeSet::new(),
             jumped_ms: 0,
             broken_until_ms: 0,
             disturbed_ms: None,
@@ -163,16 +164,6 @@ impl Nemesis {
     /// Lists the fault types of this run, for the report.
     pub(crate) fn theme(&self) -> String {
         format!("{:?}", self.theme)
-    }
-
-    /// Returns whether a node is paused.
-    pub(crate) fn is_stopped(&self, node: HostId) -> bool {
-        self.stopped.contains(&node)
-    }
-
-    /// Returns whether a node was resumed since the last call.
-    pub(crate) fn take_resumed(&mut self, node: HostId) -> bool {
-        self.resumed.remove(&node)
     }
 
     /// Performs the repairs that are due, and injects the next fault if it is due.
@@ -283,8 +274,7 @@ impl Nemesis {
                 }
                 Repair::Continue(host) => {
                     self.impaired.remove(&host);
-                    self.stopped.remove(&host);
-                    self.resumed.insert(host);
+                    targets.node(host).into_iter().for_each(Node::resume);
                 }
             }
         }
@@ -368,7 +358,7 @@ impl Nemesis {
                 Repair::Start(host)
             }
             FaultType::Stop => {
-                self.stopped.insert(host);
+                targets.node(host).into_iter().for_each(Node::pause);
                 Repair::Continue(host)
             }
             _ => {

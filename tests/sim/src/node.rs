@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::SharedStrategy;
 use zwerm_cluster::forward::LaneLimits;
-use zwerm_cluster::level::{Levels, NEWEST};
+use zwerm_cluster::level::Levels;
 use zwerm_cluster::{
     AccessError, ChangeAccess, Dial, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig,
     ScrubConfig,
@@ -30,6 +30,7 @@ use zwerm_store::{StoreError, Stores};
 use zwerm_transport::Peer;
 
 use crate::clock::EPOCH_MS;
+use crate::disk_speed::DiskSpeed;
 use crate::net::{HostId, Net, Socket};
 use crate::panics;
 use crate::process::{Parts, Process};
@@ -38,8 +39,6 @@ use crate::rng::Rng;
 use crate::topology::Topology;
 use crate::volume::Volume;
 
-/// How long a sync of the disk takes, in microseconds.
-const SYNC_US: std::ops::Range<u64> = 0..3_000;
 /// The number of log entries between two snapshots. It is small so that a short run takes several.
 const SNAPSHOT_ENTRIES: u64 = 400;
 /// The number of log bytes of all groups between two snapshots.
@@ -80,6 +79,7 @@ pub(crate) struct Node {
     pub(crate) is_old: bool,
     net: Net,
     pub(crate) volume: Volume,
+    pub(crate) disk: DiskSpeed,
     /// Whether a storage fault was injected. Without one, the node must not report any damage.
     pub(crate) may_be_damaged: bool,
     /// The number of times that the node has discarded its volume.
@@ -103,6 +103,16 @@ struct Instance {
     started_ms: u64,
     process: Arc<Process>,
     rng: Rng,
+    activity: Activity,
+}
+
+/// Whether a process runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    Running,
+    Paused,
+    /// It runs again, but its clock has yet to jump over the pause.
+    Resumed,
 }
 
 impl Node {
@@ -114,6 +124,7 @@ impl Node {
             is_old: host <= settings.topology.last_old_node,
             net: net.clone(),
             volume: Volume::new(host),
+            disk: DiskSpeed::default(),
             may_be_damaged: false,
             rebuilds: 0,
             stopped_by: None,
@@ -195,7 +206,8 @@ impl Node {
                 return Ok(());
             }
         }
-        self.instance = Some(Instance { runtime, started, started_ms: now_ms, process, rng });
+        let activity = Activity::Running;
+        self.instance = Some(Instance { runtime, started, started_ms: now_ms, process, rng, activity });
         Ok(())
     }
 
@@ -326,13 +338,15 @@ impl Node {
 
     fn config(&self, rng: &mut Rng) -> zwerm_cluster::Config {
         let now_ms = Arc::clone(&self.now_ms);
+        let sync_start_ms = Arc::clone(&self.now_ms);
+        let disk = self.disk.clone();
         let skew_ms = Arc::clone(&self.skew_ms);
         let clock = move || {
             let now_ms = EPOCH_MS + now_ms.load(Ordering::Relaxed);
             now_ms.saturating_add_signed(skew_ms.load(Ordering::Relaxed))
         };
         let syncs = Mutex::new(rng.fork());
-        let sync = move || Duration::from_micros(syncs.lock().within(SYNC_US));
+        let sync = move || disk.sync_time(sync_start_ms.load(Ordering::Relaxed), &mut syncs.lock());
         let Topology { nodes, shards, .. } = self.settings.topology;
         zwerm_cluster::Config {
             id: self.volume.owner.node,
@@ -352,7 +366,7 @@ impl Node {
             shards,
             replicas: 3,
             replace_after: REPLACE_AFTER,
-            levels: Levels::up_to(self.is_old.then_some(NEWEST - 1)),
+            levels: Levels::up_to(self.is_old.then_some(self.settings.topology.old_level)),
             raft: RaftConfig { disk_work: DiskWork::Inline(Arc::new(sync)), ..self.raft_config() },
             lease: LeaseConfig::default(),
             lanes: LaneLimits::default(),
@@ -378,12 +392,34 @@ impl Node {
         }
     }
 
-    /// Runs the node until `now_ms`. If it was paused, its clock first jumps over the missed time.
+    /// Simulates SIGSTOP. The node's sockets still accept connections and data.
+    pub(crate) fn pause(&mut self) {
+        if let Some(instance) = &mut self.instance {
+            instance.activity = Activity::Paused;
+        }
+    }
+
+    /// Simulates SIGCONT.
+    pub(crate) fn resume(&mut self) {
+        if let Some(instance) = self.instance.as_mut().filter(|it| it.activity == Activity::Paused) {
+            instance.activity = Activity::Resumed;
+        }
+    }
+
+    /// Returns whether the node has been paused, and has not run since.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.instance.as_ref().is_some_and(|instance| instance.activity != Activity::Running)
+    }
+
+    /// Runs the node until `now_ms`, unless it is paused. After a pause, its clock first jumps over the missed time.
     ///
     /// # Errors
     /// Fails if a task has panicked.
-    pub(crate) fn run_to(&self, now_ms: u64, was_paused: bool) -> anyhow::Result<()> {
-        let Some(instance) = &self.instance else { return Ok(()) };
+    pub(crate) fn run_to(&mut self, now_ms: u64) -> anyhow::Result<()> {
+        let Some(instance) = self.instance.as_mut().filter(|it| it.activity != Activity::Paused) else {
+            return Ok(());
+        };
+        let was_paused = std::mem::replace(&mut instance.activity, Activity::Running) == Activity::Resumed;
         self.now_ms.store(now_ms, Ordering::Relaxed);
         let until = instance.started + Duration::from_millis(now_ms.saturating_sub(instance.started_ms));
         instance.runtime.block_on(async {
@@ -450,7 +486,9 @@ impl Node {
     /// Returns the reasons why the node is not ready, or an empty list if it is.
     pub(crate) fn not_ready(&self) -> Vec<String> {
         let Some(parts) = self.parts() else { return vec!["not running".to_owned()] };
-        let Some(instance) = &self.instance else { return Vec::new() };
+        let Some(instance) = self.instance.as_ref().filter(|_| !self.is_paused()) else {
+            return vec!["paused".to_owned()];
+        };
         // Checking the lease reads the clock of the node's runtime.
         let _guard = instance.runtime.enter();
         parts.cluster.status().not_ready()

@@ -314,12 +314,9 @@ impl World {
         };
         self.nemesis.tick(now_ms, &mut targets)?;
         for node in &mut self.nodes {
-            if !self.nemesis.is_stopped(node.host) {
-                let was_paused = self.nemesis.take_resumed(node.host);
-                node.run_to(now_ms, was_paused)?;
-                if node.supervise(now_ms, &mut self.recorder)? {
-                    self.nemesis.disturb(now_ms);
-                }
+            node.run_to(now_ms)?;
+            if !node.is_paused() && node.supervise(now_ms, &mut self.recorder)? {
+                self.nemesis.disturb(now_ms);
             }
         }
         if with_clients {

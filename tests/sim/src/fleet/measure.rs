@@ -168,8 +168,8 @@ impl Fleet {
         for _ in 0..ms {
             self.now_ms += 1;
             self.net.advance(self.now_ms);
-            for node in &self.nodes {
-                node.run_to(self.now_ms, false)?;
+            for node in &mut self.nodes {
+                node.run_to(self.now_ms)?;
                 node.ensure_no_failure()?;
             }
         }
