@@ -109,6 +109,55 @@ tests:
               description: '`zwerm status` names them. Restart them, or remove those that will not return.'
               manual: docs/operations/monitoring.md#node_down
 
+  - name: ZwermNodeSuspended
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_cluster_nodes_suspended{symptom="disk", job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_cluster_nodes_suspended{symptom="disk", job="zwerm", instance="b"}', values: 0x9 1x90}
+      - {series: 'zwerm_cluster_nodes_suspended{symptom="link", job="zwerm", instance="a"}', values: 0x100}
+    alert_rule_test:
+      - {alertname: ZwermNodeSuspended, eval_time: 9m, exp_alerts: []}
+      - alertname: ZwermNodeSuspended
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: zwerm, severity: info, symptom: disk}
+            exp_annotations:
+              summary: 'Nodes are suspended (1, symptom: disk).'
+              description: 'They serve no clients. Do not stop another node. `zwerm status` names them.'
+              manual: docs/operations/monitoring.md#node_suspended
+
+  - name: ZwermNodeUnstable
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="node_unstable", job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_alarm{name="node_unstable", job="zwerm", instance="b"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermNodeUnstable, eval_time: 9m, exp_alerts: []}
+      - alertname: ZwermNodeUnstable
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {name: node_unstable, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'A node was paused or suspended twice within 15 minutes.'
+              description: '`zwerm status` names the node and the cause. Check its host, disk and network.'
+              manual: docs/operations/monitoring.md#node_unstable
+
+  - name: ZwermPeerUnreachable
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="peer_unreachable", job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_alarm{name="peer_unreachable", job="zwerm", instance="b"}', values: 0x100}
+    alert_rule_test:
+      - {alertname: ZwermPeerUnreachable, eval_time: 10m, exp_alerts: []}
+      - alertname: ZwermPeerUnreachable
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, name: peer_unreachable, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'a has no working link to another node.'
+              description: '`zwerm status` names both ends. Check the routes and firewall rules between them, in both directions.'
+              manual: docs/operations/monitoring.md#peer_unreachable
+
   - name: ZwermShardAtMinQuorum
     interval: 1m
     input_series:
@@ -264,7 +313,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, name: disk_slow, job: zwerm, severity: warning}
             exp_annotations:
-              summary: 'Disk syncs on a are slow.'
+              summary: 'Disk writes or syncs on a are slow.'
               description: 'Acknowledgments wait for them. Check the disk for faults, throttling and other users.'
               manual: docs/operations/monitoring.md#disk_slow
 

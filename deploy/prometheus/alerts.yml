@@ -64,6 +64,32 @@ groups:
           description: '`zwerm status` names them. Restart them, or remove those that will not return.'
           manual: docs/operations/monitoring.md#node_down
 
+      # Most suspensions end between two scrapes. ZwermNodeUnstable reports those that recur.
+      - alert: ZwermNodeSuspended
+        expr: max without (instance, pod) (zwerm_cluster_nodes_suspended) > 0
+        labels: {severity: info}
+        annotations:
+          summary: 'Nodes are suspended ({{ $value }}, symptom: {{ $labels.symptom }}).'
+          description: 'They serve no clients. Do not stop another node. `zwerm status` names them.'
+          manual: docs/operations/monitoring.md#node_suspended
+
+      - alert: ZwermNodeUnstable
+        expr: max without (instance, pod) (zwerm_alarm{name="node_unstable"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'A node was paused or suspended twice within 15 minutes.'
+          description: '`zwerm status` names the node and the cause. Check its host, disk and network.'
+          manual: docs/operations/monitoring.md#node_unstable
+
+      - alert: ZwermPeerUnreachable
+        expr: zwerm_alarm{name="peer_unreachable"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has no working link to another node.'
+          description: '`zwerm status` names both ends. Check the routes and firewall rules between them, in both directions.'
+          manual: docs/operations/monitoring.md#peer_unreachable
+
       - alert: ZwermShardAtMinQuorum
         expr: max without (instance, pod) (zwerm_alarm{name="shard_at_min_quorum"}) == 1
         for: 5m
@@ -149,7 +175,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'Disk syncs on {{ $labels.instance }} are slow.'
+          summary: 'Disk writes or syncs on {{ $labels.instance }} are slow.'
           description: 'Acknowledgments wait for them. Check the disk for faults, throttling and other users.'
           manual: docs/operations/monitoring.md#disk_slow
 

@@ -125,6 +125,8 @@ config:
     format: json
   telemetry: {}
   connectors: {}
+  # failure_timeout is the number of seconds for which a paused, stalled or unreachable pod keeps its clients (default 10).
+  # docs/operations/failures.md explains how to choose it. The liveness probe always waits longer.
   cluster: {}
 
 # A Secret with the token that authorizes changes through the admin API. `zwerm ctl` finds it automatically inside a
@@ -216,7 +218,8 @@ shutdown:
   # preStopSeconds + max(leaveSeconds, leaveSeconds / 2 + quorumSeconds) + graceSeconds + 15.
   terminationGraceSeconds: 300
 
-# The timeout of the startup probe, in seconds. It must allow enough time to read the volume.
+# The timeout of the startup probe, in seconds. A pod answers the probe while it reads its volume, so a large volume does not
+# need more.
 startupSeconds: 300
 
 networkPolicy:

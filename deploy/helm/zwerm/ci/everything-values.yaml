@@ -68,6 +68,7 @@ config:
     format: text
   cluster:
     snapshot_entries: 20000
+    failure_timeout: 30
 http:
   tokenSecret:
     name: mqtt-token

@@ -148,8 +148,10 @@ spec:
               scheme: HTTPS
               {{- end }}
             periodSeconds: 2
+            timeoutSeconds: 2
             failureThreshold: {{ max 1 (div (int .Values.startupSeconds) 2) }}
-          # Liveness must not depend on the cluster, or a loss of quorum would restart the remaining pods.
+          # Liveness must not depend on the cluster, or a loss of quorum would restart the remaining pods. A
+          # paused pod keeps its clients for cluster.failure_timeout, and must not be restarted meanwhile.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -159,8 +161,9 @@ spec:
               {{- end }}
             periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 3
-          # A pod receives clients only once it is a member, holds a lease and knows the leaders.
+            failureThreshold: {{ add 5 (div (int (get .Values.config.cluster "failure_timeout" | default 10)) 10) }}
+          # A pod receives clients only once it is a member, holds a lease and knows the leaders. A suspended pod is
+          # not ready, and keeps its connections.
           readinessProbe:
             httpGet:
               path: /readyz
