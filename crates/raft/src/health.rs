@@ -11,6 +11,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use zwerm_store::{Batch, Engine, StoreError, Stores, SyncMode, SyncPosition};
 
+use crate::stall::RunningWrites;
+
 /// The kinds of storage fault, in order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
@@ -44,11 +46,14 @@ impl Fault {
     }
 }
 
-/// The most severe storage fault of this node, and whether its volume is nearly full. Clones share both.
+/// The most severe storage fault of this node, whether its volume is nearly full, and the writes in progress. Clones
+/// share them.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     fault: watch::Sender<Option<Fault>>,
     is_space_scarce: Arc<AtomicBool>,
+    /// The writes and syncs of the [observed](Self::observe) stores.
+    pub(crate) writes: RunningWrites,
 }
 
 impl Health {
@@ -121,7 +126,7 @@ impl Health {
         }
     }
 
-    /// Wraps the stores so that their errors are recorded here.
+    /// Wraps the stores so that their errors and their writes in progress are recorded here.
     #[must_use]
     pub fn observe(&self, Stores { state, log }: Stores) -> Stores {
         let observed = |engine, is_log| Arc::new(ObservedEngine { engine, health: self.clone(), is_log });
@@ -166,10 +171,12 @@ impl Engine for ObservedEngine {
     }
 
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
+        let _running = self.health.writes.begin();
         self.written(self.engine.commit(batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
+        let _running = self.health.writes.begin();
         self.engine.sync().inspect_err(|error| self.health.store_failed(error))
     }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -289,6 +290,12 @@ impl Host {
     /// Returns the counters of the log writer.
     pub fn flush_stats(&self) -> FlushStats {
         self.inner.writer.stats()
+    }
+
+    /// Returns how long the oldest write or sync in progress has run, or zero if there is none. It covers the log, and
+    /// every user of the stores that [`Config::health`] [observes](crate::Health::observe).
+    pub fn disk_stall(&self) -> Duration {
+        self.inner.writer.stall().max(self.inner.config.health.writes.stall())
     }
 
     /// Stops a group on this node. Its data stays on disk.

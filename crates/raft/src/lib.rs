@@ -33,6 +33,7 @@ pub mod salvage;
 mod seed;
 mod serve;
 mod snapshot;
+mod stall;
 mod status;
 mod ticker;
 mod transfer;

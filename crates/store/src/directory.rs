@@ -54,7 +54,7 @@ impl Stores {
     }
 
     /// Opens the stores of a node and checks them against its watermark. Writes that find the volume full release the
-    /// [`Ballast`], and `syncs` records how long syncs take.
+    /// [`Ballast`], and `syncs` records how long writes and syncs take.
     ///
     /// # Errors
     /// As [`open_dir`](Self::open_dir). [`StoreError::Damaged`] also if synced data is missing.
@@ -65,7 +65,8 @@ impl Stores {
         may_migrate: impl FnOnce(&dyn Engine) -> Result<bool, StoreError>,
     ) -> Result<Self, StoreError> {
         let dir = data_dir.join(DATABASE_DIR);
-        let file = open_file(&data_dir.join(WATERMARK_FILE)).map_err(StoreError::io("open the watermark"))?;
+        let file = open_file(&data_dir.join(WATERMARK_FILE), Arc::clone(&syncs.watermark));
+        let file = file.map_err(StoreError::io("open the watermark"))?;
         let watermark = Some(WatermarkFile { file, owner });
         let files = Files { watermark, ..journals(&dir, Some(&Ballast::new(data_dir)), syncs)? };
         let guard = SledGuard::take(&dir);

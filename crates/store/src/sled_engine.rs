@@ -113,7 +113,7 @@ impl SledEngine {
         Ok(engine)
     }
 
-    /// Records the durations of syncs in this timer.
+    /// Records the writes and syncs in this timer.
     pub(crate) fn with_timer(self, timer: Arc<SyncTimer>) -> Self {
         Self { timer, ..self }
     }
@@ -278,7 +278,7 @@ impl Engine for SledEngine {
                 Write::Delete { key } => writes.remove(key),
             }
         }
-        self.guarded(|| self.db.apply_batch(writes))?;
+        self.timer.time_write(|| self.guarded(|| self.db.apply_batch(writes)))?;
         // See the fourth rule.
         let unsynced = self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if unsynced < MAX_UNSYNCED_BYTES { Ok(()) } else { self.sync() }

@@ -21,6 +21,7 @@ use zwerm_store::{Batch, Engine, StoreError};
 use super::disk;
 use super::store::GroupLog;
 use crate::consensus::{Entry, LogId, Types, Vote};
+use crate::stall::RunningWrites;
 use crate::{DiskDelay, DiskWork, FlushStats};
 
 /// The maximum number of queued requests.
@@ -115,6 +116,7 @@ struct Counters {
     requests: AtomicU64,
     bytes: AtomicU64,
     busy_us: AtomicU64,
+    writes: RunningWrites,
 }
 
 impl Writer {
@@ -190,6 +192,11 @@ impl Writer {
             bytes: self.counters.bytes.load(Ordering::Relaxed),
             busy_us: self.counters.busy_us.load(Ordering::Relaxed),
         }
+    }
+
+    /// Returns how long the current write and its sync have run, or zero.
+    pub(crate) fn stall(&self) -> Duration {
+        self.counters.writes.stall()
     }
 
     /// Stops the writer after all earlier requests, and waits for it to exit.
@@ -360,8 +367,9 @@ impl Worker {
         }
     }
 
-    async fn write(&mut self, batch: Batch, sync: bool) -> Result<(), StoreError> {
+    async fn write(&self, batch: Batch, sync: bool) -> Result<(), StoreError> {
         let start = Instant::now();
+        let _running = self.counters.writes.begin();
         self.commit(batch)?;
         if sync && self.failed.is_none() {
             if let Some(delay) = &self.delay {

@@ -127,7 +127,7 @@ impl SegmentDir {
         Self { ballast, ..self }
     }
 
-    /// Records the durations of syncs in this timer.
+    /// Records the writes and syncs in this timer.
     pub(crate) fn with_timer(self, timer: Arc<SyncTimer>) -> Self {
         Self { timer, ..self }
     }
@@ -140,20 +140,21 @@ impl SegmentDir {
         let path = self.path_of(name);
         let ballast = self.ballast.clone();
         let open = || File::options().read(true).write(true).create_new(new).open(&path);
-        let file = retry_with_ballast(ballast.as_ref(), open).map_err(with_path(&path))?;
+        let file = self.timer.time_write(|| retry_with_ballast(ballast.as_ref(), open));
+        let file = file.map_err(with_path(&path))?;
         Ok(Arc::new(DiskFile { name, path, file, ballast, timer: Arc::clone(&self.timer) }))
     }
 }
 
 /// Opens a file that belongs to no journal, and creates it if it is missing.
-pub(crate) fn open_file(path: &Path) -> io::Result<Arc<dyn SegmentFile>> {
+pub(crate) fn open_file(path: &Path, timer: Arc<SyncTimer>) -> io::Result<Arc<dyn SegmentFile>> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
     Ok(Arc::new(DiskFile {
         name: 0,
         path: path.to_owned(),
         file: file.map_err(with_path(path))?,
         ballast: None,
-        timer: Arc::default(),
+        timer,
     }))
 }
 
@@ -188,7 +189,7 @@ impl SegmentDisk for SegmentDir {
     }
 
     fn remove(&self, name: u32) -> io::Result<()> {
-        std::fs::remove_file(self.path_of(name))
+        self.timer.time_write(|| std::fs::remove_file(self.path_of(name)))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -230,8 +231,8 @@ impl SegmentFile for DiskFile {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        retry_with_ballast(self.ballast.as_ref(), || self.file.write_all_at(bytes, offset))
-            .map_err(with_path(&self.path))
+        let write = || retry_with_ballast(self.ballast.as_ref(), || self.file.write_all_at(bytes, offset));
+        self.timer.time_write(write).map_err(with_path(&self.path))
     }
 
     #[cfg(target_os = "linux")]
