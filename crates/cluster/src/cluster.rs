@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{
     AccessError, Bootstrap, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, FeatureGate,
     Groups, Lease, LeaveError, Membership, NodeContext, ProposalRouter, Rebuild, ReplicasError, RouteClient,
-    Tasks, can_take_over, change_access, change_connector, change_credentials, decommission, set_replicas,
-    step_down, until_next, wait_safe_to_stop,
+    Symptoms, Tasks, can_take_over, change_access, change_connector, change_credentials, decommission,
+    set_replicas, step_down, until_next, wait_safe_to_stop,
 };
 use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, Lanes};
 use zwerm_peers::{LocalNode, Traffic};
@@ -77,6 +77,7 @@ pub struct ClusterParts {
     pub health: Health,
     /// Verifies this node's storage.
     pub scrub: Arc<Scrub>,
+    pub(crate) symptoms: Arc<Symptoms>,
     pub(crate) rebuild: Arc<Rebuild>,
     /// Whether this node has received its share of replicas since it started. Once set, missing replicas no longer make
     /// it unready.
@@ -114,6 +115,12 @@ impl Cluster {
         self.ctx.now_ms()
     }
 
+    /// Returns what this node observes about its disk, its links and its own pauses.
+    #[must_use]
+    pub fn symptoms(&self) -> &Symptoms {
+        &self.symptoms
+    }
+
     /// Returns what a claim or a release by this node needs to produce presence events, or `None` while nobody
     /// subscribes to them. Without a lease, this node may have missed a route (P4), so it assumes that there is one.
     #[must_use]
@@ -148,11 +155,15 @@ impl Cluster {
         self.own.set_draining(draining);
     }
 
-    /// Returns the other nodes that can take this node's clients, sorted by ID. They are up and not draining.
+    /// Returns the other nodes that can take this node's clients, sorted by ID. They are neither down, suspended nor draining.
     #[must_use]
     pub fn alternatives(&self) -> Vec<Node> {
         let control = self.control.state();
-        control.nodes().filter(|node| node.id != self.own.id && can_take_over(node)).cloned().collect()
+        control
+            .nodes()
+            .filter(|node| node.id != self.own.id && can_take_over(&control, node))
+            .cloned()
+            .collect()
     }
 
     /// Returns the number of Raft groups that this node leads.

@@ -11,8 +11,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use zwerm_control::{
-    Admission, Bootstrap, Groups, LeaseGrantor, Membership, NodeContext, NodeInfoSource, RollbackDetector,
-    Tasks,
+    Admission, Bootstrap, Groups, Lease, LeaseGrantor, Membership, NodeContext, NodeInfoSource,
+    RollbackDetector, Tasks,
 };
 use zwerm_lanes::{Inbound, InboundState, accept_lane};
 use zwerm_peers::proto::peer_server::Peer;
@@ -20,8 +20,8 @@ use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{
     BackupReply, BackupRequest, BootstrapInfo, DeliverReply, DeliverRequest, FormReply, ForwardAck,
     ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest, KickReply,
-    KickRequest, NodeInfo, ProposeReply, ProposeRequest, RaftCall, RaftReply, ReadIndexReply,
-    ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
+    KickRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest, RaftCall, RaftReply,
+    ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
 };
 use zwerm_peers::{CallerCheck, Coalesced, with_incarnation};
 use zwerm_raft::{GroupId, NodeId};
@@ -47,6 +47,7 @@ pub(crate) struct ControlCalls {
     pub(crate) rollbacks: Arc<RollbackDetector>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) grantor: Arc<LeaseGrantor>,
+    pub(crate) lease: Arc<Lease>,
 }
 
 /// The handlers of forwarded messages.
@@ -159,6 +160,11 @@ impl Peer for Service {
         let beats = request.into_inner().take_while(Result::is_ok).filter_map(Result::ok);
         let grants = zwerm_control::serve_lease_stream(grantor, beats).map(Ok);
         Ok(Response::new(Box::pin(grants)))
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(ProbeReply { has_lease: self.control.lease.is_valid() }))
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {

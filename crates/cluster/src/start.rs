@@ -11,9 +11,9 @@ use zwerm_control::{
     Addresses, Admission, Barrier, Bootstrap, BootstrapConfig, Clock, ControlReplica, ControlView,
     FeatureGate, GrantTargets, GroupOpener, Groups, HeartbeatTable, Lease, LeaseGrantor, LeaseRenewer,
     LivenessLog, Membership, NodeContext, NodeInfoSource, ProposalRouter, RaftTransport, Rebuild,
-    RollbackDetector, RouteClient, RoutePublisher, RouteWatermarks, Tasks, Volume, await_departure, check,
-    load, persist_level, reconcile_members, rejoin_when_fenced, run_barrier, until_next, yield_while_damaged,
-    yield_while_draining, yield_while_full,
+    RollbackDetector, RouteClient, RoutePublisher, RouteWatermarks, SymptomMonitor, Symptoms, Tasks, Volume,
+    await_departure, check, load, persist_level, reconcile_members, rejoin_when_fenced, run_barrier,
+    until_next, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
 };
 use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
@@ -72,7 +72,8 @@ impl Cluster {
         let inspections = Arc::new(Inspections::new(base.peers.clone()));
         let backups =
             base.serve(incoming, &relays, &inspections, &control_plane, &forwarding, &shard_services);
-        base.spawn_replicas(&config, &control_plane, &forwarding.lanes, &shard_services, outbox);
+        let replica = base.control_replica(&control_plane, &forwarding.lanes, local);
+        base.spawn_replicas(&config, &control_plane, replica, &shard_services, outbox);
         let scrub = base.scrub(&config, stores, &shard_services);
         let traffic = base.peers.traffic();
         let BaseServices { ctx, tasks, membership, groups, proposals, broken, leaving, health, .. } = base;
@@ -98,6 +99,7 @@ impl Cluster {
             ctx,
             health,
             scrub,
+            symptoms: control_plane.symptoms,
             rebuild: control_plane.rebuild,
             has_shards: AtomicBool::new(false),
             membership,
@@ -150,6 +152,7 @@ struct ControlPlane {
     rebuild: Arc<Rebuild>,
     grantor: Arc<LeaseGrantor>,
     lease: Arc<Lease>,
+    symptoms: Arc<Symptoms>,
     watermarks: Arc<RouteWatermarks>,
     routes: RouteClient,
     barrier: Barrier,
@@ -282,6 +285,10 @@ impl BaseServices {
             async move { run_barrier(&proposal_queues, &mut waiting).await },
         );
         let lease = Arc::default();
+        let symptoms = Arc::new(Symptoms::new(groups.host.clone(), config.lease));
+        let monitor =
+            SymptomMonitor::new(ctx.clone(), peers.clone(), Arc::clone(&lease), Arc::clone(&symptoms));
+        tasks.spawn_essential("symptom monitor", monitor.run());
         let watermarks = Arc::default();
         ControlPlane {
             feature_gate,
@@ -291,6 +298,7 @@ impl BaseServices {
             rebuild,
             grantor,
             lease,
+            symptoms,
             watermarks,
             routes,
             barrier,
@@ -321,7 +329,13 @@ impl BaseServices {
         let replicas = Arc::new(Replicas::new(ctx.clone(), Arc::clone(groups)));
         let clone_replicas = || Arc::clone(&replicas);
         let connections = Arc::<dyn BrokerCallbacks>::clone(local);
-        let takeovers = Arc::new(Takeovers::new(ctx.clone(), peers.clone(), tasks.clone(), connections));
+        let takeovers = Arc::new(Takeovers::new(
+            ctx.clone(),
+            peers.clone(),
+            Arc::clone(proposals),
+            tasks.clone(),
+            connections,
+        ));
         let shard_handles = Arc::clone(&shards);
         let led = Arc::clone(groups);
         let ending = Arc::clone(&takeovers);
@@ -390,6 +404,7 @@ impl BaseServices {
         let heartbeat = LeaseRenewer::new(
             ctx.clone(),
             node_info,
+            Arc::clone(&control_plane.symptoms),
             Arc::clone(groups),
             peers.clone(),
             Arc::clone(&control_plane.grantor),
@@ -443,6 +458,13 @@ impl BaseServices {
         let full = ctx.clone();
         let led = Arc::clone(groups);
         tasks.spawn_essential("yielding while full", async move { yield_while_full(&full, &led).await });
+        let faulty = ctx.clone();
+        let led = Arc::clone(groups);
+        let lease = Arc::clone(&control_plane.lease);
+        let symptoms = Arc::clone(&control_plane.symptoms);
+        tasks.spawn_essential("yielding without a lease", async move {
+            yield_without_lease(&faulty, &led, &lease, &symptoms).await
+        });
         let rebuild = Arc::clone(&control_plane.rebuild);
         tasks.spawn("rebuild", async move { rebuild.run().await });
     }
@@ -499,6 +521,7 @@ impl BaseServices {
                 rollbacks: Arc::clone(&self.rollbacks),
                 groups: led(),
                 grantor: Arc::clone(&control_plane.grantor),
+                lease: Arc::clone(&lease),
             },
             lanes: LaneCalls {
                 ctx: ctx.clone(),
@@ -526,7 +549,7 @@ impl BaseServices {
         &self,
         config: &Config,
         control_plane: &ControlPlane,
-        lanes: &Arc<Lanes>,
+        replica: ControlReplica,
         shard_services: &ShardServices,
         outbox: mpsc::Sender<OutboxMessage>,
     ) {
@@ -569,7 +592,6 @@ impl BaseServices {
             opener,
             broken.clone(),
         );
-        let replica = self.control_replica(control_plane, lanes);
         let member = Arc::clone(membership);
         let bootstrap = Arc::clone(&control_plane.bootstrap);
         tasks.spawn_essential("replica reconciler", async move {
@@ -582,7 +604,12 @@ impl BaseServices {
     }
 
     /// Builds the control group's state machine, with the callbacks that run on each new state.
-    fn control_replica(&self, control_plane: &ControlPlane, lanes: &Arc<Lanes>) -> ControlReplica {
+    fn control_replica(
+        &self,
+        control_plane: &ControlPlane,
+        lanes: &Arc<Lanes>,
+        local: Arc<dyn BrokerCallbacks>,
+    ) -> ControlReplica {
         let lanes = Arc::clone(lanes);
         let peers = self.peers.clone();
         let before = move |control: &Control, _| {
@@ -597,7 +624,7 @@ impl BaseServices {
         let after = move |control: &Control, index| {
             known.follow(control, &own);
             watermarks.follow(control, index);
-            lease.follow(control, &own);
+            lease.follow(control, &own, |kick| local.kick(&kick.client_id, kick.epoch));
         };
         let view = Arc::clone(&self.ctx.control);
         ControlReplica::new(control_plane.feature_gate.clone(), view, Box::new(before), Box::new(after))

@@ -115,6 +115,8 @@ pub struct ClusterConfig {
     pub snapshot_entries: u64,
     /// The name of this node's StatefulSet, if the node should query the Kubernetes API at shutdown.
     pub kubernetes_statefulset: Option<String>,
+    /// How long a node may be suspended before it is declared down, in seconds.
+    pub failure_timeout: u64,
     /// How long a node may be down before its replicas move to other nodes, in seconds. 0 means never.
     pub replace_after: u64,
     /// The time allowed for handing over replicas at scale-in, in seconds.
@@ -719,6 +721,7 @@ impl Default for Config {
                 allow_plaintext: PeerPlaintext::No,
                 snapshot_entries: 10_000,
                 kubernetes_statefulset: None,
+                failure_timeout: 10,
                 replace_after: 1_800,
                 leave_grace: 240,
                 quorum_grace: 30,

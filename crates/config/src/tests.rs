@@ -74,6 +74,7 @@ peer_names = ["*.zwerm.example"]
 allow_plaintext = "accept"
 snapshot_entries = 500
 kubernetes_statefulset = "zwerm"
+failure_timeout = 20
 replace_after = 600
 leave_grace = 30
 quorum_grace = 40
@@ -267,6 +268,7 @@ fn every_key_of_cluster() -> ClusterConfig {
         allow_plaintext: PeerPlaintext::Accept,
         snapshot_entries: 500,
         kubernetes_statefulset: Some("zwerm".into()),
+        failure_timeout: 20,
         replace_after: 600,
         leave_grace: 30,
         quorum_grace: 40,

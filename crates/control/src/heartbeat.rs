@@ -14,27 +14,24 @@ use tokio_stream::{Stream, StreamExt};
 use zwerm_peers::proto::{Grant, Heartbeat};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
-use zwerm_state_machine::level::ROUTE_ROUNDS;
+use zwerm_state_machine::level::{ROUTE_ROUNDS, SUSPENSION};
 
 use crate::barrier::Barrier;
 use crate::clock::{Clock, until_next};
 use crate::context::NodeContext;
 use crate::groups::Groups;
-use crate::lease::Lease;
+use crate::lease::{HEARTBEAT_OFFSET, Lease};
 use crate::lease_grantor::LeaseGrantor;
 use crate::lease_stream::serve_lease_stream;
 use crate::node_info::NodeInfoSource;
 use crate::route_watermarks::RouteWatermarks;
+use crate::symptoms::{Findings, Symptoms};
 
 /// The maximum number of unwritten heartbeats. Beyond it, the stream is considered stuck and is reopened.
 const MAX_QUEUED_HEARTBEATS: usize = 32;
 
 /// Under load, a report also renews the lease this many times per regular interval, because grants may then be late.
 const BUSY_RENEWALS: u32 = 4;
-
-/// The delay of lease heartbeats after Raft heartbeats, which all nodes send at the same moment. By then the Raft
-/// responses, whose age is subtracted from each lease, have arrived, and the node is still awake.
-const HEARTBEAT_OFFSET: Duration = Duration::from_millis(20);
 
 /// The state that lease grants update.
 #[derive(Debug, Clone)]
@@ -52,6 +49,7 @@ pub struct GrantTargets {
 pub struct LeaseRenewer {
     ctx: NodeContext,
     node_info: Arc<NodeInfoSource>,
+    symptoms: Arc<Symptoms>,
     groups: Arc<Groups>,
     peers: Peers,
     /// The local lease grantor, used while this node leads.
@@ -60,17 +58,18 @@ pub struct LeaseRenewer {
 }
 
 impl LeaseRenewer {
-    /// Creates the renewer. Every heartbeat carries the metadata from `node_info`.
+    /// Creates the renewer. Every heartbeat carries the metadata from `node_info`, and the `symptoms`.
     #[must_use]
     pub fn new(
         ctx: NodeContext,
         node_info: Arc<NodeInfoSource>,
+        symptoms: Arc<Symptoms>,
         groups: Arc<Groups>,
         peers: Peers,
         grantor: Arc<LeaseGrantor>,
         targets: GrantTargets,
     ) -> Self {
-        Self { ctx, node_info, groups, peers, grantor, targets }
+        Self { ctx, node_info, symptoms, groups, peers, grantor, targets }
     }
 
     /// Renews the lease until the node shuts down.
@@ -182,6 +181,7 @@ struct HeartbeatSchedule<'a> {
     awaited: watch::Receiver<u64>,
     /// Triggers an extra heartbeat, because a small volume can fill up between two regular ones.
     full: watch::Receiver<bool>,
+    findings: watch::Receiver<Findings>,
     sequence: u64,
     /// Whether a lease was granted on this stream, so that the leader knows whose reports it carries.
     is_granted: bool,
@@ -206,6 +206,7 @@ impl<'a> HeartbeatSchedule<'a> {
             applied,
             awaited: renewer.targets.barrier.watch_awaited(),
             full: renewer.ctx.own.watch_full(),
+            findings: renewer.symptoms.watch_findings(),
             sequence: 0,
             is_granted: false,
             renewed_at: Instant::now(),
@@ -222,6 +223,7 @@ impl<'a> HeartbeatSchedule<'a> {
             biased;
             _ = self.interval.tick() => true,
             _ = self.full.changed() => true,
+            _ = self.findings.changed() => true,
             _ = self.applied.changed() => false,
             () = async { drop(self.awaited.wait_for(|awaited| *awaited > sent_awaited).await) } => false,
         };
@@ -232,15 +234,14 @@ impl<'a> HeartbeatSchedule<'a> {
         let awaited = sent_awaited.max(waited_for).max(if is_waiting { applied } else { 0 });
         (self.sent_applied, self.sent_awaited) = (applied, awaited);
         if !must_renew && self.may_report() {
-            return Heartbeat { node: None, sequence: 0, applied, awaited };
+            return Heartbeat { node: None, sequence: 0, applied, awaited, condition: None };
         }
         (self.sequence, self.renewed_at) = (self.sequence + 1, Instant::now());
-        Heartbeat {
-            node: Some(self.renewer.node_info.node_info()),
-            sequence: self.sequence,
-            applied,
-            awaited,
-        }
+        let LeaseRenewer { ctx, node_info, symptoms, targets, .. } = self.renewer;
+        let condition = symptoms
+            .condition(targets.lease.suspension_version())
+            .filter(|_| ctx.control.level() >= SUSPENSION);
+        Heartbeat { node: Some(node_info.node_info()), sequence: self.sequence, applied, awaited, condition }
     }
 
     /// Returns whether a report is enough, because the lease was renewed a moment ago.
@@ -259,7 +260,8 @@ mod tests {
     use zwerm_peers::proto::NodeInfo;
     use zwerm_state_machine::Control;
     use zwerm_state_machine::records::{
-        Bootstrap, ControlCommand, Node, NodeDown, NodeUp, control_command::Command,
+        Bootstrap, ControlCommand, DeferKick, DeferredKick, Node, NodeDown, NodeUp, Resume, Suspend,
+        control_command::Command,
     };
 
     use super::*;
@@ -300,7 +302,13 @@ mod tests {
     /// Returns a control state that contains node 1 in incarnation 1, and that node's identity.
     fn one_node() -> (Control, LocalNode) {
         let own = LocalNode::new(1, "n1".to_owned(), 1);
-        let node = Node { id: 1, incarnation: own.incarnation(), up: true, ..Node::default() };
+        let node = Node {
+            id: 1,
+            incarnation: own.incarnation(),
+            up: true,
+            newest_level: SUSPENSION,
+            ..Node::default()
+        };
         let placement =
             vec![zwerm_state_machine::records::Placement { shard: 0, voters: vec![1], ..Default::default() }];
         let form = Bootstrap {
@@ -308,6 +316,7 @@ mod tests {
             nodes: vec![node],
             shards: 1,
             placement,
+            level: SUSPENSION,
             ..Bootstrap::default()
         };
         let mut control = Control::new();
@@ -325,27 +334,55 @@ mod tests {
         let lease = Lease::default();
         let mut sent = PendingHeartbeats::default();
         let incarnation = own.incarnation();
-        lease.follow(&control, &own);
+        lease.follow(&control, &own, |_| ());
         sent.record(&beat(1, incarnation));
         sent.apply_grant(&grant(1), &lease, &clock());
         sent.record(&beat(2, incarnation));
         assert!(lease.is_valid() && lease.routing() == Some(incarnation));
 
         apply(&mut control, Command::NodeDown(NodeDown { id: 1, incarnation }));
-        lease.follow(&control, &own);
+        lease.follow(&control, &own, |_| ());
         assert!(!lease.is_valid() && lease.routing().is_none(), "the lease is revoked immediately");
         sent.apply_grant(&grant(2), &lease, &clock());
         own.next_incarnation(incarnation);
-        lease.follow(&control, &own);
+        lease.follow(&control, &own, |_| ());
         assert!(!lease.is_valid() && lease.routing().is_none(), "a grant in flight has no effect");
 
-        let node = Node { id: 1, incarnation: own.incarnation(), ..Node::default() };
+        let node =
+            Node { id: 1, incarnation: own.incarnation(), newest_level: SUSPENSION, ..Node::default() };
         apply(&mut control, Command::NodeUp(NodeUp { node: Some(node) }));
-        lease.follow(&control, &own);
+        lease.follow(&control, &own, |_| ());
         assert!(!lease.is_valid(), "routing resumes, but no lease was granted yet");
         assert_eq!(lease.routing(), Some(own.incarnation()));
         sent.record(&beat(3, own.incarnation()));
         sent.apply_grant(&grant(3), &lease, &clock());
+        assert!(lease.is_valid());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn suspended_node_closes_superseded_connections_once_and_has_no_lease_until_it_resumes() {
+        let (mut control, own) = one_node();
+        let lease = Lease::default();
+        let incarnation = own.incarnation();
+        let kick = |epoch| {
+            let kick = Some(DeferredKick { client_id: "c".to_owned(), epoch });
+            Command::DeferKick(DeferKick { id: 1, incarnation, kick })
+        };
+        let mut kicked = Vec::new();
+        lease.extend(incarnation, Instant::now() + TTL);
+        for command in
+            [Command::Suspend(Suspend { id: 1, incarnation, ..Suspend::default() }), kick(7), kick(8)]
+        {
+            apply(&mut control, command);
+            lease.follow(&control, &own, |kick| kicked.push(kick.epoch));
+            lease.extend(incarnation, Instant::now() + TTL);
+            assert!(!lease.is_valid());
+        }
+        assert_eq!((kicked, lease.suspension_version()), (vec![7, 8], 3));
+        apply(&mut control, Command::Resume(Resume { id: 1, incarnation, base: 3 }));
+        lease.follow(&control, &own, |_| unreachable!());
+        assert!(!lease.is_valid());
+        lease.extend(incarnation, Instant::now() + TTL);
         assert!(lease.is_valid());
     }
 }

@@ -1,5 +1,5 @@
-//! The control leader's heartbeat table. It determines which leases may be renewed, which nodes have been silent for
-//! too long, and what all nodes that are up have applied (the route barrier of P4).
+//! The control leader's heartbeat table. It determines which leases may be renewed, which leases have
+//! expired, and what all nodes that may serve have applied (the route barrier of P4).
 //!
 //! A new leader gives every node one lease duration to report, because its predecessor's leases may be valid for that
 //! long. It grants leases only while a quorum confirms its leadership, and no lease outlasts that confirmation by more
@@ -11,6 +11,9 @@
 //! incarnations that are up in that state. Any other incarnation is either down in that state, so its lease has expired,
 //! or comes up in a later entry, and routes nothing before it has applied that entry. The index therefore never has to
 //! decrease, and does not depend on who leads.
+//!
+//! It also leaves out a node that is suspended in that state and whose lease has expired. That node gets its next lease
+//! only after it has applied its resumption, which is a later entry.
 //!
 //! The barrier cannot skip a node that has stopped reporting, even if its connections are refused. That node may be
 //! running behind a partition, and acknowledging messages that it routes without the new route, until its lease expires.
@@ -37,7 +40,8 @@ pub(crate) const MAX_CONFIRMATION_AGE: Duration = Duration::from_millis(800);
 struct LastHeartbeat {
     incarnation: u64,
     applied: u64,
-    at: Instant,
+    /// When the last heartbeat arrived that could be granted a lease, if any did in this term.
+    at: Option<Instant>,
     /// The node is being declared down. It gets no more leases, even if another heartbeat arrives.
     declared_down: bool,
 }
@@ -62,6 +66,8 @@ pub struct HeartbeatTable {
 #[derive(Debug, Default)]
 struct Seen {
     by_node: BTreeMap<NodeId, LastHeartbeat>,
+    /// The suspended nodes whose leases have expired, with their incarnation and the version of that suspension.
+    fenced: BTreeMap<NodeId, (u64, u64)>,
     /// The nodes that held back the index that all nodes have applied when it was last computed. It is computed again
     /// only when none of them still does, so a round of reports takes time in proportion to the number of nodes.
     slowest: Vec<NodeId>,
@@ -76,6 +82,17 @@ impl Seen {
         self.by_node.get(&node.id).filter(|seen| seen.incarnation == node.incarnation)
     }
 
+    /// Returns whether every lease that this leader or an earlier one has granted to a node has expired.
+    fn has_expired(&self, node: &Node, since: Instant, lease: &LeaseConfig) -> bool {
+        self.last(node).and_then(|seen| seen.at).unwrap_or(since) + lease.expiry() <= Instant::now()
+    }
+
+    /// Returns whether the barrier waits for a node.
+    fn may_serve(&self, control: &Control, node: &Node) -> bool {
+        let suspension = control.suspension(node.id).map(|suspension| (node.incarnation, suspension.version));
+        node.up && suspension.is_none_or(|suspension| self.fenced.get(&node.id) != Some(&suspension))
+    }
+
     /// Returns the index that a node has reported, or 0.
     fn applied_by(&self, node: &Node) -> u64 {
         #[cfg(feature = "sabotage")]
@@ -88,7 +105,10 @@ impl Seen {
     /// Returns the index that all nodes have applied if it has risen above `known`. `control` covers at least `index`.
     fn advance(&mut self, control: &Control, index: u64, known: u64) -> Option<u64> {
         while let Some(id) = self.slowest.last() {
-            if control.node(*id).is_some_and(|node| node.up && self.applied_by(node) <= known) {
+            if control
+                .node(*id)
+                .is_some_and(|node| self.may_serve(control, node) && self.applied_by(node) <= known)
+            {
                 return None;
             }
             self.slowest.pop();
@@ -97,7 +117,7 @@ impl Seen {
         {
             self.scans += 1;
         }
-        let up = || control.nodes().filter(|node| node.up);
+        let up = || control.nodes().filter(|node| self.may_serve(control, node));
         let applied = up().map(|node| self.applied_by(node)).min()?.min(index).max(known);
         self.slowest = up().filter(|node| self.applied_by(node) <= applied).map(|node| node.id).collect();
         (applied > known).then_some(applied)
@@ -106,7 +126,7 @@ impl Seen {
 
 impl HeartbeatTable {
     /// Records a heartbeat or a report, and returns the index that all nodes have applied. Returns `None` if the
-    /// incarnation is not up or is being declared down. `control` returns the current state and an index that it covers.
+    /// incarnation is not up, is suspended or is being declared down. `control` returns the current state and an index that it covers.
     pub(crate) fn record(
         &self,
         control: impl Fn() -> (Arc<Control>, u64),
@@ -120,20 +140,38 @@ impl HeartbeatTable {
         let (control, index) = control();
         let current = control.node(node).filter(|node| node.up && node.incarnation == incarnation);
         let is_up = current.is_some_and(|node| seen.last(node).is_none_or(|seen| !seen.declared_down));
+        let may_renew = is_up && control.suspension(node).is_none();
         if is_up {
-            let heartbeat = LastHeartbeat { incarnation, applied, at: Instant::now(), declared_down: false };
-            seen.by_node.insert(node, heartbeat);
+            let previous = current.and_then(|node| seen.last(node)?.at);
+            let at = if may_renew { Some(Instant::now()) } else { previous };
+            seen.by_node.insert(node, LastHeartbeat { incarnation, applied, at, declared_down: false });
         }
+        let applied = self.advance(&mut seen, &control, index);
+        may_renew.then_some(applied)
+    }
+
+    /// Updates and returns the index that all nodes have applied.
+    fn advance(&self, seen: &mut Seen, control: &Control, index: u64) -> u64 {
         let known = *self.applied.borrow();
-        let advanced = seen.advance(&control, index, known);
-        if let Some(advanced) = advanced {
-            debug_assert!(
-                known < advanced && advanced <= index,
-                "the barrier advances, but not past this node"
-            );
-            self.applied.send_replace(advanced);
-        }
-        is_up.then_some(advanced.unwrap_or(known))
+        let Some(advanced) = seen.advance(control, index, known) else { return known };
+        debug_assert!(known < advanced && advanced <= index, "the barrier advances, but not past this node");
+        self.applied.send_replace(advanced);
+        advanced
+    }
+
+    /// Lets the barrier skip the suspended nodes whose leases have expired. `control` covers at least `index`, and must
+    /// have been read during the leadership that began at `since`.
+    pub(crate) fn fence_suspended(&self, control: &Control, index: u64, since: Instant, lease: &LeaseConfig) {
+        let mut seen = self.seen.lock();
+        let fenced = control.nodes().filter_map(|node| {
+            let suspension = control.suspension(node.id)?;
+            let has_expired = seen.has_expired(node, since, lease);
+            #[cfg(feature = "sabotage")]
+            let has_expired = has_expired || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SkipOnlyExpired);
+            has_expired.then_some((node.id, (node.incarnation, suspension.version)))
+        });
+        seen.fenced = fenced.collect();
+        self.advance(&mut seen, control, index);
     }
 
     /// Watches the index that all nodes have applied, which is 0 until it is known. It advances only on the leader.
@@ -176,33 +214,17 @@ impl HeartbeatTable {
         }
     }
 
-    /// Marks and returns the nodes that are up but have been silent for longer than any lease lasts.
-    pub(crate) fn mark_silent(
-        &self,
-        control: &Control,
-        since: Instant,
-        lease: &LeaseConfig,
-    ) -> Vec<(NodeId, u64)> {
-        let failure_timeout = lease.failure_timeout();
+    /// Returns whether a node may be declared down, because its lease has expired. If so, it gets no further lease,
+    /// which would outlive the declaration.
+    pub(crate) fn retire(&self, node: &Node, since: Instant, lease: &LeaseConfig) -> bool {
         let mut seen = self.seen.lock();
-        let is_silent =
-            |node: &&Node| last_heartbeat_at(&seen, node, since) + failure_timeout < Instant::now();
-        let silent = control.nodes().filter(|node| node.up).filter(is_silent);
-        let silent: Vec<_> = silent.map(|node| (node.id, node.incarnation)).collect();
-        // Reject their heartbeats from now on, because a lease granted now would outlive the declaration.
-        for &(node, incarnation) in &silent {
-            seen.by_node
-                .insert(node, LastHeartbeat { incarnation, applied: 0, at: since, declared_down: true });
+        let has_expired = seen.has_expired(node, since, lease);
+        if has_expired {
+            let retired =
+                LastHeartbeat { incarnation: node.incarnation, applied: 0, at: None, declared_down: true };
+            seen.by_node.insert(node.id, retired);
         }
-        silent
-    }
-
-    /// Returns the earliest time at which a node can have been silent for too long.
-    pub(crate) fn next_deadline(&self, control: &Control, since: Instant, lease: &LeaseConfig) -> Instant {
-        let seen = self.seen.lock();
-        let heartbeat_times =
-            control.nodes().filter(|node| node.up).map(|node| last_heartbeat_at(&seen, node, since));
-        heartbeat_times.min().unwrap_or_else(Instant::now) + lease.failure_timeout()
+        has_expired
     }
 
     /// Waits until every node that is up has applied `index` of the control group, rechecking at least every `poll_interval`.
@@ -232,14 +254,12 @@ impl HeartbeatTable {
     }
 }
 
-/// Returns the time of a node's last heartbeat, or `since`, the start of this leadership, if there was none.
-fn last_heartbeat_at(seen: &Seen, node: &Node, since: Instant) -> Instant {
-    seen.last(node).map_or(since, |seen| seen.at)
-}
-
 #[cfg(test)]
 mod tests {
-    use zwerm_state_machine::records::{Bootstrap, ControlCommand, NodeDown, control_command::Command};
+    use zwerm_state_machine::level::NEWEST;
+    use zwerm_state_machine::records::{
+        Bootstrap, ControlCommand, NodeDown, Resume, Suspend, control_command::Command,
+    };
 
     use super::*;
     use crate::placement::place;
@@ -248,6 +268,7 @@ mod tests {
         interval: Duration::from_millis(100),
         ttl: Duration::from_millis(1_000),
         margin: Duration::from_millis(200),
+        failure_timeout: Duration::from_secs(10),
     };
     const STEP: Duration = Duration::from_millis(20);
 
@@ -257,11 +278,18 @@ mod tests {
     }
 
     fn control_of(ids: &[NodeId]) -> Control {
-        let node =
-            |id: &NodeId| Node { id: *id, incarnation: 1, name: id.to_string(), up: true, ..Node::default() };
+        let node = |id: &NodeId| Node {
+            id: *id,
+            incarnation: 1,
+            name: id.to_string(),
+            up: true,
+            newest_level: NEWEST,
+            ..Node::default()
+        };
         let nodes = ids.iter().map(node).collect();
         let placement = place(ids, 1, 3, &[]);
-        let form = Bootstrap { cluster_id: "c".into(), nodes, shards: 1, placement, ..Bootstrap::default() };
+        let form =
+            Bootstrap { cluster_id: "c".into(), nodes, shards: 1, placement, level: NEWEST, replicas: 0 };
         let mut control = Control::new();
         control.apply(&ControlCommand { at_ms: 1, ..ControlCommand::from(Command::Bootstrap(form)) });
         control
@@ -326,6 +354,32 @@ mod tests {
         assert_eq!((record(&control, 9, 2, 9), *table.watch_applied().borrow()), (None, 9));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn barrier_skips_a_suspended_node_from_the_expiry_of_its_lease_until_it_resumes() {
+        let table = HeartbeatTable::default();
+        let since = table.begin_term(1);
+        let mut control = control_of(&[1, 2]);
+        let record = |control: &Control, index, node, applied| {
+            table.record(|| (Arc::new(control.clone()), index), node, 1, applied)
+        };
+        let suspend =
+            |base| Command::Suspend(Suspend { id: 2, incarnation: 1, base, ..Suspend::default() }).into();
+        tokio::time::advance(LEASE.ttl).await;
+        record(&control, 5, 2, 5);
+        control.apply(&suspend(0));
+        tokio::time::advance(LEASE.ttl).await;
+        table.fence_suspended(&control, 6, since, &LEASE);
+        assert_eq!([record(&control, 6, 1, 6), record(&control, 6, 2, 5)], [Some(5), None]);
+        tokio::time::advance(LEASE.margin).await;
+        table.fence_suspended(&control, 6, since, &LEASE);
+        assert_eq!(*table.watch_applied().borrow(), 6);
+
+        control.apply(&Command::Resume(Resume { id: 2, incarnation: 1, base: 1 }).into());
+        assert_eq!([record(&control, 7, 1, 7), record(&control, 7, 2, 7)], [Some(6), Some(7)]);
+        control.apply(&suspend(2));
+        assert_eq!(record(&control, 8, 1, 8), Some(7), "it has had another lease since its first suspension");
+    }
+
     #[test]
     fn heartbeat_is_ignored_if_the_node_was_declared_down_meanwhile() {
         let mut control = control();
@@ -345,12 +399,12 @@ mod tests {
             for _ in 0..5 {
                 let sent = Instant::now();
                 tokio::time::advance(late).await;
-                let is_declared_down = !leader.mark_silent(&control, since, &LEASE).is_empty();
+                let is_declared_down = leader.retire(control.node(1).unwrap(), since, &LEASE);
                 assert!(!is_declared_down || until <= Instant::now(), "while heartbeats come {late:?} late");
                 until = until.max(grant(&leader, confirmed(1), sent).unwrap_or(until));
                 tokio::time::advance(STEP).await;
             }
-            while leader.mark_silent(&control, since, &LEASE).is_empty() && late < LEASE.ttl {
+            while !leader.retire(control.node(1).unwrap(), since, &LEASE) && late < LEASE.ttl {
                 tokio::time::advance(STEP).await;
             }
             assert!(until <= Instant::now(), "heartbeats {late:?} late");
@@ -375,7 +429,7 @@ mod tests {
         let since = new.begin_term(2);
         let mut until = Instant::now();
         let mut grants = 0;
-        while new.mark_silent(&control, since, &LEASE).is_empty() {
+        while !new.retire(control.node(1).unwrap(), since, &LEASE) {
             // Node 1 and the old leader are partitioned from the rest, and keep renewing for as long as they may.
             if let Some(end) = grant(&old, last, Instant::now()) {
                 until = until.max(end);
@@ -401,9 +455,9 @@ mod tests {
         // Another node led in between and may have granted leases just now.
         let since = leader.begin_term(3);
         tokio::time::advance(LEASE.margin + STEP).await;
-        assert_eq!(leader.mark_silent(&control, since, &LEASE), []);
+        assert!(!leader.retire(control.node(1).unwrap(), since, &LEASE));
         tokio::time::advance(LEASE.ttl).await;
-        assert_eq!(leader.mark_silent(&control, since, &LEASE), [(1, 1)]);
+        assert!(leader.retire(control.node(1).unwrap(), since, &LEASE));
         assert_eq!(grant(&leader, confirmed(3), Instant::now()), None);
     }
 

@@ -1,8 +1,9 @@
-//! Leadership transfer: moves the leadership of Raft groups away from a node that is draining, shutting down, damaged
-//! or full.
+//! Leadership transfer: moves the leadership of Raft groups away from a node that is draining, shutting down, damaged,
+//! full or without a lease.
 //!
 //! Start at [`yield_while_draining`] and [`step_down`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zwerm_raft::{Group, GroupStatus, Health, NodeId};
@@ -11,7 +12,9 @@ use zwerm_state_machine::records::{NodeDown, control_command::Command};
 
 use crate::context::NodeContext;
 use crate::groups::{CONTROL, Groups, control_request};
+use crate::lease::Lease;
 use crate::proposal_router::ProposalRouter;
+use crate::symptoms::Symptoms;
 use crate::view::{ControlView, can_take_over};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -92,6 +95,30 @@ pub async fn yield_while_full(ctx: &NodeContext, groups: &Groups) {
     }
 }
 
+/// A node without a lease leads no group that a node with a lease can lead, because the clients of a node that cannot
+/// reach it would wait for it (P7). It relies on probes, since its own view of the cluster may be stale. If no voter has
+/// a lease, nothing moves.
+pub async fn yield_without_lease(ctx: &NodeContext, groups: &Groups, lease: &Lease, symptoms: &Symptoms) {
+    #[cfg(feature = "sabotage")]
+    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::YieldWithoutLease) {
+        return std::future::pending().await;
+    }
+    let mut watched = symptoms.watch_lease_holders();
+    loop {
+        let Ok(holders) = watched.wait_for(|holders| !holders.is_empty()).await.map(|it| it.clone()) else {
+            return;
+        };
+        // The control group's leader knows its own state. If it is active, its term has only just begun.
+        let is_active = ctx.control.state().is_active(ctx.own.id);
+        let led = groups.open().into_iter().filter(|group| group.id() != CONTROL || !is_active);
+        if !lease.is_valid() {
+            let target = TransferTarget::LeaseHolder(&holders);
+            futures::future::join_all(led.map(|group| transfer(&ctx.control, group, target))).await;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
 fn has_majority_with_space(control: &Control, status: &GroupStatus) -> bool {
     let has_space = |id: &&NodeId| control.node(**id).is_some_and(|node| node.up && !node.full);
     status.voters.iter().filter(has_space).count() > status.voters.len() / 2
@@ -99,7 +126,7 @@ fn has_majority_with_space(control: &Control, status: &GroupStatus) -> bool {
 
 /// The voters that are eligible as the target of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TransferTarget {
+enum TransferTarget<'a> {
     /// Any voter, preferring those that are up and staying.
     Any,
     /// Only responsive voters that are up and staying.
@@ -108,6 +135,8 @@ enum TransferTarget {
     Healthy,
     /// Like `Healthy`, but with a volume that is not full.
     WithSpace,
+    /// Only responsive voters among these.
+    LeaseHolder(&'a BTreeSet<NodeId>),
 }
 
 /// Picks the next leader, preferring voters that are staying and responded recently. Among those, the one with the
@@ -116,9 +145,11 @@ fn successor(
     control: &Control,
     status: &GroupStatus,
     is_responsive: impl Fn(NodeId) -> bool,
-    target: TransferTarget,
+    target: TransferTarget<'_>,
 ) -> Option<NodeId> {
-    let is_available = |node: NodeId| control.node(node).is_some_and(can_take_over) && is_responsive(node);
+    let is_available = |node: NodeId| {
+        control.node(node).is_some_and(|node| can_take_over(control, node)) && is_responsive(node)
+    };
     let is_healthy =
         |node: NodeId| is_available(node) && control.node(node).is_some_and(|node| !node.damaged);
     let has_space = |node: NodeId| is_healthy(node) && control.node(node).is_some_and(|node| !node.full);
@@ -127,6 +158,7 @@ fn successor(
         TransferTarget::Available => is_available(node),
         TransferTarget::Healthy => is_healthy(node),
         TransferTarget::WithSpace => has_space(node),
+        TransferTarget::LeaseHolder(holders) => holders.contains(&node) && is_responsive(node),
     };
     let others = status.matched.iter().filter(|(node, _)| Some(**node) != status.leader);
     let (_, node) = others
@@ -136,7 +168,7 @@ fn successor(
     Some(node)
 }
 
-async fn transfer(control: &ControlView, group: Group, target: TransferTarget) {
+async fn transfer(control: &ControlView, group: Group, target: TransferTarget<'_>) {
     if !group.is_leader() {
         return;
     }
@@ -150,7 +182,7 @@ async fn transfer(control: &ControlView, group: Group, target: TransferTarget) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeMap;
 
     use zwerm_raft::{GroupId, Role};
     use zwerm_state_machine::records::{Bootstrap, ControlCommand, Node, Placement};

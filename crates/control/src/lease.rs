@@ -22,16 +22,30 @@
 //! * Grants to an incarnation that was declared down have no effect. Applying that state revokes the lease permanently
 //!   ([`Lease::follow`]), even if a grant in flight would have renewed it.
 //!
+//! # Why a suspended node misses nothing
+//!
+//! The leader grants no lease to a node that is suspended in its state, and the barrier skips that node only once the
+//! last grant has expired, by the argument above. The node resumes only after it has reported that it applied its
+//! suspension and every takeover since. From then on it ignores grants until it has applied the resumption too, which
+//! follows in the log everything that was confirmed without it.
+//!
 //! The Linux monotonic clock stops while the host is suspended. After a resume, the node trusts its lease for the time
 //! that remained, or until it learns that it is down.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 use zwerm_peers::LocalNode;
 use zwerm_state_machine::Control;
+use zwerm_state_machine::records::DeferredKick;
+
+use crate::clock::until_next;
+
+/// The delay of lease heartbeats after Raft heartbeats, which all nodes send at the same moment. By then the Raft
+/// responses, whose age is subtracted from each lease, have arrived, and the node is still awake.
+pub(crate) const HEARTBEAT_OFFSET: Duration = Duration::from_millis(20);
 
 /// Lease timing. It must be the same on all nodes.
 #[derive(Debug, Clone, Copy)]
@@ -40,14 +54,37 @@ pub struct LeaseConfig {
     pub interval: Duration,
     /// How long a lease lasts from the moment its heartbeat was sent.
     pub ttl: Duration,
-    /// How much longer the leader waits before it declares a node down.
+    /// How much longer the leader waits before it relies on the lease having expired.
     pub margin: Duration,
+    /// How long a node may be suspended before it is declared down. The value of the control group's leader counts.
+    pub failure_timeout: Duration,
 }
 
 impl LeaseConfig {
-    /// Returns how long a node may be silent before the leader declares it down.
-    pub(crate) fn failure_timeout(&self) -> Duration {
+    /// Returns the time after which every lease has expired. A symptom that lasts this long suspends a node.
+    pub(crate) fn expiry(&self) -> Duration {
         self.ttl + self.margin
+    }
+
+    /// Returns the interval between checks while a fault is suspected.
+    pub(crate) fn tick(&self) -> Duration {
+        self.interval / 4
+    }
+
+    /// Returns how long a change must last before anything acts on it. Each node sends a heartbeat within this time.
+    pub(crate) fn settling_time(&self) -> Duration {
+        self.interval + self.tick()
+    }
+
+    /// Returns the time without a heartbeat that means that one was missed.
+    pub(crate) fn heartbeat_gap(&self) -> Duration {
+        self.interval * 2
+    }
+
+    /// Returns the time until the next check for faults. Unless one is suspected, checks coincide with heartbeats, so
+    /// that an idle node wakes no more often.
+    pub(crate) fn next_check(&self, is_alert: bool, now_ms: u64) -> Duration {
+        if is_alert { self.tick() } else { until_next(self.interval, now_ms) + HEARTBEAT_OFFSET }
     }
 }
 
@@ -57,20 +94,24 @@ impl Default for LeaseConfig {
             interval: Duration::from_millis(400),
             ttl: Duration::from_millis(1_600),
             margin: Duration::from_millis(300),
+            failure_timeout: Duration::from_secs(10),
         }
     }
 }
 
 /// This node's permission to route and to acknowledge.
 ///
-/// It may route while its incarnation is up in the locally applied state, because it then has every route that was
-/// confirmed without it. It may acknowledge until the lease expires.
+/// It has every route and rule that was confirmed before a moment at which the lease was valid. It may deliver and
+/// acknowledge until the lease expires.
 #[derive(Debug, Default)]
 pub struct Lease {
     held: watch::Sender<LeaseState>,
     /// The incarnation that may route, or 0 for none.
     routing: AtomicU64,
     resumed: watch::Sender<u64>,
+    /// The suspension version that has taken effect on this node.
+    suspension_version: AtomicU64,
+    has_no_better_server: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -78,6 +119,8 @@ struct LeaseState {
     until: Option<Instant>,
     /// This incarnation and all earlier ones were declared down and can no longer hold a lease.
     dead: u64,
+    /// Whether this node is suspended in the state that it has applied.
+    is_suspended: bool,
 }
 
 impl Lease {
@@ -95,14 +138,49 @@ impl Lease {
     }
 
     /// Applies this node's status from a newly published control state. Called for every such state, and takes effect
-    /// immediately.
-    pub fn follow(&self, control: &Control, own: &LocalNode) {
+    /// immediately. It passes each new takeover of a suspended node's clients to `kick`.
+    pub fn follow(&self, control: &Control, own: &LocalNode, kick: impl FnMut(&DeferredKick)) {
         let incarnation = own.incarnation();
-        match control.node(own.id).filter(|node| node.incarnation == incarnation) {
+        let node = control.node(own.id).filter(|node| node.incarnation == incarnation);
+        self.set_suspended(node.is_some() && control.suspension(own.id).is_some());
+        if node.is_some() {
+            let kicks = control.deferred_kicks(own.id, self.suspension_version());
+            #[cfg(feature = "sabotage")]
+            let kicks = kicks.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::KickBeforeResume));
+            kicks.for_each(kick);
+        }
+        let version = node.map_or(0, |_| control.suspension_version(own.id));
+        self.suspension_version.store(version, Ordering::Release);
+        match node {
             Some(node) if node.up => self.route_as(incarnation),
             Some(_) => self.revoke(incarnation),
             None => self.route_as(0),
         }
+    }
+
+    fn set_suspended(&self, is_suspended: bool) {
+        #[cfg(feature = "sabotage")]
+        let is_suspended =
+            is_suspended && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ApplyResumeBeforeLease);
+        self.held.send_modify(|held| {
+            held.is_suspended = is_suspended;
+            held.until = held.until.filter(|_| !is_suspended);
+        });
+    }
+
+    pub(crate) fn suspension_version(&self) -> u64 {
+        self.suspension_version.load(Ordering::Acquire)
+    }
+
+    /// Returns whether clients may be better off elsewhere while this node has no lease. They are not if it is the only
+    /// node, or if it and the nodes that report having no lease either are a majority.
+    #[must_use]
+    pub fn has_better_server(&self) -> bool {
+        !self.has_no_better_server.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_better_server(&self, has_better_server: bool) {
+        self.has_no_better_server.store(!has_better_server, Ordering::Relaxed);
     }
 
     /// Sets the incarnation that may route. 0 disables routing.
@@ -127,7 +205,7 @@ impl Lease {
     pub(crate) fn extend(&self, incarnation: u64, until: Instant) {
         let mut is_regained = false;
         self.held.send_modify(|held| {
-            if incarnation <= held.dead {
+            if incarnation <= held.dead || held.is_suspended {
                 return;
             }
             // Any caller that saw the lease as expired did so before this instant, so no wake-up is missed.
@@ -143,7 +221,7 @@ impl Lease {
     fn revoke(&self, incarnation: u64) {
         self.held.send_modify(|held| {
             if incarnation > held.dead {
-                *held = LeaseState { until: None, dead: incarnation };
+                *held = LeaseState { until: None, dead: incarnation, is_suspended: false };
             }
         });
         self.route_as(0);

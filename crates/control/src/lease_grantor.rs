@@ -1,23 +1,30 @@
-//! The lease grantor and failure detector: the leader of the control group grants leases and declares nodes up and
-//! down.
+//! The lease grantor: the leader of the control group grants leases, and proposes what its failure detector decides.
 //!
 //! It runs on every node and is idle on followers. Raft's own heartbeats confirm that this node still leads, so it
-//! queries a quorum explicitly only at the start of a term or when those confirmations stop. `heartbeat_table.rs` determines
-//! what may be granted and which nodes are silent. Start at [`LeaseGrantor::run`].
+//! queries a quorum explicitly only at the start of a term or when those confirmations stop. `heartbeat_table.rs`
+//! determines what may be granted and which leases have expired, and `failure_detector.rs` which nodes are faulty. Start
+//! at [`LeaseGrantor::run`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use zwerm_peers::proto::{Grant, Heartbeat};
-use zwerm_raft::{Group, LeaderConfirmation, NodeId, Role};
+use zwerm_peers::start_count;
+use zwerm_raft::{Group, NodeId, Role};
+use zwerm_state_machine::Control;
 use zwerm_state_machine::level::{
-    CLUSTER_TIME, level_from_wire, level_to_wire, replicas_from_wire, replicas_to_wire,
+    CLUSTER_TIME, SUSPENSION, level_from_wire, level_to_wire, replicas_from_wire, replicas_to_wire,
 };
 use zwerm_state_machine::records::{Bootstrap, Node, NodeDown, NodeUp, control_command::Command};
 
 use crate::context::NodeContext;
+use crate::failure_detector::{Decision, FailureDetector, MAX_APPLY_LAG};
 use crate::groups::{CONTROL, Groups};
 use crate::heartbeat_table::{HeartbeatTable, MAX_CONFIRMATION_AGE};
 use crate::lease::LeaseConfig;
@@ -28,9 +35,6 @@ use crate::zones::Zones;
 
 /// The timeout for confirming leadership explicitly, at the start of a term or when the last confirmation is too old.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(600);
-/// The maximum lag, in applied control entries, of a node that is declared up. From then on, every SUBSCRIBE in the
-/// cluster waits for that node.
-const MAX_APPLY_LAG: u64 = 256;
 
 /// Grants leases and detects failures while this node leads the control group.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ pub struct LeaseGrantor {
     groups: Arc<Groups>,
     heartbeats: Arc<HeartbeatTable>,
     lease: LeaseConfig,
+    detector: Mutex<FailureDetector>,
 }
 
 impl LeaseGrantor {
@@ -52,7 +57,8 @@ impl LeaseGrantor {
         heartbeats: Arc<HeartbeatTable>,
         lease: LeaseConfig,
     ) -> Self {
-        Self { ctx, membership, groups, heartbeats, lease }
+        let detector = Mutex::new(FailureDetector::new(ctx.own.id, lease));
+        Self { ctx, membership, groups, heartbeats, lease, detector }
     }
 
     /// Returns the interval between heartbeats.
@@ -68,50 +74,91 @@ impl LeaseGrantor {
     /// Runs the failure detector until the node shuts down.
     pub async fn run(&self) {
         let control = self.groups.control().await;
-        let mut tick = tokio::time::interval(self.lease.interval / 2);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut role = control.role();
+        // The detector does not wait for its proposals, which take long while disks are slow. Each node has at most one.
+        let mut proposals = FuturesUnordered::new();
+        let mut undecided = BTreeSet::new();
         loop {
-            tick.tick().await;
-            role.borrow_and_update();
-            // An error means that the group is closed because the node is shutting down.
-            let stopped = if control.is_leader() {
-                let next_round = self.run_round(&control).await;
-                tokio::select! {
-                    changed = role.changed() => changed.is_err(),
-                    () = tokio::time::sleep_until(next_round) => false,
+            let mut due = Instant::now() + self.lease.tick();
+            if control.is_leader() {
+                let (commands, step) = self.run_round(&control).await;
+                due = Instant::now() + step;
+                for (node, command) in commands {
+                    if undecided.insert(node) {
+                        proposals.push(self.groups.propose_control(command).map(move |()| node));
+                    }
                 }
             } else {
                 self.heartbeats.resign();
-                role.wait_for(|role| *role == Some(Role::Leader)).await.is_err()
-            };
-            if stopped {
-                return;
+                proposals.clear();
+                undecided.clear();
+                // An error means that the group is closed because the node is shutting down.
+                if role.wait_for(|role| *role == Some(Role::Leader)).await.is_err() {
+                    return;
+                }
+            }
+            // Both branches are cancel safe.
+            while let Some(node) = tokio::select! {
+                biased;
+                Some(node) = proposals.next() => Some(node),
+                () = sleep_until(due) => None,
+            } {
+                undecided.remove(&node);
             }
         }
     }
 
-    /// Runs one round as the leader, and returns when the next one is due.
-    async fn run_round(&self, control: &Group) -> Instant {
-        let Some(since) = self.leads_since(control).await else { return Instant::now() };
+    /// Runs one round as the leader. Returns what to propose for which node, and the time until the next round.
+    async fn run_round(&self, group: &Group) -> (Vec<(NodeId, Command)>, Duration) {
+        let unconfirmed = || (Vec::new(), self.lease.tick());
+        let Some(since) = self.leads_since(group).await else { return unconfirmed() };
         if !self.ctx.control.state().is_bootstrapped() {
             self.propose_bootstrap().await;
         }
-        self.declare_down(since).await;
-        self.heartbeats.next_deadline(&self.ctx.control.state(), since, &self.lease)
+        let (control, index) = self.applied_state();
+        // The state must not contain the entries of a later leader, whose grants this one does not know.
+        if self.confirmed_since(group) != Some(since) {
+            return unconfirmed();
+        }
+        self.heartbeats.fence_suspended(&control, index, since, &self.lease);
+        let mut detector = self.detector.lock();
+        let decisions = detector.decide(&control, index);
+        let step = self.lease.next_check(detector.is_alert(&control), self.ctx.now_ms());
+        detector.clock.allow(step + self.lease.tick());
+        drop(detector);
+        let command = |decision| match decision {
+            Decision::Suspend(suspend) => Some(Command::Suspend(suspend)),
+            Decision::Resume(resume) => Some(Command::Resume(resume)),
+            Decision::Down { id, incarnation } => {
+                let has_expired = self.heartbeats.retire(control.node(id)?, since, &self.lease);
+                has_expired.then_some(Command::NodeDown(NodeDown { id, incarnation }))
+            }
+        };
+        let commands =
+            decisions.into_iter().filter_map(|decision| Some((decision.node(), command(decision)?)));
+        (commands.collect(), step)
+    }
+
+    /// Returns when this node's leadership began, if a quorum has recently confirmed it.
+    fn confirmed_since(&self, control: &Group) -> Option<Instant> {
+        let confirmed =
+            control.confirmed().filter(|confirmed| confirmed.sent_at.elapsed() < MAX_CONFIRMATION_AGE)?;
+        self.heartbeats.leads_since(confirmed.term)
     }
 
     /// Returns when this node's leadership began, if a quorum confirms that it still leads. Leadership begins once the
     /// local state contains everything committed in earlier terms.
     async fn leads_since(&self, control: &Group) -> Option<Instant> {
-        let begun = |confirmed: LeaderConfirmation| self.heartbeats.leads_since(confirmed.term);
-        let recent = |confirmed: &LeaderConfirmation| confirmed.sent_at.elapsed() < MAX_CONFIRMATION_AGE;
-        if let Some(since) = control.confirmed().filter(recent).and_then(begun) {
+        if let Some(since) = self.confirmed_since(control) {
             return Some(since);
         }
+        self.detector.lock().clock.allow(Duration::ZERO);
         tokio::time::timeout(CONFIRM_TIMEOUT, control.linearize()).await.ok()?.ok()?;
-        let confirmed = control.confirmed()?;
-        Some(begun(confirmed).unwrap_or_else(|| self.heartbeats.begin_term(confirmed.term)))
+        let term = control.confirmed()?.term;
+        Some(self.heartbeats.leads_since(term).unwrap_or_else(|| {
+            *self.detector.lock() = FailureDetector::new(self.ctx.own.id, self.lease);
+            self.heartbeats.begin_term(term)
+        }))
     }
 
     /// Proposes the first command of a cluster, with its members and shard placement.
@@ -133,34 +180,23 @@ impl LeaseGrantor {
         self.groups.propose_control(Command::Bootstrap(form)).await;
     }
 
-    /// Declares nodes down that were silent for longer than any lease lasts.
-    async fn declare_down(&self, leading_since: Instant) {
-        let control = self.ctx.control.state();
-        let silent = self.heartbeats.mark_silent(&control, leading_since, &self.lease);
-        for (id, incarnation) in silent {
-            tracing::warn!(
-                node = format_args!("{id:016x}"),
-                incarnation,
-                "node missed its heartbeats; declaring it down"
-            );
-            self.groups.propose_control(Command::NodeDown(NodeDown { id, incarnation })).await;
-        }
-    }
-
     /// Handles a report of an incarnation that was granted a lease before.
     pub(crate) fn handle_report(&self, node: NodeId, incarnation: u64, applied: u64) {
         if self.groups.leads(CONTROL) {
+            self.detector.lock().record(node, incarnation, applied, None);
             self.record(node, incarnation, applied);
         }
     }
 
     fn record(&self, node: NodeId, incarnation: u64, applied: u64) -> Option<u64> {
-        let control = || {
-            // The index changes after the state, so reading it first gives one that the state covers.
-            let index = *self.ctx.control.applied().borrow();
-            (self.ctx.control.state(), index)
-        };
-        self.heartbeats.record(control, node, incarnation, applied)
+        self.heartbeats.record(|| self.applied_state(), node, incarnation, applied)
+    }
+
+    /// Returns the current state, and an index that it covers.
+    fn applied_state(&self) -> (Arc<Control>, u64) {
+        // The index changes after the state, so it must be read first.
+        let index = *self.ctx.control.applied().borrow();
+        (self.ctx.control.state(), index)
     }
 
     /// Handles a heartbeat. Returns a grant, or `None` if this node cannot grant a lease now.
@@ -179,6 +215,7 @@ impl LeaseGrantor {
         if level_from_wire(info.newest_level) < control.level() {
             return None;
         }
+        self.detector.lock().record(id, incarnation, beat.applied, Some(beat.condition.unwrap_or_default()));
         let fresh = Node { up: true, leaving: known.leaving, ..to_node_record(&info, control.level()) };
         let is_current = Node { since_ms: 0, ..known.clone() } == fresh;
         if !is_current && !is_retired {
@@ -187,6 +224,14 @@ impl LeaseGrantor {
                 return None;
             }
             if beat.applied + MAX_APPLY_LAG < *self.ctx.control.applied().borrow() {
+                return None;
+            }
+            // A process that was declared down would otherwise rejoin at once with the same fault.
+            let is_rejoining = !known.up && start_count(known.incarnation) == start_count(incarnation);
+            if is_rejoining
+                && control.level() >= SUSPENSION
+                && !self.detector.lock().has_recovered(id, incarnation)
+            {
                 return None;
             }
             self.groups.propose_control(Command::NodeUp(NodeUp { node: Some(fresh) })).await;

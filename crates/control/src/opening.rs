@@ -122,23 +122,44 @@ fn initial_voters(formation: &BootstrapInfo) -> BTreeSet<NodeId> {
     control_voters(members, &BTreeSet::new())
 }
 
-/// The last observed incarnation and liveness of each node.
+/// The last observed incarnation, liveness and suspension of each node.
 #[derive(Debug, Default)]
-pub struct LivenessLog(Mutex<BTreeMap<NodeId, (u64, bool)>>);
+pub struct LivenessLog(Mutex<BTreeMap<NodeId, Liveness>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Liveness {
+    incarnation: u64,
+    up: bool,
+    is_suspended: bool,
+}
 
 impl LivenessLog {
-    /// Logs the nodes that came up or went down since the last call, except for the orderly stop of this node.
+    /// Logs the nodes whose state has changed since the last call, except for the orderly stop of this node.
     pub fn follow(&self, control: &Control, own: &LocalNode) {
         let mut known = self.0.lock();
         known.retain(|node, _| control.node(*node).is_some());
         for node in control.nodes().filter(|node| node.incarnation > 0) {
-            let now = (node.incarnation, node.up);
-            if known.insert(node.id, now) == Some(now) {
+            let suspension = control.suspension(node.id);
+            let now =
+                Liveness { incarnation: node.incarnation, up: node.up, is_suspended: suspension.is_some() };
+            let before = known.insert(node.id, now);
+            if before == Some(now) {
                 continue;
             }
             let name = node.name.as_str();
             let incarnation = node.incarnation;
-            if node.up {
+            if let Some(suspension) = suspension {
+                let symptom = suspension.symptom();
+                let peer = control.node(suspension.peer).map(|peer| peer.name.as_str());
+                tracing::warn!(
+                    node = name,
+                    ?symptom,
+                    peer,
+                    "node is suspended; its clients stay connected and wait"
+                );
+            } else if before == Some(Liveness { is_suspended: true, ..now }) {
+                tracing::info!(node = name, "node has resumed");
+            } else if node.up {
                 tracing::info!(node = name, incarnation, "node is up");
             } else if node.id != own.id || !own.is_draining_or_stopping() {
                 tracing::warn!(

@@ -27,8 +27,14 @@ use crate::membership::Membership;
 /// The timeout of one attempt with a small command. It exceeds an election, so that a slow leader does not get needless
 /// retries.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout of one attempt with a barrier, which may have to wait for a node to be declared down.
+/// The timeout of one attempt with a barrier, which may have to wait for the lease of a faulty node to expire.
 const BARRIER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+/// How often a slow attempt checks whether another node has become the better target.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an attempt waits for a node that is suspended or down, unless the local replica names it as the leader.
+const INACTIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of attempts after which candidates that are suspended or down get their turn too.
+const ACTIVE_ATTEMPTS: usize = 8;
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -67,10 +73,18 @@ impl LeaderSearch {
         let candidates = proposals.members_of(self.group);
         let last = || proposals.last_leaders.lock().get(&self.group).copied();
         let known = known.or_else(|| last().filter(|node| candidates.contains(node)));
-        let candidate = candidates.get(self.tried.checked_rem(candidates.len()).unwrap_or_default()).copied();
-        self.tried += 1;
+        let candidate = || {
+            // An active voter that does not lead names the one that does.
+            let control = proposals.ctx.control.state();
+            let first = self.tried.checked_rem(candidates.len())?;
+            let mut rotated = candidates.iter().cycle().skip(first).take(candidates.len());
+            let is_preferred = |node: &&NodeId| self.tried >= ACTIVE_ATTEMPTS || control.is_active(**node);
+            rotated.find(is_preferred).or(candidates.get(first)).copied()
+        };
         // Try another candidate every third time, because the known leader may be stale.
-        if self.tried.is_multiple_of(3) { candidate } else { known.or(candidate) }
+        let next = if (self.tried + 1).is_multiple_of(3) { candidate() } else { known.or_else(candidate) };
+        self.tried += 1;
+        next
     }
 }
 
@@ -118,7 +132,11 @@ impl ProposalRouter {
         let mut backoff = MIN_BACKOFF;
         loop {
             let outcome = match search.next(self) {
-                Some(node) => self.attempt(node, &request, pace_ms).await,
+                Some(node) => tokio::select! {
+                    biased;
+                    outcome = self.attempt(node, &request, pace_ms) => outcome,
+                    () = self.until_superseded(group, node) => Err(ProposalError("another node may lead by now".to_owned())),
+                },
                 None => Err(ProposalError("no member of the group is known yet".to_owned())),
             };
             match outcome {
@@ -137,6 +155,25 @@ impl ProposalRouter {
             self.last_leaders.lock().remove(&group);
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Resolves when waiting for `target` is no longer the best way to reach the leader of a group.
+    async fn until_superseded(&self, group: GroupId, target: NodeId) {
+        // Only a change counts, because a replica that is cut off may name a former leader for a long time.
+        let known = self.groups.leader_of(group);
+        for checks in 1_u32.. {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            let leader = self.groups.leader_of(group);
+            if leader == Some(target) {
+                continue;
+            }
+            let is_inactive = RECHECK_INTERVAL * checks >= INACTIVE_TIMEOUT
+                && !self.ctx.control.state().is_active(target)
+                && self.members_of(group).len() > 1;
+            if is_inactive || (leader.is_some() && leader != known) {
+                return;
+            }
         }
     }
 

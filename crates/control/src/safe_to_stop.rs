@@ -135,7 +135,7 @@ fn blocker(
     before: &BTreeSet<NodeId>,
 ) -> ShutdownBlocker {
     let mut needed = ShutdownBlocker::default();
-    if !control.nodes().any(|node| node.id != own && can_take_over(node)) {
+    if !control.nodes().any(|node| node.id != own && can_take_over(control, node)) {
         // This is the only node, or all nodes are stopping.
         return needed;
     }
@@ -151,7 +151,8 @@ fn blocker(
         // Only the leader can see which voters are lagging.
         let is_behind = |id: NodeId| group.state == Role::Leader && !has_caught_up(group, id);
         let stays = |id: &NodeId| {
-            control.node(*id).is_some_and(|node| node.up && !stops_first(node)) && !is_behind(*id)
+            control.node(*id).is_some_and(|node| control.is_active(node.id) && !stops_first(node))
+                && !is_behind(*id)
         };
         let (staying, missing): (Vec<NodeId>, Vec<NodeId>) =
             group.voters.iter().copied().filter(|id| *id != own).partition(stays);

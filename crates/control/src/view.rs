@@ -94,7 +94,7 @@ impl ControlView {
         self.latest_index.load(Ordering::Acquire)
     }
 
-    /// Watches the last applied index, ignoring most route changes. It covers members, placement, the feature level,
+    /// Watches the last applied index, ignoring most route changes. It covers members, suspensions, placement, the feature level,
     /// connectors and the routes of shared subscriptions in shards. Per-shard tasks use it to avoid needless wake-ups.
     #[must_use]
     pub fn watch_topology(&self) -> watch::Receiver<u64> {
@@ -111,6 +111,12 @@ impl ControlView {
     #[must_use]
     pub fn is_up(&self, node: NodeId, incarnation: u64) -> bool {
         self.state().node(node).is_some_and(|node| node.up && node.incarnation == incarnation)
+    }
+
+    /// Returns whether a node is suspended. The answer may be stale, so no guarantee can depend on it.
+    #[must_use]
+    pub fn is_suspended(&self, node: NodeId) -> bool {
+        self.state.load().suspension(node).is_some()
     }
 
     /// Returns the IDs and incarnations of the nodes that are up, including this one.
@@ -135,8 +141,8 @@ impl ControlView {
 
 /// Returns whether a node can take over clients and leaderships.
 #[must_use]
-pub fn can_take_over(node: &Node) -> bool {
-    node.up && !node.draining
+pub fn can_take_over(control: &Control, node: &Node) -> bool {
+    control.is_active(node.id) && !node.draining
 }
 
 /// A callback that receives a new control state and its log index.
@@ -152,6 +158,8 @@ pub struct ControlReplica {
     touched: bool,
     /// Whether the batch changed something that [`ControlView::watch_topology`] covers.
     topology_changed: bool,
+    /// Whether the batch recorded a takeover for a suspended node.
+    has_kicks: bool,
     /// One bit for each watch whose shards had their routes changed by the batch.
     changed_shards: u32,
     /// Set by a command that this binary cannot apply. No further state is published after that.
@@ -160,7 +168,7 @@ pub struct ControlReplica {
 
 impl ControlReplica {
     /// Creates the replica. `before` is called just before a new state becomes visible, and `after` just after. Both
-    /// are called if the topology has changed, and only `after` if just the routes of shards have.
+    /// are called if the topology has changed, and only `after` if just the routes of shards or the deferred kicks have.
     pub fn new(
         feature_gate: FeatureGate,
         view: Arc<ControlView>,
@@ -176,6 +184,7 @@ impl ControlReplica {
             after,
             touched: false,
             topology_changed: false,
+            has_kicks: false,
             changed_shards: 0,
             failed: None,
         }
@@ -184,6 +193,10 @@ impl ControlReplica {
     fn apply_command(&mut self, command: &ControlCommand) -> Bytes {
         self.topology_changed |= match &command.command {
             Some(Command::Routes(_) | Command::SetCredentials(_)) => false,
+            Some(Command::DeferKick(_)) => {
+                self.has_kicks = true;
+                false
+            }
             Some(Command::ShardRoutes(routes)) => {
                 self.changed_shards |= 1 << (routes.shard % SHARD_WATCHES);
                 // An outbox may be waiting for the route of a shared subscription to go.
@@ -217,7 +230,7 @@ impl ControlReplica {
                 self.view.access_version.store(access, Ordering::Release);
                 self.view.access.notify_one();
             }
-            if self.topology_changed || self.changed_shards != 0 {
+            if std::mem::take(&mut self.has_kicks) || self.topology_changed || self.changed_shards != 0 {
                 (self.after)(&self.machine, index);
             }
         }

@@ -25,13 +25,15 @@ use zwerm_raft::NodeId;
 use zwerm_state_machine::level::{Level, STREAMED_CALLS};
 
 use crate::cancellable::CancellableStream;
+use crate::contact::{Contact, Reachability, WatchedStream};
 use crate::local_node::start_count;
 use crate::proto::peer_client::PeerClient;
 use crate::proto::{
     BackupReply, BackupRequest, BootstrapInfo, DeliverReply, DeliverRequest, FormReply, ForwardAck,
     ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest, KickReply,
-    KickRequest, LookupReply, LookupRequest, NodeInfo, ProposeReply, ProposeRequest, RaftCall, RaftReply,
-    ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
+    KickRequest, LookupReply, LookupRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply,
+    ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch,
+    RetainedRequest, SettleReply, SettleRequest,
 };
 use crate::raft_link::{RaftLink, Rpc};
 use crate::traffic::{CountedChannel, Traffic};
@@ -139,6 +141,7 @@ struct Peer {
     incarnation: u64,
     /// Cancelled when these connections are replaced.
     cancel: CancellationToken,
+    contact: Arc<Contact>,
     control: Client,
     data: Client,
     bulk: Client,
@@ -217,7 +220,8 @@ impl Peers {
             }
         }
         let cancel = CancellationToken::new();
-        let client = |windows| self.client(address, &cancel, Some(node), windows);
+        let contact = Arc::default();
+        let client = |windows| self.client(address, &cancel, &contact, Some(node), windows);
         let (Ok(control), Ok(data), Ok(bulk)) =
             (client(FAST_READER_WINDOWS), client(FAST_READER_WINDOWS), client(SLOW_READER_WINDOWS))
         else {
@@ -237,6 +241,7 @@ impl Peers {
             address,
             incarnation,
             cancel,
+            contact,
             control,
             data,
             bulk,
@@ -257,6 +262,7 @@ impl Peers {
         &self,
         address: &str,
         cancel: &CancellationToken,
+        contact: &Arc<Contact>,
         target: Option<NodeId>,
         windows: WindowSizes,
     ) -> Result<Client, CallError> {
@@ -274,13 +280,18 @@ impl Peers {
         let address = address.to_owned();
         let cancel = cancel.clone();
         let traffic = self.traffic();
+        let contact = Arc::clone(contact);
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
             let dialed = dial.dial(address.clone());
             let cancel = cancel.clone();
             let writes = traffic.writes();
+            let contact = Arc::clone(&contact);
             async move {
+                contact.expect_answer();
                 let dialed = cancel.run_until_cancelled(dialed).await;
-                let stream = dialed.unwrap_or_else(|| Err(io::ErrorKind::ConnectionAborted.into()))?;
+                let dialed = dialed.unwrap_or_else(|| Err(io::ErrorKind::ConnectionAborted.into()));
+                contact.record_dial(&dialed);
+                let stream = WatchedStream { io: dialed?, contact };
                 io::Result::Ok(TokioIo::new(CancellableStream::new(stream, cancel, writes)))
             }
         }));
@@ -307,7 +318,8 @@ impl Peers {
         {
             return Ok(answer);
         }
-        let mut client = self.client(address, &CancellationToken::new(), None, FAST_READER_WINDOWS)?;
+        let mut client =
+            self.client(address, &CancellationToken::new(), &Arc::default(), None, FAST_READER_WINDOWS)?;
         call_with_timeout(UNARY_TIMEOUT, client.hello(own)).await
     }
 
@@ -361,6 +373,18 @@ impl Peers {
     /// Asks a node to close a client's superseded connection, or to relay that request.
     pub async fn kick(&self, node: NodeId, request: KickRequest) -> Result<KickReply, CallError> {
         call_with_timeout(UNARY_TIMEOUT, self.peer(node)?.control.kick(request)).await
+    }
+
+    /// Returns whether the node has answered since the previous call. Only one task may sample.
+    #[must_use]
+    pub fn sample_reachability(&self, node: NodeId) -> Reachability {
+        self.with_peer(node, |peer| peer.contact.sample()).unwrap_or(Reachability::Answering)
+    }
+
+    /// Asks a node whether it holds a lease. Requires feature level 5.
+    pub async fn probe(&self, node: NodeId, timeout: Duration) -> Result<ProbeReply, CallError> {
+        let mut client = self.with_peer(node, |peer| peer.control.clone())?;
+        call_with_timeout(timeout, client.probe(ProbeRequest {})).await
     }
 
     /// Returns whether connecting to the node's address fails with "connection refused".

@@ -7,6 +7,7 @@
 mod calls;
 mod cancellable;
 mod coalesced;
+mod contact;
 mod incoming;
 mod local_node;
 mod memory;
@@ -17,8 +18,9 @@ mod traffic;
 
 pub use calls::{CallError, Peers};
 pub use coalesced::Coalesced;
+pub use contact::Reachability;
 pub use incoming::{CallerCheck, serve, with_incarnation};
-pub use local_node::LocalNode;
+pub use local_node::{LocalNode, start_count};
 pub use memory::{MemoryDial, MemoryNet};
 pub use stream::{Dial, Incoming, Io, PeerStream, TcpDial, tcp_incoming};
 pub use tls::{

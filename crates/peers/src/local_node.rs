@@ -12,7 +12,8 @@ use zwerm_raft::NodeId;
 const REJOIN_BITS: u32 = 20;
 
 /// Returns the process start count of an incarnation.
-pub(crate) fn start_count(incarnation: u64) -> u64 {
+#[must_use]
+pub fn start_count(incarnation: u64) -> u64 {
     incarnation >> REJOIN_BITS
 }
 

@@ -34,6 +34,7 @@ const KINDS: &[(&str, [&str; 2])] = &[
     ("Deliver", ["deliver", "deliver_reply"]),
     ("Settle", ["settle", "settle_reply"]),
     ("Kick", ["kick", "kick_reply"]),
+    ("Probe", ["probe", "probe_reply"]),
     ("Backup", ["backup", "backup_reply"]),
     ("Relay", ["relay", "relay_reply"]),
     ("Inspect", ["inspect", "inspect_reply"]),

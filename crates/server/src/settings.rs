@@ -51,7 +51,10 @@ pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Co
             keep_entries: config.cluster.snapshot_entries / 10,
             ..zwerm_cluster::RaftConfig::default()
         },
-        lease: zwerm_cluster::LeaseConfig::default(),
+        lease: zwerm_cluster::LeaseConfig {
+            failure_timeout: Duration::from_secs(config.cluster.failure_timeout),
+            ..zwerm_cluster::LeaseConfig::default()
+        },
         lanes: zwerm_cluster::forward::LaneLimits::default(),
         max_unwritten_bytes: MAX_UNWRITTEN_BYTES,
         session_expiry_maximum: config.mqtt.session_expiry_maximum,
@@ -106,6 +109,8 @@ pub(crate) fn broker(config: &Config) -> zwerm_broker::Config {
     let mqtt = &config.mqtt;
     let defaults = zwerm_broker::Config::default();
     zwerm_broker::Config {
+        // A node that is cut off gives up its clients at about the time when the others declare it down.
+        partition_timeout: Duration::from_secs(config.cluster.failure_timeout + 2),
         queue: QueueLimits {
             messages: mqtt.max_queued_messages,
             bytes: usize::try_from(mqtt.max_queued_bytes.0).unwrap_or(usize::MAX),

@@ -27,6 +27,10 @@ const MIN_LEADER_TENURE: Duration = Duration::from_secs(5);
 const TRANSFER_STAGGER: Duration = Duration::from_millis(150);
 /// The maximum lag, in log entries, of the target of a transfer.
 const MAX_TRANSFER_LAG: u64 = 16;
+/// How recently the target must have responded. In an idle shard, a node that is cut off has caught up too.
+const MAX_RESPONSE_AGE: Duration = Duration::from_millis(800);
+/// How long after the start of a suspension a node gets no leadership back, so that a flapping node disturbs others once.
+const SUSPENSION_COOLDOWN_MS: u64 = 30_000;
 
 /// For each node, the newest incarnation that has been reported to the shard as dead.
 type ReportedIncarnations = BTreeMap<NodeId, u64>;
@@ -87,7 +91,13 @@ async fn transfer_to_preferred(context: &NodeContext, shard: u32, group: &Group,
     };
     let first = placement.voters.first().copied();
     let Some(successor) = first.filter(|node| *node != context.own.id) else { return };
-    let is_healthy = control.node(successor).is_some_and(|node| node.up && !node.damaged && !node.full);
+    let is_stable = control
+        .instability(successor)
+        .is_none_or(|instability| context.now_ms() >= instability.last_ms + SUSPENSION_COOLDOWN_MS);
+    let is_healthy = is_stable
+        && control.is_active(successor)
+        && control.node(successor).is_some_and(|node| !node.damaged && !node.full)
+        && group.has_responded(successor, MAX_RESPONSE_AGE);
     let has_caught_up = {
         let status = group.watch();
         let status = status.borrow();

@@ -1,8 +1,8 @@
 //! Session takeover: closes a client's older connection before the newer one is accepted (P3).
 //!
 //! The previous owner is notified directly or through any other node that is up. A takeover is complete when it has
-//! been notified, or when its incarnation was declared down and can no longer serve. [`Connections`] closes the
-//! connections. Start at [`Takeovers::acquire`].
+//! been notified, when it is recorded for a suspended node, or when the incarnation was declared down and can no longer
+//! serve. [`Connections`] closes the connections. Start at [`Takeovers::acquire`].
 //!
 //! # The older connection's input takes effect first
 //!
@@ -16,6 +16,9 @@
 //! * A serving node holds a lease, so it can reach the leader of the control group, as can the node that takes over. If
 //!   the link between the two is down, the notification goes through that leader.
 //! * An unreachable node soon loses its lease, and is declared down only after that (`control/src/lease.rs`).
+//! * A suspended node may resume, and the local view of that may be stale. The takeover is therefore committed to the
+//!   control group, which accepts it only while the node is still suspended. Once the barrier has passed, the node has
+//!   either closed the connection, or has no lease and cannot get one before it does.
 //! * A node that took over may itself lose the client before it has notified its predecessor. A node therefore confirms
 //!   a takeover only after its own takeovers of that client are complete ([`Takeovers`]).
 //!
@@ -26,8 +29,8 @@
 //! listens. Packet loss, a partition or a paused process never look like that. A firewall that forges refusals to all
 //! other nodes at once does. The old node may then keep serving a client for the rest of its lease, at most 1.6 s.
 //!
-//! One case is not covered: if a node dies and is declared down in the middle of a takeover, its knowledge of the
-//! previous connection is lost.
+//! One case is not covered: if a node is declared down, or is suspended and unreachable, in the middle of a takeover
+//! by force, the next owner does not learn of the previous connection.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -38,14 +41,17 @@ use futures::future::{BoxFuture, Either, join_all, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use zwerm_control::{NodeContext, Tasks};
+use zwerm_control::{NodeContext, ProposalRouter, Tasks, control_request};
 use zwerm_peers::Peers;
 use zwerm_peers::proto::{KickReply, KickRequest, kick_reply::Outcome};
 use zwerm_raft::NodeId;
 use zwerm_state_machine::level::ORDERED_TAKEOVER;
-use zwerm_state_machine::records::{Claim, Claimed};
+use zwerm_state_machine::records::control_command::Command;
+use zwerm_state_machine::records::control_reply::Reply;
+use zwerm_state_machine::records::{Claim, Claimed, ControlReply, DeferKick, DeferredKick};
 
 use crate::commands::Shards;
 use crate::pending_claims::{ClaimGuard, PendingClaims};
@@ -55,6 +61,8 @@ use crate::proposal_queue::ShardError;
 const DIRECT_TIMEOUT: Duration = Duration::from_millis(150);
 /// The timeout of one attempt over all paths.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a suspended node may take to confirm before the takeover is recorded for it instead.
+const DEFER_DELAY: Duration = Duration::from_millis(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a superseded connection may take to process its remaining input. It delivers nothing meanwhile, so no
 /// guarantee depends on this. It must be shorter than `ATTEMPT_TIMEOUT`.
@@ -87,6 +95,7 @@ pub struct TakeoverResult {
 pub struct Takeovers {
     context: NodeContext,
     peers: Peers,
+    proposals: Arc<ProposalRouter>,
     tasks: Tasks,
     connections: Arc<dyn Connections>,
     /// The takeovers in progress on this node, by client ID. Bounded by the number of claims.
@@ -132,8 +141,22 @@ impl Drop for TakeoverGuard {
 impl Takeovers {
     /// Creates the tracker. `connections` are this node's client connections.
     #[must_use]
-    pub fn new(context: NodeContext, peers: Peers, tasks: Tasks, connections: Arc<dyn Connections>) -> Self {
-        Self { context, peers, tasks, connections, pending: Mutex::default(), pending_claims: Arc::default() }
+    pub fn new(
+        context: NodeContext,
+        peers: Peers,
+        proposals: Arc<ProposalRouter>,
+        tasks: Tasks,
+        connections: Arc<dyn Connections>,
+    ) -> Self {
+        Self {
+            context,
+            peers,
+            proposals,
+            tasks,
+            connections,
+            pending: Mutex::default(),
+            pending_claims: Arc::default(),
+        }
     }
 
     /// Waits until this node has no takeover of the client in progress with a smaller epoch.
@@ -265,6 +288,7 @@ impl Takeovers {
         tokio::select! {
             () = self.until_gone(node, request.incarnation) => {}
             () = self.until_notified(node, request) => {}
+            () = self.until_deferred(node, request) => {}
         }
     }
 
@@ -286,6 +310,28 @@ impl Takeovers {
         }
     }
 
+    /// Waits until the node is suspended and does not confirm in time, and records the takeover for it.
+    async fn until_deferred(&self, node: NodeId, request: &KickRequest) {
+        let control = &self.context.control;
+        loop {
+            sleep(DEFER_DELAY).await;
+            if control.watch_topology().wait_for(|_| control.is_suspended(node)).await.is_err() {
+                return std::future::pending().await;
+            }
+            #[cfg(feature = "sabotage")]
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RecordDeferredKick) {
+                return;
+            }
+            let kick = Some(DeferredKick { client_id: request.client_id.clone(), epoch: request.epoch });
+            let defer = Command::DeferKick(DeferKick { id: node, incarnation: request.incarnation, kick });
+            // Boxed so that this rarely used future does not enlarge that of every takeover.
+            let reply = Box::pin(self.proposals.propose(control_request(defer, true))).await;
+            if matches!(ControlReply::decode(reply), Ok(ControlReply { reply: Some(Reply::Applied(_)) })) {
+                return;
+            }
+        }
+    }
+
     async fn until_notified(&self, node: NodeId, request: &KickRequest) {
         loop {
             let outcome = timeout(ATTEMPT_TIMEOUT, self.attempt(node, request)).await;
@@ -302,7 +348,7 @@ impl Takeovers {
     }
 
     /// Makes one attempt: directly at first and, unless that succeeds quickly, also through all other nodes that are
-    /// up.
+    /// up and not suspended.
     async fn attempt(&self, node: NodeId, request: &KickRequest) -> Outcome {
         let (first, directly) =
             match select(self.notify_directly(node, request).boxed(), pin!(sleep(DIRECT_TIMEOUT))).await {
@@ -313,6 +359,7 @@ impl Takeovers {
             };
         let others = self.context.control.up_nodes().into_iter().map(|(other, _)| other);
         let others = others.filter(|other| *other != node && *other != self.context.own.id);
+        let others = others.filter(|other| !self.context.control.is_suspended(*other));
         let through = others.map(|other| self.notify_via(other, request).boxed());
         let mut paths: FuturesUnordered<_> = through.chain(directly).collect();
         let mut is_refused = first == Outcome::Refused;

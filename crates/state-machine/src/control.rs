@@ -1,7 +1,7 @@
 //! The state machine of the control group: nodes, shard placement, routes, the access policy, API tokens and connectors.
 //!
-//! Start at [`Control::apply`]. Membership and placement changes are in `membership.rs`, route changes in
-//! `route_changes.rs`, and snapshots in `control_snapshot.rs`.
+//! Start at [`Control::apply`]. Membership and placement changes are in `membership.rs`, suspensions in
+//! `suspension.rs`, route changes in `route_changes.rs`, and snapshots in `control_snapshot.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,9 +19,10 @@ use crate::limits::{MAX_NODES, MAX_SHARDS, MAX_TEXT};
 use crate::records::control_command::Command;
 use crate::records::control_reply::Reply;
 use crate::records::{
-    Applied, Bootstrap, ControlCommand, ControlReply, Ignored, Node, NodeDown, NodeUp, Placement, Refusal,
-    SetConnector,
+    Applied, Bootstrap, ControlCommand, ControlReply, Ignored, Instability, Node, NodeDown, NodeUp,
+    Placement, Refusal, SetConnector,
 };
+use crate::suspension::SuspensionState;
 
 /// The state of the control group. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
@@ -67,11 +68,15 @@ pub(crate) struct Member {
     pub(crate) lost: bool,
     /// Whether the node is permanently down, so that no incarnation can bring it back.
     pub(crate) removing: bool,
+    pub(crate) suspension: SuspensionState,
+    /// Unlike the suspension, it outlasts the incarnation.
+    pub(crate) instability: Option<Instability>,
 }
 
 impl Member {
     pub(crate) fn new(node: Node) -> Self {
-        Self { node, routes_version: 0, lost: false, removing: false }
+        let suspension = SuspensionState::default();
+        Self { node, routes_version: 0, lost: false, removing: false, suspension, instability: None }
     }
 }
 
@@ -108,6 +113,9 @@ impl Control {
             Some(_) if self.cluster.is_none() => Err(Refusal::NotFormed),
             Some(Command::NodeUp(up)) => self.node_up(up, command.at_ms),
             Some(Command::NodeDown(down)) => self.node_down(down, command.at_ms),
+            Some(Command::Suspend(suspend)) => self.suspend(suspend, command.at_ms),
+            Some(Command::Resume(resume)) => self.resume(resume),
+            Some(Command::DeferKick(defer)) => self.defer_kick(defer),
             Some(Command::Routes(routes)) => self.set_routes(routes),
             Some(Command::ShardRoutes(routes)) => self.set_shard_routes(routes),
             Some(Command::Join(join)) => self.join(join, command.at_ms),
@@ -184,6 +192,7 @@ impl Control {
         let mut member = Member::new(Node { leaving: existing.node.leaving, ..node.clone() });
         member.node.up = true;
         member.node.since_ms = now_ms;
+        member.instability = existing.instability;
         if existing.node.incarnation > node.incarnation {
             return Err(Refusal::StaleIncarnation);
         }
@@ -192,6 +201,7 @@ impl Control {
                 return Err(Refusal::StaleIncarnation);
             }
             member.routes_version = existing.routes_version;
+            member.suspension = existing.suspension.clone();
             if existing.node.up {
                 member.node.since_ms = existing.node.since_ms;
             }
@@ -205,6 +215,7 @@ impl Control {
     fn node_down(&mut self, down: &NodeDown, now_ms: u64) -> Result<(), Refusal> {
         let member = self.current_member(down.id, down.incarnation)?;
         member.lost = true;
+        member.suspension = SuspensionState::default();
         member.node.up = false;
         member.node.since_ms = now_ms;
         self.routes.remove(Destination::Node(down.id));

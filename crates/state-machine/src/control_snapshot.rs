@@ -18,6 +18,7 @@ use crate::records::{
 };
 use crate::route_changes::{connected_members, route_interest, shard_route_interest};
 use crate::snapshot::{self, Kind, SnapshotError, Writer};
+use crate::suspension::SuspensionState;
 
 const CONTROL: Kind = Kind { magic: *b"ZWCT", format: 1 };
 const NO_ROUTE: SnapshotError = SnapshotError::Damaged("route record without a route");
@@ -46,8 +47,7 @@ impl Control {
             replicas: replicas_to_wire(self.replicas()),
         }));
         for member in self.nodes.values() {
-            let Member { node, routes_version, lost, removing } = Member::clone(member);
-            push(Record::Node(NodeRecord { node: Some(node), routes_version, lost, removing }));
+            push(Record::Node(node_record(member)));
         }
         for &id in &self.removed {
             push(Record::Removed(RemovedRecord { id }));
@@ -98,9 +98,9 @@ impl Control {
                     let cluster = Cluster::new(head.cluster_id, head.placement, head.level, head.replicas);
                     control.cluster = (!cluster.id.is_empty()).then(|| Arc::new(cluster));
                 }
-                Some(Record::Node(NodeRecord { node, routes_version, lost, removing })) => {
-                    let node = node.ok_or(SnapshotError::Damaged("node record without a node"))?;
-                    control.nodes.insert(node.id, Arc::new(Member { node, routes_version, lost, removing }));
+                Some(Record::Node(record)) => {
+                    let member = member(record)?;
+                    control.nodes.insert(member.node.id, Arc::new(member));
                 }
                 Some(Record::Removed(RemovedRecord { id })) => control.removed.push_back(id),
                 Some(Record::Published(PublishedRecord { shard, commands, version, begun: started })) => {
@@ -165,6 +165,34 @@ impl Control {
     pub fn digest(&self) -> u64 {
         snapshot::checksum(&self.write_snapshot(&mut |_| ()))
     }
+}
+
+fn node_record(member: &Member) -> NodeRecord {
+    NodeRecord {
+        node: Some(member.node.clone()),
+        routes_version: member.routes_version,
+        lost: member.lost,
+        removing: member.removing,
+        suspension_version: member.suspension.version,
+        suspension: member.suspension.current,
+        deferred_kicks: member.suspension.kicks.iter().cloned().collect(),
+        instability: member.instability,
+    }
+}
+
+fn member(record: NodeRecord) -> Result<Member, SnapshotError> {
+    Ok(Member {
+        node: record.node.ok_or(SnapshotError::Damaged("node record without a node"))?,
+        routes_version: record.routes_version,
+        lost: record.lost,
+        removing: record.removing,
+        suspension: SuspensionState::restore(
+            record.suspension_version,
+            record.suspension,
+            record.deferred_kicks,
+        ),
+        instability: record.instability,
+    })
 }
 
 fn route_record(

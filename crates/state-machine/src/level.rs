@@ -25,7 +25,7 @@ pub type Level = u32;
 pub const OLDEST: Level = 1;
 
 /// The newest feature level that this version supports.
-pub const NEWEST: Level = 4;
+pub const NEWEST: Level = 5;
 
 /// The features that each level introduced, in order.
 pub const FEATURES: &[(Level, &str)] = &[
@@ -64,6 +64,7 @@ pub const FEATURES: &[(Level, &str)] = &[
          connectors: `SetConnector`; API tokens and dashboard sessions: `SetCredentials`; streamed and paced \
          calls: `Proposals`, `ReadIndices`, `RaftCall.pace_ms`",
     ),
+    (5, "suspended nodes: `Suspend`, `Resume`, `DeferKick`, `Heartbeat.condition`, `Probe`"),
 ];
 
 /// The level at which the replication factor becomes a cluster setting.
@@ -157,6 +158,9 @@ pub const ZONES: Level = 4;
 /// The level at which most routes are stored and replicated as hashes of their filters.
 pub const COMPACT_ROUTES: Level = 4;
 
+/// The level at which a faulty node is suspended before it is declared down.
+pub const SUSPENSION: Level = 5;
+
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
 
@@ -236,6 +240,7 @@ impl ControlCommand {
             Command::SetReplicas(_) => REPLICAS,
             Command::SetAccess(set) => set.required_level(),
             Command::RouteBatch(_) => ROUTE_ROUNDS,
+            Command::Suspend(_) | Command::Resume(_) | Command::DeferKick(_) => SUSPENSION,
             Command::SetCredentials(_) => API_TOKENS,
             Command::SetConnector(_) => CONNECTORS,
             Command::Join(join) if join.rebuild => STORAGE_FAULTS,

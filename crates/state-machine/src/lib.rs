@@ -56,6 +56,7 @@ mod shard;
 mod shard_snapshot;
 mod snapshot;
 mod superseded;
+mod suspension;
 mod timers;
 mod trim;
 

@@ -10,6 +10,9 @@ pub const MAX_NODES: usize = 4096;
 /// only an empty node joins, with a new ID. The list only blocks a repeated join request.
 pub const MAX_REMOVED: usize = 1024;
 
+/// The size of the takeovers recorded for one suspended node, in bytes, at which it is declared down instead.
+pub const MAX_DEFERRED_KICK_BYTES: usize = 4 << 20;
+
 /// The maximum number of shards in a cluster.
 pub const MAX_SHARDS: u32 = 4096;
 

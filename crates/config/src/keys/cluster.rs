@@ -124,6 +124,20 @@ pub(super) const KEYS: &[Key<Config>] = &[
         ),
     ),
     within(
+        1,
+        3_600,
+        &key(
+            "failure_timeout",
+            |c| &mut c.cluster.failure_timeout,
+            "Seconds that a node may be suspended before it is declared down. A node that is paused, has a stalled \
+             disk or cannot reach another node is suspended after about 2 seconds, and its clients stay connected. \
+             When it is declared down, they are disconnected and their wills are published. Until then, QoS 1 and 2 \
+             messages for its clean sessions may not be acknowledged. A crashed process is declared down after 2 \
+             seconds, whatever the value. Set the same value on all nodes, because that of the control group's \
+             leader counts.",
+        ),
+    ),
+    within(
         0,
         604_800,
         &key(

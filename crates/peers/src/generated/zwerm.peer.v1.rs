@@ -439,6 +439,32 @@ pub struct Heartbeat {
     /// From level 4: the node waits until all nodes have applied this index, and wants announcements until then.
     #[prost(uint64, tag = "4")]
     pub awaited: u64,
+    /// From level 5: what the node observes. It is absent in a report, and while there is nothing to say.
+    #[prost(message, optional, tag = "5")]
+    pub condition: ::core::option::Option<NodeCondition>,
+}
+/// What a node observes about itself and its links.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeCondition {
+    /// The suspension version that it has applied, which includes closing the connections that were taken over.
+    #[prost(uint64, tag = "1")]
+    pub suspension_version: u64,
+    /// For how long its oldest write or sync has been running.
+    #[prost(uint32, tag = "2")]
+    pub disk_stall_ms: u32,
+    /// The peers that have not answered for as long as a lease lasts.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    /// The peers whose address refuses connections.
+    #[prost(uint64, repeated, tag = "4")]
+    pub refused: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeReply {
+    #[prost(bool, tag = "1")]
+    pub has_lease: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Grant {
@@ -1349,6 +1375,25 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Kick"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tests the link to the callee, and asks whether it holds a lease. From feature level 5 on.
+        pub async fn probe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Probe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Probe"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Backs up shards that the callee leads: pauses their writes, takes snapshots and resumes, then streams the
         /// snapshots. Messages that the snapshots refer to are kept until the stream ends.
         pub async fn backup(
@@ -1582,6 +1627,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::KickRequest>,
         ) -> std::result::Result<tonic::Response<super::KickReply>, tonic::Status>;
+        /// Tests the link to the callee, and asks whether it holds a lease. From feature level 5 on.
+        async fn probe(
+            &self,
+            request: tonic::Request<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeReply>, tonic::Status>;
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupReply, tonic::Status>,
@@ -2383,6 +2433,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = KickSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/zwerm.peer.v1.Peer/Probe" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProbeSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
+                        type Response = super::ProbeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::probe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProbeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -58,7 +58,7 @@ pub struct ControlCommand {
     pub level: u32,
     #[prost(
         oneof = "control_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 30"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 30, 31, 32, 33"
     )]
     pub command: ::core::option::Option<control_command::Command>,
 }
@@ -114,6 +114,15 @@ pub mod control_command {
         /// From level 4: the route changes of several nodes and shards.
         #[prost(message, tag = "30")]
         RouteBatch(super::RouteBatch),
+        /// From level 5: a node stops serving, but keeps its clients.
+        #[prost(message, tag = "31")]
+        Suspend(super::Suspend),
+        /// From level 5: a suspended node may serve again.
+        #[prost(message, tag = "32")]
+        Resume(super::Resume),
+        /// From level 5: a client of a suspended node was taken over.
+        #[prost(message, tag = "33")]
+        DeferKick(super::DeferKick),
     }
 }
 /// Bootstraps the cluster. Ignored if the cluster is already formed.
@@ -230,6 +239,93 @@ pub struct NodeDown {
     /// The incarnation that lost its lease.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
+}
+/// Suspends a node. It gets no more leases, but keeps its incarnation, routes and clients.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Suspend {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its current incarnation.
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The suspension version that the decision is based on. The command is rejected if that has changed.
+    #[prost(uint64, tag = "3")]
+    pub base: u64,
+    /// The reason.
+    #[prost(enumeration = "Symptom", tag = "4")]
+    pub symptom: i32,
+    /// The other end of a broken link, or 0.
+    #[prost(uint64, tag = "5")]
+    pub peer: u64,
+}
+/// Ends a suspension.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resume {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its current incarnation.
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The suspension version that the node has applied. The command is rejected unless it is the current one.
+    #[prost(uint64, tag = "3")]
+    pub base: u64,
+}
+/// Records a takeover for a suspended node, which closes the older connection before it resumes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeferKick {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The incarnation that has the older connection.
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The takeover.
+    #[prost(message, optional, tag = "3")]
+    pub kick: ::core::option::Option<DeferredKick>,
+}
+/// A takeover that a suspended node must apply.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeferredKick {
+    /// The client.
+    #[prost(string, tag = "1")]
+    pub client_id: ::prost::alloc::string::String,
+    /// A connection with an older epoch is closed.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+/// The current suspension of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Suspension {
+    /// The reason.
+    #[prost(enumeration = "Symptom", tag = "1")]
+    pub symptom: i32,
+    /// The other end of a broken link, or 0.
+    #[prost(uint64, tag = "2")]
+    pub peer: u64,
+    /// When it began.
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
+    /// The suspension version at which it began, which identifies it within the incarnation.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+}
+/// The last two suspensions of a node, in any incarnation.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Instability {
+    /// When the last one began.
+    #[prost(uint64, tag = "1")]
+    pub last_ms: u64,
+    /// When the one before it began, or 0.
+    #[prost(uint64, tag = "2")]
+    pub previous_ms: u64,
+    /// The reason for the last one.
+    #[prost(enumeration = "Symptom", tag = "3")]
+    pub symptom: i32,
+    /// The other end of its broken link, or 0.
+    #[prost(uint64, tag = "4")]
+    pub peer: u64,
 }
 /// Updates the routes of one node. Ignored unless it comes from the current incarnation and is newer than the last
 /// update.
@@ -1787,7 +1883,7 @@ pub struct ControlHead {
     pub replicas: u32,
 }
 /// A node, with the state machine's internal data about it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeRecord {
     /// The node.
     #[prost(message, optional, tag = "1")]
@@ -1801,6 +1897,18 @@ pub struct NodeRecord {
     /// True if the node can never come up again.
     #[prost(bool, tag = "4")]
     pub removing: bool,
+    /// From level 5: the number of Suspend, DeferKick and Resume commands applied for its current incarnation.
+    #[prost(uint64, tag = "5")]
+    pub suspension_version: u64,
+    /// From level 5: present while it is suspended.
+    #[prost(message, optional, tag = "6")]
+    pub suspension: ::core::option::Option<Suspension>,
+    /// From level 5: the takeovers during that suspension, oldest first.
+    #[prost(message, repeated, tag = "7")]
+    pub deferred_kicks: ::prost::alloc::vec::Vec<DeferredKick>,
+    /// From level 5: present if it was ever suspended.
+    #[prost(message, optional, tag = "8")]
+    pub instability: ::core::option::Option<Instability>,
 }
 /// A node that was removed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2208,6 +2316,43 @@ pub struct OutboxRecord {
     #[prost(string, tag = "7")]
     pub will_of: ::prost::alloc::string::String,
 }
+/// Why a node is suspended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Symptom {
+    /// It sends no heartbeats: it is paused, has crashed, or cannot reach the leader of the control group.
+    Silence = 0,
+    /// A write or sync of its disk does not finish.
+    Disk = 1,
+    /// It does not apply the log of the control group.
+    Lag = 2,
+    /// It and another node cannot reach each other.
+    Link = 3,
+}
+impl Symptom {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Silence => "SYMPTOM_SILENCE",
+            Self::Disk => "SYMPTOM_DISK",
+            Self::Lag => "SYMPTOM_LAG",
+            Self::Link => "SYMPTOM_LINK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SYMPTOM_SILENCE" => Some(Self::Silence),
+            "SYMPTOM_DISK" => Some(Self::Disk),
+            "SYMPTOM_LAG" => Some(Self::Lag),
+            "SYMPTOM_LINK" => Some(Self::Link),
+            _ => None,
+        }
+    }
+}
 /// What a credential of the HTTP API may do. Each role includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2302,6 +2447,8 @@ pub enum Refusal {
     UnknownToken = 33,
     /// No such connector.
     UnknownConnector = 34,
+    /// The node is not suspended.
+    NotSuspended = 35,
 }
 impl Refusal {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2336,6 +2483,7 @@ impl Refusal {
             Self::Rebuilding => "REFUSAL_REBUILDING",
             Self::UnknownToken => "REFUSAL_UNKNOWN_TOKEN",
             Self::UnknownConnector => "REFUSAL_UNKNOWN_CONNECTOR",
+            Self::NotSuspended => "REFUSAL_NOT_SUSPENDED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2367,6 +2515,7 @@ impl Refusal {
             "REFUSAL_REBUILDING" => Some(Self::Rebuilding),
             "REFUSAL_UNKNOWN_TOKEN" => Some(Self::UnknownToken),
             "REFUSAL_UNKNOWN_CONNECTOR" => Some(Self::UnknownConnector),
+            "REFUSAL_NOT_SUSPENDED" => Some(Self::NotSuspended),
             _ => None,
         }
     }

@@ -72,11 +72,39 @@ pub enum Rule {
     RetryRefusedLookup,
     /// Redispatched messages are accepted in any order, so that two nodes never wait for each other.
     RedispatchInAnyOrder,
+    /// Silence counts only while the leader runs and has a quorum, and never against the leader itself (P15).
+    ObservedSilence,
+    /// The route barrier skips a suspended node only once its lease has expired (P4).
+    SkipOnlyExpired,
+    /// A suspended node accepts a lease only after it has applied its resumption (P4, P11).
+    ApplyResumeBeforeLease,
+    /// The takeover of a client on a suspended node is committed, and does not rely on a local view (P3).
+    RecordDeferredKick,
+    /// A suspended node closes the connections that were taken over before it resumes (P3).
+    KickBeforeResume,
+    /// One end of a broken link is suspended (P15).
+    SuspendBrokenLink,
+    /// A node without a lease transfers the groups that it leads (P7, P15).
+    YieldWithoutLease,
+    /// A message is authorized only once the lease has been valid after its arrival (P11).
+    AuthorizeWithLease,
+    /// A message is routed only once the lease has been valid after its arrival (P4).
+    RouteWithLease,
+    /// The unrouted input of a connection that was taken over while its node had no lease is dropped (P9).
+    DiscardSupersededInput,
+    /// A replay of retained messages ends only when every shard has been read (P5).
+    CompleteReplay,
+    /// The timers of a connection count neither a pause of its node nor time without a lease (P15).
+    TimersNeedLease,
+    /// Elections are delayed while syncs are slow (P15).
+    DelayElections,
+    /// A follower answers heartbeats without waiting for its disk (P15).
+    HeartbeatsBypassDisk,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 43] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -106,6 +134,20 @@ impl Rule {
         Self::FreshLookup,
         Self::RetryRefusedLookup,
         Self::RedispatchInAnyOrder,
+        Self::ObservedSilence,
+        Self::SkipOnlyExpired,
+        Self::ApplyResumeBeforeLease,
+        Self::RecordDeferredKick,
+        Self::KickBeforeResume,
+        Self::SuspendBrokenLink,
+        Self::YieldWithoutLease,
+        Self::AuthorizeWithLease,
+        Self::RouteWithLease,
+        Self::DiscardSupersededInput,
+        Self::CompleteReplay,
+        Self::TimersNeedLease,
+        Self::DelayElections,
+        Self::HeartbeatsBypassDisk,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

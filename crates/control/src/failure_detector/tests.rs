@@ -1,0 +1,159 @@
+//! Tests of the failure detector, with a leader that commits each decision at once.
+
+use zwerm_state_machine::records::control_command::Command;
+use zwerm_state_machine::records::{Bootstrap, ControlCommand, NodeDown};
+
+use super::*;
+use crate::placement::place;
+
+const TICK: Duration = Duration::from_millis(100);
+
+/// Node 1, which leads nodes 1 to N.
+struct Leader {
+    detector: FailureDetector,
+    control: Control,
+    index: u64,
+}
+
+/// What a node sends in one tick.
+#[derive(Clone, Copy)]
+enum Sends<'a> {
+    Nothing,
+    Healthy,
+    Stalled,
+    OldIndex,
+    Unreachable(&'a [NodeId]),
+    Refused(NodeId),
+}
+use Sends::{Healthy, Nothing, OldIndex, Refused, Stalled, Unreachable};
+
+impl Leader {
+    fn new(nodes: u64, level: u32) -> Self {
+        let ids: Vec<NodeId> = (1..=nodes).collect();
+        let node =
+            |id: &NodeId| Node { id: *id, incarnation: 1, up: true, newest_level: level, ..Node::default() };
+        let nodes = ids.iter().map(node).collect();
+        let placement = place(&ids, 1, 3, &[]);
+        let form = Bootstrap { cluster_id: "c".into(), nodes, shards: 1, placement, level, replicas: 0 };
+        let mut control = Control::new();
+        control.apply(&Command::Bootstrap(form).into());
+        Self { detector: FailureDetector::new(1, LeaseConfig::default()), control, index: 1 }
+    }
+
+    /// Runs for some ticks, and returns each decision with the number of its tick.
+    async fn run(&mut self, ticks: u32, nodes: &[Sends<'_>]) -> Vec<(u32, String)> {
+        let mut log = Vec::new();
+        for tick in 0..ticks {
+            for (id, sends) in (1..).zip(nodes) {
+                self.receive(id, *sends);
+            }
+            log.extend(self.decide().into_iter().map(|text| (tick, text)));
+            self.detector.clock.allow(TICK);
+            tokio::time::advance(TICK).await;
+        }
+        log
+    }
+
+    fn receive(&mut self, id: NodeId, sends: Sends<'_>) {
+        let suspension_version = self.control.suspension_version(id);
+        let mut condition = NodeCondition { suspension_version, ..NodeCondition::default() };
+        let mut applied = self.index;
+        match sends {
+            Nothing => return,
+            Healthy => {}
+            Stalled => condition.disk_stall_ms = 2_000,
+            OldIndex => applied = 0,
+            Unreachable(peers) => condition.unreachable = peers.to_vec(),
+            Refused(peer) => condition.refused = vec![peer],
+        }
+        let is_down = self.control.node(id).is_some_and(|node| !node.up);
+        self.detector.record(id, 1 + u64::from(is_down), applied, Some(condition));
+    }
+
+    fn decide(&mut self) -> Vec<String> {
+        let decisions = self.detector.decide(&self.control, self.index);
+        let commit = |decision| {
+            let (text, command) = match decision {
+                Decision::Suspend(it) => {
+                    (format!("suspend {} {:?}", it.id, it.symptom()), Command::Suspend(it))
+                }
+                Decision::Resume(it) => (format!("resume {}", it.id), Command::Resume(it)),
+                Decision::Down { id, incarnation } => {
+                    (format!("down {id}"), Command::NodeDown(NodeDown { id, incarnation }))
+                }
+            };
+            self.control.apply(&ControlCommand::from(command));
+            self.index += 1;
+            text
+        };
+        decisions.into_iter().map(commit).collect()
+    }
+}
+
+fn log(expected: &[(u32, &str)]) -> Vec<(u32, String)> {
+    expected.iter().map(|(tick, text)| (*tick, (*text).to_owned())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_symptom_suspends_a_node_and_the_failure_timeout_declares_it_down() {
+    type Case<'a> = (&'a [Sends<'a>], &'a [(u32, &'a str)]);
+    let cases: &[Case<'_>] = &[
+        (&[Healthy, Healthy, Healthy], &[]),
+        (&[Healthy, Nothing, Healthy], &[(19, "suspend 2 Silence"), (120, "down 2")]),
+        (&[Healthy, Stalled, Healthy], &[(0, "suspend 2 Disk"), (101, "down 2")]),
+        (&[Stalled, Healthy, Healthy], &[(0, "suspend 1 Disk"), (101, "down 1")]),
+        (&[Healthy, OldIndex, Healthy], &[(19, "suspend 2 Lag"), (120, "down 2")]),
+        (&[Healthy, Unreachable(&[3]), Healthy], &[(19, "suspend 3 Link"), (120, "down 3")]),
+        (&[Healthy, Unreachable(&[1]), Healthy], &[(19, "suspend 2 Link"), (120, "down 2")]),
+        (
+            &[Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy],
+            &[(19, "suspend 2 Link"), (120, "down 2")],
+        ),
+        // A crash is recognized only if every active node sees it.
+        (&[Refused(2), Nothing, Refused(2)], &[(19, "down 2")]),
+        (&[Refused(2), Nothing, Healthy], &[(19, "suspend 2 Silence"), (120, "down 2")]),
+        // Only a minority is suspended, and a leader is never silent.
+        (&[Stalled, Stalled, Stalled], &[]),
+        (&[Healthy, Stalled, Stalled], &[]),
+        (&[Stalled], &[]),
+        (&[Nothing], &[]),
+    ];
+    for (number, (nodes, expected)) in cases.iter().enumerate() {
+        let mut leader = Leader::new(nodes.len() as u64, SUSPENSION);
+        assert_eq!(leader.run(200, nodes).await, log(expected), "case {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_its_feature_level_only_silence_counts() {
+    let mut leader = Leader::new(5, SUSPENSION - 1);
+    assert_eq!(
+        leader.run(200, &[Healthy, Nothing, OldIndex, Healthy, Healthy]).await,
+        log(&[(19, "down 2")])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_resumes_even_if_it_returns_at_the_last_moment() {
+    let mut leader = Leader::new(3, SUSPENSION);
+    assert_eq!(leader.run(119, &[Healthy, Nothing, Healthy]).await, log(&[(19, "suspend 2 Silence")]));
+    assert_eq!(leader.run(10, &[Healthy, Healthy, Unreachable(&[2])]).await, []);
+    assert_eq!(leader.run(200, &[Healthy; 3]).await, log(&[(5, "resume 2")]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_of_the_leader_is_not_blamed_on_others() {
+    let mut leader = Leader::new(3, SUSPENSION);
+    leader.run(10, &[Healthy; 3]).await;
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(leader.run(30, &[Healthy, Nothing, Healthy]).await, log(&[(18, "suspend 2 Silence")]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_down_recovers_only_when_its_link_does() {
+    let mut leader = Leader::new(3, SUSPENSION);
+    leader.run(200, &[Healthy, Unreachable(&[3]), Healthy]).await;
+    assert!(!leader.control.node(3).unwrap().up && !leader.detector.has_recovered(3, 2));
+    leader.run(6, &[Healthy; 3]).await;
+    assert!(leader.detector.has_recovered(3, 2));
+}
