@@ -30,6 +30,8 @@ use std::process::ExitCode;
 use clap::{Parser, ValueEnum as _};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
+use zwerm_cluster::level::{COMPACT_ROUTES, Level, NEWEST};
+
 use nemesis::FaultBias;
 use seeds::SeedBatch;
 use topology::Topology;
@@ -84,17 +86,24 @@ struct Arguments {
     /// Every other fault is a damaged, rolled-back or full disk.
     #[arg(long, conflicts_with = "power_cuts")]
     storage_faults: bool,
+    /// Injects gray faults of up to 60 s: pauses, slow and hung disks, partial and one-way partitions, and flapping.
+    /// Probes and witnesses check P15. Without this flag, one seed in eight does so.
+    #[arg(long, conflicts_with_all = ["storage_faults", "scenario"])]
+    gray: bool,
+    /// Holds the cluster at this feature level, to show what it does without the newer features.
+    #[arg(long, value_parser = clap::value_parser!(Level).range(i64::from(COMPACT_ROUTES)..=i64::from(NEWEST)), conflicts_with = "upgrade")]
+    max_level: Option<Level>,
     /// Adds a subscriber to presence events. Without this flag, one seed in eight has one.
     #[arg(long, conflicts_with_all = ["transient", "scenario"])]
     presence: bool,
     /// Runs a scripted scenario instead of random faults.
     #[arg(long, conflicts_with_all = ["power_cuts", "storage_faults", "transient"])]
     scenario: Option<Scenario>,
-    /// Runs this many nodes with bursts of devices, and at random with zones, an upgrade or colliding route hashes.
+    /// Runs this many nodes (1, or 3 to 9) with bursts of devices, and at random with zones, an upgrade or colliding route hashes.
     /// Without this option, one seed in sixteen does so with four to nine nodes.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=9), conflicts_with = "scenario")]
+    #[arg(long, value_parser = parse_nodes, conflicts_with = "scenario")]
     nodes: Option<u64>,
-    /// Starts every cluster at the previous feature level, and upgrades it during the run.
+    /// Starts every cluster at an older feature level, and upgrades it during the run.
     #[arg(long, requires = "nodes", conflicts_with_all = ["presence", "storage_faults"])]
     upgrade: bool,
     /// Makes the hashes of routes collide in every seed.
@@ -120,13 +129,19 @@ impl Arguments {
         self.presence || (workload::has_observer(seed) && !self.is_restricted() && !self.upgrade)
     }
 
+    fn is_gray(&self, seed: u64) -> bool {
+        let has_chosen_faults = self.power_cuts || self.storage_faults || self.nodes.is_some();
+        self.gray || (seed % 8 == 4 && !self.is_restricted() && !has_chosen_faults)
+    }
+
     fn extended_topology(&self, seed: u64) -> Option<Topology> {
         let is_extended = self.nodes.is_some() || (topology::is_extended(seed) && !self.is_restricted());
         let mut topology = is_extended.then(|| Topology::extended(seed, self.nodes))?;
         topology.has_collisions |= self.collisions;
         topology.last_old_node = topology.last_old_node.max(self.upgrade.into());
-        // The previous feature level has no presence events, and does not survive storage faults.
-        if self.has_observer(seed) || self.storage_faults {
+        topology.has_zones &= topology.nodes >= topology::ZONES;
+        // Level 3 has no presence events, and does not survive storage faults.
+        if self.has_observer(seed) || self.storage_faults || self.max_level.is_some() {
             topology.last_old_node = 0;
         }
         Some(topology)
@@ -139,6 +154,8 @@ impl Arguments {
         let no_pipelining = self.no_pipelining.then(|| "--no-pipelining".to_owned());
         let power_cuts = self.power_cuts.then(|| "--power-cuts".to_owned());
         let storage_faults = self.storage_faults.then(|| "--storage-faults".to_owned());
+        let gray = self.gray.then(|| "--gray".to_owned());
+        let max_level = self.max_level.map(|level| format!("--max-level={level}"));
         let presence = self.presence.then(|| "--presence".to_owned());
         let scenario = self.scenario.and_then(|scenario| scenario.to_possible_value());
         let scenario = scenario.map(|scenario| format!("--scenario={}", scenario.get_name()));
@@ -150,6 +167,8 @@ impl Arguments {
             no_pipelining,
             power_cuts,
             storage_faults,
+            gray,
+            max_level,
             presence,
             scenario,
             nodes,
@@ -163,6 +182,13 @@ impl Arguments {
     }
 }
 
+/// Parses the size of a cluster. Two nodes are excluded, because they survive no fault that one does not.
+fn parse_nodes(text: &str) -> anyhow::Result<u64> {
+    let nodes = text.parse()?;
+    anyhow::ensure!(matches!(nodes, 1 | 3..=9), "expected 1, or 3 to 9");
+    Ok(nodes)
+}
+
 fn break_rule(name: &str) -> anyhow::Result<()> {
     let rule = zwerm_sabotage::Rule::named(name);
     let rule = rule.ok_or_else(|| {
@@ -174,6 +200,10 @@ fn break_rule(name: &str) -> anyhow::Result<()> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
+    anyhow::ensure!(
+        !arguments.storage_faults || arguments.nodes != Some(1),
+        "--storage-faults needs at least 3 nodes, because a single node has no replica to recover from"
+    );
     panics::install_hook();
     tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -224,6 +254,8 @@ fn main() -> anyhow::Result<ExitCode> {
             .or(arguments.storage_faults.then_some(FaultBias::StorageFaults)),
         scenario: arguments.scenario,
         extended,
+        is_gray: arguments.is_gray(seed),
+        max_level: arguments.max_level.unwrap_or(NEWEST),
     });
     let failures = match outcome {
         Ok(outcome) => {

@@ -2,12 +2,15 @@
 //!
 //! Each seed has a theme, which is a random subset of the fault types, so that runs differ in more than the order of
 //! their faults. At most a minority of the nodes is impaired at a time, except in a power cut of all nodes or an
-//! upgrade. The only fault that affects clients directly is a reset of their connections. Start at [`Nemesis::tick`].
+//! upgrade. The only fault that affects clients directly is a reset of their connections. `gray.rs` has the
+//! faults of the runs that check P15. Start at [`Nemesis::tick`].
 
 mod extended;
+mod gray;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::gray::GrayFault;
 use crate::net::{HostId, Net};
 use crate::node::Node;
 use crate::recorder::Recorder;
@@ -91,6 +94,7 @@ enum Repair {
     Hasten(HostId, HostId),
     Continue(HostId),
     FreeSpace(HostId),
+    RestoreDisk(HostId),
 }
 
 /// The fault injector.
@@ -266,6 +270,9 @@ impl Nemesis {
                         node.volume.fill(false);
                         node.set_full(false);
                     }
+                }
+                Repair::RestoreDisk(host) => {
+                    targets.node(host).into_iter().for_each(|node| node.disk.slow_down(0));
                 }
                 Repair::Heal(one, other) => targets.net.heal(one, other),
                 Repair::Hasten(one, other) => {

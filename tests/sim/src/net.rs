@@ -44,6 +44,8 @@ struct State {
     delays: BTreeMap<(HostId, HostId), (u64, u64)>,
     delay: (u64, u64),
     stalled: BTreeSet<(HostId, HostId)>,
+    /// The pairs of opener and acceptor whose connections are stalled in both directions.
+    stalled_openers: BTreeSet<(HostId, HostId)>,
     /// The links that are cut in both directions, with the smaller host ID first.
     broken: BTreeSet<(HostId, HostId)>,
     listeners: BTreeMap<HostId, mpsc::Sender<PeerStream>>,
@@ -59,6 +61,8 @@ struct State {
 struct Pipe {
     from: HostId,
     to: HostId,
+    /// The host that opened the connection, and the one that accepted it.
+    opened: (HostId, HostId),
     /// The unread chunks with their arrival times. An empty chunk marks EOF.
     chunks: VecDeque<(u64, Bytes)>,
     bytes: usize,
@@ -80,6 +84,8 @@ enum PipeState {
 
 /// One end of a connection. Dropping it closes the connection.
 pub(crate) struct Socket {
+    /// The host at the other end.
+    pub(crate) remote: HostId,
     net: Net,
     incoming: u64,
     outgoing: u64,
@@ -96,6 +102,7 @@ impl Net {
             delays: BTreeMap::new(),
             delay: (0, 1),
             stalled: BTreeSet::new(),
+            stalled_openers: BTreeSet::new(),
             broken: BTreeSet::new(),
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
@@ -146,6 +153,12 @@ impl Net {
         self.0.lock().stalled.insert((from, to));
     }
 
+    /// Delivers nothing on the connections that `opener` opens to `acceptor` until [`heal`](Self::heal), as a stateful
+    /// firewall would. Connections that `acceptor` opens still work.
+    pub(crate) fn stall_opened_by(&self, opener: HostId, acceptor: HostId) {
+        self.0.lock().stalled_openers.insert((opener, acceptor));
+    }
+
     /// Resets all connections between two hosts and refuses new ones until [`heal`](Self::heal).
     pub(crate) fn cut(&self, one: HostId, other: HostId) {
         self.change(|state| {
@@ -173,6 +186,8 @@ impl Net {
             state.broken.remove(&(one.min(other), one.max(other)));
             state.stalled.remove(&(one, other));
             state.stalled.remove(&(other, one));
+            state.stalled_openers.remove(&(one, other));
+            state.stalled_openers.remove(&(other, one));
             let healed = state.pipes.values_mut().filter(|pipe| pipe.is_between(one, other));
             healed.flat_map(Pipe::wakers).collect()
         });
@@ -196,10 +211,10 @@ impl Net {
         if state.broken.contains(&(from.min(to), from.max(to))) {
             return None;
         }
-        let forward = state.pipe(from, to);
-        let back = state.pipe(to, from);
-        let near = Socket { net: self.clone(), incoming: back, outgoing: forward };
-        Some((near, Socket { net: self.clone(), incoming: forward, outgoing: back }))
+        let forward = state.pipe(from, to, (from, to));
+        let back = state.pipe(to, from, (from, to));
+        let near = Socket { remote: to, net: self.clone(), incoming: back, outgoing: forward };
+        Some((near, Socket { remote: from, net: self.clone(), incoming: forward, outgoing: back }))
     }
 
     fn change(&self, change: impl FnOnce(&mut State) -> Wakers) {
@@ -209,11 +224,12 @@ impl Net {
 }
 
 impl State {
-    fn pipe(&mut self, from: HostId, to: HostId) -> u64 {
+    fn pipe(&mut self, from: HostId, to: HostId, opened: (HostId, HostId)) -> u64 {
         self.next_pipe += 1;
         let pipe = Pipe {
             from,
             to,
+            opened,
             chunks: VecDeque::new(),
             bytes: 0,
             last_due: 0,
@@ -251,7 +267,9 @@ impl State {
 
     /// Returns whether data that was sent may not have arrived yet.
     fn has_data_in_flight(&self, pipe: &Pipe) -> bool {
-        pipe.last_due > self.now_ms || self.stalled.contains(&(pipe.from, pipe.to))
+        pipe.last_due > self.now_ms
+            || self.stalled.contains(&(pipe.from, pipe.to))
+            || self.stalled_openers.contains(&pipe.opened)
     }
 
     /// Returns whether a pipe has data to read, has none yet, or was reset.
@@ -259,7 +277,7 @@ impl State {
         let Some(pipe) = self.pipes.get_mut(&number) else {
             return ReadState::Failed(io::ErrorKind::ConnectionReset);
         };
-        if self.stalled.contains(&(pipe.from, pipe.to)) {
+        if self.stalled.contains(&(pipe.from, pipe.to)) || self.stalled_openers.contains(&pipe.opened) {
             return ReadState::Pending(pipe);
         }
         if pipe.state == PipeState::Cut {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::SharedStrategy;
 use zwerm_cluster::forward::LaneLimits;
-use zwerm_cluster::level::Levels;
+use zwerm_cluster::level::{Level, Levels};
 use zwerm_cluster::{
     AccessError, ChangeAccess, Dial, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig,
     ScrubConfig,
@@ -59,6 +59,9 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node may be down before its replicas are reassigned. Some faults last longer.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
+/// By how much the broker's partition timeout exceeds the failure timeout, as in the real binary.
+const PARTITION_MARGIN: Duration = Duration::from_secs(2);
+
 /// The settings that all nodes of a cluster share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodeConfig {
@@ -69,6 +72,9 @@ pub(crate) struct NodeConfig {
     /// Whether the thresholds are lowered so far that a short run with few clients reaches them. A measurement needs
     /// the defaults instead.
     pub(crate) has_low_thresholds: bool,
+    /// The newest feature level that any node supports.
+    pub(crate) max_level: Level,
+    pub(crate) failure_timeout: Duration,
 }
 
 /// A simulated node. Its disk survives its crashes.
@@ -175,7 +181,9 @@ impl Node {
                     Arc::clone(&process).await_rebuild(successor, self.volume.owner.node, Arc::clone(&dial));
                 let rebuild = self.may_be_damaged.then_some(rebuild);
                 let shared_strategy = self.settings.shared_strategy;
-                let broker = zwerm_broker::Config { shared_strategy, ..Default::default() };
+                let partition_timeout = self.settings.failure_timeout + PARTITION_MARGIN;
+                let broker =
+                    zwerm_broker::Config { shared_strategy, partition_timeout, ..Default::default() };
                 let serving = Arc::clone(&process).serve(
                     config,
                     broker,
@@ -347,7 +355,7 @@ impl Node {
         };
         let syncs = Mutex::new(rng.fork());
         let sync = move || disk.sync_time(sync_start_ms.load(Ordering::Relaxed), &mut syncs.lock());
-        let Topology { nodes, shards, .. } = self.settings.topology;
+        let Topology { nodes, shards, old_level, .. } = self.settings.topology;
         zwerm_cluster::Config {
             id: self.volume.owner.node,
             name: format!("n{}", self.host),
@@ -366,9 +374,9 @@ impl Node {
             shards,
             replicas: 3,
             replace_after: REPLACE_AFTER,
-            levels: Levels::up_to(self.is_old.then_some(self.settings.topology.old_level)),
+            levels: Levels::up_to(Some(if self.is_old { old_level } else { self.settings.max_level })),
             raft: RaftConfig { disk_work: DiskWork::Inline(Arc::new(sync)), ..self.raft_config() },
-            lease: LeaseConfig::default(),
+            lease: LeaseConfig { failure_timeout: self.settings.failure_timeout, ..LeaseConfig::default() },
             lanes: LaneLimits::default(),
             max_unwritten_bytes: MAX_UNWRITTEN_BYTES,
             session_expiry_maximum: u32::MAX,

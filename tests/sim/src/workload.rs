@@ -4,6 +4,7 @@
 
 mod devices;
 mod observer;
+mod probes;
 mod workers;
 
 use zwerm_oracle::RetainedRead;
@@ -11,6 +12,7 @@ use zwerm_wire::{Protocol, QoS};
 
 pub(crate) use self::devices::devices;
 pub(crate) use self::observer::{has_observer, observer};
+pub(crate) use self::probes::{ProbeWorkload, probes};
 pub(crate) use self::workers::{Workers, workers};
 use crate::acl_mutator::{AclMutator, GUARDED_TOPIC};
 use crate::client::{

@@ -5,13 +5,14 @@
 //! is polled. At the end all faults are repaired, the clients must become idle, and the replicas must converge. Start
 //! at [`run`].
 
+mod gray;
 mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zwerm_broker::SharedStrategy;
-use zwerm_cluster::level::NEWEST;
+use zwerm_cluster::level::Level;
 use zwerm_oracle::{Affinity, CheckOptions, Report, ViolationKind, check};
 
 pub(crate) use self::scenarios::Scenario;
@@ -26,8 +27,8 @@ use crate::net::{HostId, Net, Socket};
 use crate::node::{Group, Node, NodeConfig};
 use crate::recorder::Recorder;
 use crate::rng::Rng;
-use crate::topology::{Topology, ZONES};
-use crate::workload::{self, AclWorkload, PipeliningWorkload, Sessions, Workers};
+use crate::topology::{TEXT_ROUTES, Topology, ZONES};
+use crate::workload::{self, AclWorkload, PipeliningWorkload, ProbeWorkload, Sessions, Workers};
 
 /// How long the cluster may take to bootstrap.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 20_000;
@@ -54,6 +55,15 @@ const IN_FLIGHT_MS: u64 = 200;
 const OFFLINE_MS: (u64, u64) = (2_000, 12_000);
 const SCENARIO_OFFLINE_MS: (u64, u64) = (50_000, 50_001);
 
+/// The default of `cluster.failure_timeout`, which scenarios use.
+const FAILURE_TIMEOUT_MS: u64 = 10_000;
+/// The failure timeouts of runs with gray faults.
+const GRAY_FAILURE_TIMEOUTS_MS: [u64; 3] = [4_000, FAILURE_TIMEOUT_MS, FAILURE_TIMEOUT_MS];
+/// The failure timeouts of other runs. Most are short, so that an ordinary fault can outlast a suspension.
+const FAILURE_TIMEOUTS_MS: [u64; 4] = [1_000, 1_000, 2_000, FAILURE_TIMEOUT_MS];
+/// The sizes of the small clusters that suffer gray faults. Some are listed more often.
+const GRAY_SIZES: [u64; 8] = [1, 3, 3, 3, 3, 3, 5, 5];
+
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RunConfig {
@@ -70,6 +80,10 @@ pub(crate) struct RunConfig {
     pub(crate) scenario: Option<Scenario>,
     /// An extended topology, which comes with devices and additional faults. Otherwise the cluster is small.
     pub(crate) extended: Option<Topology>,
+    /// Whether the faults are gray, and probes and witnesses check P15.
+    pub(crate) is_gray: bool,
+    /// The newest feature level that any node supports.
+    pub(crate) max_level: Level,
 }
 
 impl RunConfig {
@@ -91,9 +105,38 @@ impl RunConfig {
         }
     }
 
-    /// Returns whether the run may have clients that rely on the newest feature level.
+    /// Returns whether the run may have clients that rely on the features of level 4.
     fn has_newest_features(&self) -> bool {
-        !self.basic_clients_only && !self.extended.is_some_and(|topology| topology.is_upgraded())
+        !self.basic_clients_only && !self.extended.as_ref().is_some_and(starts_below_level_4)
+    }
+
+    /// Returns the shape of the cluster.
+    fn topology(&self, rng: &mut Rng) -> Topology {
+        let size = match self.is_gray {
+            true => rng.pick(&GRAY_SIZES).unwrap_or(ZONES),
+            false if rng.percent(70) => 3,
+            false => 5,
+        };
+        self.scenario.map(Scenario::topology).or(self.extended).unwrap_or(Topology::plain(size))
+    }
+
+    /// Returns `cluster.failure_timeout`, which depends on the seed alone.
+    fn failure_timeout_ms(&self) -> u64 {
+        let timeouts: &[u64] = match self.scenario {
+            Some(_) => &[FAILURE_TIMEOUT_MS],
+            None if self.is_gray => &GRAY_FAILURE_TIMEOUTS_MS,
+            None => &FAILURE_TIMEOUTS_MS,
+        };
+        Rng::new(self.seed.rotate_left(56)).fork().pick(timeouts).unwrap_or(FAILURE_TIMEOUT_MS)
+    }
+
+    /// Returns the probes and witnesses, which only a run with gray faults has.
+    fn probes(&self, nodes: u64) -> ProbeWorkload {
+        if self.is_gray {
+            workload::probes(self.seed, self.sessions, nodes)
+        } else {
+            ProbeWorkload::default()
+        }
     }
 
     /// Returns the clients that do not wait for acknowledgements, and those of the ACL changes.
@@ -118,6 +161,11 @@ impl RunConfig {
         }
         clients
     }
+}
+
+/// Returns whether a cluster is upgraded from a level without work queues and ordered Socket.IO commands.
+fn starts_below_level_4(topology: &Topology) -> bool {
+    topology.is_upgraded() && topology.old_level <= TEXT_ROUTES
 }
 
 /// The result of a run.
@@ -149,8 +197,12 @@ struct World {
     hijacker: Option<Hijacker>,
     affinity: Option<Affinity>,
     hosts: Vec<HostId>,
-    /// The node that each client of a scenario connects to, by the client's host.
+    /// The node that a probe or a client of a scenario connects to, by the client's host.
     pinned: BTreeMap<HostId, HostId>,
+    /// The last recorded readiness of each node, if the run checks P15.
+    readiness: Option<BTreeMap<HostId, bool>>,
+    max_level: Level,
+    failure_timeout_ms: u64,
     nemesis: Nemesis,
     recorder: Recorder,
     now_ms: u64,
@@ -227,7 +279,7 @@ pub(crate) fn run(config: RunConfig) -> anyhow::Result<Outcome> {
 fn simulate(config: RunConfig) -> anyhow::Result<Outcome> {
     let mut world = World::new(config)?;
     // An aborted run counts as a failure, and its history is still checked and printed.
-    let errors = world.run(config.scenario).unwrap_or_else(|error| vec![format!("{error:#}")]);
+    let errors = world.run(&config).unwrap_or_else(|error| vec![format!("{error:#}")]);
     let mut outcome = world.into_outcome(errors);
     if config.scenario.is_some_and(|scenario| !scenario.is_survivable()) {
         outcome.report.violations.clear();
@@ -239,17 +291,22 @@ impl World {
     fn new(config: RunConfig) -> anyhow::Result<Self> {
         let mut rng = Rng::new(config.seed);
         let net = Net::new(rng.fork());
-        let size = if rng.percent(70) { 3 } else { 5 };
+        let topology = config.topology(&mut rng);
         let slowest_ms = rng.within(1..8);
         net.set_delay(0, slowest_ms);
         let web = config.has_newest_features().then(|| workload::web(config.seed, config.sessions));
         let web = web.unwrap_or_default();
         let workers = config.workers();
-        let topology =
-            config.scenario.map(Scenario::topology).or(config.extended).unwrap_or(Topology::plain(size));
         let has_browsers = !web.browsers.is_empty() || config.scenario.is_some_and(Scenario::has_browsers);
-        let shared_strategy = workers.strategy;
-        let settings = NodeConfig { topology, has_browsers, shared_strategy, has_low_thresholds: true };
+        let failure_timeout_ms = config.failure_timeout_ms();
+        let settings = NodeConfig {
+            topology,
+            has_browsers,
+            shared_strategy: workers.strategy,
+            has_low_thresholds: true,
+            max_level: config.max_level,
+            failure_timeout: Duration::from_millis(failure_timeout_ms),
+        };
         let mut nodes: Vec<Node> = (1..=topology.nodes).map(|host| Node::new(host, &net, settings)).collect();
         for node in &mut nodes {
             node.start(0, rng.fork())?;
@@ -274,6 +331,9 @@ impl World {
             .chain(web.callers.iter().map(Caller::host))
             .chain(devices.iter().flat_map(Devices::hosts))
             .collect();
+        // The probes are added last, because the nemesis must not cut their connections.
+        let probes = config.probes(topology.nodes);
+        clients.extend(probes.clients);
         let mut nemesis = Nemesis::new(rng.fork(), config.bias);
         config.extended.iter().for_each(|topology| nemesis.extend(topology));
         let recorder = Recorder::new(config.trace);
@@ -292,7 +352,10 @@ impl World {
             hijacker: acl.hijacker,
             affinity: workers.affinity,
             hosts,
-            pinned: BTreeMap::new(),
+            pinned: probes.pinned,
+            readiness: config.is_gray.then(BTreeMap::new),
+            max_level: config.max_level,
+            failure_timeout_ms,
             nemesis,
             recorder,
             now_ms: 0,
@@ -318,6 +381,9 @@ impl World {
             if !node.is_paused() && node.supervise(now_ms, &mut self.recorder)? {
                 self.nemesis.disturb(now_ms);
             }
+        }
+        if now_ms.is_multiple_of(POLL_INTERVAL_MS) {
+            self.record_readiness();
         }
         if with_clients {
             let mut env = ClientEnvironment {
@@ -364,11 +430,17 @@ impl World {
         !self.nemesis.has_storage_fault() && self.nodes.iter().all(|node| node.not_ready().is_empty())
     }
 
-    /// Returns whether all nodes have reached the newest feature level.
+    /// Returns the nodes that are not ready, each with its reasons.
+    fn unready_nodes(&self) -> Vec<(HostId, Vec<String>)> {
+        let reasons = self.nodes.iter().map(|node| (node.host, node.not_ready()));
+        reasons.filter(|(_, reasons)| !reasons.is_empty()).collect()
+    }
+
+    /// Returns whether all nodes have reached the newest feature level that they support.
     fn is_upgraded(&self) -> bool {
         self.nodes
             .iter()
-            .all(|node| node.parts().is_some_and(|parts| parts.cluster.control.level() == NEWEST))
+            .all(|node| node.parts().is_some_and(|parts| parts.cluster.control.level() == self.max_level))
     }
 
     /// Returns whether each shard has a replica in every zone, so that it survives the loss of any one. This holds for a
@@ -398,12 +470,12 @@ impl World {
 
     /// Bootstraps the cluster, injects the faults and lets everything settle. Returns the failures other than the oracle's
     /// violations.
-    fn run(&mut self, scenario: Option<Scenario>) -> anyhow::Result<Vec<String>> {
+    fn run(&mut self, config: &RunConfig) -> anyhow::Result<Vec<String>> {
         if !self.run_until(BOOTSTRAP_TIMEOUT_MS, Self::is_ready)? {
-            let reasons: Vec<_> = self.nodes.iter().map(|node| (node.host, node.not_ready())).collect();
-            anyhow::bail!("the cluster failed to bootstrap: {reasons:?}");
+            anyhow::bail!("the cluster failed to bootstrap: {:?}", self.unready_nodes());
         }
-        match scenario {
+        match config.scenario {
+            None if config.is_gray => self.run_gray_faults()?,
             None => self.run_workload()?,
             Some(scenario) => {
                 self.run_scenario(scenario)?;
@@ -429,17 +501,22 @@ impl World {
         Ok(())
     }
 
-    /// Repairs all faults, and waits until the clients are idle and the replicas have converged. Returns a description
-    /// of the failure if they do not.
-    fn settle(&mut self) -> anyhow::Result<Option<String>> {
-        self.is_ending = true;
+    /// Repairs all faults, and stops the nemesis.
+    fn end_faults(&mut self) -> anyhow::Result<()> {
         let mut targets = Targets {
             nodes: &mut self.nodes,
             clients: &self.hosts,
             net: &self.net,
             recorder: &mut self.recorder,
         };
-        self.nemesis.end(self.now_ms, &mut targets)?;
+        self.nemesis.end(self.now_ms, &mut targets)
+    }
+
+    /// Repairs all faults, and waits until the clients are idle and the replicas have converged. Returns a description
+    /// of the failure if they do not.
+    fn settle(&mut self) -> anyhow::Result<Option<String>> {
+        self.is_ending = true;
+        self.end_faults()?;
         self.recorder.fault(self.now_ms, "all faults are repaired, and no new ones are injected");
         let settled = |world: &Self| world.is_quiet() && world.is_ready() && world.is_upgraded();
         let started_ms = self.now_ms;
@@ -466,7 +543,7 @@ impl World {
         let waiting =
             self.planned_clients().filter(|client| !client.is_settled()).map(Client::describe_pending);
         let waiting: Vec<String> = waiting.collect();
-        let unready: Vec<_> = self.nodes.iter().map(|node| (node.host, node.not_ready())).collect();
+        let unready = self.unready_nodes();
         let upgraded = self.is_upgraded();
         Ok(Some(format!(
             "timed out waiting for idle clients and ready nodes: {waiting:#?} {unready:?}, upgraded: {upgraded}"
@@ -539,12 +616,12 @@ impl World {
             check_older_messages: true,
             clock_slack: Duration::from_millis(500 + 2 * self.nemesis.jumped_ms),
             affinity: self.affinity,
+            failure_timeout: Duration::from_millis(self.failure_timeout_ms),
             is_single_node: self.nodes.len() == 1,
-            ..CheckOptions::default()
         };
         let mut report = check(&self.recorder.history, &options);
-        if self.topology.is_upgraded() {
-            // The previous feature level leaves the messages of a shared subscription with an offline member.
+        if starts_below_level_4(&self.topology) {
+            // Such a level leaves the messages of a shared subscription with an offline member.
             report.violations.retain(|violation| violation.kind != ViolationKind::Stranded);
         }
         let rebuilds: u32 = self.nodes.iter().map(|node| node.rebuilds).sum();
@@ -554,7 +631,13 @@ impl World {
             simulated: Duration::from_millis(self.now_ms),
             report,
             errors,
-            theme: format!("{}, {rebuilds} rebuilds, {}", self.topology, self.nemesis.theme()),
+            theme: format!(
+                "{}{}, failure timeout {} ms, {rebuilds} rebuilds, {}",
+                self.topology,
+                if self.readiness.is_some() { ", gray" } else { "" },
+                self.failure_timeout_ms,
+                self.nemesis.theme()
+            ),
             recorder: self.recorder,
         }
     }

@@ -39,7 +39,7 @@ pub(crate) use connection::Connection;
 pub(crate) use devices::{Device, Devices};
 pub(crate) use hijacker::Hijacker;
 pub(crate) use one_shot::{OneShotClient, OneShotPlan};
-pub(crate) use plan::{Behavior, Plan, PublishPlan, SubscriptionPlan};
+pub(crate) use plan::{Behavior, Patience, Plan, PublishPlan, SubscriptionPlan};
 
 /// How long a client waits for a response before it reconnects.
 const RESPONSE_TIMEOUT_MS: std::ops::Range<u64> = 3_000..9_000;
@@ -214,11 +214,20 @@ impl Client {
         if connection.is_closed() {
             return true;
         }
+        let is_patient = self.plan.patience.is_some();
+        let half_ms = u64::from(KEEP_ALIVE_S) * 500;
         match connection.phase {
-            Phase::Connecting { since_ms } => now_ms >= since_ms + self.timeout_ms,
+            Phase::Connecting { since_ms } => !is_patient && now_ms >= since_ms + self.timeout_ms,
             Phase::Disconnecting { since_ms } => now_ms >= since_ms + 1_000,
+            Phase::Open if is_patient => {
+                // It honors its keep alive whether or not the server answers.
+                if (now_ms + self.host).is_multiple_of(half_ms) {
+                    connection.send(&Packet::PingReq);
+                    connection.flush(now_ms);
+                }
+                false
+            }
             Phase::Open => {
-                let half_ms = u64::from(KEEP_ALIVE_S) * 500;
                 if connection.ping_sent_ms.is_none() && now_ms >= connection.last_received_ms + half_ms {
                     connection.ping_sent_ms = Some(now_ms);
                     connection.send(&Packet::PingReq);
@@ -243,6 +252,9 @@ impl Client {
         if self.plan.expiry_s == 0 {
             self.session.clear();
         }
+        if self.plan.patience == Some(Patience::Probe) {
+            self.session.subscribed.clear();
+        }
         let offline_ms = match self.plan.behavior {
             Behavior::Disconnects { offline_ms, .. } | Behavior::DropsConnection { offline_ms, .. }
                 if self.is_gone =>
@@ -259,6 +271,7 @@ impl Client {
         self.connect_at_ms = now_ms + self.rng.within(RECONNECT_DELAY_MS);
         let Some(end) = env.dial(self.host, self.plan.username) else { return };
         self.number += 1;
+        let node = end.remote;
         let mut connection = Connection::new(self.number, self.plan.protocol, end, now_ms);
         connection.will = self.plan.will_delay_s.map(|delay| Will {
             message: env.next_message(),
@@ -275,6 +288,13 @@ impl Client {
             will: connection.will.clone(),
         };
         self.record_event(&connection, now_ms, env, kind);
+        if let Some(patience) = self.plan.patience {
+            let kind = match patience {
+                Patience::Probe => EventKind::Probe { node },
+                Patience::Witness => EventKind::Witness { node },
+            };
+            self.record_event(&connection, now_ms, env, kind);
+        }
         connection.send(&Packet::Connect(Box::new(connect)));
         connection.flush(now_ms);
         self.timeout_ms = self.rng.within(RESPONSE_TIMEOUT_MS);
@@ -322,7 +342,9 @@ impl Client {
         }
         self.publish(connection, now_ms, env);
         self.publish_queued(connection, now_ms, env);
-        if now_ms >= self.behavior_at_ms {
+        if now_ms >= self.behavior_at_ms
+            && (self.plan.patience != Some(Patience::Probe) || self.session.is_idle())
+        {
             self.run_behavior(connection, now_ms, env);
         }
     }

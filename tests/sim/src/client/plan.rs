@@ -29,6 +29,8 @@ pub(crate) struct Plan {
     /// The Receive Maximum that it announces with MQTT 5.
     pub(crate) receive_maximum: Option<NonZeroU16>,
     pub(crate) behavior: Behavior,
+    /// Why the client never gives up on a connection. Other clients reconnect if a response is late.
+    pub(crate) patience: Option<Patience>,
 }
 
 impl Plan {
@@ -46,6 +48,7 @@ impl Plan {
             responds: false,
             receive_maximum: None,
             behavior: Behavior::StaysConnected,
+            patience: None,
         }
     }
 
@@ -63,6 +66,16 @@ impl Plan {
         });
         self
     }
+}
+
+/// The part of a client in the check of P15.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// Its requests must be answered in time. It awaits all answers before its periodic behavior, and subscribes on
+    /// every connection.
+    Probe,
+    /// Its connection must survive a short interruption.
+    Witness,
 }
 
 /// A subscription that a client wants to have.
