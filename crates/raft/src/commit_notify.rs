@@ -26,21 +26,18 @@ use crate::pacing::Pacing;
 /// The longest gap between back-to-back appends, and the delay of a notification. It equals the timer resolution.
 const BUSY_GAP: Duration = Duration::from_millis(1);
 
-type Append = AppendEntriesRequest<Types>;
+pub(crate) type Append = AppendEntriesRequest<Types>;
 
 /// Filters the appends to one follower, dropping commit notifications that the next append supersedes. openraft accepts
 /// the reply to that append for both.
 pub(crate) fn piggyback_commits(
-    appends: impl Stream<Item = Append> + Unpin,
-    busy_after: u32,
-    pacing: Arc<Pacing>,
-    follower: NodeId,
+    appends: Appends<impl Stream<Item = Append> + Unpin>,
 ) -> impl Stream<Item = Append> {
-    let appends = Appends { appends: appends.fuse(), busy_after, busy_streak: 0, pacing, follower };
     futures::stream::unfold(appends, |mut appends| async { Some((appends.next().await?, appends)) })
 }
 
-struct Appends<S> {
+/// The appends that openraft produces for one follower.
+pub(crate) struct Appends<S> {
     appends: Fuse<S>,
     busy_after: u32,
     /// The number of consecutive appends with entries that arrived almost without waiting.
@@ -50,7 +47,17 @@ struct Appends<S> {
 }
 
 impl<S: Stream<Item = Append> + Unpin> Appends<S> {
-    async fn next(&mut self) -> Option<Append> {
+    pub(crate) fn new(appends: S, busy_after: u32, pacing: Arc<Pacing>, follower: NodeId) -> Self {
+        Self { appends: appends.fuse(), busy_after, busy_streak: 0, pacing, follower }
+    }
+
+    /// Returns the next append, even if it is a notification that could wait. Cancel safe.
+    pub(crate) async fn next_unfiltered(&mut self) -> Option<Append> {
+        self.appends.next().await
+    }
+
+    /// Returns the next append that must be sent. It is not cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<Append> {
         let started = Instant::now();
         let mut append = self.appends.next().await?;
         while append.entries.is_empty() && self.pacing.hold_until(self.follower).is_some() {
@@ -108,7 +115,7 @@ mod tests {
                 started_at.elapsed().as_millis()
             )
         };
-        piggyback_commits(Box::pin(appends), 2, Arc::default(), 2)
+        piggyback_commits(Appends::new(Box::pin(appends), 2, Arc::default(), 2))
             .map(describe)
             .collect::<Vec<_>>()
             .await

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{DiskWork, Health, HostError, Watchdog};
+use crate::log::admission::Priority;
+use crate::{DiskWork, GroupId, Health, HostError, Watchdog};
 
 /// Timing and sizes of every Raft group of a [`Host`](crate::Host). The defaults elect a new leader within
 /// about two seconds of a leader's death and tolerate a busy two-core machine.
@@ -40,6 +41,11 @@ pub struct Config {
     /// entries follow, a notification is delayed by a millisecond or two, which happens at most once in this many
     /// appends.
     pub busy_after: u32,
+    /// The group on which all others depend. Its appends are pipelined, and its entries are still accepted while those of
+    /// other groups wait for a stalled disk.
+    pub control_group: GroupId,
+    /// The timeout of an append or a vote, which the peer answers only after a sync.
+    pub sync_call_timeout: Duration,
     /// The timeout for a peer to accept a snapshot chunk, and to install the snapshot after the last one.
     pub snapshot_chunk_timeout: Duration,
     /// The timeout for a proposal, a linearizable read, a leadership transfer or a membership change.
@@ -67,6 +73,8 @@ impl Default for Config {
             log_cache_bytes: 4 << 20,
             max_request_bytes: 1 << 20,
             busy_after: 64,
+            control_group: GroupId(0),
+            sync_call_timeout: Duration::from_secs(5),
             snapshot_chunk_timeout: Duration::from_secs(10),
             propose_timeout: Duration::from_secs(5),
             disk_work: DiskWork::Threads,
@@ -77,6 +85,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the priority of a group's entries.
+    pub(crate) fn priority(&self, group: GroupId) -> Priority {
+        if group == self.control_group { Priority::Control } else { Priority::Data }
+    }
+
     /// Converts the settings to openraft's configuration.
     ///
     /// # Errors

@@ -30,6 +30,7 @@ openraft::declare_raft_types!(
         R = Bytes,
         NodeId = u64,
         Node = (),
+        AsyncRuntime = crate::runtime::Runtime,
 );
 
 /// A term and its leader. Leader IDs are totally ordered, so the greater node ID wins a split vote.

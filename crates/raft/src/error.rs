@@ -62,6 +62,9 @@ pub enum HandleError {
     /// The request cannot be decoded by this version.
     #[error("malformed Raft request: {0}")]
     Malformed(String),
+    /// The group did not answer before the peer gave up, usually because the disk is stalled. The peer retries.
+    #[error("the group timed out on this node")]
+    Timeout,
     /// The group has stopped.
     #[error("the group is closed on this node")]
     Closed,

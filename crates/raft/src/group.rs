@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::consensus::{Command, Types};
+use crate::log::admission::Priority;
 use crate::pacing::{Pace, Pacing};
 use crate::replica::Raft;
 use crate::rounds::Rounds;
@@ -66,6 +67,7 @@ struct Inner {
     status: watch::Receiver<GroupStatus>,
     role: watch::Receiver<Option<Role>>,
     timeout: Duration,
+    priority: Priority,
     transfer: LeaderTransfer,
     pacing: Arc<Pacing>,
     writes: Rounds<Bytes, Written>,
@@ -107,6 +109,7 @@ impl Group {
             status,
             role,
             timeout,
+            priority: config.priority(id),
             transfer,
             pacing,
             writes,
@@ -153,13 +156,42 @@ impl Group {
             // The paced commands leave now, so that this one neither waits nor overtakes them.
             self.propose_together(command, Instant::now(), 1).await?
         } else {
-            let timeout = self.inner.timeout + transfer_time(command.len());
-            let written = with_timeout(timeout, self.inner.raft.client_write(Command(command))).await?;
-            let done = written.map_err(|error| self.write_error(error))?;
-            Proposed { index: done.log_id.index, reply: done.data }
+            self.write(command, self.inner.priority).await?
         };
         self.inner.pacing.announce(proposed.index);
         Ok(proposed)
+    }
+
+    /// Like [`propose`](Self::propose), but overtakes the proposals that wait because this node's disk is stalled. The
+    /// followers can commit it without that disk. It is meant for the few commands that deal with such a fault.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn propose_urgent(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+        let proposed = self.write(command, Priority::Urgent).await?;
+        self.inner.pacing.announce(proposed.index);
+        Ok(proposed)
+    }
+
+    async fn write(&self, command: Bytes, priority: Priority) -> Result<Proposed, ProposeError> {
+        let timeout = self.inner.timeout + transfer_time(command.len());
+        let write = async {
+            self.admit(priority).await?;
+            let written = self.inner.raft.client_write(Command(command)).await;
+            let done = written.map_err(|error| self.write_error(error))?;
+            Ok(Proposed { index: done.log_id.index, reply: done.data })
+        };
+        with_timeout(timeout, write).await?
+    }
+
+    /// Waits until the log writer has room. Only a leader makes its proposer wait.
+    async fn admit(&self, priority: Priority) -> Result<(), ProposeError> {
+        let writer = self.inner.server.writer();
+        if !writer.is_admitting(priority) && !self.is_leader() {
+            return Err(ProposeError::NotLeader { leader: self.leader() });
+        }
+        writer.admit(priority).await;
+        Ok(())
     }
 
     /// Like [`propose`](Self::propose), but first waits briefly for the commands of other proposers. Followers may
@@ -189,6 +221,7 @@ impl Group {
     async fn write_all(self, commands: Vec<Bytes>) -> Written {
         let timeout = self.inner.timeout + transfer_time(commands.iter().map(Bytes::len).sum());
         let write = async {
+            self.admit(self.inner.priority).await?;
             let results = self.inner.raft.client_write_many(commands.into_iter().map(Command)).await;
             let results = results.map_err(|error| closed(&error))?.map(|result| {
                 let done = result.map_err(|error| closed(&error))?;
@@ -412,7 +445,10 @@ impl Group {
 
     /// Runs one tick of the host's shared timer.
     pub(crate) async fn tick(&self) {
-        self.inner.transfer.abandon_if_overdue(&self.inner.raft).await;
+        // Stepping down needs the disk. A leader that is transferring sends no heartbeats, so the others replace it anyway.
+        if !self.inner.server.writer().is_hung() {
+            self.inner.transfer.abandon_if_overdue(&self.inner.raft).await;
+        }
         self.inner.server.tick_state().tick(&self.inner.raft).await;
     }
 

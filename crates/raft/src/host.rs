@@ -203,7 +203,7 @@ impl Host {
         machine: Box<dyn Machine>,
         openraft: Arc<openraft::Config>,
     ) -> Result<OpenGroup, HostError> {
-        let Inner { node, config, disk, network, total, .. } = self.inner.as_ref();
+        let Inner { node, config, disk, network, writer, total, .. } = self.inner.as_ref();
         let (log, snapshots) = self.read_disk(id, machine.parts()).await?;
         let records = machine.records();
         let outgoing = records.clone().map(|records| RecordSender { disk: disk.clone(), records });
@@ -222,6 +222,7 @@ impl Host {
             disk: disk.clone(),
             records: outgoing,
             pacing: Arc::clone(&pacing),
+            election_delay: log.election_delay(),
         };
         let raft = Raft::new(*node, openraft, peers, log.clone(), replica)
             .await
@@ -233,7 +234,7 @@ impl Host {
             StatusReporter { id, raft: raft.clone(), status: sender, role: role_sender, log_size, release };
         let reporter = tokio::spawn(config.watchdog.guard("Raft status reporter", reporter.run()));
         let receiver = SnapshotReceiver::new(disk.clone(), Arc::clone(&snapshots));
-        let server = Server::new(raft.clone(), id, config, receiver, incoming);
+        let server = Server::new(raft.clone(), id, config, Arc::clone(writer), receiver, incoming);
         let group = Group::new(id, *node, raft, status, role, config, server, pacing);
         Ok(OpenGroup { group, reporter, snapshots })
     }

@@ -26,6 +26,12 @@ pub trait Machine: Send + Sync + 'static {
     /// not learn the outcome.
     fn applied(&mut self, index: u64) -> Result<(), String>;
 
+    /// Returns `true` if applying a command of this size, or with 0 the next call of [`applied`](Self::applied), is likely to
+    /// write to the engine. That call then runs on a blocking thread, so that a stalled disk cannot stop the runtime.
+    fn may_write(&self, _command_bytes: usize) -> bool {
+        false
+    }
+
     /// Returns `true` if enough records are buffered that they should be committed. It is called after the replies of a
     /// batch are sent, so proposers do not wait for the write.
     fn should_write_records(&self) -> bool {
@@ -33,7 +39,7 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Commits all buffered records. It is called when there are [many](Self::should_write_records), and before a snapshot is
-    /// built or installed, because the log is then purged. No sync is needed.
+    /// built or installed, because the log is then purged. It runs on a blocking thread. No sync is needed.
     ///
     /// # Errors
     /// Fails if the records cannot be written. No snapshot is made, and the group stops on this node.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
@@ -20,12 +20,15 @@ use openraft::raft::{
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 
-use crate::commit_notify::piggyback_commits;
+use crate::commit_notify::{Appends, piggyback_commits};
 use crate::consensus::{SnapshotMeta, Types, Vote};
 use crate::disk::Disk;
+use crate::election::ElectionDelay;
 use crate::pacing::Pacing;
+use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
+use crate::runtime::without_timeout;
 use crate::snapshot::{Snapshot, SnapshotData};
 use crate::{Config, GroupId, Network, NodeId, PanicGuard, transfer_time};
 
@@ -40,6 +43,7 @@ pub(crate) struct PeerFactory {
     /// The state machine's records, if it has any.
     pub(crate) records: Option<RecordSender>,
     pub(crate) pacing: Arc<Pacing>,
+    pub(crate) election_delay: Arc<ElectionDelay>,
 }
 
 /// Client of one group on one other node.
@@ -52,6 +56,7 @@ pub(crate) struct Peer {
     disk: Disk,
     records: Option<RecordSender>,
     pacing: Arc<Pacing>,
+    election_delay: Arc<ElectionDelay>,
     /// openraft does not notice a panic in the task that owns this client, and the peer would fall behind forever.
     _guard: PanicGuard,
 }
@@ -69,6 +74,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             disk: self.disk.clone(),
             records: self.records.clone(),
             pacing: Arc::clone(&self.pacing),
+            election_delay: Arc::clone(&self.election_delay),
             _guard: self.config.watchdog.on_panic("Raft replication"),
         }
     }
@@ -107,12 +113,41 @@ impl Peer {
         reply.reply.ok_or_else(|| unexpected().into())
     }
 
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if has_later_leaders_commit(&rpc) {
+            return Err(NetworkError::from_string("the request is from an earlier term of this node").into());
+        }
+        // openraft's timeout is the heartbeat interval, which is shorter than a sync on a slow disk, so the same
+        // entries would be resent forever. Heartbeats still time out at that interval in their caller.
+        let timeout = self.config.sync_call_timeout;
+        let prev = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
+        self.pacing.record_sent(self.target, last.min(rpc.leader_commit).map_or(0, |id| id.index));
+        let reply = self.call(RPCTypes::AppendEntries, timeout, append_request(rpc)).await?;
+        let reply::Reply::Append(proto::AppendReply { result: Some(result) }) = reply else {
+            return Err(unexpected().into());
+        };
+        Ok(match result {
+            append_reply::Result::Success(_) => AppendEntriesResponse::Success,
+            append_reply::Result::Partial(partial) => {
+                AppendEntriesResponse::PartialSuccess(proto::parse_log_id(partial.upto))
+            }
+            // Nothing conflicts with the beginning of the log, and openraft relies on it.
+            append_reply::Result::Conflict(_) if prev.is_none() => return Err(unexpected().into()),
+            append_reply::Result::Conflict(_) => AppendEntriesResponse::Conflict,
+            append_reply::Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+        })
+    }
+
     async fn request_vote(
         &self,
         request: request::Request,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let reply::Reply::Vote(reply) = self.call(RPCTypes::Vote, option.hard_ttl(), request).await? else {
+        let reply::Reply::Vote(reply) = self.call(RPCTypes::Vote, timeout, request).await? else {
             return Err(unexpected().into());
         };
         let vote: Vote = reply.vote.ok_or_else(unexpected)?.into();
@@ -226,6 +261,15 @@ fn has_later_leaders_commit(rpc: &AppendEntriesRequest<Types>) -> bool {
     rpc.leader_commit.is_some_and(|commit| commit.leader_id > rpc.vote.leader_id)
 }
 
+/// Returns `true` unless the simulation injects the bug.
+fn elections_wait_for_disks() -> bool {
+    #[cfg(feature = "sabotage")]
+    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::DelayElections) {
+        return false;
+    }
+    true
+}
+
 fn append_request(rpc: AppendEntriesRequest<Types>) -> request::Request {
     request::Request::Append(proto::AppendRequest {
         vote: Some(rpc.vote.into()),
@@ -265,29 +309,7 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if has_later_leaders_commit(&rpc) {
-            return Err(NetworkError::from_string("the request is from an earlier term of this node").into());
-        }
-        // openraft's timeout is the heartbeat interval, which is shorter than a sync on a slow disk, so the same
-        // entries would be resent forever. Heartbeats still time out at that interval in their caller.
-        let timeout = self.config.election_max;
-        let prev = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-        self.pacing.record_sent(self.target, last.min(rpc.leader_commit).map_or(0, |id| id.index));
-        let reply = self.call(RPCTypes::AppendEntries, timeout, append_request(rpc)).await?;
-        let reply::Reply::Append(proto::AppendReply { result: Some(result) }) = reply else {
-            return Err(unexpected().into());
-        };
-        Ok(match result {
-            append_reply::Result::Success(_) => AppendEntriesResponse::Success,
-            append_reply::Result::Partial(partial) => {
-                AppendEntriesResponse::PartialSuccess(proto::parse_log_id(partial.upto))
-            }
-            // Nothing conflicts with the beginning of the log, and openraft relies on it.
-            append_reply::Result::Conflict(_) if prev.is_none() => return Err(unexpected().into()),
-            append_reply::Result::Conflict(_) => AppendEntriesResponse::Conflict,
-            append_reply::Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-        })
+        self.append(rpc).await
     }
 
     fn stream_append<'s, S>(
@@ -301,17 +323,27 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let appends =
-            piggyback_commits(appends, self.config.busy_after, Arc::clone(&self.pacing), self.target);
-        stream_append_sequential(self, Box::pin(appends), option)
+        let appends = Appends::new(appends, self.config.busy_after, Arc::clone(&self.pacing), self.target);
+        if self.group != self.config.control_group {
+            return stream_append_sequential(self, Box::pin(piggyback_commits(appends)), option);
+        }
+        let peer = &*self;
+        let results = pipeline(appends, peer.config.max_request_bytes, move |rpc| peer.append(rpc).boxed());
+        std::future::ready(Ok(results.boxed())).boxed()
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(request::Request::Vote(vote_request(&rpc)), &option).await
+        let call =
+            self.request_vote(request::Request::Vote(vote_request(&rpc)), self.config.sync_call_timeout);
+        if !elections_wait_for_disks() {
+            return call.await;
+        }
+        let _awaited = self.election_delay.await_vote(self.target);
+        without_timeout(call).await
     }
 
     async fn pre_vote(
@@ -319,7 +351,11 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(request::Request::PreVote(vote_request(&rpc)), &option).await
+        if elections_wait_for_disks() && !self.election_delay.allows_pre_vote(self.target) {
+            // openraft learns nothing from a rejection with the lowest vote and an empty log.
+            return Ok(VoteResponse { vote: Vote::new(0, 0), vote_granted: false, last_log_id: None });
+        }
+        self.request_vote(request::Request::PreVote(vote_request(&rpc)), option.hard_ttl()).await
     }
 
     async fn full_snapshot(

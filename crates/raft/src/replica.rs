@@ -14,7 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use zwerm_store::{Engine, StoreError};
 
-use crate::consensus::{LogId, SnapshotMeta, StoredMembership, Types};
+use crate::consensus::{Command, LogId, SnapshotMeta, StoredMembership, Types};
 use crate::disk::Disk;
 use crate::log_size::LogSizeTracker;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotStore};
@@ -28,7 +28,8 @@ pub(crate) type Raft = openraft::Raft<Types, Replica>;
 
 /// A state machine and how far it has applied the log.
 pub(crate) struct Replica {
-    machine: Box<dyn Machine>,
+    /// It is shared only with the blocking work that this task is waiting for, so the lock is never contended.
+    machine: Arc<Mutex<Box<dyn Machine>>>,
     applied: Option<LogId>,
     membership: StoredMembership,
     disk: Disk,
@@ -48,6 +49,7 @@ impl Replica {
     ) -> Self {
         let membership = StoredMembership::default();
         let records = machine.records().map(|records| records.keys);
+        let machine = Arc::new(Mutex::new(machine));
         Self { machine, applied: None, membership, disk, snapshots, records, log_size }
     }
 
@@ -55,16 +57,47 @@ impl Replica {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 
-    fn apply_one(&mut self, id: LogId, payload: EntryPayload<crate::consensus::Command, u64, ()>) -> Bytes {
+    /// Calls the machine on a blocking thread.
+    async fn call_blocking<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut dyn Machine) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let machine = Arc::clone(&self.machine);
+        let called = self.disk.run(move |_| Ok(call(machine.lock().as_mut()))).await;
+        called.map_err(|error| error.to_string())?
+    }
+
+    /// Calls the machine, on a blocking thread if it [may write](Machine::may_write).
+    async fn call<T: Send + 'static>(
+        &self,
+        command_bytes: usize,
+        call: impl FnOnce(&mut dyn Machine) -> Result<T, String> + Send + 'static,
+    ) -> io::Result<T> {
+        {
+            let mut machine = self.machine.lock();
+            if !machine.may_write(command_bytes) {
+                return call(machine.as_mut()).map_err(io::Error::other);
+            }
+        }
+        self.call_blocking(call).await.map_err(io::Error::other)
+    }
+
+    async fn write_records(&self) -> Result<(), String> {
+        self.call_blocking(|machine| machine.write_records()).await
+    }
+
+    async fn apply_one(&mut self, id: LogId, payload: EntryPayload<Command, u64, ()>) -> io::Result<Bytes> {
         self.applied = Some(id);
         self.log_size
             .add(id.index, if let EntryPayload::Normal(command) = &payload { command.0.len() } else { 0 });
         match payload {
-            EntryPayload::Blank => Bytes::new(),
-            EntryPayload::Normal(command) => self.machine.apply(id.index, command.0),
+            EntryPayload::Blank => Ok(Bytes::new()),
+            EntryPayload::Normal(Command(command)) => {
+                self.call(command.len(), move |machine| Ok(machine.apply(id.index, command))).await
+            }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership);
-                Bytes::new()
+                Ok(Bytes::new())
             }
         }
     }
@@ -80,7 +113,7 @@ impl Replica {
             return Ok(());
         }
         let store = Arc::clone(&self.snapshots);
-        let names = self.machine.record_filter();
+        let names = self.machine.lock().record_filter();
         let keys = self.records.clone();
         let keep = move |engine: &dyn Engine| {
             if let Some(keys) = keys {
@@ -95,13 +128,12 @@ impl Replica {
     /// snapshots that were kept only for a transfer.
     async fn finish_batch(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Bytes)>) -> io::Result<()> {
         if let Some(id) = self.applied {
-            self.machine.applied(id.index).map_err(io::Error::other)?;
+            self.call(0, move |machine| machine.applied(id.index)).await?;
         }
         replies.drain(..).for_each(|(responder, reply)| responder.send(reply));
-        if self.machine.should_write_records() {
-            // Yield first, because the woken proposers would otherwise wait on this thread for the write.
-            tokio::task::yield_now().await;
-            self.machine.write_records().map_err(io::Error::other)?;
+        let should_write = self.machine.lock().should_write_records();
+        if should_write {
+            self.write_records().await.map_err(io::Error::other)?;
         }
         if self.snapshots.has_unused() {
             let store = Arc::clone(&self.snapshots);
@@ -126,7 +158,7 @@ impl RaftStateMachine<Types> for Replica {
         let mut replies = Vec::new();
         let mut count = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
-            let reply = self.apply_one(entry.log_id, entry.payload);
+            let reply = self.apply_one(entry.log_id, entry.payload).await?;
             replies.extend(responder.map(|responder| (responder, reply)));
             count += 1;
             if count % MAX_APPLY_BATCH == 0 {
@@ -138,10 +170,10 @@ impl RaftStateMachine<Types> for Replica {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.log_size.begin_snapshot();
-        let written = self.machine.write_records();
+        let written = self.write_records().await;
         SnapshotBuilder {
             meta: self.meta(),
-            serialize: Mutex::new(Some(written.map(|()| self.machine.snapshot()))),
+            serialize: Mutex::new(Some(written.map(|()| self.machine.lock().snapshot()))),
             disk: self.disk.clone(),
             snapshots: Arc::clone(&self.snapshots),
             log_size: Arc::clone(&self.log_size),
@@ -155,10 +187,12 @@ impl RaftStateMachine<Types> for Replica {
     ) -> Result<(), io::Error> {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         // The new state may refer to buffered records, which the sender has skipped.
-        self.machine.write_records().map_err(io::Error::other)?;
+        self.write_records().await.map_err(io::Error::other)?;
         let mut reader = snapshot.reader();
-        let restored = self.machine.restore(&mut reader, index);
-        if let Some(error) = reader.failure {
+        let restore =
+            self.call_blocking(move |machine| Ok((machine.restore(&mut reader, index), reader.failure)));
+        let (restored, failure) = restore.await.map_err(io::Error::other)?;
+        if let Some(error) = failure {
             self.disk.read_failed(&error);
             return Err(io::Error::other(error));
         }
@@ -168,7 +202,7 @@ impl RaftStateMachine<Types> for Replica {
         self.save_installed(meta.clone(), snapshot).await.map_err(io::Error::other)?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.machine.applied(index).map_err(io::Error::other)
+        self.call(0, move |machine| machine.applied(index)).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {

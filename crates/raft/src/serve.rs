@@ -1,5 +1,10 @@
 //! Handles Raft RPCs from peers. The client side is [`crate::peer`].
+//!
+//! The transport does not report that a caller has given up, and handles only a limited number of calls at once. Every
+//! wait for the group therefore ends at about the time when its caller's does. Otherwise, the calls that pile up behind a
+//! stalled disk would shut out the heartbeats. This is safe because it amounts to a lost reply.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,9 +16,14 @@ use openraft::raft::{
     VoteResponse,
 };
 use prost::Message;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 use crate::consensus::{LeaderId, LogId, SnapshotMeta, Types, Vote};
 use crate::divergence::contradicts;
+use crate::heartbeat::Heartbeat;
+use crate::log::admission::Priority;
+use crate::log::writer::Writer;
 use crate::proto::{
     self, Malformed, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply,
 };
@@ -21,7 +31,7 @@ use crate::records::{self, StorePageError};
 use crate::replica::Raft;
 use crate::snapshot::{Received, Snapshot, SnapshotReceiver};
 use crate::ticker::TickState;
-use crate::{Config, FaultKind, GroupId, HandleError, Health};
+use crate::{Config, FaultKind, GroupId, HandleError, Health, transfer_time};
 
 impl From<Malformed> for HandleError {
     fn from(error: Malformed) -> Self {
@@ -41,6 +51,12 @@ impl From<RaftError<Types>> for HandleError {
     }
 }
 
+impl From<Elapsed> for HandleError {
+    fn from(_: Elapsed) -> Self {
+        Self::Timeout
+    }
+}
+
 impl From<StorePageError> for HandleError {
     fn from(error: StorePageError) -> Self {
         match error {
@@ -56,8 +72,14 @@ pub(crate) struct Server {
     raft: Raft,
     group: GroupId,
     health: Health,
-    /// The timeout for installing a snapshot.
-    timeout: Duration,
+    writer: Arc<Writer>,
+    priority: Priority,
+    /// The timeout for a step of a snapshot transfer.
+    snapshot_timeout: Duration,
+    /// The timeout of a request that waits for a sync.
+    sync_timeout: Duration,
+    /// The timeout of any other request.
+    brief_timeout: Duration,
     tick_state: TickState,
     /// Held while a page of records or a piece of a snapshot is written, and while a snapshot is installed.
     incoming: tokio::sync::Mutex<SnapshotTransfer>,
@@ -75,13 +97,28 @@ impl Server {
         raft: Raft,
         group: GroupId,
         config: &Config,
+        writer: Arc<Writer>,
         snapshot: SnapshotReceiver,
         records: Option<records::RecordReceiver>,
     ) -> Self {
         let incoming = tokio::sync::Mutex::new(SnapshotTransfer { snapshot, records });
-        let health = config.health.clone();
-        let timeout = config.snapshot_chunk_timeout;
-        Self { raft, group, health, timeout, tick_state: TickState::new(), incoming }
+        Self {
+            raft,
+            group,
+            health: config.health.clone(),
+            writer,
+            priority: config.priority(group),
+            snapshot_timeout: config.snapshot_chunk_timeout,
+            sync_timeout: config.sync_call_timeout,
+            brief_timeout: config.election_max,
+            tick_state: TickState::new(),
+            incoming,
+        }
+    }
+
+    /// Returns the log writer of the host.
+    pub(crate) fn writer(&self) -> &Writer {
+        &self.writer
     }
 
     /// Returns the shared timer's state for this group.
@@ -91,14 +128,20 @@ impl Server {
 
     /// Answers one request.
     pub(crate) async fn handle(&self, request: Bytes) -> Result<Bytes, HandleError> {
+        let sync_timeout = self.sync_timeout + transfer_time(request.len());
         let request = proto::Request::decode(request).map_err(Malformed::from)?;
         let reply = match proto::required(request.request, "request")? {
-            request::Request::Append(append) => reply::Reply::Append(self.append(append).await?),
+            request::Request::Append(append) => {
+                reply::Reply::Append(self.append(append, sync_timeout).await?)
+            }
             request::Request::Vote(vote) => {
-                reply::Reply::Vote(vote_reply(&self.raft.vote(parse_vote_request(vote)?).await?))
+                let reply = timeout(sync_timeout, self.raft.vote(parse_vote_request(vote)?)).await??;
+                reply::Reply::Vote(vote_reply(&reply))
             }
             request::Request::PreVote(vote) => {
-                reply::Reply::Vote(vote_reply(&self.raft.pre_vote(parse_vote_request(vote)?).await?))
+                let reply =
+                    timeout(self.brief_timeout, self.raft.pre_vote(parse_vote_request(vote)?)).await??;
+                reply::Reply::Vote(vote_reply(&reply))
             }
             request::Request::Snapshot(chunk) => reply::Reply::Snapshot(self.snapshot(chunk).await?),
             request::Request::Records(page) => reply::Reply::Records(self.records(page).await?),
@@ -107,7 +150,11 @@ impl Server {
         Ok(proto::Reply { reply: Some(reply) }.encode_to_vec().into())
     }
 
-    async fn append(&self, append: proto::AppendRequest) -> Result<proto::AppendReply, HandleError> {
+    async fn append(
+        &self,
+        append: proto::AppendRequest,
+        sync_timeout: Duration,
+    ) -> Result<proto::AppendReply, HandleError> {
         let request = AppendEntriesRequest {
             vote: proto::required(append.vote, "vote")?.into(),
             prev_log_id: proto::parse_log_id(append.prev),
@@ -117,7 +164,13 @@ impl Server {
         check_consecutive(&request)?;
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         self.check_history(request.vote, ids)?;
-        let result = self.raft.append_entries(request).await?;
+        let result = match Heartbeat::recognize(&self.raft, &request) {
+            Some(heartbeat) => {
+                timeout(self.brief_timeout, heartbeat.answer(&self.raft, request, self.writer.is_hung()))
+                    .await??
+            }
+            None => timeout(sync_timeout, self.append_when_admitted(request)).await??,
+        };
         if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
             self.tick_state.record_contact();
         }
@@ -130,6 +183,14 @@ impl Server {
             AppendEntriesResponse::HigherVote(vote) => append_reply::Result::HigherVote(vote.into()),
         };
         Ok(proto::AppendReply { result: Some(result) })
+    }
+
+    async fn append_when_admitted(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, RaftError<Types>> {
+        self.writer.admit(self.priority).await;
+        self.raft.append_entries(request).await
     }
 
     /// Stops this node if the log of the sender, which contains `ids`, lacks what is committed here.
@@ -162,7 +223,7 @@ impl Server {
     async fn snapshot(&self, mut chunk: proto::SnapshotChunk) -> Result<proto::SnapshotReply, HandleError> {
         let vote: Vote = proto::required(chunk.vote, "vote")?.into();
         let meta: SnapshotMeta = proto::required(chunk.meta.take(), "snapshot meta")?.try_into()?;
-        let mut incoming = self.incoming.lock().await;
+        let mut incoming = timeout(self.snapshot_timeout, self.incoming.lock()).await?;
         let received = incoming.snapshot.receive(vote, &meta, chunk).await;
         // A failure of the engine has already been reported as a storage fault.
         let result = match received.map_err(|_| HandleError::Closed)? {
@@ -181,7 +242,7 @@ impl Server {
         if installed.vote > vote {
             return Ok(snapshot_reply::Result::Vote(installed.vote.into()));
         }
-        let wait = self.raft.wait(Some(self.timeout));
+        let wait = self.raft.wait(Some(self.snapshot_timeout));
         Ok(match wait.applied_index_at_least(last, "the snapshot is installed").await {
             Ok(_) => snapshot_reply::Result::Vote(installed.vote.into()),
             Err(WaitError::Timeout(..)) => snapshot_reply::Result::Held(0),
@@ -191,7 +252,7 @@ impl Server {
 
     async fn records(&self, page: proto::RecordPage) -> Result<proto::RecordReply, HandleError> {
         let vote: Vote = proto::required(page.vote, "vote")?.into();
-        let mut incoming = self.incoming.lock().await;
+        let mut incoming = timeout(self.snapshot_timeout, self.incoming.lock()).await?;
         let known = self.raft.metrics().borrow_watched().vote;
         let result = if vote < known {
             record_reply::Result::HigherVote(known.into())
@@ -206,7 +267,7 @@ impl Server {
     async fn transfer(&self, transfer: proto::TransferRequest) -> Result<proto::TransferReply, HandleError> {
         let from = proto::required(transfer.from, "vote")?.into();
         let request = TransferLeaderRequest::new(from, transfer.to, proto::parse_log_id(transfer.last));
-        let result = match self.raft.handle_transfer_leader(request).await? {
+        let result = match timeout(self.brief_timeout, self.raft.handle_transfer_leader(request)).await?? {
             Ok(()) => transfer_reply::Result::Accepted(proto::Empty {}),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
                 let expected = Some(expected.into());

@@ -32,6 +32,13 @@ pub(crate) struct RunningWrite<'a> {
     started: Instant,
 }
 
+impl RunningWrite<'_> {
+    /// Returns how long it has run.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+}
+
 impl Drop for RunningWrite<'_> {
     fn drop(&mut self) {
         let mut running = self.writes.0.lock();

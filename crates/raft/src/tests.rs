@@ -1,11 +1,13 @@
 //! Tests of whole groups in one process: elections, replication, node loss, restarts and catching up.
 
 mod archive;
+mod blocking;
 mod fixture;
 mod pacing;
 mod power_cuts;
 mod records;
 mod seeded;
+mod slow_disks;
 mod throttle;
 mod ticker;
 pub(crate) mod transfers;

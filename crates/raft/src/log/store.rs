@@ -19,6 +19,7 @@ use super::tail::Tail;
 use super::writer::{Work, Writer};
 use crate::consensus::{Entry, LogId, Types, Vote};
 use crate::disk::Disk;
+use crate::election::ElectionDelay;
 
 /// The current in-memory state of a group's log.
 #[derive(Debug)]
@@ -61,6 +62,7 @@ pub(crate) struct LogStore {
     log: Arc<GroupLog>,
     disk: Disk,
     writer: Arc<Writer>,
+    election_delay: Arc<ElectionDelay>,
     max_read_bytes: usize,
 }
 
@@ -80,7 +82,14 @@ impl LogStore {
         let tail = Tail::new(last.map_or(0, |id| id.index + 1), cache_bytes);
         let first = first.unwrap_or_else(|| tail.next());
         let state = Mutex::new(State { vote, committed, purged, last, first, tail });
-        Ok(Self { log: Arc::new(GroupLog { group, parts, state }), disk, writer, max_read_bytes })
+        let log = Arc::new(GroupLog { group, parts, state });
+        let election_delay = Arc::new(ElectionDelay::new(Arc::clone(&writer)));
+        Ok(Self { log, disk, writer, election_delay, max_read_bytes })
+    }
+
+    /// Returns the delay that each saved vote starts.
+    pub(crate) fn election_delay(&self) -> Arc<ElectionDelay> {
+        Arc::clone(&self.election_delay)
     }
 
     /// The last entry that was deleted because a snapshot covers it.
@@ -203,6 +212,7 @@ impl RaftLogStorage<Types> for LogStore {
         );
         self.submit_and_wait(|done| Work::Vote { group, vote: *vote, done }).await?;
         self.log.state.lock().vote = Some(*vote);
+        self.election_delay.vote_saved(*vote);
         Ok(())
     }
 

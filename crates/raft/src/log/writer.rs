@@ -4,8 +4,9 @@
 //! engine as one batch, syncs once, and completes them. The requests for the next sync accumulate while one is running.
 //! The requests of each group take effect in submission order.
 //!
-//! The queue holds at most [`QUEUE_CAPACITY`] requests, and a group that finds it full waits. After a failed commit or sync,
-//! durability can no longer be guaranteed, so that request and all later ones fail.
+//! The queue holds at most [`QUEUE_CAPACITY`] requests, and a group that finds it full waits, which
+//! [`admission`](super::admission) makes rare. After a failed commit or sync, durability can no longer be guaranteed, so
+//! that request and all later ones fail.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use zwerm_store::{Batch, Engine, StoreError};
 
+use super::admission::{Admission, Priority};
 use super::disk;
 use super::store::GroupLog;
 use crate::consensus::{Entry, LogId, Types, Vote};
@@ -32,6 +34,8 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const PURGE_SLICE: usize = 128;
 /// The idle time after which pending commit IDs are written. Once none is pending, the writer sleeps without a timer.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The duration of a write and its sync from which the disk counts as hung.
+const HUNG_AFTER: Duration = Duration::from_secs(1);
 
 /// A request to the writer.
 pub(crate) enum Work {
@@ -93,6 +97,7 @@ struct CommittedIds {
 pub(crate) struct Writer {
     requests: mpsc::Sender<Request>,
     slots: Arc<Semaphore>,
+    admission: Arc<Admission>,
     committed: Arc<CommittedIds>,
     counters: Arc<Counters>,
     running: Mutex<Option<Running>>,
@@ -117,6 +122,8 @@ struct Counters {
     bytes: AtomicU64,
     busy_us: AtomicU64,
     writes: RunningWrites,
+    /// The durations of the last two syncs, with their writes.
+    sync_times: Mutex<[Duration; 2]>,
 }
 
 impl Writer {
@@ -126,9 +133,12 @@ impl Writer {
         let (requests, queue) = mpsc::channel(QUEUE_CAPACITY + 1);
         let committed = Arc::<CommittedIds>::default();
         let counters = Arc::default();
+        let slots = Arc::new(Semaphore::new(QUEUE_CAPACITY));
+        let admission = Arc::new(Admission::new(Arc::clone(&slots)));
         let worker = Worker {
             engine,
             queue,
+            admission: Arc::clone(&admission),
             committed: Arc::clone(&committed),
             dequeued: BTreeMap::new(),
             counters: Arc::clone(&counters),
@@ -143,8 +153,17 @@ impl Writer {
             DiskWork::Threads => Running::Thread(spawn_thread(worker)?),
             DiskWork::Inline(_) => Running::Task(tokio::spawn(worker.run())),
         };
-        let slots = Arc::new(Semaphore::new(QUEUE_CAPACITY));
-        Ok(Self { requests, slots, committed, counters, running: Mutex::new(Some(running)) })
+        Ok(Self { requests, slots, admission, committed, counters, running: Mutex::new(Some(running)) })
+    }
+
+    /// Returns whether [`admit`](Self::admit) would return at once.
+    pub(crate) fn is_admitting(&self, priority: Priority) -> bool {
+        self.admission.is_open(priority)
+    }
+
+    /// Waits until new entries of this priority may be given to a group. Cancel safe.
+    pub(crate) async fn admit(&self, priority: Priority) {
+        self.admission.admit(priority).await;
     }
 
     /// Queues work; waits while the queue is full.
@@ -199,6 +218,17 @@ impl Writer {
         self.counters.writes.stall()
     }
 
+    /// Returns whether the current write and its sync have run for [`HUNG_AFTER`].
+    pub(crate) fn is_hung(&self) -> bool {
+        self.stall() >= HUNG_AFTER
+    }
+
+    /// Returns the duration of the shorter of the last two syncs, so that a single stall does not count.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let [previous, last] = *self.counters.sync_times.lock();
+        previous.min(last)
+    }
+
     /// Stops the writer after all earlier requests, and waits for it to exit.
     pub(crate) async fn stop(&self) {
         let Some(running) = self.running.lock().take() else { return };
@@ -225,6 +255,7 @@ fn spawn_thread(worker: Worker) -> io::Result<std::thread::JoinHandle<()>> {
 struct Worker {
     engine: Arc<dyn Engine>,
     queue: mpsc::Receiver<Request>,
+    admission: Arc<Admission>,
     committed: Arc<CommittedIds>,
     /// The number of requests dequeued for each group.
     dequeued: BTreeMap<u32, u64>,
@@ -305,6 +336,7 @@ impl Worker {
             }
             next = if batch.bytes() < MAX_BATCH_BYTES { self.queue.try_recv().ok() } else { None };
         }
+        self.admission.wake();
         self.flush(batch, waiting).await;
         open
     }
@@ -369,7 +401,7 @@ impl Worker {
 
     async fn write(&self, batch: Batch, sync: bool) -> Result<(), StoreError> {
         let start = Instant::now();
-        let _running = self.counters.writes.begin();
+        let running = self.counters.writes.begin();
         self.commit(batch)?;
         if sync && self.failed.is_none() {
             if let Some(delay) = &self.delay {
@@ -377,6 +409,8 @@ impl Worker {
             }
             self.engine.sync()?;
             self.counters.syncs.fetch_add(1, Ordering::Relaxed);
+            let mut times = self.counters.sync_times.lock();
+            *times = [times[1], running.elapsed()];
         }
         let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.counters.busy_us.fetch_add(micros, Ordering::Relaxed);

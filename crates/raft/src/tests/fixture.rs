@@ -133,7 +133,7 @@ pub(super) struct Cluster {
     pub(super) tolls: Arc<PageThrottle>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     disks: BTreeMap<NodeId, Disk>,
-    config: Config,
+    config: Box<dyn Fn(NodeId) -> Config + Send + Sync>,
     groups: u32,
     machine: MakeMachine,
 }
@@ -164,6 +164,25 @@ impl Cluster {
         disk: fn() -> Disk,
         machine: MakeMachine,
     ) -> Self {
+        Self::form(count, groups, Box::new(move |_| config.clone()), disk, machine).await
+    }
+
+    /// Like `start`, but with disks in memory and separate settings for each node.
+    pub(super) async fn start_each(
+        count: u64,
+        groups: u32,
+        config: impl Fn(NodeId) -> Config + Send + Sync + 'static,
+    ) -> Self {
+        Self::form(count, groups, Box::new(config), Disk::memory, CommandLog::make).await
+    }
+
+    async fn form(
+        count: u64,
+        groups: u32,
+        config: Box<dyn Fn(NodeId) -> Config + Send + Sync>,
+        disk: fn() -> Disk,
+        machine: MakeMachine,
+    ) -> Self {
         let disks = (1..=count).map(|node| (node, disk())).collect();
         let network = MemoryNetwork::new();
         let tolls = PageThrottle::unlimited();
@@ -191,7 +210,7 @@ impl Cluster {
         let stores = self.disks.entry(node).or_insert_with(Disk::memory).open();
         let socket =
             Arc::new(ThrottledNetwork { socket: self.network.socket(node), tolls: Arc::clone(&self.tolls) });
-        let host = Host::start(node, self.config.clone(), stores.clone(), socket).await.unwrap();
+        let host = Host::start(node, (self.config)(node), stores.clone(), socket).await.unwrap();
         self.network.attach(host.clone());
         let mut groups = BTreeMap::new();
         for group in (0..self.groups).map(GroupId) {

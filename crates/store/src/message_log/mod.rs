@@ -100,6 +100,12 @@ impl MessageLog {
         }
     }
 
+    /// Returns whether [`free`](Self::free) has anything to do.
+    #[must_use]
+    pub fn has_forgotten(&self) -> bool {
+        !self.forgotten.is_empty()
+    }
+
     /// Frees the space of deleted messages without writing new ones, which may be deleted soon. For the same reason,
     /// the last partly deleted run is not rewritten. `is_referenced` is the same as for [`commit`](Self::commit).
     ///
