@@ -3,5 +3,6 @@
 mod backup;
 mod damage;
 mod disk_space;
+mod probes;
 mod recover;
 mod rereplication;

@@ -68,11 +68,12 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Serves connections until `shutdown` is cancelled, and then gives open requests two seconds to finish.
-    pub(crate) async fn serve(self, shutdown: &CancellationToken) {
+    /// Accepts connections until `stop` is cancelled, and then gives them two seconds to finish. Cancelling `close_idle`
+    /// closes those that have no open request.
+    pub(crate) async fn serve(self, stop: &CancellationToken, close_idle: &CancellationToken) {
         let mut tasks = JoinSet::new();
         // Cancelling `accept` is safe: it either returns a connection or has no effect.
-        shutdown.run_until_cancelled(self.accept(shutdown, &mut tasks)).await;
+        stop.run_until_cancelled(self.accept(close_idle, &mut tasks)).await;
         drop(self);
         let drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} }).await;
         if drained.is_err() {

@@ -87,7 +87,7 @@ async fn serve(socket: TcpListener, node: Node, settings: Settings, shutdown: Ca
     let guard = Guard::new(token_file, Arc::clone(&node.credentials));
     let shared = Arc::new(Shared { node, guard, rates: Mutex::default(), shutdown: shutdown.clone() });
     let listener = Listener { socket, certificates, all: router(&shared, ui_dir), health: health(&shared) };
-    tokio::join!(listener.serve(&shutdown), shutdown.run_until_cancelled(sample(&shared)));
+    tokio::join!(listener.serve(&shutdown, &shutdown), shutdown.run_until_cancelled(sample(&shared)));
 }
 
 /// Samples the counters until it is cancelled.

@@ -88,6 +88,11 @@ impl AdminServer {
         Ok(Self { serving })
     }
 
+    /// Stops the server without waiting for its connections.
+    pub(crate) fn abandon(self) {
+        self.serving.stop();
+    }
+
     /// Stops the server and waits for its connections.
     pub(crate) async fn stop(self) {
         self.serving.stop();

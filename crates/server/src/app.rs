@@ -1,6 +1,6 @@
 //! The composition root of a node: builds, owns and stops every component.
 //!
-//! The node binds its HTTP and cluster ports and opens its storage before it contacts its peers. Shutdown runs in
+//! The node binds its cluster port and opens its storage before it contacts its peers. Shutdown runs in
 //! reverse order: the node drains, closes the remaining client connections, stops its part in the cluster, and stops
 //! the HTTP server last. Start at [`App::build`], then [`App::run`].
 
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::OptionFuture;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::NodeControl;
 use zwerm_broker::{Broker, UnstartedBroker};
@@ -27,6 +26,7 @@ use zwerm_transport::watch;
 use crate::admin_server::{AdminServer, Components};
 use crate::damage::Damage;
 use crate::drain::Drainer;
+use crate::http_port::{HttpPort, listen};
 use crate::identity::Identity;
 use crate::metrics::View;
 use crate::peer_security::PeerSecurity;
@@ -45,13 +45,12 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node that participates in its cluster but does not serve clients yet.
 #[derive(Debug)]
-pub struct App {
+struct App {
     config: Config,
     gateway: zwerm_gateway::Config,
     socketio: Option<SocketIoConfig>,
     peers: PeerSecurity,
     identity: Identity,
-    http_listener: TcpListener,
     http: zwerm_admin::Settings,
     cluster: Cluster,
     broker: Broker,
@@ -64,7 +63,7 @@ pub struct App {
 
 /// The failure that stopped a node, and the node's view of its cluster at that time.
 #[derive(Debug)]
-pub struct NodeFailure {
+pub(crate) struct NodeFailure {
     pub(crate) failure: Failure,
     /// The storage fault, if there was one.
     pub(crate) cause: String,
@@ -90,30 +89,23 @@ impl NodeFailure {
 ///
 /// # Errors
 /// Fails if the node cannot start or one of its components fails.
-pub async fn run(
+pub(crate) async fn run(
     config: Config,
     identity: Identity,
     shutdown: CancellationToken,
     hangups: Hangups,
+    port: &mut HttpPort,
 ) -> anyhow::Result<Option<NodeFailure>> {
-    App::build(config, identity).await?.run(shutdown, hangups).await
-}
-
-async fn listen(bind: std::net::SocketAddr, key: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(bind).await.with_context(|| {
-        format!(
-            "failed to listen on {bind} ({key}); stop the process that uses the port or choose another port"
-        )
-    })
+    App::build(config, identity).await?.run(shutdown, hangups, port).await
 }
 
 impl App {
-    /// Binds the HTTP and cluster ports, opens the storage and starts the node's part in the cluster. Requires a Tokio
+    /// Binds the cluster port, opens the storage and starts the node's part in the cluster. Requires a Tokio
     /// runtime.
     ///
     /// # Errors
     /// Fails if a certificate is invalid, a port is in use or the storage cannot be read.
-    pub async fn build(config: Config, identity: Identity) -> anyhow::Result<Self> {
+    async fn build(config: Config, identity: Identity) -> anyhow::Result<Self> {
         // Validate these before contacting peers, so that a misconfigured node does not join only to exit again.
         let gateway = settings::gateway(&config)?;
         Gateway::check(&gateway)?;
@@ -121,7 +113,6 @@ impl App {
         let socketio = settings::socketio(&config.socketio)?;
         let http = settings::http(&config.http)?;
         let security = PeerSecurity::open(&config.cluster, &identity)?;
-        let http_listener = listen(config.http.bind, "http.bind").await?;
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
         let (stores, sync_timers) = storage::open(&config, &identity, memory).await?;
@@ -145,7 +136,6 @@ impl App {
             socketio,
             peers: security,
             identity,
-            http_listener,
             http,
             cluster,
             broker,
@@ -161,10 +151,11 @@ impl App {
     ///
     /// # Errors
     /// Fails if a client port is in use or the HTTP server cannot start.
-    pub async fn run(
+    async fn run(
         self,
         shutdown: CancellationToken,
         hangups: Hangups,
+        port: &mut HttpPort,
     ) -> anyhow::Result<Option<NodeFailure>> {
         let Self {
             config,
@@ -172,7 +163,6 @@ impl App {
             socketio,
             peers,
             mut identity,
-            http_listener,
             http,
             cluster,
             broker,
@@ -214,7 +204,7 @@ impl App {
             sockets: socketio.sockets(),
             files: gateway.files(),
         };
-        let server = AdminServer::start(http_listener, http, components, &config, &tasks)?;
+        let server = AdminServer::start(port.hand_over()?, http, components, &config, &tasks)?;
         let sys_interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));
         if !sys_interval.is_zero() {
             let publisher =
@@ -236,6 +226,7 @@ impl App {
         if let Some(failure) = &failed
             && must_exit_at_once(failure, &config, &drainer, &stop).await
         {
+            server.abandon();
             return Ok(failed);
         }
         stop.cancel();

@@ -1,16 +1,17 @@
 //! A running node: its identity, startup and wiring, draining, telemetry and shutdown.
 //!
-//! The protocols and Raft are implemented in other crates, which this one connects. Start at [`run()`], or at [`app::App`]
+//! The protocols and Raft are implemented in other crates, which this one connects. Start at [`run()`], or at `app.rs`
 //! for the wiring of a node.
 
 pub mod access;
 mod admin_server;
-pub mod app;
+mod app;
 mod connectors;
 mod credentials;
 mod damage;
 mod drain;
 mod http_auth;
+mod http_port;
 pub mod identity;
 pub mod kubernetes;
 mod lifecycle;

@@ -6,7 +6,7 @@
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -18,6 +18,7 @@ use zwerm_terminal::Hangups;
 
 use crate::app::{self, NodeFailure};
 use crate::damage::{Damage, Successor, damaged_copy, set_aside};
+use crate::http_port::HttpPort;
 use crate::identity::{self, IdentityError};
 use crate::rebuild::{await_admission, with_peers};
 
@@ -35,35 +36,43 @@ pub(crate) enum NextAction {
 ///
 /// # Errors
 /// Fails if the node cannot run and a restart would not help.
-pub(crate) async fn run_process(config: &Config, shutdown: &CancellationToken) -> anyhow::Result<NextAction> {
+pub(crate) async fn run_process(
+    config: &Config,
+    shutdown: &CancellationToken,
+    port: &mut HttpPort,
+) -> anyhow::Result<NextAction> {
     let mut config = config.clone();
     let zone = crate::pod_zone::resolve(&config.node.zone, |name| std::env::var_os(name));
     let Some(zone) = shutdown.run_until_cancelled(zone).await else { return Ok(NextAction::Exit) };
     config.node.zone = zone?;
     let dir = &config.node.data_dir;
-    let next = match run(&config, shutdown).await {
+    let next = match run(&config, shutdown, port).await {
         Err(error) if is_caused_by_full_volume(&error) => {
             tracing::error!(error = format!("{error:#}"), "the volume is full");
-            free_space(dir, shutdown).await
+            free_space(dir, shutdown, port).await
         }
         ended => ended?,
     };
     Ok(if shutdown.is_cancelled() { NextAction::Exit } else { next })
 }
 
-async fn run(config: &Config, shutdown: &CancellationToken) -> anyhow::Result<NextAction> {
+async fn run(
+    config: &Config,
+    shutdown: &CancellationToken,
+    port: &mut HttpPort,
+) -> anyhow::Result<NextAction> {
     let damage = match pending_damage(&config.node.data_dir)? {
         Some(damage) if damage.successor.is_none() => damage,
-        rebuilt => match start(config, rebuilt.as_ref(), shutdown).await {
+        rebuilt => match start(config, rebuilt.as_ref(), shutdown, port).await {
             Ok(None) => return Ok(NextAction::Exit),
-            Ok(Some(failed)) => return after_failure(&config.node.data_dir, failed, shutdown).await,
+            Ok(Some(failed)) => return after_failure(&config.node.data_dir, failed, shutdown, port).await,
             Err(error) => {
                 let Some(cause) = damage_cause(&error) else { return Err(error) };
                 Damage { cause, peers: rebuilt.unwrap_or_default().peers, ..Damage::default() }
             }
         },
     };
-    shutdown.run_until_cancelled(await_admission(config, damage)).await.transpose()?;
+    shutdown.run_until_cancelled(await_admission(config, damage, port)).await.transpose()?;
     Ok(NextAction::Restart)
 }
 
@@ -81,6 +90,7 @@ async fn start(
     config: &Config,
     rebuilt: Option<&Damage>,
     shutdown: &CancellationToken,
+    port: &mut HttpPort,
 ) -> anyhow::Result<Option<NodeFailure>> {
     let mut config = config.clone();
     if let Some(Damage { successor: Some(successor), peers, cause, .. }) = rebuilt {
@@ -97,7 +107,7 @@ async fn start(
         data = %std::path::absolute(&config.node.data_dir)?.display(),
         "starting"
     );
-    app::run(config, identity, shutdown.clone(), Hangups::listen()?).await
+    app::run(config, identity, shutdown.clone(), Hangups::listen()?, port).await
 }
 
 /// Sets the damaged data aside and writes the new identity, unless an earlier start has done so.
@@ -124,13 +134,15 @@ async fn after_failure(
     dir: &Path,
     failed: NodeFailure,
     shutdown: &CancellationToken,
+    port: &mut HttpPort,
 ) -> anyhow::Result<NextAction> {
+    port.stand_by("this node has failed and is stopping; see its log");
     let NodeFailure { failure, cause, cluster_id, peers } = failed;
     let mut damage = Damage { cause, peers, ..Damage::default() };
     match failure {
         Failure::Rebuild(id) => damage.successor = Some(Successor::new(id, cluster_id)),
         Failure::Storage(fault) => match fault.kind {
-            FaultKind::OutOfSpace => return Ok(free_space(dir, shutdown).await),
+            FaultKind::OutOfSpace => return Ok(free_space(dir, shutdown, port).await),
             FaultKind::WriteFailed => bail!(
                 "the database in {} cannot be written: {}; nothing that was acknowledged is lost; start this node again when \
                  its disk works, or with an empty data directory on another disk",
@@ -159,7 +171,8 @@ async fn after_failure(
     Ok(NextAction::Restart)
 }
 
-async fn free_space(dir: &Path, shutdown: &CancellationToken) -> NextAction {
+async fn free_space(dir: &Path, shutdown: &CancellationToken, port: &mut HttpPort) -> NextAction {
+    port.stand_by("the volume of this node is full; free space or enlarge the volume");
     if !Ballast::new(dir).release() {
         tracing::error!(
             data_dir = %dir.display(),
@@ -184,9 +197,10 @@ fn damage_cause(error: &anyhow::Error) -> Option<String> {
 }
 
 /// Replaces this process by a new one with the same arguments. Returns only if that fails.
-pub(crate) fn restart(program: &Path) -> anyhow::Error {
+pub(crate) fn restart(program: &Path, stdin: Stdio) -> anyhow::Error {
     let mut arguments = std::env::args_os();
-    let error = Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    let error =
+        Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).stdin(stdin).exec();
     anyhow::Error::new(error)
         .context(format!("failed to restart {} after a storage fault; start it again", program.display()))
 }

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tokio::net::TcpListener;
-use tokio::sync::watch;
 use zwerm_cluster::{RebuildClient, RebuildError};
 use zwerm_config::Config;
 
 use crate::damage::{Damage, Successor};
+use crate::http_port::HttpPort;
 use crate::peer_security::PeerSecurity;
 use crate::{identity, settings};
 
@@ -20,7 +19,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The node cannot be rebuilt automatically. The error names the remedy.
-pub(crate) async fn await_admission(config: &Config, damage: Damage) -> anyhow::Result<()> {
+pub(crate) async fn await_admission(
+    config: &Config,
+    damage: Damage,
+    port: &mut HttpPort,
+) -> anyhow::Result<()> {
     let dir = &config.node.data_dir;
     let _lock = identity::lock(dir)?;
     let cause = &damage.cause;
@@ -36,12 +39,7 @@ pub(crate) async fn await_admission(config: &Config, damage: Damage) -> anyhow::
     successor.peers = with_peers(&successor.peers, &damage.peers);
     let dial = PeerSecurity::dial_only(&config.cluster)?;
     let client = RebuildClient::new(&successor, predecessor, cluster_id.flatten(), dial);
-    let (reason, reasons) = watch::channel(format!("storage is damaged: {cause}"));
-    let admitted = tokio::select! {
-        admitted = request_until_granted(&client, cause, &reason) => admitted,
-        never = answer_probes(config, reasons) => match never {},
-    };
-    let Some(cluster_id) = admitted else {
+    let Some(cluster_id) = request_until_granted(&client, cause, port).await else {
         bail!(
             "storage is damaged: {cause}. This node has no peers to be rebuilt from, and {shown} was not changed. Salvage the \
              data with `zwerm recover {shown} --out FILE` and `zwerm restore`, or add another member to cluster.peers"
@@ -57,11 +55,9 @@ pub(crate) fn with_peers(configured: &[String], members: &[String]) -> Vec<Strin
 }
 
 /// Retries until the rebuild is granted. Returns the cluster ID, or `None` if there are no peers to ask.
-async fn request_until_granted(
-    client: &RebuildClient,
-    cause: &str,
-    shown: &watch::Sender<String>,
-) -> Option<String> {
+async fn request_until_granted(client: &RebuildClient, cause: &str, port: &mut HttpPort) -> Option<String> {
+    let mut shown = format!("storage is damaged: {cause}");
+    port.stand_by(&shown);
     loop {
         let reason = match client.send_request().await {
             Ok(cluster_id) => return Some(cluster_id),
@@ -71,22 +67,11 @@ async fn request_until_granted(
         let state = format!(
             "storage is damaged: {cause}; this node keeps its data and waits to be rebuilt: {reason}"
         );
-        if shown.send_replace(state.clone()) != state {
+        if state != shown {
             tracing::error!("{state}");
+            port.stand_by(&state);
+            shown = state;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-}
-
-async fn answer_probes(config: &Config, reasons: watch::Receiver<String>) -> std::convert::Infallible {
-    let served = async {
-        let certificates = settings::http_certificates(&config.http)?;
-        zwerm_admin::serve_unavailable(TcpListener::bind(config.http.bind).await?, certificates, reasons)
-            .await;
-        anyhow::Ok(())
-    };
-    if let Err(error) = served.await {
-        tracing::warn!(%error, "failed to serve http.bind while waiting to be rebuilt");
-    }
-    std::future::pending().await
 }

@@ -3,6 +3,7 @@
 use zwerm_config::{Config, log_level_warning};
 use zwerm_terminal::{on_signal, one_line};
 
+use crate::http_port::HttpPort;
 use crate::lifecycle::{self, NextAction};
 use crate::peer_security::PeerSecurity;
 use crate::{policy_file, settings, span_export};
@@ -49,11 +50,17 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;
-        let next = lifecycle::run_process(config, &shutdown).await;
+        let mut port = HttpPort::open(config).await?;
+        let next = lifecycle::run_process(config, &shutdown, &mut port).await;
+        let result = match next {
+            Ok(NextAction::Restart) => {
+                let stdin = port.into_stdin().await;
+                // A signal may have arrived while the last requests were finishing.
+                if shutdown.is_cancelled() { Ok(()) } else { Err(lifecycle::restart(&program, stdin)) }
+            }
+            ended => ended.map(drop),
+        };
         watcher.abort();
-        match next? {
-            NextAction::Exit => Ok(()),
-            NextAction::Restart => Err(lifecycle::restart(&program)),
-        }
+        result
     })
 }
