@@ -38,6 +38,8 @@ declare namespace Api {
     name: string;
     zone: string | null;
     state: "up" | "down";
+    suspended: boolean;
+    last_suspension: { symptom: "silence" | "disk" | "lag" | "link"; peer: string | null; since_ms: number } | null;
     draining: boolean;
     leaving: boolean;
     damaged: boolean;

@@ -18,6 +18,7 @@ mod monitoring;
 mod page;
 mod status;
 mod storage;
+mod suspension;
 mod trace;
 mod why;
 
@@ -58,6 +59,7 @@ pub use status::{
     Shards, Status, Storage, ThisNode, Totals, VoterRole, Zone,
 };
 pub use storage::{QueueRow, Rebuilt, Scrub, Space, SpaceState, StorageDamage};
+pub use suspension::{Suspension, Symptom};
 pub use trace::{
     Busy, SlowClient, Top, TopBy, TopQuery, TraceItem, TraceQuery, TraceRecord, TraceStep, TracedMessage,
 };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 use utoipa::openapi::Object;
 
-use crate::{Alarm, Drain, Rebuilt, Scrub, Space, StorageDamage};
+use crate::{Alarm, Drain, Rebuilt, Scrub, Space, StorageDamage, Suspension};
 
 /// A node's random 64-bit ID. In JSON it is 16 hexadecimal digits, because JavaScript numbers would lose precision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ToSchema)]
@@ -139,7 +139,7 @@ pub struct Shards {
     #[serde(flatten, with = "crate::aliases::unavailable")]
     #[schema(inline, value_type = crate::aliases::unavailable::Fields)]
     pub unavailable: u32,
-    /// Shards at minimum quorum, which one more node failure would make unavailable.
+    /// Shards at minimum quorum, which one more node failure would make unavailable. A suspended node counts as failed.
     pub one_failure_away: u32,
 }
 
@@ -177,9 +177,9 @@ impl Readiness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// A member with a lease.
+    /// A member that has not been declared down. It holds a lease, unless it is suspended.
     Up,
-    /// Its lease expired, or it left.
+    /// It was declared down, or it left.
     Down,
 }
 
@@ -207,6 +207,12 @@ pub struct NodeRow {
     pub zone: Option<String>,
     /// Up or down.
     pub state: NodeState,
+    /// Whether the node is suspended: it is up and keeps its connections, but does not serve them.
+    #[serde(default)]
+    pub suspended: bool,
+    /// The current suspension, or else the most recent one. `None` if the node was never suspended.
+    #[serde(default)]
+    pub last_suspension: Option<Suspension>,
     /// The role in the control group.
     pub role: VoterRole,
     /// The latest incarnation that the cluster has seen.

@@ -3,17 +3,20 @@
 //!
 //! Start at [`ClusterParts::status`].
 
+mod cause;
+
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use zwerm_control::{
-    CONTROL, QuorumHealth, ZoneLoss, blocking_nodes, group_of, is_replacing, quorum_health,
+    CONTROL, Pause, QuorumHealth, ZoneLoss, blocking_nodes, group_of, is_replacing, quorum_health,
     under_replicated_shards, zone_losses,
 };
 use zwerm_raft::{Fault, GroupStatus, NodeId};
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::{Level, Levels};
-use zwerm_state_machine::records::{Node, Placement};
+use zwerm_state_machine::records::{Instability, Node, Placement, Suspension};
 
 use crate::cluster::ClusterParts;
 
@@ -43,8 +46,20 @@ pub struct ClusterStatus {
     pub incarnation: u64,
     /// The remaining lease time, or `None` without a lease.
     pub lease_remaining: Option<Duration>,
+    /// Whether another node may hold a lease while this one has none.
+    pub has_better_server: bool,
+    /// For how long the oldest write or sync of this node has been running, if its disk has stalled.
+    pub disk_stall: Option<Duration>,
+    /// The peers that do not answer this node's probes.
+    pub unreachable_peers: Vec<NodeId>,
+    /// The last two pauses of this process, oldest first.
+    pub pauses: Vec<Pause>,
     /// All nodes, sorted by ID.
     pub nodes: Vec<Node>,
+    /// The suspensions that are in effect, by node.
+    pub suspensions: BTreeMap<NodeId, Suspension>,
+    /// The last suspensions of the nodes that have had one.
+    pub instabilities: BTreeMap<NodeId, Instability>,
     /// The Raft groups on this node, with the control group first.
     pub groups: Vec<GroupStatus>,
     /// The number of shards.
@@ -107,8 +122,7 @@ impl ClusterStatus {
             reasons.push("this node knows of no leader of the control group".to_owned());
         }
         if self.lease_remaining.is_none() {
-            reasons
-                .push("this node holds no lease: it cannot reach the leader of the control group".to_owned());
+            reasons.push(self.missing_lease());
             reasons.extend(self.cluster_mismatch.clone());
         }
         if self.nodes.iter().any(|node| node.id == self.id && node.leaving) {
@@ -164,12 +178,20 @@ impl ClusterParts {
             control.placement().iter().filter(|placement| !placement.next.is_empty()).collect();
         let is_incoming = |placement: &&&Placement| !placement.voters.contains(&self.own.id);
         let voters = self.groups.get(CONTROL).map(|group| group.status().voters).unwrap_or_default();
+        let symptoms = &self.symptoms;
+        let ids = || control.nodes().map(|node| node.id);
         ClusterStatus {
             formed: self.formed_status(),
             id: self.own.id,
             incarnation: self.own.incarnation(),
             lease_remaining: self.lease.remaining(),
+            has_better_server: self.lease.has_better_server(),
+            disk_stall: symptoms.disk_stall(),
+            unreachable_peers: symptoms.unreachable_peers(),
+            pauses: symptoms.recent_pauses(),
             nodes: control.nodes().cloned().collect(),
+            suspensions: ids().filter_map(|id| Some((id, *control.suspension(id)?))).collect(),
+            instabilities: ids().filter_map(|id| Some((id, *control.instability(id)?))).collect(),
             groups: self.groups.statuses(),
             shards: control.shards(),
             replicas: if control.is_bootstrapped() { control.replicas() } else { 0 },

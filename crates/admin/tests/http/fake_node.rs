@@ -35,6 +35,8 @@ pub(crate) fn status() -> NodeStatus {
             name: "node-1".into(),
             zone: Some("a".into()),
             state: NodeState::Up,
+            suspended: false,
+            last_suspension: None,
             role: VoterRole::Leader,
             incarnation: 3,
             draining: true,

@@ -46,14 +46,17 @@ export function clusterPage({ refresh }) {
 
 /** @param {Api.Cluster} cluster */
 function summary({ nodes, quorum, replicas, levels }) {
-  const up = nodes.filter((node) => node.state === "up" && node.status).length;
+  const up = nodes.filter((node) => node.state === "up" && !node.suspended && node.status).length;
+  const suspended = nodes.filter((node) => node.suspended).length;
+  const silent = nodes.length - up - suspended;
+  const faults = [silent > 0 && `${silent} not responding`, suspended > 0 && `${suspended} suspended`].filter(Boolean);
   const heldBack = levels.held_back_by.length > 0;
   return figures([
     {
       label: "Nodes up",
       value: `${up}`,
       unit: `of ${nodes.length}`,
-      note: up < nodes.length ? `${nodes.length - up} not responding` : "All are responding",
+      note: faults.join(", ") || "All are responding",
       alert: up < nodes.length,
     },
     {

@@ -1,8 +1,14 @@
-//! The alarms about nodes that are down and shards that lack replicas, which are the same on all nodes.
+//! The alarms about nodes that are down or suspended and shards that lack replicas, which are the same on all nodes.
 
-use zwerm_api_types::{Alarm, NodeId, NodeRow, NodeState, Shards, Zone};
+use zwerm_api_types::{Alarm, NodeId, NodeRow, NodeState, Shards, Symptom, Zone};
 
-use super::kinds::{NODE_DOWN, QUORUM_LOST, SHARD_AT_MIN_QUORUM, SHARD_UNAVAILABLE, ZONE_DEPENDENCY};
+use super::kinds::{
+    NODE_DOWN, NODE_EXCLUDED, QUORUM_LOST, SHARD_AT_MIN_QUORUM, SHARD_UNAVAILABLE, ZONE_DEPENDENCY,
+};
+use super::stability;
+
+/// A suspension that began longer before a node went down is not mentioned as its cause.
+const MAX_SYMPTOM_AGE_S: u64 = 15 * 60;
 
 /// Which nodes and shards of a cluster work.
 #[derive(Debug, Clone, Default)]
@@ -22,14 +28,16 @@ pub struct Availability {
 }
 
 impl Availability {
-    /// Returns whether a node is down or does not respond.
+    /// Returns whether a node is down, or does not respond and is not suspended for that.
     pub(crate) fn has_failed(&self, node: &NodeRow) -> bool {
-        node.state == NodeState::Down || self.unresponsive.contains(&node.id)
+        node.state == NodeState::Down || (self.unresponsive.contains(&node.id) && !node.suspended)
     }
 
     pub(crate) fn alarms(&self, now_ms: u64) -> Vec<Alarm> {
         let failed = self.nodes.iter().filter(|node| self.has_failed(node));
         let mut alarms: Vec<Alarm> = failed.map(|node| node_down(node, now_ms)).collect();
+        alarms.extend(self.nodes.iter().filter_map(stability::suspended));
+        alarms.extend(self.nodes.iter().filter_map(|node| stability::often_suspended(node, now_ms)));
         let Shards { all, unavailable, one_failure_away } = self.shards;
         if self.is_quorum_lost {
             let message = "The cluster has lost its quorum and serves no clients.".to_owned();
@@ -67,7 +75,19 @@ fn zone_loss(zone: &Zone, all_shards: u32) -> Option<String> {
     Some(format!("Losing zone {} would stop {stopped}.", zone.name))
 }
 
+/// Describes the suspension that preceded the failure of a node, if its symptom shows that the node was still running.
+fn last_symptom(node: &NodeRow) -> Option<String> {
+    let last = node.last_suspension.as_ref().filter(|_| node.state == NodeState::Down && !node.damaged)?;
+    let seconds = node.since_ms.checked_sub(last.since_ms)? / 1_000;
+    (seconds <= MAX_SYMPTOM_AGE_S && last.symptom != Symptom::Silence)
+        .then(|| format!("It was suspended {seconds} s earlier because {}.", last.cause()))
+}
+
 fn node_down(node: &NodeRow, now_ms: u64) -> Alarm {
+    if let Some(symptom) = last_symptom(node) {
+        let message = format!("{} is down. {symptom}", node.name);
+        return NODE_EXCLUDED.raise(Some(&node.name), node.since_ms, message);
+    }
     let (since_ms, state) = match node.state {
         NodeState::Down if node.damaged => (node.since_ms, "is down, and its storage is damaged"),
         NodeState::Down => (node.since_ms, "is down"),

@@ -36,10 +36,13 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 18] = [
+pub const KINDS: [Kind; 21] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
+    NODE_SUSPENDED,
+    NODE_UNSTABLE,
+    PEER_UNREACHABLE,
     SHARD_AT_MIN_QUORUM,
     ZONE_DEPENDENCY,
     REPLICA_LAGGING,
@@ -71,6 +74,27 @@ pub(crate) const NODE_DOWN: Kind = Kind {
     name: "node_down",
     severity: Warning,
     remedy: "Restart the node. If it will not return, remove it with `zwerm ctl node remove`.",
+};
+/// The same alarm, with the remedy for a node that is probably still running.
+pub(crate) const NODE_EXCLUDED: Kind = Kind {
+    remedy: "Repair that fault, and the node rejoins by itself. If its process has exited, restart it.",
+    ..NODE_DOWN
+};
+pub(crate) const NODE_SUSPENDED: Kind = Kind {
+    name: "node_suspended",
+    severity: Warning,
+    remedy: "Do not stop another node. It resumes when the fault ends, or is declared down after \
+             cluster.failure_timeout.",
+};
+pub(crate) const NODE_UNSTABLE: Kind = Kind {
+    name: "node_unstable",
+    severity: Warning,
+    remedy: "Check the node's host for CPU starvation, swapping and snapshots, and check its disk and network.",
+};
+pub(crate) const PEER_UNREACHABLE: Kind = Kind {
+    name: "peer_unreachable",
+    severity: Warning,
+    remedy: "Check the routes and firewall rules between these nodes, in both directions.",
 };
 pub(crate) const SHARD_AT_MIN_QUORUM: Kind = Kind {
     name: "shard_at_min_quorum",

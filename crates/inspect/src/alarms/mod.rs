@@ -7,6 +7,7 @@ mod availability;
 mod connectors;
 pub(crate) mod kinds;
 mod node;
+mod stability;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub use self::availability::Availability;
 pub use self::connectors::FailingConnectors;
 pub use self::kinds::{KINDS, Kind};
 pub use self::node::{CertificateExpiry, FullQueue, NEAR_LIMIT_PERCENT, NodeCondition, Observed, evaluate};
+pub use self::stability::PastPause;
 
 /// Remembers when each active alarm began, by its name and node.
 #[derive(Debug, Default)]

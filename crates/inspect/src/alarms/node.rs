@@ -9,6 +9,7 @@ use zwerm_terminal::{one_line, size};
 use super::availability::Availability;
 use super::connectors::FailingConnectors;
 use super::kinds::{self, Kind};
+use super::stability::{self, PastPause};
 
 /// The share of its limit from which the queue of a persistent session raises an alarm.
 pub const NEAR_LIMIT_PERCENT: u64 = 80;
@@ -16,7 +17,7 @@ pub const NEAR_LIMIT_PERCENT: u64 = 80;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The number of slow syncs that the alarm also needs, because one outlier is the 99th percentile of an idle node.
 const MIN_SLOW_SYNCS: u64 = 5;
-/// The time after which a single sync makes a disk slow.
+/// The time after which a single write or sync makes a disk slow.
 const STALLED_SYNC: Duration = Duration::from_secs(5);
 const DAY_MS: u64 = 86_400_000;
 /// How long before its expiry a certificate raises an alarm.
@@ -50,8 +51,12 @@ pub struct NodeCondition {
 /// What a node has measured over time or in the background.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// Whether it has been without a lease for longer than an election takes.
+    /// Whether it has been without a lease for longer than an election takes, and may not reach a quorum.
     pub is_cut_off: bool,
+    /// The names of the nodes that it cannot reach, although they are neither down nor suspended.
+    pub broken_links: Vec<String>,
+    /// The last pauses of its process, oldest first.
+    pub pauses: Vec<PastPause>,
     /// The shards on the node that have been without a leader for that long.
     pub leaderless_shards: u32,
     /// The names of the live nodes that lag in a group that the node leads.
@@ -60,7 +65,7 @@ pub struct Observed {
     pub drops: Vec<(&'static str, u64)>,
     /// The disk syncs of the last five minutes.
     pub syncs: HistogramSnapshot,
-    /// The age of the oldest sync that has not completed.
+    /// The age of the oldest write or sync that has not completed.
     pub pending_sync: Duration,
     /// The size of the stores on disk.
     pub size_bytes: Option<u64>,
@@ -92,10 +97,12 @@ pub struct FullQueue {
 #[must_use]
 pub fn evaluate(node: &NodeCondition) -> Vec<Alarm> {
     let NodeCondition { name, now_ms, observed, .. } = node;
-    let rules = [cut_off, damage, rebuild, space, slow_disk, fsync, memory, drops, certificate, problems];
+    let rules =
+        [cut_off, links, damage, rebuild, space, slow_disk, fsync, memory, drops, certificate, problems];
     let own = rules.into_iter().filter_map(|rule| rule(node));
     let mut alarms = node.availability.alarms(*now_ms);
     alarms.extend(own.map(|(kind, message)| kind.raise(Some(name), *now_ms, one_line(&message))));
+    alarms.extend(stability::often_paused(name, &observed.pauses, *now_ms));
     for other in observed.lagging_nodes.iter().filter(|_| !observed.is_cut_off) {
         let message = format!("Replicas on {other} are more than 10 seconds behind their leaders.");
         alarms.push(kinds::REPLICA_LAGGING.raise(Some(other), *now_ms, message));
@@ -124,6 +131,12 @@ type Finding = Option<(Kind, String)>;
 fn cut_off(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {
     let message = || format!("{name} cannot reach a quorum of the cluster and serves no clients.");
     observed.is_cut_off.then(|| (kinds::QUORUM_LOST, message()))
+}
+
+fn links(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {
+    let peers = &observed.broken_links;
+    let message = || format!("{name} has no working link to {}.", peers.join(" or "));
+    (!peers.is_empty() && !observed.is_cut_off).then(|| (kinds::PEER_UNREACHABLE, message()))
 }
 
 fn damage(NodeCondition { name, storage, .. }: &NodeCondition) -> Finding {
@@ -161,8 +174,10 @@ fn space(NodeCondition { name, storage, .. }: &NodeCondition) -> Finding {
 fn slow_disk(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {
     let Observed { syncs, pending_sync, .. } = observed;
     if *pending_sync >= STALLED_SYNC {
-        let message =
-            format!("A disk sync on {name} has been running for {} seconds.", pending_sync.as_secs());
+        let message = format!(
+            "A disk write or sync on {name} has been running for {} seconds.",
+            pending_sync.as_secs()
+        );
         return Some((kinds::DISK_SLOW, message));
     }
     let (_, fast) = syncs.cumulative().find(|(bound, _)| *bound >= SLOW_SYNC)?;

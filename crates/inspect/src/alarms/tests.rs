@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zwerm_api_types::{
-    NodeId, NodeRow, NodeState, Rebuilt, Shards, Space, SpaceState, Storage, StorageDamage, VoterRole, Zone,
+    NodeId, NodeRow, NodeState, Rebuilt, Shards, Space, SpaceState, Storage, StorageDamage, Suspension,
+    Symptom, VoterRole, Zone,
 };
 use zwerm_cluster::Histogram;
 
 use super::*;
 
 const NOW_MS: u64 = 1_800_000_000_000;
+const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Returns a voter of the control group that has been up since the time 7.
@@ -20,6 +22,8 @@ pub(crate) fn member(id: u64) -> NodeRow {
         name: format!("node-{id}"),
         zone: None,
         state: NodeState::Up,
+        suspended: false,
+        last_suspension: None,
         role: VoterRole::Voter,
         incarnation: 1,
         draining: false,
@@ -92,6 +96,38 @@ fn zones(node: &mut NodeCondition, zones: &[(&str, u64, bool)]) {
     node.availability.zones = zones.iter().map(zone).collect();
 }
 
+/// Suspends node-3 now.
+pub(crate) fn suspend(node: &mut NodeCondition, symptom: Symptom) {
+    let peer = (symptom == Symptom::Link).then(|| "node-2".to_owned());
+    let row = &mut node.availability.nodes[2];
+    row.suspended = true;
+    row.last_suspension = Some(Suspension { symptom, peer, since_ms: NOW_MS, previous_ms: None });
+}
+
+/// Declares node-3 down, so many seconds after it was suspended.
+fn down_after(node: &mut NodeCondition, symptom: Symptom, seconds: u64) {
+    suspend(node, symptom);
+    let row = &mut node.availability.nodes[2];
+    (row.suspended, row.state) = (false, NodeState::Down);
+    row.since_ms = NOW_MS + seconds * 1_000;
+}
+
+/// Records two suspensions of node-3, which began so many minutes ago and have ended.
+fn was_suspended(node: &mut NodeCondition, previous: u64, last: u64) {
+    node.availability.nodes[2].last_suspension = Some(Suspension {
+        symptom: Symptom::Disk,
+        peer: None,
+        since_ms: NOW_MS - last * MINUTE_MS,
+        previous_ms: Some(NOW_MS - previous * MINUTE_MS),
+    });
+}
+
+fn was_paused(node: &mut NodeCondition, minutes_ago: &[u64]) {
+    let length = Duration::from_millis(2_200);
+    node.observed.pauses =
+        minutes_ago.iter().map(|ago| PastPause { ended_ms: NOW_MS - ago * MINUTE_MS, length }).collect();
+}
+
 type Change = fn(&mut NodeCondition);
 
 /// Changes that raise one alarm, with its severity, name, node and message.
@@ -105,6 +141,28 @@ const RAISING: &[(Change, &str)] = &[
         "Critical shard_unavailable -: 1 of 16 shards is unavailable.",
     ),
     (|node| node.availability.nodes[2].state = NodeState::Down, "Warning node_down node-3: node-3 is down."),
+    (|node| down_after(node, Symptom::Silence, 10), "Warning node_down node-3: node-3 is down."),
+    (|node| down_after(node, Symptom::Disk, 901), "Warning node_down node-3: node-3 is down."),
+    (
+        |node| down_after(node, Symptom::Disk, 10),
+        "Warning node_down node-3: node-3 is down. It was suspended 10 s earlier because its disk stalled.",
+    ),
+    (
+        |node| suspend(node, Symptom::Link),
+        "Warning node_suspended node-3: node-3 is suspended because its link to node-2 broke.",
+    ),
+    (
+        |node| was_suspended(node, 28, 14),
+        "Warning node_unstable node-3: node-3 was suspended repeatedly, last because its disk stalled.",
+    ),
+    (
+        |node| was_paused(node, &[28, 14]),
+        "Warning node_unstable node-1: The process of node-1 was paused repeatedly, last for 2.2 s.",
+    ),
+    (
+        |node| node.observed.broken_links = vec!["node-2".into()],
+        "Warning peer_unreachable node-1: node-1 has no working link to node-2.",
+    ),
     (
         |node| node.availability.shards.one_failure_away = 5,
         "Warning shard_at_min_quorum -: One more failure would make 5 of 16 shards unavailable.",
@@ -145,7 +203,7 @@ const RAISING: &[(Change, &str)] = &[
     ),
     (
         |node| node.observed.pending_sync = Duration::from_secs(5),
-        "Warning disk_slow node-1: A disk sync on node-1 has been running for 5 seconds.",
+        "Warning disk_slow node-1: A disk write or sync on node-1 has been running for 5 seconds.",
     ),
     (
         |node| node.storage.survives_power_loss = false,
@@ -196,6 +254,10 @@ const RAISING: &[(Change, &str)] = &[
 /// Changes that stay just short of an alarm.
 const QUIET: &[(Change, &str)] = &[
     (|_| {}, "a healthy node"),
+    (|node| was_suspended(node, 15, 0), "two suspensions that are far apart"),
+    (|node| was_suspended(node, 16, 15), "two suspensions long ago"),
+    (|node| was_paused(node, &[0]), "one pause"),
+    (|node| was_paused(node, &[16, 15]), "two pauses long ago"),
     (|node| node.observed.drops = vec![("expired", 9), ("session_ended", 9)], "normal drops"),
     (|node| syncs(node, 0, 4), "a few slow syncs on an idle node"),
     (|node| syncs(node, 1_000, 10), "less than one percent of slow syncs"),

@@ -17,7 +17,9 @@ use zwerm_state_machine::records::Placement;
 
 use super::summary::summary;
 use crate::alarms::Availability;
-use crate::alarms::kinds::{NODE_DOWN, QUORUM_LOST, SHARD_AT_MIN_QUORUM, SHARD_UNAVAILABLE, ZONE_DEPENDENCY};
+use crate::alarms::kinds::{
+    NODE_DOWN, NODE_SUSPENDED, QUORUM_LOST, SHARD_AT_MIN_QUORUM, SHARD_UNAVAILABLE, ZONE_DEPENDENCY,
+};
 
 /// What one node says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -87,13 +89,17 @@ impl Answers {
             .filter(|id| *id != self.own.node.id)
     }
 
-    /// Returns how many more voters of a group may fail, or `None` if it has lost its quorum.
+    /// Returns how many more voters of a group may fail, or `None` if it has lost its quorum. A suspended node that
+    /// responds still votes, but the group must not rely on it.
     fn margin(&self, voters: &[u64]) -> Option<usize> {
-        let works = |id: &&u64| {
-            self.own.nodes.iter().any(|node| node.id.0 == **id && node.state == NodeState::Up)
-                && self.unresponsive().all(|silent| silent.0 != **id)
+        let votes = |node: &&NodeRow| {
+            voters.contains(&node.id.0)
+                && node.state == NodeState::Up
+                && self.unresponsive().all(|silent| silent != node.id)
         };
-        voters.iter().filter(works).count().checked_sub(voters.len() / 2 + 1)
+        let voting = self.own.nodes.iter().filter(votes);
+        let margin = voting.clone().count().checked_sub(voters.len() / 2 + 1)?;
+        Some(margin.saturating_sub(voting.filter(|node| node.suspended).count()))
     }
 
     fn control_members(&self, is_voter: bool) -> Vec<u64> {
@@ -130,8 +136,14 @@ impl Answers {
     /// Returns the alarms of all nodes. Those about the cluster's availability are replaced by current ones.
     fn alarms(&self, availability: &Availability) -> Vec<Alarm> {
         let is_replaced = |alarm: &&Alarm| {
-            [NODE_DOWN.name, SHARD_UNAVAILABLE.name, SHARD_AT_MIN_QUORUM.name, ZONE_DEPENDENCY.name]
-                .contains(&alarm.name.as_str())
+            [
+                NODE_DOWN.name,
+                NODE_SUSPENDED.name,
+                SHARD_UNAVAILABLE.name,
+                SHARD_AT_MIN_QUORUM.name,
+                ZONE_DEPENDENCY.name,
+            ]
+            .contains(&alarm.name.as_str())
                 || (availability.is_quorum_lost && alarm.name == QUORUM_LOST.name)
         };
         let raised = self.replies.iter().flat_map(|answer| &answer.status.alarms);
@@ -142,7 +154,10 @@ impl Answers {
         for alarm in &mut current {
             // A node that could not be declared down has been silent at least since the quorum was lost.
             let name = if alarm.name == NODE_DOWN.name { QUORUM_LOST.name } else { &alarm.name };
-            alarm.since_ms = alarm.since_ms.min(start(name).unwrap_or(u64::MAX));
+            // A suspension has its own start, whereas `start` covers all nodes.
+            if name != NODE_SUSPENDED.name {
+                alarm.since_ms = alarm.since_ms.min(start(name).unwrap_or(u64::MAX));
+            }
         }
         Alarm::merge(current.into_iter().chain(kept.into_iter().cloned()))
     }

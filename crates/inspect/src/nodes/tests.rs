@@ -3,12 +3,12 @@
 use zwerm_admin::Figures;
 use zwerm_api_types::{
     Drain, Health, Levels, Missing, MissingReason, NodeId, NodeState, NodeStatus, Readiness, Sessions,
-    ThisNode, Totals,
+    Symptom, ThisNode, Totals,
 };
 use zwerm_state_machine::records::Placement;
 
 use super::report::{Answer, Answers};
-use crate::alarms::tests::{changed, member};
+use crate::alarms::tests::{changed, member, suspend};
 use crate::alarms::{NodeCondition, evaluate};
 
 fn answer(id: u64, node: NodeCondition) -> Answer {
@@ -77,6 +77,17 @@ fn a_node_that_does_not_respond_is_reported_before_it_is_declared_down() {
         summary,
         "node-2 and node-3 do not respond. The cluster has lost its quorum and serves no clients."
     );
+}
+
+#[test]
+fn a_suspended_node_is_not_down_but_leaves_no_node_to_spare() {
+    let node = changed(|node| suspend(node, Symptom::Disk));
+    let answers = |count| (1..=count).map(|id| answer(id, node.clone())).collect();
+    let summary = "node-3 is suspended because its disk stalled. One more failure would make 16 of 16 shards \
+                   unavailable.";
+    let expected = (Health::Warning, summary.into(), "node_suspended shard_at_min_quorum".into());
+    assert_eq!(report(answers(3), &[]), expected);
+    assert_eq!(report(answers(2), &[(3, MissingReason::Unreachable)]), expected);
 }
 
 #[test]

@@ -1,11 +1,14 @@
 //! The metrics of membership, quorums and replication.
 
 use zwerm_admin::Exposition;
-use zwerm_api_types::Shards;
+use zwerm_api_types::{Shards, Symptom};
 use zwerm_cluster::{ClusterStatus, GroupStatus, Role, TrafficSnapshot};
+
+use super::rows::symptom;
 
 pub(super) fn metrics(cluster: &ClusterStatus, shards: Shards, out: &mut Exposition) {
     cluster_metrics(cluster, out);
+    suspension_metrics(cluster, out);
     quorum_metrics(shards, out);
     let is_up = |id: u64| cluster.nodes.iter().any(|node| node.id == id && node.up);
     let lag = |group: &GroupStatus| {
@@ -33,6 +36,22 @@ pub(super) fn traffic_metrics(traffic: &TrafficSnapshot, out: &mut Exposition) {
     out.counter("peer_writes", "Total writes to the connections to other nodes", traffic.writes);
 }
 
+fn suspension_metrics(cluster: &ClusterStatus, out: &mut Exposition) {
+    let count = |wanted: Symptom| {
+        cluster.suspensions.values().filter(|suspension| symptom(suspension.symptom()) == wanted).count()
+    };
+    out.gauges(
+        "cluster_nodes_suspended",
+        "Number of suspended nodes, by symptom",
+        Symptom::ALL.map(|symptom| ([("symptom", symptom.as_str())], count(symptom) as f64)),
+    );
+    out.gauge(
+        "cluster_broken_links",
+        "Number of nodes that this node cannot reach, although they are neither down nor suspended",
+        cluster.broken_links().count() as f64,
+    );
+}
+
 fn quorum_metrics(shards: Shards, out: &mut Exposition) {
     let unavailable = f64::from(shards.unavailable);
     out.gauge(
@@ -56,7 +75,7 @@ fn cluster_metrics(cluster: &ClusterStatus, out: &mut Exposition) {
         "Time remaining on this node's lease, in seconds",
         cluster.lease_remaining.unwrap_or_default().as_secs_f64(),
     );
-    out.gauge("cluster_nodes_up", "Number of nodes that are up", up as f64);
+    out.gauge("cluster_nodes_up", "Number of nodes that are up, including suspended ones", up as f64);
     out.gauge("cluster_nodes", "Number of nodes in the cluster", cluster.nodes.len() as f64);
     out.gauge(
         "cluster_level",

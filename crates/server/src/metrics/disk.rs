@@ -16,7 +16,7 @@ pub(super) fn metrics(syncs: &SyncTimers, size_bytes: Option<u64>, out: &mut Exp
     );
     out.gauge(
         "disk_sync_pending_seconds",
-        "Age of the oldest disk sync that has not completed, in seconds, or 0",
+        "Age of the oldest disk write or sync that has not completed, in seconds, or 0",
         syncs.pending().as_secs_f64(),
     );
 }

@@ -1,7 +1,10 @@
 //! Converts the cluster's nodes and Raft groups to the rows of the status.
 
-use zwerm_api_types::{GroupRow, GroupState, Lag, NodeId, NodeRow, NodeState, VoterRole, Zone};
+use zwerm_api_types::{
+    GroupRow, GroupState, Lag, NodeId, NodeRow, NodeState, Suspension, Symptom, VoterRole, Zone,
+};
 use zwerm_cluster::{Cluster, ClusterStatus, GroupId, GroupStatus, Role};
+use zwerm_state_machine::records;
 
 use super::sessions::offline;
 
@@ -50,6 +53,25 @@ pub(super) fn zones(cluster: &ClusterStatus) -> Vec<Zone> {
     cluster.zones.iter().map(row).collect()
 }
 
+pub(super) fn symptom(stored: records::Symptom) -> Symptom {
+    match stored {
+        records::Symptom::Silence => Symptom::Silence,
+        records::Symptom::Disk => Symptom::Disk,
+        records::Symptom::Lag => Symptom::Lag,
+        records::Symptom::Link => Symptom::Link,
+    }
+}
+
+fn last_suspension(cluster: &ClusterStatus, node: u64) -> Option<Suspension> {
+    let last = cluster.instabilities.get(&node)?;
+    Some(Suspension {
+        symptom: symptom(last.symptom()),
+        peer: cluster.nodes.iter().find(|peer| peer.id == last.peer).map(|peer| peer.name.clone()),
+        since_ms: last.last_ms,
+        previous_ms: (last.previous_ms > 0).then_some(last.previous_ms),
+    })
+}
+
 pub(super) fn nodes(cluster: &ClusterStatus) -> Vec<NodeRow> {
     let control = cluster.groups.iter().find(|group| group.id == CONTROL);
     let role = |id: u64| match control {
@@ -62,6 +84,8 @@ pub(super) fn nodes(cluster: &ClusterStatus) -> Vec<NodeRow> {
         name: node.name.clone(),
         zone: Some(node.zone.clone()).filter(|zone| !zone.is_empty()),
         state: if node.up { NodeState::Up } else { NodeState::Down },
+        suspended: cluster.suspensions.contains_key(&node.id),
+        last_suspension: last_suspension(cluster, node.id),
         role: role(node.id),
         incarnation: node.incarnation,
         draining: node.draining,

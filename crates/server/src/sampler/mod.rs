@@ -18,7 +18,7 @@ use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Role};
 use zwerm_config::Config;
 use zwerm_gateway::Counters;
-use zwerm_inspect::alarms::Observed;
+use zwerm_inspect::alarms::{Observed, PastPause};
 use zwerm_store::{Stores, SyncTimers};
 
 use self::counts::Counts;
@@ -165,15 +165,30 @@ impl Sampler {
     /// Compares the present with the recent past.
     pub(crate) fn observe(&self, status: &ClusterStatus) -> Observed {
         let now = self.counts();
-        let pending_sync = self.syncs.pending();
+        let pending_sync = self.syncs.pending().max(status.disk_stall.unwrap_or_default());
+        let now_ms = self.broker.cluster().now_ms();
+        let pauses = status.pauses.iter().map(|pause| {
+            let age_ms = u64::try_from(pause.ended.elapsed().as_millis()).unwrap_or(u64::MAX);
+            PastPause { ended_ms: now_ms.saturating_sub(age_ms), length: pause.length }
+        });
+        let is_excluded = status.is_excluded();
         let state = self.state();
         let start = |window| state.history.start_of(window, now.at).unwrap_or(&now);
         let Findings { size_bytes, certificates, fullest_queue } = state.findings.clone();
         let lagging = state.replication.lagging(&status.groups);
         let lagging = status.nodes.iter().filter(|node| node.up && lagging.contains(&node.id));
+        // Time in which this process did not run says nothing about the quorum.
+        let leased_at = status.pauses.iter().map(|pause| pause.ended).fold(state.leased_at, Instant::max);
         Observed {
-            is_cut_off: status.lease_remaining.is_none() && state.leased_at.elapsed() > LEASE_GRACE,
-            leaderless_shards: state.replication.leaderless(&status.groups, status.id),
+            is_cut_off: status.lease_remaining.is_none() && !is_excluded && leased_at.elapsed() > LEASE_GRACE,
+            broken_links: status.broken_links().map(|node| node.name.clone()).collect(),
+            pauses: pauses.collect(),
+            // An excluded node may be the only one that knows no leader.
+            leaderless_shards: if is_excluded {
+                0
+            } else {
+                state.replication.leaderless(&status.groups, status.id)
+            },
             lagging_nodes: lagging.map(|node| node.name.clone()).collect(),
             drops: now.drops_since(start(RECENT)).collect(),
             syncs: now.syncs.since(&start(RECENT_SYNCS).syncs),

@@ -130,6 +130,8 @@ pub(crate) mod tests {
             name: format!("node-{id}"),
             zone: None,
             state,
+            suspended: false,
+            last_suspension: None,
             role: if id == 1 { VoterRole::Leader } else { VoterRole::Voter },
             incarnation: 1,
             draining: false,

@@ -176,6 +176,7 @@ pub(crate) fn state(node: &NodeReport) -> &'static str {
     match (&node.member, &node.status) {
         (Some(member), _) if member.state == NodeState::Down && member.leaving => "being removed",
         (Some(member), _) if member.state == NodeState::Down => "down",
+        (Some(member), _) if member.suspended => "suspended",
         (Some(member), Some(_)) if member.leaving => "leaving",
         (_, None) => "unreachable",
         (None, Some(_)) => "alone",
@@ -417,6 +418,14 @@ shard-9   node-1     1     9          7        7         -        4         5   
 shard-10  node-1     1     9          7        7         -        4         5         3        2   20000  5.2 MB  node-1 node-2  node-2 3
 ";
         assert_eq!(page, wanted, "\n{page}");
+    }
+
+    #[test]
+    fn a_suspended_node_is_not_counted_as_up() {
+        let mut report = report();
+        report.nodes[1].member.as_mut().unwrap().suspended = true;
+        assert_eq!(report.nodes.iter().map(state).collect::<Vec<_>>(), ["up", "suspended", "down"]);
+        assert!(headline(&report).contains("1 of 3 nodes up"));
     }
 
     #[test]
