@@ -39,14 +39,6 @@ pub(crate) enum Decision {
     Down { id: NodeId, incarnation: u64 },
 }
 
-impl Decision {
-    pub(crate) fn node(self) -> NodeId {
-        match self {
-            Self::Suspend(Suspend { id, .. }) | Self::Resume(Resume { id, .. }) | Self::Down { id, .. } => id,
-        }
-    }
-}
-
 /// What the leader has observed of one incarnation.
 #[derive(Debug)]
 struct Observation {

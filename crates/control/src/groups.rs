@@ -64,6 +64,8 @@ type Gate = Arc<RwLock<()>>;
 enum Stamped {
     /// It is committed in a round (`route_rounds.rs`).
     RouteChange(Bytes),
+    /// It deals with a faulty node, which may be this one, so it must not wait for this node's disk.
+    Urgent(Bytes),
     Other(Bytes),
 }
 
@@ -239,6 +241,7 @@ impl Groups {
             }
             match self.stamp(id, request.command.clone())? {
                 Ok(Stamped::RouteChange(command)) => break self.rounds.propose(command).await,
+                Ok(Stamped::Urgent(command)) => break group.propose_urgent(command).await,
                 Ok(Stamped::Other(command)) if pace_ms == 0 => break group.propose(command).await,
                 Ok(Stamped::Other(command)) => {
                     let nodes = self.ctx.control.state().nodes().filter(|node| node.up).count();
@@ -299,7 +302,11 @@ impl Groups {
                 return Ok(Err(ControlReply { reply: Some(reply) }.encode_to_vec().into()));
             }
             let command = ControlCommand { at_ms: now_ms, level: level_to_wire(needs), ..command };
-            let kind = if command.is_route_change() { Stamped::RouteChange } else { Stamped::Other };
+            let kind = match command.command {
+                Some(Command::Suspend(_) | Command::Resume(_) | Command::NodeDown(_)) => Stamped::Urgent,
+                _ if command.is_route_change() => Stamped::RouteChange,
+                _ => Stamped::Other,
+            };
             return Ok(Ok(kind(command.encode_to_vec().into())));
         }
         let mut batch = ShardBatch::decode(command).map_err(malformed)?;

@@ -227,6 +227,11 @@ impl HeartbeatTable {
         has_expired
     }
 
+    /// Returns whether a node was [retired](Self::retire) in this term.
+    pub(crate) fn is_retired(&self, node: &Node) -> bool {
+        self.seen.lock().last(node).is_some_and(|seen| seen.declared_down)
+    }
+
     /// Waits until every node that is up has applied `index` of the control group, rechecking at least every `poll_interval`.
     /// Returns `false` if this node loses leadership, which leaves the result unknown.
     pub(crate) async fn wait_applied(&self, group: &Group, index: u64, poll_interval: Duration) -> bool {
@@ -459,6 +464,7 @@ mod tests {
         tokio::time::advance(LEASE.ttl).await;
         assert!(leader.retire(control.node(1).unwrap(), since, &LEASE));
         assert_eq!(grant(&leader, confirmed(3), Instant::now()), None);
+        assert!(leader.is_retired(control.node(1).unwrap()), "a late heartbeat changes nothing");
     }
 
     #[tokio::test(start_paused = true)]

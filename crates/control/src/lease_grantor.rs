@@ -5,7 +5,7 @@
 //! determines what may be granted and which leases have expired, and `failure_detector.rs` which nodes are faulty. Start
 //! at [`LeaseGrantor::run`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,8 +109,8 @@ impl LeaseGrantor {
     }
 
     /// Runs one round as the leader. Returns what to propose for which node, and the time until the next round.
-    async fn run_round(&self, group: &Group) -> (Vec<(NodeId, Command)>, Duration) {
-        let unconfirmed = || (Vec::new(), self.lease.tick());
+    async fn run_round(&self, group: &Group) -> (BTreeMap<NodeId, Command>, Duration) {
+        let unconfirmed = || (BTreeMap::new(), self.lease.tick());
         let Some(since) = self.leads_since(group).await else { return unconfirmed() };
         if !self.ctx.control.state().is_bootstrapped() {
             self.propose_bootstrap().await;
@@ -126,17 +126,34 @@ impl LeaseGrantor {
         let step = self.lease.next_check(detector.is_alert(&control), self.ctx.now_ms());
         detector.clock.allow(step + self.lease.tick());
         drop(detector);
-        let command = |decision| match decision {
-            Decision::Suspend(suspend) => Some(Command::Suspend(suspend)),
-            Decision::Resume(resume) => Some(Command::Resume(resume)),
-            Decision::Down { id, incarnation } => {
-                let has_expired = self.heartbeats.retire(control.node(id)?, since, &self.lease);
-                has_expired.then_some(Command::NodeDown(NodeDown { id, incarnation }))
+        (self.commands_for(&decisions, &control, since), step)
+    }
+
+    /// Turns decisions into commands, with at most one for each node.
+    fn commands_for(
+        &self,
+        decisions: &[Decision],
+        control: &Control,
+        since: Instant,
+    ) -> BTreeMap<NodeId, Command> {
+        let mut commands = BTreeMap::new();
+        for decision in decisions {
+            match *decision {
+                Decision::Suspend(suspend) => drop(commands.insert(suspend.id, Command::Suspend(suspend))),
+                Decision::Resume(resume) => drop(commands.insert(resume.id, Command::Resume(resume))),
+                Decision::Down { id, .. } => {
+                    if let Some(node) = control.node(id) {
+                        self.heartbeats.retire(node, since, &self.lease);
+                    }
+                }
             }
-        };
-        let commands =
-            decisions.into_iter().filter_map(|decision| Some((decision.node(), command(decision)?)));
-        (commands.collect(), step)
+        }
+        // A retired node gets no lease and blocks the barrier, so it must go down even if it has recovered meanwhile.
+        for node in control.nodes().filter(|node| node.up && self.heartbeats.is_retired(node)) {
+            commands
+                .insert(node.id, Command::NodeDown(NodeDown { id: node.id, incarnation: node.incarnation }));
+        }
+        commands
     }
 
     /// Returns when this node's leadership began, if a quorum has recently confirmed it.
