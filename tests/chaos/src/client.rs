@@ -219,6 +219,11 @@ impl Connection {
 
     /// Sends one SUBSCRIBE for each filter, and returns whether all were granted in time.
     pub(crate) async fn subscribe(&mut self, filters: &[(Arc<str>, u8)]) -> bool {
+        timeout(SUBSCRIBE_TIMEOUT, self.subscribe_without_timeout(filters)).await.unwrap_or(false)
+    }
+
+    /// Sends one SUBSCRIBE for each filter, and returns whether all were granted before the connection closed.
+    pub(crate) async fn subscribe_without_timeout(&mut self, filters: &[(Arc<str>, u8)]) -> bool {
         for (filter, qos) in filters {
             if self.requests.subscribe(filter, *qos).is_err() {
                 return false;
@@ -229,18 +234,15 @@ impl Connection {
             let filter = Filter { filter, qos, no_local: false, retained };
             self.recorder.session.borrow_mut().subscribing.push_back(filter);
         }
-        let granted = async {
-            let mut missing = filters.len();
-            while missing > 0 {
-                match self.next().await {
-                    ClientEvent::Subscribed(true) => missing -= 1,
-                    ClientEvent::Subscribed(false) | ClientEvent::Ended => return false,
-                    _ => {}
-                }
+        let mut missing = filters.len();
+        while missing > 0 {
+            match self.next().await {
+                ClientEvent::Subscribed(true) => missing -= 1,
+                ClientEvent::Subscribed(false) | ClientEvent::Ended => return false,
+                _ => {}
             }
-            true
-        };
-        timeout(SUBSCRIBE_TIMEOUT, granted).await.unwrap_or(false)
+        }
+        true
     }
 }
 

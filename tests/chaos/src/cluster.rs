@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -15,10 +15,11 @@ use zwerm_harness::{Signal, get};
 
 use crate::balance::leaders;
 use crate::disk::SmallDisk;
-use crate::fault::{Fault, Kind, SMALL_DISK_NODE};
+use crate::fault::{DiskState, Fault, Kind, SMALL_DISK_NODE};
 use crate::network::{CLIENTS, Network, Side};
 use crate::node::Node;
 use crate::plan::ClusterShape;
+use crate::slow_disk::{self, SlowDisk};
 use crate::watchdog;
 
 /// The time within which a node in a minority must reject a CONNECT.
@@ -38,6 +39,8 @@ pub(crate) struct Cluster {
     network: Network,
     /// The disk that can be filled. It exists only in runs with random faults.
     disk: Option<SmallDisk>,
+    /// The disk of each node, in runs that slow down or hang disks.
+    slow_disks: Vec<SlowDisk>,
 }
 
 impl Cluster {
@@ -59,7 +62,19 @@ impl Cluster {
             let small = nodes.get(usize::from(SMALL_DISK_NODE) - 1).context("no node has the small disk")?;
             disk = Some(SmallDisk::mount(&small.data(), mib).await?);
         }
-        Ok(Self { nodes, network, disk })
+        Ok(Self { nodes, network, disk, slow_disks: Vec::new() })
+    }
+
+    /// Gives every node a disk that can be slowed down or hung. Call it before the nodes start.
+    ///
+    /// # Errors
+    /// The setup in `dir` fails.
+    pub(crate) async fn attach_slow_disks(&mut self, dir: &Path) -> Result<()> {
+        let library = slow_disk::compile(dir).await?;
+        for node in &mut self.nodes {
+            self.slow_disks.push(SlowDisk::attach(node, &library)?);
+        }
+        Ok(())
     }
 
     /// Starts the first `count` nodes and waits until they are ready.
@@ -91,6 +106,30 @@ impl Cluster {
         (1..).zip(&self.nodes).filter(|(_, node)| node.is_running())
     }
 
+    /// Returns the running nodes that a fault affects.
+    pub(crate) fn affected(&self, fault: &Fault) -> Vec<Side> {
+        self.members().map(|(side, _)| side).filter(|side| !fault.spares(*side)).collect()
+    }
+
+    /// Returns the leader of the control group.
+    ///
+    /// # Errors
+    /// A node panics, exits or hangs.
+    pub(crate) async fn control_leader(&mut self) -> Result<Side> {
+        watchdog::wait_until(&mut self.nodes, "a leader of the control group", async |nodes| {
+            for node in nodes.iter().filter(|node| node.is_running()) {
+                let status = node.status().await?;
+                let mut groups = status["groups"].as_array().into_iter().flatten();
+                if groups.any(|group| group["group"] == "control" && group["leader"] == status["node"]["id"])
+                {
+                    return Ok(node.side());
+                }
+            }
+            bail!("no node leads it")
+        })
+        .await
+    }
+
     /// Returns the node on this side.
     ///
     /// # Errors
@@ -107,7 +146,7 @@ impl Cluster {
         let node = fault.node;
         match fault.kind {
             Kind::Kill => self.node(node)?.kill().await?,
-            Kind::Pause => self.node(node)?.signal(Signal::STOP)?,
+            kind if kind.pauses() => self.signal(fault, Signal::STOP)?,
             Kind::Restart => {
                 self.node(node)?.terminate()?;
                 watchdog::wait_for_exit(&mut self.nodes, index_of(node)).await?;
@@ -129,9 +168,23 @@ impl Cluster {
                 }
                 return Ok(notes);
             }
-            _ => self.partition(fault).await?,
+            kind => match kind.disk_state() {
+                Some(state) => self.set_disks(fault, state)?,
+                None => self.partition(fault).await?,
+            },
         }
         Ok(Vec::new())
+    }
+
+    fn signal(&mut self, fault: &Fault, signal: Signal) -> Result<()> {
+        self.affected(fault).into_iter().try_for_each(|side| self.node(side)?.signal(signal))
+    }
+
+    fn set_disks(&self, fault: &Fault, state: DiskState) -> Result<()> {
+        for side in self.affected(fault) {
+            self.slow_disks.get(index_of(side)).context("this run has no slow disks")?.set(state)?;
+        }
+        Ok(())
     }
 
     /// Decommissions a node and waits for its process to exit. Returns how long that took.
@@ -152,7 +205,7 @@ impl Cluster {
     async fn partition(&mut self, fault: &Fault) -> Result<()> {
         let node = fault.node;
         let all: Vec<Side> = self.members().map(|(side, _)| side).collect();
-        let others = all.into_iter().filter(|side| *side != node);
+        let others = all.iter().copied().filter(|side| *side != node);
         let cuts: Vec<(Side, Side)> = match (fault.kind, fault.other) {
             (Kind::Isolate, _) => others.flat_map(|side| both_directions(node, side)).collect(),
             (Kind::Mute, _) => others.map(|side| (node, side)).collect(),
@@ -167,7 +220,11 @@ impl Cluster {
                     .flat_map(|node| others.iter().map(move |side| both_directions(node, *side)));
                 pairs.flatten().collect()
             }
-            (Kind::CutLink, Some(other)) => both_directions(node, other).to_vec(),
+            (Kind::IsolateAll | Kind::FlapAll, _) => {
+                let pairs = all.iter().flat_map(|from| all.iter().map(move |to| (*from, *to)));
+                pairs.filter(|(from, to)| from != to).collect()
+            }
+            (Kind::CutLink | Kind::FlapLink, Some(other)) => both_directions(node, other).to_vec(),
             (Kind::CutOneWay, Some(other)) => vec![(node, other)],
             _ => Vec::new(),
         };
@@ -236,7 +293,8 @@ impl Cluster {
                 watchdog::wait_serving(&mut self.nodes).await?;
                 self.node(fault.node)?.restore_snapshot().await
             }
-            Kind::Pause => self.node(fault.node)?.signal(Signal::CONT),
+            kind if kind.pauses() => self.signal(fault, Signal::CONT),
+            kind if kind.disk_state().is_some() => self.set_disks(fault, DiskState::Healthy),
             Kind::DiskFull => self.disk.as_ref().context("this run has no small disk")?.free(),
             Kind::Join | Kind::Leave => Ok(()),
             _ => self.network.heal().await,

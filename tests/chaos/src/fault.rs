@@ -16,6 +16,19 @@ use crate::network::Side;
 /// The node whose disk is small enough to fill.
 pub(crate) const SMALL_DISK_NODE: Side = 3;
 
+/// The default of `cluster.failure_timeout`. The nodes do not set the key, because earlier releases reject it.
+pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The behavior of a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskState {
+    Healthy,
+    /// Every sync takes this many milliseconds longer.
+    Slow(u32),
+    /// Writes and syncs block until the state changes.
+    Hung,
+}
+
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub(crate) enum Kind {
@@ -43,6 +56,24 @@ pub(crate) enum Kind {
     Corrupt,
     /// Restore the node from a volume snapshot that was taken when the fault began.
     RollBack,
+    /// Pause all nodes.
+    PauseAll,
+    /// Cut all links between the nodes; clients can still reach them.
+    IsolateAll,
+    /// Add 200 ms to every sync of the node.
+    SlowDisk,
+    /// Add 300 ms to every sync of all nodes.
+    SlowDisks,
+    /// Block the node's writes and syncs.
+    HungDisk,
+    /// Block the writes and syncs of all nodes.
+    HungDisks,
+    /// Pause and resume the node repeatedly.
+    FlapPause,
+    /// Cut and restore the link to one other node repeatedly.
+    FlapLink,
+    /// Cut and restore all links between the nodes repeatedly.
+    FlapAll,
     /// Add a new node to the cluster. This kind and the following ones occur only in fixed plans.
     #[value(skip)]
     Join,
@@ -58,6 +89,67 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// The kinds of a default run. Each affects one node or link.
+    pub(crate) const BASIC: [Self; 12] = [
+        Self::Kill,
+        Self::Pause,
+        Self::Restart,
+        Self::Isolate,
+        Self::Mute,
+        Self::Deaf,
+        Self::CutLink,
+        Self::CutOneWay,
+        Self::Vanish,
+        Self::DiskFull,
+        Self::Corrupt,
+        Self::RollBack,
+    ];
+
+    /// The gray faults, during which every process keeps its state and its sockets.
+    pub(crate) const GRAY: [Self; 16] = [
+        Self::Pause,
+        Self::Isolate,
+        Self::Mute,
+        Self::Deaf,
+        Self::CutLink,
+        Self::CutOneWay,
+        Self::Vanish,
+        Self::PauseAll,
+        Self::IsolateAll,
+        Self::SlowDisk,
+        Self::SlowDisks,
+        Self::HungDisk,
+        Self::HungDisks,
+        Self::FlapPause,
+        Self::FlapLink,
+        Self::FlapAll,
+    ];
+
+    /// Returns whether the fault affects all nodes, whichever one it names.
+    pub(crate) fn affects_all(self) -> bool {
+        matches!(self, Self::PauseAll | Self::IsolateAll | Self::SlowDisks | Self::HungDisks | Self::FlapAll)
+    }
+
+    /// Returns whether the fault is injected and healed repeatedly.
+    pub(crate) fn flaps(self) -> bool {
+        matches!(self, Self::FlapPause | Self::FlapLink | Self::FlapAll)
+    }
+
+    /// Returns whether the fault pauses processes.
+    pub(crate) fn pauses(self) -> bool {
+        matches!(self, Self::Pause | Self::PauseAll | Self::FlapPause)
+    }
+
+    /// Returns the state of the affected disks, if the fault slows them down or hangs them.
+    pub(crate) fn disk_state(self) -> Option<DiskState> {
+        match self {
+            Self::SlowDisk => Some(DiskState::Slow(200)),
+            Self::SlowDisks => Some(DiskState::Slow(300)),
+            Self::HungDisk | Self::HungDisks => Some(DiskState::Hung),
+            _ => None,
+        }
+    }
+
     /// Returns a human-readable name.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -73,6 +165,15 @@ impl Kind {
             Self::DiskFull => "disk full",
             Self::Corrupt => "kill -9, log corrupted, restart",
             Self::RollBack => "volume rolled back",
+            Self::PauseAll => "all paused",
+            Self::IsolateAll => "all links cut",
+            Self::SlowDisk => "syncs take 200 ms",
+            Self::SlowDisks => "all syncs take 300 ms",
+            Self::HungDisk => "disk hangs",
+            Self::HungDisks => "all disks hang",
+            Self::FlapPause => "paused repeatedly",
+            Self::FlapLink => "one link flaps",
+            Self::FlapAll => "all links flap",
             Self::Join => "joins",
             Self::Leave => "leaves",
             Self::Wipe => "kill -9, disk wiped, restart",
@@ -97,17 +198,28 @@ pub(crate) struct Fault {
 impl Fault {
     /// Returns whether the node is unaffected.
     pub(crate) fn spares(&self, node: Side) -> bool {
-        self.nodes().all(|affected| affected != node)
+        !self.kind.affects_all() && self.nodes().all(|affected| affected != node)
     }
 
-    /// Returns the affected nodes.
+    /// Returns the nodes that the fault names.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = Side> + use<> {
         [Some(self.node), self.other].into_iter().flatten()
     }
 
     /// Returns whether what the node has already decided to send to its clients can be held up until the fault is healed.
     pub(crate) fn stalls_clients(&self) -> bool {
-        matches!(self.kind, Kind::Vanish | Kind::Pause)
+        self.kind == Kind::Vanish || self.kind.pauses()
+    }
+
+    /// Returns whether clients cannot reach the node.
+    pub(crate) fn cuts_clients_of(&self, node: Side) -> bool {
+        self.kind == Kind::Vanish && self.node == node
+    }
+
+    /// Renumbers the nodes so that node 1 becomes `first`, in a cluster of `nodes` nodes.
+    pub(crate) fn counted_from(self, first: Side, nodes: Side) -> Self {
+        let renumber = |node: Side| (node + first - 2) % nodes + 1;
+        Self { node: renumber(self.node), other: self.other.map(renumber), ..self }
     }
 
     /// Returns whether the fault changes the shard placement.
@@ -118,7 +230,10 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: node {}", self.kind.name(), self.node)?;
+        f.write_str(self.kind.name())?;
+        if !self.kind.affects_all() {
+            write!(f, ": node {}", self.node)?;
+        }
         if let Some(other) = self.other {
             write!(f, " and node {other}")?;
         }
@@ -154,7 +269,7 @@ impl FaultGenerator {
         let any = self.random.random_range(1..=self.nodes);
         let node = if kind == Kind::DiskFull { SMALL_DISK_NODE } else { any };
         let step = self.random.random_range(1..self.nodes);
-        let is_link = matches!(kind, Kind::CutLink | Kind::CutOneWay);
+        let is_link = matches!(kind, Kind::CutLink | Kind::CutOneWay | Kind::FlapLink);
         let other = is_link.then_some((node - 1 + step) % self.nodes + 1);
         let duration = self.max_duration.mul_f64(self.random.random_range(0.25..=1.0));
         Some(Fault { kind, node, other, duration })
@@ -196,10 +311,23 @@ mod tests {
     }
 
     #[test]
-    fn faults_spare_a_node_and_have_valid_parameters() {
+    fn every_selectable_kind_is_basic_or_gray() {
+        let kinds: BTreeSet<Kind> = Kind::BASIC.into_iter().chain(Kind::GRAY).collect();
+        assert_eq!(Vec::from_iter(kinds), Kind::value_variants());
+    }
+
+    #[test]
+    fn renumbering_wraps_around() {
+        let fault = Fault { kind: Kind::CutLink, node: 1, other: Some(2), duration: Duration::ZERO };
+        assert_eq!(fault.counted_from(1, 3), fault);
+        assert_eq!(fault.counted_from(3, 3), Fault { node: 3, other: Some(1), ..fault });
+    }
+
+    #[test]
+    fn faults_spare_the_right_nodes_and_have_valid_parameters() {
         for fault in faults(3, 400) {
             let spared = (1..=3).filter(|node| fault.spares(*node)).count();
-            assert!(spared >= 1 && (1..=3).contains(&fault.node), "{fault}");
+            assert!((spared == 0) == fault.kind.affects_all() && (1..=3).contains(&fault.node), "{fault}");
             assert_ne!(fault.other, Some(fault.node), "{fault}");
             assert!(
                 fault.duration <= Duration::from_secs(8) && fault.duration >= Duration::from_secs(2),

@@ -1,6 +1,6 @@
 //! Chaos tests. Nodes run as real processes in separate network namespaces, under a load of real MQTT clients
 //! (rumqttc), with faults at regular intervals. At the end, the oracle checks all acknowledgements against all
-//! deliveries.
+//! deliveries. Clients that are pinned to each node measure the interruptions (`interruption`).
 //!
 //! With `--pods`, the nodes are instead the pods of an emulated StatefulSet (`pods`). With `--power-cuts`, one node's
 //! disk loses unsynced writes (`power`).
@@ -9,6 +9,7 @@
 //! unexpectedly or hangs fails the run (`watchdog`). The exit code is 0 if all guarantees held, 77 if the host lacks a
 //! prerequisite, and 1 if the run failed. Start at `main`, then `run::run`.
 
+mod availability;
 mod balance;
 mod bug;
 mod client;
@@ -16,6 +17,8 @@ mod cluster;
 mod damage;
 mod disk;
 mod fault;
+mod interruption;
+mod interruption_table;
 mod library;
 mod load;
 mod log;
@@ -26,11 +29,14 @@ mod node;
 mod plan;
 mod pods;
 mod power;
+mod readiness;
 mod report;
 mod retransmission;
 mod run;
 mod sandbox;
 mod scoreboard;
+mod slow_disk;
+mod table;
 mod watchdog;
 mod world;
 
@@ -46,6 +52,7 @@ use tokio::task::LocalSet;
 
 use crate::bug::Bug;
 use crate::fault::Kind;
+use crate::network::Side;
 use crate::plan::Plan;
 
 /// The exit code if the host lacks a prerequisite. Automake and Meson use it for a skipped test.
@@ -64,7 +71,7 @@ struct Arguments {
     /// Minimum number of faults, even if they take longer than --seconds
     #[arg(long, default_value_t = 0, value_name = "NUMBER", conflicts_with = "calm")]
     faults: usize,
-    /// Inject every kind of fault at least once, even if that takes longer than --seconds
+    /// Inject every selected kind of fault at least once, even if that takes longer than --seconds
     #[arg(long, conflicts_with = "calm")]
     all_kinds: bool,
     /// Seed for the fault schedule; it is printed so that a run can be repeated [default: random]
@@ -76,9 +83,24 @@ struct Arguments {
     /// Duration of the minority partition in plans that have one
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     cut: u64,
-    /// Inject only faults of this kind; may be repeated [default: all]
+    /// Inject only faults of this kind; may be repeated [default: the kinds from kill to roll-back]
     #[arg(long, value_enum, value_name = "KIND")]
     only: Vec<Kind>,
+    /// Inject only gray faults: pauses, partitions, slow and hung disks and flapping, on one node and on all
+    #[arg(long, conflicts_with_all = ["only", "calm", "plan"])]
+    gray: bool,
+    /// Maximum duration of a random fault; the minimum is a quarter of it [default: 55% of --every]
+    #[arg(long, value_name = "SECONDS")]
+    longest: Option<u64>,
+    /// Number of nodes in the plans `faults` and `gray` [default: 3]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(Side).range(3..=9))]
+    nodes: Option<Side>,
+    /// Also check the availability guarantee P15, whose time limits need an otherwise idle host
+    #[arg(long)]
+    check_availability: bool,
+    /// Number of clients with wills on each node that never leave; 0 also omits the other clients that measure interruptions
+    #[arg(long, default_value_t = 5, value_name = "NUMBER")]
+    residents: u16,
     /// Instead, emulate and scale a Kubernetes StatefulSet whose pods restart with new addresses
     #[arg(long, conflicts_with_all = ["seconds", "every", "only", "calm", "json", "scoreboard"])]
     pods: bool,
@@ -123,6 +145,27 @@ struct Arguments {
     no_build: bool,
 }
 
+impl Arguments {
+    /// Returns the kinds of random faults. A kind occurs in each round as often as it is listed.
+    fn kinds(&self) -> Vec<Kind> {
+        if self.calm {
+            Vec::new()
+        } else if self.gray {
+            Kind::GRAY.to_vec()
+        } else if self.only.is_empty() {
+            // `Kill` occurs twice, because takeovers are measured on it.
+            Kind::BASIC.into_iter().chain([Kind::Kill]).collect()
+        } else {
+            self.only.clone()
+        }
+    }
+
+    /// Returns whether the run slows down or hangs disks.
+    fn needs_slow_disks(&self) -> bool {
+        self.plan == Plan::Gray || self.kinds().iter().any(|kind| kind.disk_state().is_some())
+    }
+}
+
 /// The entry point.
 fn main() -> ExitCode {
     match start() {
@@ -142,6 +185,9 @@ fn start() -> Result<ExitCode> {
     let mut missing = sandbox::enter()?;
     if missing.is_none() && arguments.power_cuts.is_some() {
         missing = power::missing_prerequisite()?;
+    }
+    if missing.is_none() && arguments.needs_slow_disks() {
+        missing = sandbox::missing_program(&[slow_disk::COMPILER]);
     }
     if let Some(missing) = missing {
         eprintln!("zwerm-chaos: nothing was tested, because {missing}");

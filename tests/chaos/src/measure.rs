@@ -1,4 +1,4 @@
-//! Derives timings from a run's history: how long publishing was unavailable, and how long takeovers took.
+//! Derives timings from a run's history: how long clients were interrupted, and how long takeovers took.
 //!
 //! Everything until the next fault is attributed to the previous one. Start at `measure`.
 
@@ -9,9 +9,11 @@ use std::time::Duration;
 use zwerm_oracle::{Ending, Event, EventKind, Stage};
 
 use crate::fault::Kind;
+use crate::interruption::{Interruption, Observations};
 use crate::load;
 use crate::nemesis::Incident;
 use crate::network::Side;
+use crate::readiness::Readiness;
 use crate::world::ConnectionTarget;
 
 /// The measured effect of one fault.
@@ -19,8 +21,8 @@ use crate::world::ConnectionTarget;
 pub(crate) struct Effect {
     /// The number of QoS 1 and 2 messages that were acknowledged before the next fault.
     pub(crate) acknowledged: usize,
-    /// The longest time that a publisher on an unaffected node received no acknowledgement.
-    pub(crate) unavailable: Duration,
+    /// What the pinned clients experienced.
+    pub(crate) interruption: Interruption,
     /// For `kill -9`, the time from the kill until each persistent subscriber of the node received its first message on
     /// a new connection.
     pub(crate) takeovers: Vec<Duration>,
@@ -40,19 +42,17 @@ struct ConnectionSpan {
 pub(crate) fn measure(
     events: &[Event],
     targets: &[ConnectionTarget],
+    readiness: &Readiness,
     incidents: &[Incident],
     end: Duration,
 ) -> Vec<Effect> {
-    let mut probes: BTreeMap<Side, Vec<Duration>> = BTreeMap::new();
+    let observations = Observations::new(events, readiness);
     let mut acknowledged = Vec::new();
     for event in events {
         if let EventKind::Acknowledged { stage: Stage::PubAck | Stage::PubComp, success: true, .. } =
             event.kind
         {
             acknowledged.push(event.at);
-            if let Some(node) = load::probed_node(&event.client) {
-                probes.entry(node).or_default().push(event.at);
-            }
         }
     }
     let stays = spans(events, targets);
@@ -60,11 +60,9 @@ pub(crate) fn measure(
     for (number, incident) in incidents.iter().enumerate() {
         let until = incidents.get(number + 1).map_or(end, |next| next.at);
         let within = |at: &&Duration| (incident.at..until).contains(*at);
-        let spared = probes.iter().filter(|(node, _)| incident.fault.spares(**node));
-        let gaps = spared.map(|(_, times)| longest_gap(times, incident.at, until));
         let mut effect = Effect {
             acknowledged: acknowledged.iter().filter(within).count(),
-            unavailable: gaps.max().unwrap_or_default(),
+            interruption: observations.during(&incident.fault, &(incident.at..until)),
             ..Effect::default()
         };
         if incident.fault.kind == Kind::Kill {
@@ -73,18 +71,6 @@ pub(crate) fn measure(
         effects.push(effect);
     }
     effects
-}
-
-/// Returns the longest time without an acknowledgement between `from` and `until`.
-fn longest_gap(times: &[Duration], from: Duration, until: Duration) -> Duration {
-    let within = times.iter().copied().filter(|at| *at >= from && *at < until);
-    let mut last = from;
-    let mut longest = Duration::ZERO;
-    for at in within.chain([until]) {
-        longest = longest.max(at.saturating_sub(last));
-        last = at;
-    }
-    longest
 }
 
 fn spans<'e>(events: &'e [Event], targets: &[ConnectionTarget]) -> BTreeMap<&'e str, Vec<ConnectionSpan>> {
@@ -150,31 +136,20 @@ mod tests {
 
     fn kill(node: Side, at: u64) -> Incident {
         let fault = Fault { kind: Kind::Kill, node, other: None, duration: s(3) };
-        Incident { fault, at: s(at), healed: s(at + 3), ready: s(at + 4), notes: Vec::new() }
+        Incident { fault, leader: 1, at: s(at), healed: s(at + 3), ready: s(at + 4), notes: Vec::new() }
     }
 
     #[test]
-    fn longest_gap_includes_both_ends_of_the_interval() {
-        let times = [s(1), s(9), s(12), s(14)];
-        assert_eq!(longest_gap(&times, s(10), s(15)), s(2));
-        assert_eq!(longest_gap(&times, s(10), s(30)), s(16));
-        assert_eq!(longest_gap(&[], s(10), s(30)), s(20));
-    }
-
-    #[test]
-    fn only_publishers_on_spared_nodes_count_for_unavailability() {
+    fn a_fault_is_measured_from_its_start_to_the_next_one() {
         let mut history = History::new();
         let ack = || EventKind::Acknowledged { packet_id: 1, stage: Stage::PubAck, success: true };
-        for at in 0..20 {
-            if at != 11 {
-                history.push(s(at), "probe-2", 1, ack());
-            }
+        for at in [1, 9, 12, 14] {
+            history.push(s(at), "probe-2-1", 1, ack());
         }
-        let effects = measure(history.events(), &[], &[kill(1, 10)], s(20));
-        assert_eq!(effects[0].unavailable, s(2));
-        assert_eq!(effects[0].acknowledged, 9);
-        let effects = measure(history.events(), &[], &[kill(2, 10)], s(20));
-        assert_eq!(effects[0].unavailable, Duration::ZERO);
+        let effects =
+            measure(history.events(), &[], &Readiness::default(), &[kill(1, 10), kill(1, 15)], s(30));
+        assert_eq!((effects[0].interruption.puback, effects[0].acknowledged), (s(2), 2));
+        assert_eq!((effects[1].interruption.puback, effects[1].acknowledged), (s(15), 0));
     }
 
     #[test]
@@ -196,10 +171,12 @@ mod tests {
         history.push(s(13), "durable-a", 2, delivered());
         let target = |connection, node| ConnectionTarget { client: "durable-a".into(), connection, node };
         let targets = [target(1, 1), target(2, 3)];
-        let effects = measure(history.events(), &targets, &[kill(1, 10), kill(1, 20)], s(30));
+        let effects =
+            measure(history.events(), &targets, &Readiness::default(), &[kill(1, 10), kill(1, 20)], s(30));
         assert_eq!((effects[0].takeovers.clone(), effects[0].stranded), (vec![s(3)], 0));
         assert_eq!((effects[1].takeovers.clone(), effects[1].stranded), (vec![], 0));
-        let effects = measure(history.events(), &targets, &[kill(1, 10), kill(2, 12)], s(30));
+        let effects =
+            measure(history.events(), &targets, &Readiness::default(), &[kill(1, 10), kill(2, 12)], s(30));
         assert_eq!((effects[0].takeovers.clone(), effects[0].stranded), (vec![], 1));
     }
 }

@@ -11,13 +11,20 @@ use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::fault::{Fault, Kind};
+use crate::network::Side;
 use crate::watchdog;
 use crate::world::World;
+
+/// How long a flapping fault is active each time, which is long enough for a suspension, and how long it is healed.
+const FLAP_ACTIVE: Duration = Duration::from_secs(3);
+const FLAP_HEALED: Duration = Duration::from_secs(2);
 
 /// The record of an injected fault. Times are relative to the start of the run.
 #[derive(Debug, Clone)]
 pub(crate) struct Incident {
     pub(crate) fault: Fault,
+    /// The leader of the control group before the fault.
+    pub(crate) leader: Side,
     pub(crate) at: Duration,
     /// When the fault was healed.
     pub(crate) healed: Duration,
@@ -35,6 +42,10 @@ pub(crate) struct Schedule {
     pub(crate) until: Option<Duration>,
     /// The minimum number of faults, which overrides `until` on a slow host.
     pub(crate) min_faults: usize,
+    /// The minimum time from the recovery from one fault to the next fault.
+    pub(crate) rest: Duration,
+    /// Whether node 1 in a fault stands for the current leader of the control group.
+    pub(crate) counts_from_leader: bool,
 }
 
 /// Injects and heals faults according to the schedule. The cluster is healed and ready afterward.
@@ -59,17 +70,21 @@ pub(crate) async fn inject_faults(
         }
         watchdog::watch_until(cluster.nodes(), next).await?;
         watchdog::wait_serving(cluster.nodes()).await?;
-        incidents.push(run_fault(cluster, world, fault).await.with_context(|| fault.to_string())?);
-        next = (next + schedule.every).max(Instant::now());
+        let leader = cluster.control_leader().await?;
+        let nodes = Side::try_from(cluster.nodes().len())?;
+        let fault = if schedule.counts_from_leader { fault.counted_from(leader, nodes) } else { fault };
+        incidents.push(run_fault(cluster, world, fault, leader).await.with_context(|| fault.to_string())?);
+        next = (next + schedule.every).max(Instant::now() + schedule.rest);
     }
     // Keep the load running, to show that the last fault has no lasting effect.
-    watchdog::watch_until(cluster.nodes(), schedule.until.map_or(next, |until| begin + until)).await?;
+    let end = schedule.until.map_or(next, |until| (begin + until).max(Instant::now() + schedule.rest));
+    watchdog::watch_until(cluster.nodes(), end).await?;
     watchdog::wait_serving(cluster.nodes()).await?;
     Ok(incidents)
 }
 
 /// Runs one fault, from its injection until all nodes are ready again.
-async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Result<Incident> {
+async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault, leader: Side) -> Result<Incident> {
     println!("{:8.1} s  {fault}", world.now().as_secs_f64());
     world.record_fault(&fault.to_string(), true);
     let at = world.now();
@@ -77,11 +92,15 @@ async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Re
         // Clients must not choose these nodes any more. The nodes disconnect their current clients.
         world.mark_unavailable(fault.nodes());
     }
-    let mut notes = cluster.inject(&fault).await?;
-    if fault.stalls_clients() {
-        world.record_stall(fault.node);
+    let mut notes = inject(cluster, world, &fault).await?;
+    let end = Instant::now() + fault.duration;
+    while fault.kind.flaps() && Instant::now() + FLAP_ACTIVE + FLAP_HEALED < end {
+        watchdog::watch_until(cluster.nodes(), Instant::now() + FLAP_ACTIVE).await?;
+        cluster.heal(&fault).await?;
+        watchdog::watch_until(cluster.nodes(), Instant::now() + FLAP_HEALED).await?;
+        notes.extend(inject(cluster, world, &fault).await?);
     }
-    watchdog::watch_until(cluster.nodes(), Instant::now() + fault.duration).await?;
+    watchdog::watch_until(cluster.nodes(), end).await?;
     notes.extend(cluster.check_during_fault(&fault).await?);
     cluster.heal(&fault).await?;
     let healed = world.now();
@@ -99,5 +118,14 @@ async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault) -> Re
     for note in &notes {
         println!("            {note}");
     }
-    Ok(Incident { fault, at, healed, ready, notes })
+    Ok(Incident { fault, leader, at, healed, ready, notes })
+}
+
+/// Injects a fault, and records the connections that it stalls. Returns notes for the report.
+async fn inject(cluster: &mut Cluster, world: &World, fault: &Fault) -> Result<Vec<String>> {
+    let notes = cluster.inject(fault).await?;
+    if fault.stalls_clients() {
+        cluster.affected(fault).into_iter().for_each(|node| world.record_stall(node));
+    }
+    Ok(notes)
 }

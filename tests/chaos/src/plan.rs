@@ -1,4 +1,4 @@
-//! The scenarios of a run: random faults, or a fixed sequence of cluster lifecycle events.
+//! The scenarios of a run: random faults, or a fixed sequence of gray faults or cluster lifecycle events.
 //!
 //! This module only describes the steps. Start at `Plan::steps`.
 
@@ -17,6 +17,8 @@ const WIPE_DOWNTIME: Duration = Duration::from_secs(5);
 pub(crate) enum Plan {
     /// Three nodes with random faults that the seed determines.
     Faults,
+    /// Three nodes with short and long gray faults, to measure the interruptions for the manual.
+    Gray,
     /// Scale from one node to three, to five, and back to three.
     Grow,
     /// Each of three nodes in turn loses its disk and restarts under the same name.
@@ -46,7 +48,7 @@ impl Plan {
         match self {
             Self::Grow | Self::Life => 1,
             Self::Halves => 5,
-            Self::Faults | Self::Wipe | Self::Roll => 3,
+            Self::Faults | Self::Gray | Self::Wipe | Self::Roll => 3,
         }
     }
 
@@ -54,7 +56,7 @@ impl Plan {
     pub(crate) fn max_nodes(self) -> Side {
         match self {
             Self::Grow | Self::Halves | Self::Life => 5,
-            Self::Faults | Self::Wipe | Self::Roll => 3,
+            Self::Faults | Self::Gray | Self::Wipe | Self::Roll => 3,
         }
     }
 
@@ -74,6 +76,7 @@ impl Plan {
         let halves = step(Kind::Halves, 4, Some(5), cut);
         Some(match self {
             Self::Faults => return None,
+            Self::Gray => gray_steps(),
             Self::Grow => vec![join(2, 3), join(4, 5), leave(5, 4)],
             Self::Wipe => (1..=3).map(wipe).collect(),
             Self::Halves => vec![halves],
@@ -81,4 +84,38 @@ impl Plan {
             Self::Life => vec![join(2, 3), roll(1), join(4, 5), halves, wipe(2), leave(5, 4)],
         })
     }
+}
+
+/// Returns the steps of `Plan::Gray`, whose nodes are counted from the leader of the control group.
+fn gray_steps() -> Vec<Fault> {
+    const LEADER: Side = 1;
+    const FOLLOWER: Side = 2;
+    const OTHER_FOLLOWER: Side = 3;
+    /// This is long enough for a suspension, and shorter than the failure timeout.
+    const SHORT: Duration = Duration::from_secs(6);
+    /// This is long enough for a node to be declared down.
+    const LONG: Duration = Duration::from_secs(16);
+    let node = |kind, node, duration| Fault { kind, node, other: None, duration };
+    let link = |kind, node, duration| Fault { kind, node, other: Some(OTHER_FOLLOWER), duration };
+    // The short faults come first, because the oracle attributes a disconnection to any long fault shortly before it.
+    vec![
+        node(Kind::Pause, FOLLOWER, SHORT),
+        node(Kind::Pause, LEADER, SHORT),
+        node(Kind::PauseAll, LEADER, SHORT),
+        node(Kind::SlowDisk, FOLLOWER, SHORT),
+        node(Kind::SlowDisks, LEADER, SHORT),
+        node(Kind::HungDisk, LEADER, SHORT),
+        link(Kind::CutLink, FOLLOWER, SHORT),
+        node(Kind::IsolateAll, LEADER, SHORT),
+        node(Kind::HungDisks, LEADER, LONG),
+        link(Kind::FlapLink, FOLLOWER, LONG),
+        node(Kind::Pause, FOLLOWER, LONG),
+        node(Kind::HungDisk, FOLLOWER, LONG),
+        link(Kind::CutLink, FOLLOWER, LONG),
+        link(Kind::CutLink, LEADER, LONG),
+        link(Kind::CutOneWay, FOLLOWER, LONG),
+        node(Kind::Vanish, FOLLOWER, LONG),
+        node(Kind::Kill, FOLLOWER, SHORT),
+        node(Kind::Kill, LEADER, SHORT),
+    ]
 }

@@ -11,8 +11,10 @@ use zwerm_harness::{BenchEnvironment, percentile};
 use zwerm_oracle::{Counts, Event, EventKind, History, Report as Verdicts, Violation, ViolationKind};
 
 use crate::fault::Kind;
+use crate::interruption_table::{self, InterruptionRow};
 use crate::measure::Effect;
 use crate::nemesis::Incident;
+use crate::table::seconds;
 
 /// The maximum number of failures that are printed. The JSON output contains all of them.
 const MAX_SHOWN_FAILURES: usize = 20;
@@ -23,6 +25,10 @@ pub(crate) struct RunRecord {
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
     pub(crate) every: u64,
+    /// The command line options that repeat the schedule.
+    pub(crate) options: String,
+    /// Whether the load included the clients that measure interruptions in detail.
+    pub(crate) has_residents: bool,
     pub(crate) incidents: Vec<(Incident, Effect)>,
     /// The time from the end of the load until the system was idle.
     pub(crate) settle_time: Duration,
@@ -43,7 +49,7 @@ pub(crate) struct Violations {
     pub(crate) wills: usize,
     /// Connections that stayed active after a takeover.
     pub(crate) double_owners: usize,
-    /// All other violations: sessions, retained values, ordering and forged messages.
+    /// All other violations: sessions, retained values, ordering, forged messages and availability.
     pub(crate) other: usize,
 }
 
@@ -87,8 +93,12 @@ pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
     pub(crate) every: u64,
+    /// The command line options that repeat the schedule.
+    pub(crate) options: String,
     pub(crate) rows: Vec<Row>,
     pub(crate) total: Row,
+    /// This is empty in a run without residents.
+    pub(crate) interruptions: Vec<InterruptionRow>,
     pub(crate) connections: usize,
     pub(crate) published: usize,
     pub(crate) delivered: usize,
@@ -128,13 +138,20 @@ impl Report {
         total.acknowledged = acknowledged;
         let incidents = || record.incidents.iter().map(|(incident, _)| incident);
         let seconds = |time: Duration| time.as_secs_f64();
+        let interruptions = record.incidents.iter().map(|(incident, effect)| (incident, effect.interruption));
         Self {
             surroundings,
             seed: record.seed,
             seconds: record.seconds,
             every: record.every,
+            options: record.options.clone(),
             rows,
             total,
+            interruptions: if record.has_residents {
+                interruption_table::rows(interruptions)
+            } else {
+                Vec::new()
+            },
             connections,
             published,
             delivered,
@@ -197,7 +214,7 @@ fn row(name: &str, record: &RunRecord, blamed: &[(usize, ViolationKind)], of: im
         }
         row.times += 1;
         row.acknowledged += effect.acknowledged;
-        row.unavailable_ms = row.unavailable_ms.max(effect.unavailable.as_millis());
+        row.unavailable_ms = row.unavailable_ms.max(effect.interruption.puback.as_millis());
         row.recovery_ms = row.recovery_ms.max(incident.ready.saturating_sub(incident.healed).as_millis());
         row.stranded += effect.stranded;
         takeovers.extend(effect.takeovers.iter().copied());
@@ -207,11 +224,6 @@ fn row(name: &str, record: &RunRecord, blamed: &[(usize, ViolationKind)], of: im
     let mut at = |percent| percentile(&mut takeovers, percent).map(|time| time.as_millis());
     (row.takeover_p50_ms, row.takeover_p99_ms, row.takeover_worst_ms) = (at(50), at(99), at(100));
     row
-}
-
-/// Formats a duration in milliseconds as seconds.
-pub(crate) fn seconds(milliseconds: u128) -> String {
-    format!("{}.{:02} s", milliseconds / 1000, milliseconds % 1000 / 10)
 }
 
 /// The names of the columns and their widths in a terminal.
@@ -254,6 +266,9 @@ impl fmt::Display for Report {
                 write!(f, "{cell:<width$}  ")?;
             }
             writeln!(f)?;
+        }
+        if !self.interruptions.is_empty() {
+            write!(f, "\n{}", interruption_table::render(&self.interruptions))?;
         }
         let Self { connections, published, delivered, subscriptions, wills, forbidden, .. } = self;
         writeln!(

@@ -3,13 +3,14 @@
 //!
 //! Start at `update`.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Result;
 use zwerm_harness::GeneratedSection;
 
-use crate::report::{COLUMNS, Report, Row, seconds};
+use crate::interruption_table;
+use crate::report::{COLUMNS, Report, Row};
+use crate::table::{markdown, seconds};
 
 const MARKERS: GeneratedSection = GeneratedSection {
     begin: "<!-- measured: written by zwerm-chaos --scoreboard; do not edit -->\n",
@@ -39,11 +40,11 @@ fn measured(report: &Report) -> String {
         "Host: {} cores ({}), {} GiB, {}; the nodes, clients and fault injector all ran on it.\n",
         surroundings.cores, surroundings.processor, surroundings.memory_gib, surroundings.kernel
     ));
-    line(format!(
-        "To reproduce: `cargo run --release -p zwerm-chaos -- --seconds {} --every {} --seed {}`\n",
-        report.seconds, report.every, report.seed
-    ));
-    line(table(&report.rows, total));
+    line(format!("To reproduce: `cargo run --release -p zwerm-chaos -- {}`\n", report.options));
+    line(markdown(COLUMNS.map(|(name, _)| name), report.rows.iter().chain([total]).map(Row::cells)));
+    if !report.interruptions.is_empty() {
+        line(interruption_table::render(&report.interruptions));
+    }
     line(format!(
         "{published} messages published over {connections} connections, {delivered} deliveries, {subscriptions} \
          subscriptions, {wills} wills. Everything was delivered and the cluster was idle {} after the load ended.",
@@ -72,17 +73,6 @@ fn measured(report: &Report) -> String {
         report.failure_lines().iter().for_each(|failure| line(format!("* {failure}")));
     }
     text.push('\n');
-    text
-}
-
-fn table(rows: &[Row], total: &Row) -> String {
-    let mut text = String::new();
-    let names: Vec<&str> = COLUMNS.iter().map(|(name, _)| *name).collect();
-    let lines = [names.join(" | "), ["---"; COLUMNS.len()].join(" | ")].into_iter();
-    for cells in lines.chain(rows.iter().chain([total]).map(|row| row.cells().join(" | "))) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "| {cells} |");
-    }
     text
 }
 

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use zwerm_oracle::{EventKind, History};
 
 use crate::network::Side;
+use crate::readiness::Readiness;
 
 /// How long a packet may take from a node to the history, unless its connection is recorded as stalled.
 pub(crate) const IN_FLIGHT_GRACE: Duration = Duration::from_secs(1);
@@ -56,6 +57,7 @@ pub(crate) struct World {
     /// The number of connections that ended in each way.
     endings: RefCell<BTreeMap<String, u64>>,
     failures: RefCell<Vec<String>>,
+    readiness: RefCell<Readiness>,
     last_number: Cell<u64>,
     last_publish_or_delivery: Cell<Duration>,
     /// The number of clients with work to finish before the history can be closed.
@@ -81,6 +83,7 @@ impl World {
             open: RefCell::default(),
             endings: RefCell::default(),
             failures: RefCell::default(),
+            readiness: RefCell::default(),
             last_number: Cell::new(0),
             last_publish_or_delivery: Cell::default(),
             unfinished: Cell::default(),
@@ -158,6 +161,16 @@ impl World {
     /// fault in between.
     pub(crate) fn fault_free_epoch(&self) -> Option<u64> {
         (!self.is_fault_active.get()).then_some(self.fault_count.get())
+    }
+
+    /// Records whether a node reported that it was ready.
+    pub(crate) fn record_readiness(&self, node: Side, at: Duration, is_ready: bool) {
+        self.readiness.borrow_mut().record(node, at, is_ready);
+    }
+
+    /// Returns the readiness of the nodes so far.
+    pub(crate) fn readiness(&self) -> Readiness {
+        self.readiness.borrow().clone()
     }
 
     /// Records a failure that the history cannot show.

@@ -5,8 +5,12 @@
 
 mod acl_mutator;
 mod browsers;
+mod health_check;
+mod newcomers;
 mod publisher;
 mod reader;
+mod resident;
+mod role;
 mod subscriber;
 mod takeover_client;
 mod will_client;
@@ -27,6 +31,8 @@ use acl_mutator::{AclMutator, GUARDED_TOPIC};
 use browsers::Browsers;
 use publisher::Publisher;
 use reader::Reader;
+use resident::Resident;
+pub(crate) use role::Role;
 use subscriber::Subscriber;
 use takeover_client::TakeoverClient;
 use will_client::WillClient;
@@ -36,6 +42,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shortest keep alive that rumqttc accepts in MQTT 5.0.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// A keep alive that outlasts every fault, so that the client does not give up on its node.
+const LONG_KEEP_ALIVE: Duration = Duration::from_secs(600);
+
+/// How long a publisher waits for an acknowledgment before it reconnects.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a publisher that measures interruptions. It exceeds every limit of P15.
+const LONG_ACK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The expiry of persistent sessions in seconds, which is longer than any run.
 const SESSION_EXPIRY_SECS: u32 = 3600;
@@ -53,8 +67,7 @@ enum Session {
     Durable,
 }
 
-/// The client ID prefixes of the clients that are measured.
-const PROBE_PREFIX: &str = "probe-";
+/// The client ID prefixes of the subscribers whose takeovers are measured.
 const DURABLE_PREFIX: &str = "durable-";
 const FOLLOWER_PREFIX: &str = "follower-";
 
@@ -68,14 +81,17 @@ fn options(id: &str, version: Version, session: Session) -> Options {
     Options { id: id.into(), version, clean, expiry, keep_alive: KEEP_ALIVE, will: None }
 }
 
+/// Returns a client with a clean session that does not leave its node when that is silent.
+fn pinned_client(world: &Rc<World>, id: &str) -> Client {
+    Client::new(
+        world,
+        Options { keep_alive: LONG_KEEP_ALIVE, ..options(id, Version::V5, Session::Transient) },
+    )
+}
+
 /// Returns whether a client is one of the persistent subscribers whose takeovers are measured.
 pub(crate) fn is_durable_subscriber(id: &str) -> bool {
     id.starts_with(DURABLE_PREFIX) || id.starts_with(FOLLOWER_PREFIX)
-}
-
-/// Returns the node to which a probe client is pinned, or `None` if the client is not a probe.
-pub(crate) fn probed_node(id: &str) -> Option<Side> {
-    id.strip_prefix(PROBE_PREFIX)?.parse().ok()
 }
 
 /// The size of the workload.
@@ -87,6 +103,8 @@ pub(crate) struct LoadConfig {
     pub(crate) followers: u16,
     /// The number of Socket.IO clients.
     pub(crate) browsers: u16,
+    /// The number of clients on each node that never leave. With 0, interruptions are not measured in detail.
+    pub(crate) residents: u16,
 }
 
 /// Starts all clients.
@@ -99,6 +117,12 @@ pub(crate) fn spawn(world: &Rc<World>, nodes: Side, config: LoadConfig, ctl: Ctl
     spawn_publishers(&mut tasks, world, nodes, config.pace);
     spawn_subscribers(&mut tasks, world, config.followers);
     spawn_special_clients(&mut tasks, world);
+    for node in 1..=nodes {
+        tasks.spawn_local(health_check::run(Rc::clone(world), node));
+    }
+    if config.residents > 0 {
+        spawn_measuring_clients(&mut tasks, world, nodes, config);
+    }
     tasks
 }
 
@@ -109,13 +133,14 @@ fn spawn_publishers(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, pac
         let client = Client::new(world, options(id, version, session));
         let world = Rc::clone(world);
         let topic = Arc::from(topic);
-        let pinned = probed_node(id);
-        let publisher = Publisher { world, client, topic, qos, retain, pinned, every };
+        let pinned = Role::of(id).map(|(_, node)| node);
+        let publisher =
+            Publisher { world, client, topic, qos, retain, pinned, every, ack_timeout: ACK_TIMEOUT };
         tasks.spawn_local(publisher.run());
     };
     for node in 1..=nodes {
         publish(
-            &format!("{PROBE_PREFIX}{node}"),
+            &Role::Probe.client_id(node, 1),
             V5,
             Transient,
             &format!("chaos/probe/{node}"),
@@ -176,6 +201,34 @@ fn spawn_subscribers(tasks: &mut JoinSet<()>, world: &Rc<World>, followers: u16)
     subscribe("member-b", V5, Durable, &pool, Intermittent);
     subscribe("member-c", V5, Transient, &pool, Steady);
     subscribe("member-d", V311, Transient, &pool, Steady);
+}
+
+/// Starts the clients that measure interruptions at each node. Their topics have no other subscribers.
+fn spawn_measuring_clients(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, config: LoadConfig) {
+    let archive = Client::new(world, options("archive", Version::V5, Session::Durable));
+    let filters = vec![(Arc::from("persistent/+"), 1)];
+    tasks
+        .spawn_local(Subscriber::new(Rc::clone(world), archive, filters, subscriber::Behavior::Steady).run());
+    for node in 1..=nodes {
+        tasks.spawn_local(newcomers::run(Rc::clone(world), node));
+        for number in 1..=config.residents {
+            let filter = (number == 1).then_some("clean/+");
+            tasks.spawn_local(Resident::new(Rc::clone(world), node, number.into(), filter).run());
+        }
+        for (role, level) in [(Role::PersistentProbe, "persistent"), (Role::CleanProbe, "clean")] {
+            let publisher = Publisher {
+                world: Rc::clone(world),
+                client: pinned_client(world, &role.client_id(node, 1)),
+                topic: format!("{level}/{node}").into(),
+                qos: 1,
+                retain: false,
+                pinned: Some(node),
+                every: config.pace,
+                ack_timeout: LONG_ACK_TIMEOUT,
+            };
+            tasks.spawn_local(publisher.run());
+        }
+    }
 }
 
 /// Starts the clients that exercise wills, takeovers and retained reads.

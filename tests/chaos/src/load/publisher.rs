@@ -17,8 +17,6 @@ use crate::world::{Phase, World};
 
 /// The maximum number of unacknowledged messages.
 const MAX_INFLIGHT: usize = 16;
-/// If a node acknowledges nothing for this long, the client reconnects.
-const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A publishing client and its settings.
 pub(super) struct Publisher {
@@ -30,6 +28,8 @@ pub(super) struct Publisher {
     /// If this is set, the client always connects to this node, even during a fault.
     pub(super) pinned: Option<Side>,
     pub(super) every: Duration,
+    /// If a node acknowledges nothing for this long, the client reconnects.
+    pub(super) ack_timeout: Duration,
 }
 
 impl Publisher {
@@ -83,7 +83,7 @@ impl Publisher {
                         return;
                     }
                 }
-                () = sleep_until(last_progress + ACK_TIMEOUT), if is_waiting => return,
+                () = sleep_until(last_progress + self.ack_timeout), if is_waiting => return,
                 _ = phases.changed() => {}
             }
         }

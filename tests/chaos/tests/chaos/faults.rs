@@ -6,8 +6,9 @@ use tempfile::TempDir;
 
 use crate::program::{command, run};
 
-/// The number of kinds of random faults.
+/// The number of kinds of faults in a default run, and with `--gray`.
 const ALL_KINDS: usize = 12;
+const GRAY_KINDS: usize = 16;
 const STORAGE_FAULTS: &str = "--only corrupt --only roll-back --only disk-full";
 
 /// Checks that all guarantees hold in a run with at least this many faults and kinds of faults.
@@ -43,7 +44,7 @@ fn number(result: &Value, pointer: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
-    guarantees_hold("--seed 1 --seconds 0 --every 7 --all-kinds", 13, ALL_KINDS).await
+    guarantees_hold("--seed 1 --seconds 0 --every 7 --all-kinds --residents 0", 13, ALL_KINDS).await
 }
 
 #[tokio::test]
@@ -54,13 +55,34 @@ async fn guarantees_hold_under_longer_faults_of_every_kind() -> Result<()> {
 
 #[tokio::test]
 async fn guarantees_hold_with_corrupted_rolled_back_and_full_disks() -> Result<()> {
-    guarantees_hold(&format!("--seed 1 --seconds 25 --every 7 --all-kinds {STORAGE_FAULTS}"), 3, 3).await
+    guarantees_hold(
+        &format!("--seed 1 --seconds 25 --every 7 --all-kinds --residents 0 {STORAGE_FAULTS}"),
+        3,
+        3,
+    )
+    .await
 }
 
 #[tokio::test]
 #[ignore = "slow: ./tests/run --full"]
 async fn guarantees_hold_under_repeated_storage_faults() -> Result<()> {
     guarantees_hold(&format!("--seed 1 --seconds 80 --every 12 --faults 6 {STORAGE_FAULTS}"), 6, 3).await
+}
+
+/// Every fault is shorter than the failure timeout, so only a flapping one may disconnect a client.
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn the_cluster_stays_available_under_short_gray_faults() -> Result<()> {
+    let arguments = "--seed 1 --seconds 0 --every 7 --gray --all-kinds --longest 8 --check-availability";
+    guarantees_hold(arguments, 16, GRAY_KINDS).await
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn the_cluster_stays_available_under_gray_faults_of_up_to_a_minute() -> Result<()> {
+    let kinds = "--only hung-disk --only hung-disks --only cut-one-way --only flap-pause";
+    let arguments = format!("--seed 1 --seconds 0 {kinds} --all-kinds --longest 60 --check-availability");
+    guarantees_hold(&arguments, 4, 4).await
 }
 
 /// The cluster scales from one node to three, restarts a node, scales to five, partitions two nodes, loses a disk and

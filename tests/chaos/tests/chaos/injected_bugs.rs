@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use crate::program::{command, run};
 
 /// A run that kills and restarts nodes, which must not hide the bug.
-const FAULTS: &str = "--seconds 0 --every 2 --faults 3 --only kill --followers 0 --browsers 0";
+const FAULTS: &str = "--seconds 0 --every 2 --faults 3 --only kill --followers 0 --browsers 0 --residents 0";
 const POWER_CUTS: &str = "--power-cuts 2";
 const PODS: &str = "--pods";
 

@@ -68,7 +68,7 @@ async fn a_failed_setup_is_not_reported_as_a_missing_prerequisite() -> Result<()
 
 #[tokio::test]
 async fn a_run_without_any_fault_fails() -> Result<()> {
-    run(command("--seconds 0 --followers 0 --browsers 0"), |run| {
+    run(command("--seconds 0 --followers 0 --browsers 0 --residents 0"), |run| {
         run.ensure_failed()?;
         ensure!(run.stderr.contains("no fault was injected"), "the run failed for another reason");
         Ok(())

@@ -1,0 +1,69 @@
+/* A library that slows down or blocks the disk operations of the process that preloads it. See slow_disk.rs. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+/* The content of the file that SLOW_DISK_FILE names. */
+struct disk {
+    /* The test sets these. */
+    uint32_t sync_delay_ms;
+    uint32_t is_hung;
+    /* The library sets this, to prove that the process calls it. */
+    uint32_t has_synced;
+};
+
+static volatile struct disk *disk;
+static __typeof__(fsync) *real_fsync;
+static __typeof__(fdatasync) *real_fdatasync;
+static __typeof__(sync_file_range) *real_sync_file_range;
+static __typeof__(pwrite64) *real_pwrite64;
+
+__attribute__((constructor)) static void load(void) {
+    real_fsync = dlsym(RTLD_NEXT, "fsync");
+    real_fdatasync = dlsym(RTLD_NEXT, "fdatasync");
+    real_sync_file_range = dlsym(RTLD_NEXT, "sync_file_range");
+    real_pwrite64 = dlsym(RTLD_NEXT, "pwrite64");
+    const char *path = getenv("SLOW_DISK_FILE");
+    int file = path ? open(path, O_RDWR) : -1;
+    disk = mmap(NULL, sizeof *disk, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (disk == MAP_FAILED)
+        abort();
+    close(file);
+}
+
+static void wait_while_hung(void) {
+    while (disk->is_hung)
+        usleep(5000);
+}
+
+static void delay_sync(void) {
+    disk->has_synced = 1;
+    uint32_t delay_ms = disk->sync_delay_ms;
+    if (delay_ms)
+        usleep(delay_ms * 1000);
+    wait_while_hung();
+}
+
+int fsync(int file) {
+    delay_sync();
+    return real_fsync(file);
+}
+
+int fdatasync(int file) {
+    delay_sync();
+    return real_fdatasync(file);
+}
+
+int sync_file_range(int file, off64_t offset, off64_t length, unsigned flags) {
+    wait_while_hung();
+    return real_sync_file_range(file, offset, length, flags);
+}
+
+ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset) {
+    wait_while_hung();
+    return real_pwrite64(file, bytes, length, offset);
+}
