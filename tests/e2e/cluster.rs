@@ -8,6 +8,7 @@ mod interop;
 mod large;
 mod linearizable;
 mod panics;
+mod pauses;
 mod pipelining;
 mod real_input;
 mod rolling_restart;

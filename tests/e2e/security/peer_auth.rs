@@ -98,6 +98,7 @@ impl Target {
             ("Deliver", peers.deliver(node, stream()).await.map(drop)),
             ("Settle", peers.settle(node, SettleRequest::default()).await.map(drop)),
             ("Kick", peers.kick(node, KickRequest::default()).await.map(drop)),
+            ("Probe", peers.probe(node, DEADLINE).await.map(drop)),
             ("Backup", peers.backup(node, stream()).await.map(drop)),
             ("Relay", peers.relay(node, stream()).await.map(drop)),
             ("Inspect", peers.inspect(node, Default::default()).await.map(drop)),

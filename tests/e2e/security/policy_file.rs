@@ -20,7 +20,9 @@ fn setting(file: &Path) -> String {
 async fn expect_clients_rejected(node: &Node, reason: &str) -> Result<()> {
     until(&format!("readiness to report {reason:?}"), DEADLINE, async || {
         let answer = get(node.http(), "/readyz").await.ok()?;
-        let has_lease = !answer.body.contains("lease") && node.status().await.ok()?["cluster_id"].is_string();
+        let has_lease = !answer.body.contains("lease")
+            && !answer.body.contains("suspended")
+            && node.status().await.ok()?["cluster_id"].is_string();
         (answer.status == 503 && answer.body.contains(reason) && has_lease).then_some(())
     })
     .await?;

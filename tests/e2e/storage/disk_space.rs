@@ -446,7 +446,12 @@ async fn the_status_reports_why_a_damaged_node_is_not_rebuilt() -> Result<()> {
     flood(&cluster, &["away"], 1_500, 100, 4_000).await?;
     wait_for_all(&cluster, "the queue", |status| queued(status) == 4_000).await?;
     cluster.node_mut(3).kill().await?;
-    wait_for(&cluster, 1, "the loss of node 3", |status| status["shards"]["one_failure_away"] != 0).await?;
+    // A node that is only suspended also puts its shards at minimum quorum.
+    let is_lost = |status: &Value| {
+        status["shards"]["one_failure_away"] != 0
+            && status["nodes"].as_array().into_iter().flatten().any(|node| node["state"] == "down")
+    };
+    wait_for(&cluster, 1, "the loss of node 3", is_lost).await?;
     damage_queues(&volumes, 1)?;
     let (code, output) = zwerm(&cluster, &["ctl", "node", "verify"]).await?;
     ensure!(code == Some(1) && output.contains("storage is damaged: "), "{output}");

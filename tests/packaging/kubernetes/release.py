@@ -176,7 +176,7 @@ class Release:
             raise AssertionError(f"pods: {sorted(pods)}, ready and up to date: {sorted(updated)}, wanted: {count}")
         for name, pod in pods.items():
             said = self.status(pod)
-            up = [node["name"] for node in said["nodes"] if node["state"] == "up"]
+            up = [node["name"] for node in said["nodes"] if node["state"] == "up" and not node.get("suspended")]
             shards = said.get("shards", {})
             if len(up) != count or len(said["nodes"]) != count or shards.get("standing_still") or (
                     count >= 3 and shards.get("one_failure_away")):
