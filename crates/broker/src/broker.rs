@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::mpsc;
+use tokio::time::{Duration, Instant, sleep, sleep_until};
 use zwerm_access::Change;
 use zwerm_cluster::level::RESUME_ONLY;
 use zwerm_cluster::{AccessError, BrokerCallbacks, ChangeAccess, Cluster, OutboxMessage, Tasks};
@@ -15,8 +16,8 @@ use zwerm_wire::{Connect, ReasonCode};
 use crate::access::{AclDenial, Identity, PolicyGate, release_client_ids};
 use crate::callbacks::ClusterCallbacks;
 use crate::client::{
-    Attached, Claims, ClientContext, Clients, Detach, TokenKeys, disconnect_all_withdrawn, review,
-    run_housekeeping,
+    Attached, Claims, ClientContext, Clients, Detach, Interruptions, TokenKeys, disconnect_all_withdrawn,
+    review, run_housekeeping,
 };
 use crate::config::Config;
 use crate::counters::Counters;
@@ -26,6 +27,9 @@ use crate::presence::SubscriptionEvents;
 use crate::publish::publish_outboxes;
 use crate::rebalance::rebalance;
 use crate::subscribe::{Retained, SysValues};
+
+/// The shortest time by which [`Broker::sleep_serving`] extends its wait. It limits the wake-ups during an interruption.
+const MIN_EXTENSION: Duration = Duration::from_millis(100);
 
 /// A broker that is not connected to its cluster yet. Start the cluster with the callbacks from [`callbacks`](Self::callbacks),
 /// and then start the broker with the cluster.
@@ -69,17 +73,19 @@ impl Broker {
         let UnstartedBroker { config, clients, local } = unstarted;
         let counters = Arc::clone(&local.counters);
         let sys = SysValues::default();
-        local.rules.follow(&cluster.ctx);
+        local.follow(&cluster);
         let rules = Arc::clone(&local.rules);
+        let subscriptions = Arc::clone(&local.subscriptions);
         let (subscription_events, publish_events) = SubscriptionEvents::new(&cluster, &local);
         let tasks = Tasks::new(cluster.watchdog.clone());
         let context = Arc::new(ClientContext {
-            retained: Arc::new(Retained { cluster: cluster.clone(), counters, rules, sys }),
+            retained: Arc::new(Retained { cluster: cluster.clone(), counters, rules, subscriptions, sys }),
             cluster,
             local,
             clients,
             subscription_events,
             tasks,
+            interruptions: Interruptions::new(Instant::now()),
             token_keys: OnceLock::new(),
             queue: config.queue,
             validate_payload_format: config.validate_payload_format,
@@ -117,7 +123,8 @@ impl Broker {
     /// Makes this node the owner of a client ID, and closes any older connection with that ID on any node.
     ///
     /// A persistent session is stored in its shard, and this node delivers its messages. When one is resumed, all its
-    /// subscriptions are routed cluster-wide before this returns (P4). `identity` is the authenticated identity,
+    /// subscriptions are routed to its queue before this returns (P4). While another node does not respond, QoS 0 messages
+    /// may be missed for longer. `identity` is the authenticated identity,
     /// regardless of what the CONNECT claims.
     ///
     /// # Errors
@@ -219,6 +226,25 @@ impl Broker {
     pub fn disconnect(&self, client_id: &str) -> bool {
         let mailbox = self.context.clients.get(client_id);
         mailbox.is_some_and(|mailbox| mailbox.kick(ReasonCode::AdministrativeAction))
+    }
+
+    /// Returns for how long this node has been unable to serve its clients since an instant, because it was paused, had no
+    /// lease, or its disk was stalled. A timer that judges a client must not count that time (P15).
+    #[must_use]
+    pub fn lost_time(&self, since: Instant) -> Duration {
+        self.context.lost_time(since)
+    }
+
+    /// Waits until `duration` has passed since `start`, not counting [lost time](Self::lost_time). Cancel safe.
+    pub async fn sleep_serving(&self, start: Instant, duration: Duration) {
+        sleep_until(start + duration).await;
+        loop {
+            let remaining = (duration + self.lost_time(start)).saturating_sub(start.elapsed());
+            if remaining.is_zero() {
+                return;
+            }
+            sleep(remaining.max(MIN_EXTENSION)).await;
+        }
     }
 
     /// Returns the broker's counters.

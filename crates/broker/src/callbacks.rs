@@ -34,7 +34,7 @@ impl Connections for ClusterCallbacks {
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::OneOwner) {
             return;
         }
-        if self.clients.kick(client_id, epoch) {
+        if self.clients.kick(client_id, epoch, self.local.has_lease()) {
             self.local.counters.kicked_taken_over.add(1);
         }
     }
@@ -64,7 +64,7 @@ impl Inbound for ClusterCallbacks {
         let local = Arc::clone(&self.local);
         let resolver = local.resolver(None);
         let picker = local.picker();
-        Box::new(LaneReceiver { local, resolver, picker, batch: None })
+        Box::new(LaneReceiver::new(local, resolver, picker))
     }
 
     fn has_arrived(&self, origin: Origin, group: &TopicFilter) -> bool {
@@ -93,9 +93,28 @@ struct LaneReceiver {
     picker: Picker,
     /// Batched messages that need no acknowledgement and are not in the mailboxes yet.
     batch: Option<Box<LocalBatch>>,
+    /// The time of the last batch for which the lease was valid.
+    leased_at: Option<Instant>,
 }
 
 impl LaneReceiver {
+    fn new(local: Arc<LocalSessions>, resolver: Resolver, picker: Picker) -> Self {
+        Self { local, resolver, picker, batch: None, leased_at: None }
+    }
+
+    /// Returns the local subscribers of a message in the batch that arrived at `now`.
+    ///
+    /// Without a lease, this node's rules may deny what the cluster already allows (P11). The message is then queued for
+    /// all subscribers, and authorized when they take it, which needs a lease.
+    fn resolve(&mut self, message: &Message, now: Instant) -> Arc<Targets> {
+        let local = &self.local;
+        if local.rules.version() > 0 && self.leased_at != Some(now) {
+            self.leased_at = local.has_lease().then_some(now);
+            self.resolver.defer_rules(self.leased_at.is_none());
+        }
+        self.resolver.resolve(message.topic(), &local.subscriptions)
+    }
+
     /// Adds a message for non-shared subscribers to the batch.
     fn add_to_batch(&mut self, targets: &Arc<Targets>, message: Arc<Message>) {
         let receivers = Receivers { plain: true, ..Receivers::default() };
@@ -126,7 +145,7 @@ impl Receiver for LaneReceiver {
             local.counters.dropped_expired.add(1);
             return None;
         }
-        let targets = self.resolver.resolve(message.topic(), &local.subscriptions);
+        let targets = self.resolve(&message, now);
         // Detect a message that was delayed in a stalled lane. Clocks may be wrong, so this applies only to messages
         // that may be lost.
         let may_be_lost = message.qos() == QoS::AtMostOnce && message.origin().is_none();

@@ -23,7 +23,8 @@ pub struct Config {
     pub shared_strategy: SharedStrategy,
     /// How long a CONNECT waits for ownership of its client ID to be decided.
     pub attach_timeout: Duration,
-    /// How long this node may be without a lease before it sends its clients elsewhere.
+    /// How long this node may be without a lease before it sends its clients elsewhere. It exceeds the failure timeout
+    /// by 2 s, and does not run while this node is paused or no other node could serve them.
     pub partition_timeout: Duration,
 }
 
@@ -39,7 +40,7 @@ impl Default for Config {
             grant_unauthorized_subscriptions: false,
             shared_strategy: SharedStrategy::Local,
             attach_timeout: Duration::from_secs(10),
-            partition_timeout: Duration::from_secs(10),
+            partition_timeout: Duration::from_secs(12),
         }
     }
 }

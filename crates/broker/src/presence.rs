@@ -183,14 +183,14 @@ async fn publish(cluster: Cluster, local: Arc<LocalSessions>, mut queued: mpsc::
     let notifier = Notifier::new();
     let mut resumed = cluster.lease.resumed();
     let mut pipeline = Pipeline::new(local, cluster, notifier.clone(), None);
-    pipeline.admit(first, Some(permit));
+    pipeline.admit_slowly(first, Some(permit), false);
     loop {
         pipeline.take_accepted(|permit, _| drop(permit));
         // All branches are cancel safe.
         tokio::select! {
             biased;
             event = queued.recv(), if !pipeline.is_busy() => match event {
-                Some((message, permit)) => pipeline.admit(message, Some(permit)),
+                Some((message, permit)) => pipeline.admit_slowly(message, Some(permit), false),
                 None => return,
             },
             () = notifier.wait() => {}

@@ -78,7 +78,7 @@ fn relieve_busy(cluster: &Cluster, local: &LocalSessions, groups: &Groups) {
     let routes = cluster.control.routes();
     for (filter, members) in groups {
         let mut busy = members.iter().filter(|member| member.is_busy()).peekable();
-        let Some(size) = busy.peek().and_then(|_| size_if_ready(&routes, filter)) else { continue };
+        let Some(size) = busy.peek().and_then(|_| size_if_ready(cluster, &routes, filter)) else { continue };
         for member in busy {
             if member.is_queued() {
                 member.mailbox.request_reassign(ReassignRequest { group: filter.clone(), members: size });
@@ -107,7 +107,7 @@ async fn relieve_offline(
     for view in cluster.replicas.led() {
         let shard = view.state();
         let routes = cluster.control.routes();
-        let backlogs = shard.offline_backlogs(|filter| size_if_ready(&routes, filter));
+        let backlogs = shard.offline_backlogs(|filter| size_if_ready(cluster, &routes, filter));
         for (filter, members, session) in backlogs.take(MAX_OFFLINE_MEMBERS) {
             let first_seen =
                 *since.entry(filter.clone()).or_insert(before.get(filter).copied().unwrap_or(now));
@@ -127,7 +127,7 @@ async fn relieve_offline(
 }
 
 /// Returns the number of members of a group in the whole cluster, or `None` if none of them is connected and ready.
-fn size_if_ready(routes: &RouteTable, filter: &TopicFilter) -> Option<u32> {
+fn size_if_ready(cluster: &Cluster, routes: &RouteTable, filter: &TopicFilter) -> Option<u32> {
     let mut size = 0_u32;
     let mut is_ready = false;
     for destination in routes.destinations() {
@@ -135,7 +135,9 @@ fn size_if_ready(routes: &RouteTable, filter: &TopicFilter) -> Option<u32> {
         if !interest.only_qos0 {
             size = size.saturating_add(interest.members);
         }
-        if matches!(destination, Destination::Node(_)) && interest.members > 0 {
+        if interest.members > 0
+            && matches!(destination, Destination::Node(node) if !cluster.control.is_suspended(node))
+        {
             let listed = routes.connected(destination, filter);
             is_ready |= listed.is_empty() || listed.iter().any(|member| !member.is_busy);
         }

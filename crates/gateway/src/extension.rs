@@ -26,6 +26,12 @@ pub trait Extension: Debug + Clone + Send + Sync + 'static {
     /// Returns whether a connection needs a sequencer from this message on. It is called for every message, so it must be cheap.
     fn needs_sequencer(&self, publish: &Publish) -> bool;
 
+    /// Returns whether a message that needs a sequencer is a request, which the sequencer authorizes and carries out at once.
+    /// The connection waits at such a message while this node has no lease, because its rules may be outdated (P11).
+    fn is_request(&self, _publish: &Publish) -> bool {
+        false
+    }
+
     /// Creates the sequencer for one connection.
     fn sequencer(&self) -> Self::Sequencer;
 

@@ -194,6 +194,12 @@ impl Session {
             .min_by_key(|(at, _)| *at)
     }
 
+    /// Returns the time from which the keep alive is counted. [`Input::Alive`] sets it.
+    #[must_use]
+    pub fn last_activity(&self) -> Instant {
+        self.last_activity
+    }
+
     /// Returns when an inactive client times out.
     fn idle_deadline(&self) -> Option<(Instant, Deadline)> {
         let (wait, kind) = match self.phase {

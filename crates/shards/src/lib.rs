@@ -29,6 +29,7 @@ mod retained;
 mod shard_routes;
 mod shared_payloads;
 mod space_limit;
+mod stale_target;
 mod takeover;
 
 pub use audit::Auditor;

@@ -21,6 +21,7 @@ use zwerm_state_machine::level::READ_INDEX;
 
 use crate::replica::ShardView;
 use crate::replicas::Replicas;
+use crate::stale_target::until_leader_changes;
 
 /// The maximum number of concurrent waits, counted per caller and shard. Further callers wait in
 /// [`ReadIndexClient::catch_up`].
@@ -165,11 +166,15 @@ impl ReadIndex {
         let indices = if leader == self.local_node.id {
             self.indices(&shards).await
         } else {
-            let reply = self.peers.read_index(leader, ReadIndexRequest { shards }, READ_INDEX_TIMEOUT).await;
-            reply
-                .inspect_err(|error| tracing::debug!(%error, "failed to get a read index from the leader"))
-                .unwrap_or_default()
-                .indices
+            let request = ReadIndexRequest { shards: shards.clone() };
+            let reply = tokio::select! {
+                biased;
+                reply = self.peers.read_index(leader, request, READ_INDEX_TIMEOUT) => reply
+                    .inspect_err(|error| tracing::debug!(%error, "failed to get a read index from the leader"))
+                    .ok(),
+                () = until_leader_changes(leader, &shards, |shard| self.groups.leader_of(group_of(shard))) => None,
+            };
+            reply.unwrap_or_default().indices
         };
         let indices = indices.into_iter().chain(std::iter::repeat(0));
         waiting

@@ -7,6 +7,9 @@
 //! 2. [`Retained::read`] streams the remaining shards, from local replicas that have caught up (`read_index.rs`) or
 //!    otherwise from their leaders. An interrupted stream resumes after the last topic that it returned, so no topic
 //!    appears twice and later results are at least as recent.
+//!
+//! A read has no deadline (P5). Only a complete answer removes a shard from those that are missing, so a read that
+//! succeeds has seen every shard, unless its caller stopped it.
 
 mod answer;
 mod batch;
@@ -17,6 +20,7 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,15 +37,15 @@ use zwerm_state_machine::records::Message;
 use zwerm_wire::TopicFilter;
 
 pub use self::answer::LookupServer;
-use self::leaders::Leaders;
+use self::leaders::{Leaders, abandoned};
 pub use self::local::{LocalRetained, RetainedMessages};
 use self::lookups::{BatchSender, Lookups};
 use self::search::Matches;
 use crate::proposal_queue::ShardError;
 use crate::read_index::{CaughtUp, ReadIndexClient};
 
-/// How long a read keeps looking for leaders before it fails.
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a read looks for leaders before it logs the shards that it waits for.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The most that one caller adds to one batch, in filters and in their bytes. Any single filter fits.
 const MAX_LOOKUP_FILTERS: usize = 1_024;
@@ -156,11 +160,11 @@ impl Retained {
             .map_or_else(|| self.matching_shards(filter).collect(), |matches| matches.unread.clone())
     }
 
-    /// Sends all matching messages to `into`, starting with those that were `found`. Closing the channel stops the read
-    /// early.
+    /// Sends all matching messages to `into`, starting with those that were `found`. It waits for as long as a shard has no
+    /// reachable leader. Closing the channel or dropping the future stops the read early.
     ///
     /// # Errors
-    /// [`ShardError::Unavailable`] if a shard has had no leader for too long.
+    /// [`ShardError::Unavailable`] if this node does not belong to a cluster yet.
     pub async fn read(
         &self,
         filter: &TopicFilter,
@@ -197,14 +201,19 @@ impl Retained {
             }
         }
         let mut reading = RetainedRead { retained: self, filter, into, missing };
-        let deadline = Instant::now() + READ_TIMEOUT;
+        let mut warn_at = Some(Instant::now() + WARN_AFTER);
         let mut round = 0;
         while !reading.missing.is_empty() && !into.is_closed() {
-            if Instant::now() > deadline {
-                return Err(ShardError::Unavailable);
-            }
             reading.round(round).await;
-            if !reading.missing.is_empty() {
+            #[cfg(feature = "sabotage")]
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::CompleteReplay) {
+                break;
+            }
+            if !reading.missing.is_empty() && !into.is_closed() {
+                if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+                    let shards: Vec<_> = reading.missing.keys().collect();
+                    tracing::warn!(%filter, ?shards, "a read of retained messages is waiting for shards that have no reachable leader");
+                }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             round += 1;
@@ -265,9 +274,22 @@ impl RetainedRead<'_> {
             shards: shards.to_vec(),
             filter: self.filter.as_str().to_owned(),
         };
-        let mut batches = self.retained.peers.retained(leader, request).await?;
+        let retained = self.retained;
+        let mut stale = pin!(retained.leaders.until_stale(leader, shards));
+        let mut batches = tokio::select! {
+            biased;
+            batches = retained.peers.retained(leader, request) => batches?,
+            () = &mut stale => return Err(abandoned()),
+        };
         let mut refused = BTreeSet::new();
-        while let Some(batch) = batches.next().await {
+        loop {
+            // Only this wait may be abandoned. A batch that has advanced the cursors must be passed on.
+            let batch = tokio::select! {
+                biased;
+                batch = batches.next() => batch,
+                () = &mut stale => return Err(abandoned()),
+            };
+            let Some(batch) = batch else { break };
             let RetainedBatch { messages, refused: more } = batch?;
             refused.extend(more);
             let decoded = messages.into_iter().map(|bytes| Message::decode(bytes).map(Arc::new));

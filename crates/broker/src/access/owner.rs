@@ -49,7 +49,13 @@ pub(crate) async fn release_client_ids(cluster: &Cluster, tasks: &Tasks, users: 
         }
         drop(done);
     });
-    drop(timeout(RELEASE_TIMEOUT, released).await);
+    // The users are deleted either way, so this is not an error. Their client IDs only stay reserved for longer.
+    if timeout(RELEASE_TIMEOUT, released).await.is_err() {
+        tracing::warn!(
+            "timed out waiting for the shards to release the client IDs of deleted users; still trying, but if this node \
+             stops first, delete their sessions to release them"
+        );
+    }
 }
 
 /// Hashes a user name. The hash is cryptographic because users choose their names and could otherwise craft a

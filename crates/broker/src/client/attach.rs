@@ -227,16 +227,21 @@ impl Claims {
         }
     }
 
-    /// Waits until this node has caught up with the cluster. A node that has just started may have outdated rules, or
-    /// none.
+    /// Waits until this node holds its lease. A node that is suspended or has just started may have outdated rules, by which
+    /// a client that is no longer allowed could replace a session or set a will (P11).
     async fn wait_caught_up(&self) -> Result<(), AttachError> {
         let ClientContext { cluster, local, .. } = &*self.context;
-        if cluster.lease.routing().is_some() {
+        let is_caught_up = || {
+            let has_lease = cluster.lease.is_valid();
+            #[cfg(feature = "sabotage")]
+            let has_lease = has_lease || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AuthorizeWithLease);
+            has_lease && cluster.lease.routing().is_some()
+        };
+        if is_caught_up() {
             return Ok(());
         }
         let mut resumed = cluster.lease.resumed();
-        let lease_resumed =
-            async { while cluster.lease.routing().is_none() && resumed.changed().await.is_ok() {} };
+        let lease_resumed = async { while !is_caught_up() && resumed.changed().await.is_ok() {} };
         Box::pin(tokio::time::timeout(self.timeout, lease_resumed)).await.map_err(|_| {
             local.counters.attach_failed.add(1);
             AttachError::Unavailable

@@ -1,6 +1,7 @@
 //! A connection's handle to the broker, through which it publishes, subscribes and takes deliveries.
 //!
-//! The connection's task owns it, and other tasks reach only its mailbox. Start at [`Attachment::publish`].
+//! The connection's task owns it, and other tasks reach only its mailbox. A message that arrives without a lease is
+//! neither authorized nor routed until the lease is back; `publish/pipeline.rs` explains why. Start at [`Attachment::publish`].
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use bytestring::ByteString;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use zwerm_cluster::Lease;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
@@ -20,7 +21,7 @@ use super::permission::{PublishAuthorizer, PublishDecision};
 use super::review::disconnect_if_excluded;
 use super::teardown::{Detach, Ownership};
 use crate::access::{ClientPermissions, Identity};
-use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest};
+use crate::delivery::{ConnectionMonitor, Delivery, Mailbox, ReassignRequest};
 use crate::durable::{Durable, Stage};
 use crate::message::{Delayed, Message, is_socket};
 use crate::presence::PendingChange;
@@ -72,10 +73,13 @@ pub struct Attachment {
 struct Publisher {
     authorizer: PublishAuthorizer,
     timer: AckTimer,
+    /// Whether the pipeline has messages that arrived without a lease and are not authorized yet.
+    has_unauthorized: bool,
 }
 
-fn is_serving(lease: &Lease, incarnation: u64) -> bool {
-    lease.is_valid() && lease.routing() == Some(incarnation)
+fn is_serving(lease: &Lease, incarnation: u64, mailbox: &Mailbox) -> bool {
+    let has_lease = lease.is_valid();
+    !mailbox.is_fenced(has_lease) && has_lease && lease.routing() == Some(incarnation)
 }
 
 impl Attachment {
@@ -120,12 +124,38 @@ impl Attachment {
     /// another owner, so all output to it must wait (P3).
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        is_serving(&self.ownership.context.cluster.lease, self.ownership.incarnation)
+        let Ownership { context, incarnation, mailbox, .. } = &self.ownership;
+        is_serving(&context.cluster.lease, *incarnation, mailbox)
+    }
+
+    /// Returns whether the client was taken over while this node had no lease. The connection is then never served again,
+    /// and its unrouted input is dropped (P9), so it has nothing to wait for before it closes.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.ownership.mailbox.is_fenced(self.ownership.context.cluster.lease.is_valid())
+    }
+
+    /// See [`Broker::lost_time`](crate::Broker::lost_time).
+    #[must_use]
+    pub fn lost_time(&self, since: Instant) -> Duration {
+        self.ownership.context.lost_time(since)
     }
 
     /// Publishes a message. The outcome of a QoS 1 or 2 message is returned by [`take_accepted`](Self::take_accepted).
     /// That call also flushes the batch to local subscribers, so it must come before any wait.
     pub fn publish(&mut self, publish: Publish, now: Instant) -> Admission {
+        self.publish_in_batch(publish, now, &mut false)
+    }
+
+    /// Like [`publish`](Self::publish), but reads the clock only once for all messages of a batch. `has_seen_lease` caches
+    /// [`is_serving`](Self::is_serving), and the caller must clear it whenever it reads input or waits.
+    pub fn publish_in_batch(
+        &mut self,
+        publish: Publish,
+        now: Instant,
+        has_seen_lease: &mut bool,
+    ) -> Admission {
+        *has_seen_lease = *has_seen_lease || self.is_serving();
         let token = publish.packet_id;
         let qos = publish.qos;
         let is_resent = publish.dup;
@@ -137,9 +167,22 @@ impl Attachment {
         let Ownership { context, mailbox, .. } = &self.ownership;
         let is_traced =
             context.local.tracer.is_active() && context.local.monitor(mailbox).published(&message);
-        let Publisher { authorizer, timer } = &mut **self.publisher.get_or_insert_default();
+        let Publisher { authorizer, timer, has_unauthorized } = &mut **self.publisher.get_or_insert_default();
         if let Some(packet_id) = token {
             timer.start(qos, packet_id, now);
+        }
+        let must_wait = !*has_seen_lease || *has_unauthorized;
+        #[cfg(feature = "sabotage")]
+        let (must_wait, is_traced) = {
+            use zwerm_sabotage::{Rule, is_broken};
+            let is_early =
+                must_wait && (is_broken(Rule::AuthorizeWithLease) || is_broken(Rule::RouteWithLease));
+            (must_wait && !is_early, is_traced || is_early)
+        };
+        if must_wait {
+            *has_unauthorized = true;
+            self.pipeline().admit_unauthorized(message, token, is_resent);
+            return self.admission();
         }
         match authorizer.check(context, mailbox, &message) {
             PublishDecision::Allow => self.publish_allowed(message, token, qos, is_resent, is_traced),
@@ -151,17 +194,62 @@ impl Attachment {
         }
     }
 
+    /// Authorizes the messages that arrived without a lease, if it is back.
+    #[inline(always)]
+    fn authorize_waiting(&mut self) {
+        if self.publisher.as_ref().is_some_and(|publisher| publisher.has_unauthorized) && self.is_serving() {
+            self.authorize_all();
+        }
+    }
+
+    #[cold]
+    fn authorize_all(&mut self) {
+        self.publisher.get_or_insert_default().has_unauthorized = false;
+        let Some(mut pipeline) = self.pipeline.take() else { return };
+        pipeline
+            .authorize(|message, token, is_resent| self.authorize_late(message, token.copied(), is_resent));
+        self.pipeline = Some(pipeline);
+    }
+
+    /// Decides on a message that has waited in the pipeline; see [`Pipeline::authorize`].
+    fn authorize_late(
+        &mut self,
+        message: &Arc<Message>,
+        token: Option<PacketId>,
+        is_resent: bool,
+    ) -> Option<Result<(), ReasonCode>> {
+        let Ownership { context, mailbox, .. } = &self.ownership;
+        let decision = self.publisher.get_or_insert_default().authorizer.check(context, mailbox, message);
+        let rejection = match decision {
+            PublishDecision::Allow => self.rejection_reason(message),
+            PublishDecision::Deny | PublishDecision::Disconnect => Some(ReasonCode::NotAuthorized),
+        };
+        let result =
+            rejection.map_or(Ok(()), Err).inspect_err(|reason| self.record_rejection(message, *reason));
+        match (&mut self.durable, message.qos(), token) {
+            _ if decision == PublishDecision::Disconnect => None,
+            (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
+                let arrival = result.map(|()| Arc::clone(message));
+                let when_full = self.when_full.for_message(is_resent);
+                durable.receive(packet_id, arrival, &self.ownership.context.local, when_full);
+                None
+            }
+            _ => Some(result),
+        }
+    }
+
     /// Publishes a message that the broker generates about the client. It bypasses the ACL.
     pub fn announce(&mut self, publish: Publish, now: Instant) -> Admission {
         let token = publish.packet_id;
         let qos = publish.qos;
         self.ownership.context.local.counters.published.add(1);
         match Message::from_publish(publish, self.client_id().clone(), now) {
-            Some(message) => self.publish_allowed(message, token, qos, false, false),
+            Some(message) => self.publish_allowed(message, token, qos, false, true),
             None => self.poll_admission(),
         }
     }
 
+    /// Publishes an authorized message. `is_slow` avoids the fast path, which neither traces nor checks the lease.
     #[inline(always)]
     fn publish_allowed(
         &mut self,
@@ -169,7 +257,7 @@ impl Attachment {
         token: Option<PacketId>,
         qos: QoS,
         is_resent: bool,
-        is_traced: bool,
+        is_slow: bool,
     ) -> Admission {
         if let Some(reason) = self.rejection_reason(&message) {
             return self.reject(&message, token, reason);
@@ -179,9 +267,7 @@ impl Attachment {
                 let when_full = self.when_full.for_message(is_resent);
                 durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.context.local, when_full);
             }
-            (_, _, token) if is_resent || is_traced => {
-                self.pipeline().admit_slowly(message, token, is_resent)
-            }
+            (_, _, token) if is_resent || is_slow => self.pipeline().admit_slowly(message, token, is_resent),
             (_, QoS::AtMostOnce, _) => self.pipeline().admit(message, None),
             (_, _, token) => self.pipeline().admit(message, token),
         }
@@ -231,6 +317,7 @@ impl Attachment {
 
     /// Returns whether publishing may resume after [`Admission::Busy`]. Call it after each [`wait`](Self::wait).
     pub fn poll_admission(&mut self) -> Admission {
+        self.authorize_waiting();
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.advance();
         }
@@ -243,7 +330,7 @@ impl Attachment {
             let local = Arc::clone(&context.local);
             let cluster = context.cluster.clone();
             let pipeline = Pipeline::new(local, cluster, mailbox.notifier().clone(), Some(*incarnation));
-            Box::new(pipeline.for_connection(
+            Box::new(pipeline.fenced_by(Arc::clone(mailbox)).for_connection(
                 *epoch,
                 mailbox.permissions().identity().user.clone(),
                 self.when_full,
@@ -322,6 +409,7 @@ impl Attachment {
 
     #[inline(always)]
     fn collect_accepted(&mut self, into: &mut Vec<Accepted>) {
+        self.authorize_waiting();
         let mut take = |packet_id, reason| {
             // PUBACK and PUBREC cannot carry `ServerBusy`.
             let reason = if reason == ReasonCode::ServerBusy { ReasonCode::QuotaExceeded } else { reason };
@@ -390,6 +478,7 @@ impl Attachment {
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LastPacketCounts) {
             return true;
         }
+        self.authorize_waiting();
         let is_routed = self.pipeline.as_mut().is_none_or(|pipeline| {
             pipeline.advance();
             pipeline.is_flushed()
@@ -401,6 +490,22 @@ impl Attachment {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.pipeline.as_ref().is_none_or(|pipeline| pipeline.is_idle())
+    }
+
+    /// Returns the position after the messages that were published so far, for [`has_accepted`](Self::has_accepted).
+    #[must_use]
+    pub fn publish_position(&self) -> u64 {
+        self.pipeline.as_ref().map_or(0, |pipeline| pipeline.position())
+    }
+
+    /// Returns whether all destinations have accepted the messages before a position, including those without a packet ID.
+    /// [`wait`](Self::wait) returns when that may have changed.
+    pub fn has_accepted(&mut self, position: u64) -> bool {
+        self.authorize_waiting();
+        self.pipeline.as_mut().is_none_or(|pipeline| {
+            pipeline.advance();
+            pipeline.has_accepted(position)
+        })
     }
 
     /// Pauses the client's messages. The future resolves when all earlier ones have been routed. Later ones are routed when the
@@ -566,16 +671,17 @@ impl Attachment {
         &self,
         reply: impl Future<Output = A> + Send + 'static,
     ) -> BoxFuture<'static, A> {
-        let Ownership { context, incarnation, .. } = &self.ownership;
+        let Ownership { context, incarnation, mailbox, .. } = &self.ownership;
         let context = Arc::clone(context);
+        let mailbox = Arc::clone(mailbox);
         let incarnation = *incarnation;
         async move {
             let reply = reply.await;
-            if is_serving(&context.cluster.lease, incarnation) {
+            if is_serving(&context.cluster.lease, incarnation, &mailbox) {
                 return reply;
             }
             let mut resumed = context.cluster.lease.resumed();
-            while !is_serving(&context.cluster.lease, incarnation) {
+            while !is_serving(&context.cluster.lease, incarnation, &mailbox) {
                 if resumed.changed().await.is_err() {
                     // The node is shutting down, and closes this connection first.
                     return std::future::pending().await;

@@ -119,13 +119,17 @@ impl Clients {
     }
 
     /// Fences and disconnects a connection older than `epoch`. Returns true if there was one that was not already
-    /// closing.
-    pub(crate) fn kick(&self, client_id: &str, epoch: u64) -> bool {
+    /// closing. Without a lease, the connection's remaining input is [discarded](Mailbox::fence).
+    pub(crate) fn kick(&self, client_id: &str, epoch: u64, has_lease: bool) -> bool {
         let mut clients = self.0.lock();
         let Some(slot) = clients.get_mut(client_id) else { return false };
         slot.fence = slot.fence.max(epoch);
         let outdated = slot.live.as_ref().filter(|(owned, _)| *owned < epoch);
-        outdated.is_some_and(|(_, mailbox)| mailbox.kick(ReasonCode::SessionTakenOver))
+        let Some((_, mailbox)) = outdated else { return false };
+        if !has_lease {
+            mailbox.fence();
+        }
+        mailbox.kick(ReasonCode::SessionTakenOver)
     }
 
     /// Marks the connection with this epoch as closed. It must be followed by [`remove`](Self::remove).
@@ -253,7 +257,7 @@ mod tests {
         let id = ByteString::from("c");
         let late = mailbox();
         clients.begin_attach(&id);
-        clients.kick("c", 7);
+        clients.kick("c", 7, true);
         assert_eq!(clients.attach(&id, 6, false, &late), Registered::Superseded);
         assert!(clients.0.lock().is_empty());
     }
@@ -264,7 +268,7 @@ mod tests {
         let id = ByteString::from("c");
         let late = mailbox();
         clients.begin_attach(&id);
-        clients.kick("c", 7);
+        clients.kick("c", 7, true);
         assert_eq!(clients.attach(&id, 6, true, &late), Registered::Closing);
         assert_eq!(late.kicked(), Some(ReasonCode::SessionTakenOver));
         let mut ended = clients.wait_closed("c", 7).unwrap();
@@ -285,7 +289,7 @@ mod tests {
         let owner = mailbox();
         clients.begin_attach(&id);
         assert_eq!(clients.attach(&id, 7, false, &owner), Registered::Active);
-        clients.kick("c", 7);
+        clients.kick("c", 7, true);
         assert_eq!(owner.kicked(), None);
     }
 }

@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::time::{Duration, Instant};
 use zwerm_cluster::{Cluster, Tasks};
 
 use super::clients::Clients;
+use super::interruptions::Interruptions;
 use super::token_keys::TokenKeys;
 use crate::config::QueueLimits;
 use crate::delivery::LocalSessions;
@@ -20,6 +22,7 @@ pub(crate) struct ClientContext {
     pub(crate) retained: Arc<Retained>,
     pub(crate) subscription_events: SubscriptionEvents,
     pub(crate) tasks: Tasks,
+    pub(crate) interruptions: Interruptions,
     /// Empty if this node accepts no tokens.
     pub(crate) token_keys: OnceLock<Arc<dyn TokenKeys>>,
     /// The limits of each client's mailbox.
@@ -32,4 +35,21 @@ pub(crate) struct ClientContext {
     pub(crate) ignore_unauthorized_will: bool,
     /// Grant subscriptions that are not authorized.
     pub(crate) grant_unauthorized_subscriptions: bool,
+}
+
+impl ClientContext {
+    /// Returns whether this node holds its lease and its disk responds. A client whose messages wait for the disk is not
+    /// read, so its acknowledgements are not seen either.
+    pub(super) fn can_serve(&self) -> bool {
+        self.cluster.lease.is_valid() && self.cluster.symptoms().disk_stall().is_none()
+    }
+
+    /// See [`Broker::lost_time`](crate::Broker::lost_time).
+    pub(crate) fn lost_time(&self, since: Instant) -> Duration {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::TimersNeedLease) {
+            return Duration::ZERO;
+        }
+        self.interruptions.lost_time(since, Instant::now(), self.can_serve())
+    }
 }

@@ -11,8 +11,11 @@ use super::context::ClientContext;
 
 /// Disconnects slow clients and wakes connections when the lease is back. If the lease is missing for longer than
 /// `timeout`, the node counts as partitioned and redirects its clients.
+///
+/// That time includes neither a pause of this node nor the time in which no other node could serve the clients. Waiting
+/// longer is always safe, because a node without a lease delivers and acknowledges nothing.
 pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &AtomicBool, timeout: Duration) {
-    let mut lost_since: Option<Instant> = None;
+    let mut without_lease = Duration::ZERO;
     // Do not warn about a missing lease before the node has joined a cluster.
     let mut was_held = false;
     let mut resumed = context.cluster.lease.resumed();
@@ -23,25 +26,33 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
             // Wake the clients however short the gap was, because an acknowledgement may have become due during it.
             changed = resumed.changed() => {
                 drop(changed);
+                context.interruptions.tick(Instant::now(), context.can_serve());
+                if context.cluster.lease.is_valid() {
+                    without_lease = Duration::ZERO;
+                }
                 context.clients.wake_all();
                 continue;
             }
         }
         let now = Instant::now();
-        context.local.kick_slow(now);
+        let observed = context.interruptions.tick(now, context.can_serve());
+        context.local.kick_slow(now, |since| context.lost_time(since));
         if context.cluster.lease.is_valid() {
-            (lost_since, was_held) = (None, true);
+            (without_lease, was_held) = (Duration::ZERO, true);
             if partitioned.swap(false, Ordering::AcqRel) {
                 tracing::info!("lease regained; serving clients again");
             }
             continue;
         }
-        let since = *lost_since.get_or_insert(now);
-        if now.saturating_duration_since(since) >= timeout {
+        if !context.cluster.lease.has_better_server() {
+            continue;
+        }
+        without_lease += observed;
+        if without_lease >= timeout {
             if !partitioned.swap(true, Ordering::AcqRel) && was_held {
                 tracing::warn!(
                     clients = context.clients.len(),
-                    "no lease for {timeout:?}: this node cannot reach the other nodes; redirecting clients"
+                    "no lease for {timeout:?}: this node is suspended or cannot reach the other nodes; redirecting clients"
                 );
             }
             // Repeat this every round, to catch clients whose claim was still in flight.

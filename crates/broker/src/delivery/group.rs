@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use std::collections::BTreeMap;
 
-use zwerm_cluster::{Cluster, Lanes, NodeId};
+use zwerm_cluster::{Cluster, ControlView, Lanes, NodeId};
 use zwerm_routing::{ConnectedMember, Destination, Interest, affinity, stable_id};
 use zwerm_wire::{QoS, TopicFilter};
 
@@ -84,6 +84,8 @@ pub(crate) struct Group {
     pub(super) connected: Box<[Candidate]>,
     /// One entry for each shard with members, for messages that no connected member can get.
     pub(super) offline: Box<[Candidate]>,
+    /// Tells which nodes are suspended. That changes no route, so it cannot be cached with the members.
+    control: Option<Arc<ControlView>>,
 }
 
 impl Group {
@@ -109,7 +111,8 @@ impl Group {
             }
         }
         let (connected, offline) = builder.finish();
-        Self { label: Arc::new(filter.clone()), filter, local: local.into(), connected, offline }
+        let control = cluster.map(|cluster| Arc::clone(&cluster.control));
+        Self { label: Arc::new(filter.clone()), filter, local: local.into(), connected, offline, control }
     }
 
     /// Returns the shards that have members.
@@ -126,8 +129,14 @@ impl Group {
             Some(Location::Local(index)) => {
                 self.local.get(index).is_some_and(|copy| !copy.subscriber.mailbox.is_saturated())
             }
-            _ => !candidate.is_busy,
+            _ => !candidate.is_busy && !self.is_suspended(candidate),
         }
+    }
+
+    /// Whether a member is connected to another node that is suspended, and so gets nothing until that node resumes.
+    pub(super) fn is_suspended(&self, candidate: &Candidate) -> bool {
+        let node = candidate.live.and_then(Location::node);
+        node.zip(self.control.as_ref()).is_some_and(|(node, control)| control.is_suspended(node))
     }
 }
 

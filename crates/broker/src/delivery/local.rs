@@ -3,14 +3,14 @@
 //! Messages from other nodes enter here and are never routed again. Start at [`LocalSessions::deliver`].
 
 use std::iter::once;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::{Duration, Instant};
-use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_cluster::forward::Origin;
+use zwerm_cluster::{Cluster, Lease};
 use zwerm_state_machine::outbox_dedup::{Destination, OutboxDedup};
 use zwerm_state_machine::records;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
@@ -41,6 +41,8 @@ pub(crate) struct LocalSessions {
     pub(crate) tracer: Arc<Tracer>,
     /// Boxed, so that its lock does not share a cache line with what every message reads.
     pub(crate) history: Box<ClientHistory>,
+    /// Empty until the cluster has started. No client is connected before then.
+    lease: OnceLock<Arc<Lease>>,
     overlapping: Overlapping,
     pub(crate) strategy: SharedStrategy,
     /// How long a client may take nothing while its queue is over the limits.
@@ -62,6 +64,7 @@ impl LocalSessions {
             counters,
             tracer: Arc::default(),
             history: Box::default(),
+            lease: OnceLock::new(),
             overlapping: config.overlapping,
             strategy: config.shared_strategy,
             stall_timeout: config.queue.stall_timeout,
@@ -69,6 +72,17 @@ impl LocalSessions {
             outbox_dedup: Mutex::default(),
             redispatch_queue: RedispatchQueue::default(),
         }
+    }
+
+    /// Starts following the access policy and the lease of this node's cluster.
+    pub(crate) fn follow(&self, cluster: &Cluster) {
+        self.rules.follow(&cluster.ctx);
+        self.lease.get_or_init(|| Arc::clone(&cluster.lease));
+    }
+
+    /// Returns whether this node holds its lease. It reads the clock.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease.get().is_some_and(|lease| lease.is_valid())
     }
 
     /// Returns the diagnostics of the connection with this mailbox.
@@ -322,11 +336,13 @@ impl LocalSessions {
         mailbox.notifier().notify();
     }
 
-    /// Disconnects clients whose queue is over its limits and that have taken nothing for too long.
-    pub(crate) fn kick_slow(&self, now: Instant) {
+    /// Disconnects clients whose queue is over its limits and that have taken nothing for too long. `lost_time` returns
+    /// how much of the time since an instant does not count against a client.
+    pub(crate) fn kick_slow(&self, now: Instant, lost_time: impl Fn(Instant) -> Duration) {
         self.congested.lock().retain(|mailbox| {
             let Some(since) = mailbox.idle_since() else { return false };
-            let too_long = now.saturating_duration_since(since) >= self.stall_timeout;
+            let idle = now.saturating_duration_since(since);
+            let too_long = idle >= self.stall_timeout && idle >= self.stall_timeout + lost_time(since);
             if too_long && mailbox.kick(ReasonCode::QuotaExceeded) {
                 self.counters.kicked_slow.add(1);
             }

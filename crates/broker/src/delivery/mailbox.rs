@@ -124,9 +124,12 @@ pub(crate) struct Mailbox {
     limits: (usize, usize),
     queue: Mutex<Queue>,
     notifier: Notifier,
+    /// Wakes the replays when there is capacity, and when the connection or one of its subscriptions ends.
     not_full: Notify,
     /// The reason code for disconnecting the client, or 0 for none.
     kicked: AtomicU8,
+    /// Whether the client was taken over while this node had no lease; see [`fence`](Self::fence).
+    is_fenced: AtomicBool,
     /// Whether the connection's in-flight window or write buffer is full.
     is_saturated: AtomicBool,
     /// Whether `Queue::reassign` is set. It saves taking the lock in each turn of the connection.
@@ -146,6 +149,7 @@ impl Mailbox {
             notifier,
             not_full: Notify::new(),
             kicked: AtomicU8::new(0),
+            is_fenced: AtomicBool::new(false),
             is_saturated: AtomicBool::new(false),
             has_request: AtomicBool::new(false),
             key: 0,
@@ -325,6 +329,25 @@ impl Mailbox {
         }
     }
 
+    /// Waits until the mailbox is closed, or `is_subscribed` returns false after [`wake_replays`](Self::wake_replays).
+    pub(crate) async fn wait_unsubscribed(&self, is_subscribed: impl Fn() -> bool) {
+        loop {
+            let woken = self.not_full.notified();
+            tokio::pin!(woken);
+            woken.as_mut().enable();
+            let is_closed = self.queue.lock().closed;
+            if is_closed || !is_subscribed() {
+                return;
+            }
+            woken.await;
+        }
+    }
+
+    /// Makes the replays check whether their subscriptions still exist.
+    pub(crate) fn wake_replays(&self) {
+        self.not_full.notify_waiters();
+    }
+
     /// Ends a retained replay.
     pub(crate) fn end_replay(&self) {
         let mut queue = self.queue.lock();
@@ -408,6 +431,26 @@ impl Mailbox {
     pub(crate) fn kicked(&self) -> Option<ReasonCode> {
         let byte = self.kicked.load(Ordering::Acquire);
         if byte == 0 { None } else { ReasonCode::from_byte(byte) }
+    }
+
+    /// Marks a connection that was taken over while this node had no lease. Its successor may already be publishing, so it
+    /// routes, delivers and acknowledges nothing more, even when the lease is back (P3, P9).
+    pub(crate) fn fence(&self) {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::DiscardSupersededInput) {
+            return;
+        }
+        self.is_fenced.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the connection is [fenced](Self::fence), which also happens if the lease is lost during its takeover.
+    /// The caller reads the lease first, so that it sees every fence that was set before the lease returned.
+    #[inline]
+    pub(crate) fn is_fenced(&self, has_lease: bool) -> bool {
+        if !has_lease && self.kicked() == Some(ReasonCode::SessionTakenOver) {
+            self.fence();
+        }
+        self.is_fenced.load(Ordering::Acquire)
     }
 
     /// Closes the mailbox to new messages, and returns what was still queued.

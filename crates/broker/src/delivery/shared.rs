@@ -119,24 +119,28 @@ impl Picker {
         })
     }
 
-    /// Chooses a member that can take the message now, if there is one.
+    /// Chooses a member that can take the message now. If there is none, a busy member comes before one on a suspended node.
     fn by_load<'a>(
         &mut self,
         eligible: &Eligible<'a, impl Fn(Location) -> bool>,
         message: &Message,
     ) -> Option<&'a Candidate> {
         let is_ready = |member: &Candidate| eligible.group.is_ready(member);
+        let is_served = |member: &Candidate| !eligible.group.is_suspended(member);
         if let Some(Origin { shard, sequence }) = message.origin() {
             // A new leader may publish it again, and only the same destination recognizes the duplicate. For a will that
             // matters more than load (P6). The destination of a QoS 2 message is recorded anyway.
             let key = affinity(u64::from(shard), sequence);
             let follows_load = message.is_redispatched() || message.qos() == QoS::ExactlyOnce;
-            let ready = follows_load.then(|| eligible.highest(key, is_ready)).flatten();
-            return ready.or_else(|| eligible.highest(key, |_| true));
+            let by_load = || eligible.highest(key, is_ready).or_else(|| eligible.highest(key, is_served));
+            return follows_load.then(by_load).flatten().or_else(|| eligible.highest(key, |_| true));
         }
         if self.strategy == SharedStrategy::Random {
             let start = random_index();
-            let found = eligible.next(start, is_ready).or_else(|| eligible.next(start, |_| true));
+            let found = eligible
+                .next(start, is_ready)
+                .or_else(|| eligible.next(start, is_served))
+                .or_else(|| eligible.next(start, |_| true));
             return found.map(|(_, member)| member);
         }
         let local = (self.strategy == SharedStrategy::Local).then(|| eligible.local());
@@ -151,6 +155,7 @@ impl Picker {
             (local.as_ref().and_then(|local| local.next(start, |it| is_local(it) && is_ready(it))))
                 .or_else(|| eligible.next(start, is_ready))
                 .or_else(|| local.as_ref()?.next(start, is_local))
+                .or_else(|| eligible.next(start, is_served))
                 .or_else(|| eligible.next(start, |_| true))?;
         *cursor = index;
         Some(member)

@@ -203,6 +203,11 @@ impl Subscriptions {
         self.snapshot().get(filter, &key).is_some()
     }
 
+    /// Like [`has`](Self::has), but also true if the subscription no longer matches because its client is being disconnected.
+    pub(crate) fn is_recorded(&self, filter: &TopicFilter, key: SessionKey) -> bool {
+        self.has(filter, key) || self.table.lock().by_session.contains(&(key, Some(filter.clone())))
+    }
+
     /// Returns the subscriptions of one connection, sorted by filter.
     pub(crate) fn of(&self, key: SessionKey) -> Vec<(TopicFilter, Arc<Subscriber>)> {
         let table = self.table.lock();

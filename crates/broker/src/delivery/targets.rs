@@ -150,6 +150,8 @@ pub(crate) struct Resolver {
     /// If `None`, only local subscribers are resolved, for messages that another node has routed.
     cluster: Option<Cluster>,
     rules: Arc<Rules>,
+    /// Whether non-shared subscribers are authorized only when they take their messages.
+    defers_rules: bool,
     /// The generations of the latest lookup, for which `groups` is valid.
     generations: Generations,
     /// The targets of each topic, and the generations for which they are known to be valid.
@@ -170,6 +172,7 @@ impl Resolver {
             overlapping,
             cluster,
             rules,
+            defers_rules: false,
             generations: Generations::default(),
             cache: HashMap::default(),
             groups: HashMap::default(),
@@ -177,6 +180,14 @@ impl Resolver {
             last: None,
             local,
             routes,
+        }
+    }
+
+    /// Sets whether the targets include non-shared subscribers that may not read the topic. Their copies are authorized
+    /// when they are taken.
+    pub(crate) fn defer_rules(&mut self, defers_rules: bool) {
+        if std::mem::replace(&mut self.defers_rules, defers_rules) != defers_rules {
+            self.cache.clear();
         }
     }
 
@@ -284,11 +295,11 @@ impl Resolver {
     /// Removes subscribers that may not read the topic. A member of a shared subscription that is no longer authorized
     /// is disconnected instead, and its messages go to other members.
     fn withhold(&mut self, topic: &TopicName) {
-        let Self { rules, local, .. } = self;
+        let Self { rules, local, defers_rules, .. } = self;
         if rules.version() == 0 {
             return;
         }
-        local.plain.retain(|(_, subscriber)| subscriber.may_receive(topic, rules));
+        local.plain.retain(|(_, subscriber)| *defers_rules || subscriber.may_receive(topic, rules));
         for group in &local.shared {
             group.members.iter().for_each(|(_, member)| member.update_coverage(&group.filter, rules));
         }
@@ -332,9 +343,8 @@ impl Resolver {
 
     /// Returns the copies for local non-shared subscribers, grouped by client.
     fn local_targets(&self) -> Box<[LocalTarget]> {
-        let copy = |(_, subscriber): &(SessionKey, Arc<Subscriber>)| {
-            LocalTarget::new(subscriber, self.generations.rules)
-        };
+        let allowed_by = if self.defers_rules { 0 } else { self.generations.rules };
+        let copy = |(_, subscriber): &(SessionKey, Arc<Subscriber>)| LocalTarget::new(subscriber, allowed_by);
         let mut copies: Vec<LocalTarget> = self.local.plain.iter().map(copy).collect();
         copies.sort_by_key(|copy| copy.subscriber.key);
         if self.overlapping == Overlapping::Merged {

@@ -27,6 +27,14 @@ enum OutboxConfirmation {
     Sender(Option<AckGuard>),
 }
 
+impl OutboxConfirmation {
+    /// Returns whether this node has stopped publishing the message, usually because it no longer leads the shard. The next
+    /// leader publishes it, and a late copy could reach a destination that does not recognize it as a duplicate (P6).
+    fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Shard(confirmation) if confirmation.is_closed())
+    }
+}
+
 /// One pipeline per shard, so that a slow subscriber of one does not delay the others, and one for redispatched
 /// messages. Each shard's leader limits how many of its messages are in flight.
 #[derive(Debug)]
@@ -76,6 +84,7 @@ impl Pipelines<'_> {
     /// Confirms the published messages. Returns true if the redispatch pipeline is full.
     fn confirm(&mut self) -> bool {
         for pipeline in self.by_shard.values_mut() {
+            pipeline.abandon_lease_wait(OutboxConfirmation::is_abandoned);
             pipeline.take_accepted(|confirmation, _| match confirmation {
                 // The receiver is gone if this node lost the shard's leadership. The next leader repeats the message.
                 OutboxConfirmation::Shard(confirmation) => confirmation.send(()).unwrap_or_default(),
@@ -114,6 +123,7 @@ impl Pipelines<'_> {
             OutboxTarget::All => None,
             OutboxTarget::Groups(groups) => Some(groups),
         };
+        pipeline.abandon_lease_wait(OutboxConfirmation::is_abandoned);
         pipeline.admit_from_outbox(message, only, picks, OutboxConfirmation::Shard(published));
     }
 

@@ -10,6 +10,17 @@
 //! routed the messages. A pipeline is bound to one incarnation: messages routed by an older one may have missed
 //! subscribers, so they are resent elsewhere, and must not arrive after later ones (P9).
 //!
+//! # Why a message misses no confirmed route or rule (P4, P11)
+//!
+//! The cluster confirms routes and rules without a suspended node, but only once its lease has expired, and the node
+//! gets its next lease only after it has applied them. A node that holds its lease therefore has everything that was
+//! confirmed before that moment. So a message is authorized, stored and routed only once the lease has been valid after
+//! its arrival. Routing it earlier and again later would duplicate it (P2). Subscription changes wait in the same way.
+//!
+//! A client may be taken over while its messages wait for the lease. Its connection is then fenced before the lease can
+//! return, and the fence is read after the lease. The waiting messages are therefore dropped, unacknowledged, and cannot
+//! follow those of the newer connection (P9).
+//!
 //! `persist.rs` submits messages to the shards that store them, and `remote.rs` to other nodes and persistent
 //! queues. `peer_batches.rs` batches messages per node, `picks.rs` makes exactly-once picks for shared subscriptions,
 //! `stage.rs` defines the states of a message, and `barrier.rs` orders subscription changes. Start at [`Pipeline::admit`].
@@ -36,7 +47,8 @@ use super::route_trace::{Uncommitted, trace_commit, trace_route};
 use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
 use super::stage::{Routed, Stage, Stalled};
 use crate::delivery::{
-    AckCollector, DropReason, LocalBatch, LocalSessions, Location, Picker, Receivers, Resolver, Targets,
+    AckCollector, DropReason, LocalBatch, LocalSessions, Location, Mailbox, Picker, Receivers, Resolver,
+    Targets,
 };
 use crate::message::{Delayed, Message, PublishSource};
 use crate::trace::Step;
@@ -94,6 +106,8 @@ pub(crate) struct Pipeline<T> {
     epoch: u64,
     /// The publisher's user name, if it has one.
     user: Option<ByteString>,
+    /// The mailbox of the publisher's connection, if there is one. It holds the fence.
+    mailbox: Option<Arc<Mailbox>>,
     pending: VecDeque<Pending<T>>,
     /// The number of the first pending entry. Entries are numbered consecutively.
     first: u64,
@@ -112,6 +126,8 @@ pub(crate) struct Pipeline<T> {
     when_full: WhenFull,
     /// Set while a message waits for disk space.
     space_wait: Option<SpaceWait>,
+    /// Set while a message waits for the lease.
+    waits_for_lease: bool,
     /// Set when a message was dropped unacknowledged, so that its publisher will resend it. All later messages are
     /// dropped too, because they would overtake it (P9).
     is_aborted: bool,
@@ -139,6 +155,7 @@ impl<T> Pipeline<T> {
             incarnation,
             epoch: 0,
             user: None,
+            mailbox: None,
             pending: VecDeque::new(),
             first: 0,
             routed: 0,
@@ -149,6 +166,7 @@ impl<T> Pipeline<T> {
             full: None,
             when_full: WhenFull::Store,
             space_wait: None,
+            waits_for_lease: false,
             is_aborted: false,
             traced: None,
         }
@@ -160,8 +178,15 @@ impl<T> Pipeline<T> {
         Self { epoch, user, when_full, ..self }
     }
 
+    /// Makes the pipeline drop its unrouted messages when the connection with this mailbox is [fenced](Mailbox::fence).
+    pub(crate) fn fenced_by(self, mailbox: Arc<Mailbox>) -> Self {
+        Self { mailbox: Some(mailbox), ..self }
+    }
+
     /// Admits a message. [`take_accepted`](Self::take_accepted) returns its token once it is accepted. Either that or
     /// [`advance`](Self::advance) must be called before any wait, to flush the message to local clients.
+    ///
+    /// The message may be routed at once, so the caller must have seen a valid lease since it arrived.
     pub(crate) fn admit<M: Borrow<Message> + Into<Arc<Message>>>(&mut self, message: M, token: Option<T>) {
         let borrowed: &Message = message.borrow();
         let size = borrowed.size();
@@ -195,12 +220,39 @@ impl<T> Pipeline<T> {
         self.routed += usize::from(is_routed);
     }
 
-    /// Like [`admit`](Self::admit), but without its fast path, which neither traces messages nor treats retransmissions
-    /// differently. `is_resent` is true if the client marked the message as one.
+    /// Like [`admit`](Self::admit), but without its fast path, which does not check the lease, trace messages or treat
+    /// retransmissions differently. `is_resent` is true if the client marked the message as one.
     pub(crate) fn admit_slowly(&mut self, message: Message, token: Option<T>, is_resent: bool) {
         let size = message.size();
         let stage = Stage::new(Arc::new(message));
         self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
+    }
+
+    /// Keeps the place of a message that arrived without a lease. Nothing after it proceeds until
+    /// [`authorize`](Self::authorize) is called.
+    pub(crate) fn admit_unauthorized(&mut self, message: Message, token: Option<T>, is_resent: bool) {
+        let size = message.size();
+        let stage = Stage::ToAuthorize(Arc::new(message));
+        self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
+    }
+
+    /// Passes each unauthorized message to `decide` in order, with its token and whether it is a retransmission. The
+    /// result is its authorization, or `None` if this pipeline must neither publish nor acknowledge it.
+    pub(crate) fn authorize(
+        &mut self,
+        mut decide: impl FnMut(&Arc<Message>, Option<&T>, bool) -> Option<Result<(), ReasonCode>>,
+    ) {
+        for pending in self.pending.iter_mut().skip(self.routed) {
+            let Stage::ToAuthorize(message) = &pending.stage else { continue };
+            pending.stage = match decide(message, pending.token.as_ref(), pending.is_resent) {
+                Some(Ok(())) => Stage::new(Arc::clone(message)),
+                Some(Err(reason)) => Stage::done(reason),
+                None => {
+                    pending.token = None;
+                    Stage::done(ReasonCode::Success)
+                }
+            };
+        }
     }
 
     /// Returns whether the next message can be routed immediately.
@@ -248,6 +300,14 @@ impl<T> Pipeline<T> {
         if is_next {
             self.drop_unrouted();
             self.space_wait = None;
+        }
+    }
+
+    /// Drops the messages that wait for the lease, and all later ones, if the first of them is abandoned.
+    pub(crate) fn abandon_lease_wait(&mut self, is_abandoned: impl FnOnce(&T) -> bool) {
+        let first = self.pending.get(self.routed).and_then(|first| first.token.as_ref());
+        if self.waits_for_lease && first.is_some_and(is_abandoned) {
+            self.drop_unrouted();
         }
     }
 
@@ -328,7 +388,7 @@ impl<T> Pipeline<T> {
     pub(crate) fn is_busy(&self) -> bool {
         self.full.is_some()
             || self.pending.len() >= MAX_PENDING
-            || (self.space_wait.is_some() && self.bytes >= MAX_WAITING_BYTES)
+            || (self.bytes >= MAX_WAITING_BYTES && (self.space_wait.is_some() || self.waits_for_lease))
     }
 
     /// Returns the pending bytes if a slow local subscriber is delaying a message, and 0 otherwise.
@@ -356,6 +416,18 @@ impl<T> Pipeline<T> {
         self.routed == self.pending.len() && self.batches_are_empty()
     }
 
+    /// Returns the number that the next entry gets, for [`has_accepted`](Self::has_accepted).
+    pub(crate) fn position(&self) -> u64 {
+        self.first + self.pending.len() as u64
+    }
+
+    /// Returns whether all destinations have accepted the entries before this position. Entries that were dropped count
+    /// too, but nothing is published after them.
+    pub(crate) fn has_accepted(&self, position: u64) -> bool {
+        let count = usize::try_from(position.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.pending.iter().take(count).all(|pending| pending.stage.is_complete())
+    }
+
     /// Returns whether nothing is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.batches_are_empty()
@@ -375,7 +447,7 @@ impl<T> Pipeline<T> {
 
     /// Advances all messages without flushing the batches.
     fn advance_stages(&mut self) {
-        (self.full, self.space_wait) = (None, None);
+        (self.full, self.space_wait, self.waits_for_lease) = (None, None, false);
         let routing = self.cluster.lease.routing();
         if self.incarnation.is_some_and(|own| routing.is_some_and(|routing| routing != own)) {
             // A newer incarnation has taken over. Drop the unacknowledged messages, which their publisher resends
@@ -384,13 +456,34 @@ impl<T> Pipeline<T> {
             self.pending.clear();
             (self.routed, self.bytes) = (0, 0);
         }
-        self.store();
-        while self.routed < self.pending.len() && self.route_next() {
-            self.routed += 1;
+        if self.routed < self.pending.len() {
+            self.advance_unrouted();
         }
         while self.pending.front().is_some_and(|first| first.token.is_none() && first.stage.is_complete()) {
             self.pop();
         }
+    }
+
+    /// Stores and routes the entries from the cursor on. The lease is checked once for all of them.
+    fn advance_unrouted(&mut self) {
+        let has_lease = self.cluster.lease.is_valid();
+        if self.is_fenced(has_lease) {
+            return self.drop_unrouted();
+        }
+        #[cfg(feature = "sabotage")]
+        let has_lease = has_lease || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RouteWithLease);
+        if !has_lease {
+            self.waits_for_lease = true;
+            return;
+        }
+        self.store();
+        while self.routed < self.pending.len() && self.route_next() {
+            self.routed += 1;
+        }
+    }
+
+    fn is_fenced(&self, has_lease: bool) -> bool {
+        self.mailbox.as_ref().is_some_and(|mailbox| mailbox.is_fenced(has_lease))
     }
 
     /// Returns whether this node has all routes, as this pipeline's incarnation. If not, it must neither route nor
@@ -405,7 +498,10 @@ impl<T> Pipeline<T> {
     pub(crate) fn take_accepted(&mut self, mut each: impl FnMut(T, ReasonCode)) {
         self.advance();
         // Check the lease first. The incarnation that routes is then at least as new as the one that held it.
-        if self.pending.is_empty() || !(self.cluster.lease.is_valid() && self.can_route()) {
+        if self.pending.is_empty()
+            || !(self.cluster.lease.is_valid() && self.can_route())
+            || self.is_fenced(true)
+        {
             return;
         }
         while let Some((token, reason)) = self.next_accepted() {
@@ -513,6 +609,7 @@ impl<T> Pipeline<T> {
             match &mut pending.stage {
                 // A subscription must see only the retained messages that were published before it.
                 Stage::Barrier(barrier) if !barrier.is_complete() => return,
+                Stage::ToAuthorize(_) => return,
                 stage => {
                     if let Err(full) = persist.store(stage) {
                         // Later messages must wait too, to keep the order.

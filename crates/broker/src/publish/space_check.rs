@@ -9,8 +9,8 @@ use zwerm_wire::QoS;
 use crate::delivery::{Resolver, Subscriptions};
 use crate::message::{Delayed, Message};
 
-/// The bytes of one publisher that may wait for disk space before its connection is no longer read. Until then its
-/// acknowledgements are read, so a client that publishes can still drain the queue that fills the disk.
+/// The bytes of one publisher that may wait for disk space or the lease before its connection is no longer read. Until
+/// then its acknowledgements and pings are read, so a client that publishes can still drain the queue that fills the disk.
 pub(crate) const MAX_WAITING_BYTES: usize = 1 << 20;
 
 /// What happens to the messages of a publisher when they need a full shard.

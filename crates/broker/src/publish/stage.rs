@@ -16,6 +16,8 @@ use crate::message::{Delayed, Malformed, Message};
 
 #[derive(Debug)]
 pub(super) enum Stage {
+    /// A message that arrived without a lease, and is authorized once the lease is back.
+    ToAuthorize(Arc<Message>),
     /// A retained message to submit to the shard of its topic.
     ToStore(Arc<Message>),
     /// A delayed message to submit to the shard of its target topic.

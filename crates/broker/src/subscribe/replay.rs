@@ -4,25 +4,28 @@
 //! The first messages, the head, are read before the SUBACK and queued with it, so that they precede anything published
 //! after it. The rest are queued as fast as the client takes them. Most filters match nothing, and need no replay at all. Start at
 //! [`Retained::look_up`].
+//!
+//! A replay waits for its shards for as long as its subscription and connection last. If it fails all the same, it never
+//! looks complete (P5): a SUBACK that has not been sent reports an error, and a clean session is disconnected.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 
-use futures::{StreamExt, poll, stream};
+use futures::{FutureExt, StreamExt, poll, stream};
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::{CaughtUp, Cluster, Found, RetainedMessages, ShardError};
 use zwerm_state_machine::records::{self, Deliver};
-use zwerm_wire::{QoS, RetainHandling, SubscribeFilter, TopicFilter};
+use zwerm_wire::{QoS, ReasonCode, RetainHandling, SubscribeFilter, TopicFilter};
 
 use super::sys_values::SysValues;
 use crate::access::Rules;
 use crate::counters::Counters;
-use crate::delivery::{Delivery, Mailbox, Subscriber};
+use crate::delivery::{Delivery, Mailbox, Subscriber, Subscriptions};
 use crate::message::{Message, is_sys};
 use crate::publish::BarrierGuard;
 
@@ -43,6 +46,7 @@ pub(crate) struct Retained {
     pub(crate) cluster: Cluster,
     pub(crate) counters: Arc<Counters>,
     pub(crate) rules: Arc<Rules>,
+    pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) sys: SysValues,
 }
 
@@ -62,13 +66,19 @@ impl Retained {
             .collect()
     }
 
-    /// Runs the replays of one SUBSCRIBE.
-    pub(super) async fn replay(&self, replays: Vec<Replay>) {
+    /// Runs the replays of one SUBSCRIBE, and returns false if one of them failed.
+    pub(super) async fn replay(&self, replays: Vec<Replay>) -> bool {
         // One read barrier serves all filters. They are already routed, so each sees everything committed before it.
         let caught_up = self.cluster.retained.catch_up(replays.iter().map(Replay::to_read)).await;
-        stream::iter(replays)
-            .for_each_concurrent(MAX_CONCURRENT_READS, |replay| replay.run(self, &caught_up))
-            .await;
+        let has_failed = AtomicBool::new(false);
+        let run = |replay: Replay| {
+            let has_failed = &has_failed;
+            replay.run(self, &caught_up).map(move |is_complete| {
+                has_failed.fetch_or(!is_complete, Ordering::Relaxed);
+            })
+        };
+        stream::iter(replays).for_each_concurrent(MAX_CONCURRENT_READS, run).await;
+        !has_failed.into_inner()
     }
 }
 
@@ -141,15 +151,15 @@ impl DurableReplay {
         Self { epoch, ack_waiter: AckWaiter::new(notifier.clone()), notifier, bytes_while_full: 0 }
     }
 
-    /// Submits a message to the session's shard, waiting for capacity. Returns false if the node is stopping.
+    /// Submits a message to the session's shard, waiting for capacity. Fails if the node is stopping.
     async fn queue(
         &mut self,
         cluster: &Cluster,
         subscriber: &Subscriber,
         record: &records::Message,
         qos: QoS,
-    ) -> bool {
-        let Some(shard) = cluster.shard_of(&subscriber.client_id) else { return false };
+    ) -> Result<(), ShardError> {
+        let shard = cluster.shard_of(&subscriber.client_id).ok_or(ShardError::Unavailable)?;
         if cluster.shards.space.is_full(shard) {
             self.bytes_while_full += record.topic.len() + record.payload.len();
             if self.bytes_while_full > MAX_BYTES_WHILE_FULL {
@@ -167,18 +177,18 @@ impl DurableReplay {
                 ..Deliver::default()
             };
             match cluster.shards.deliver(shard, deliver, || self.ack_waiter.guard()) {
-                Ok(()) => return true,
                 Err(ShardError::Busy) => cluster.shards.wait_capacity(shard).await,
-                Err(_) => return false,
+                result => return result,
             }
         }
     }
 
-    /// Waits until the submitted messages are committed, or the client has another owner.
-    async fn committed(self) {
+    /// Waits until the submitted messages are committed. Returns false if the client has another owner or the node is stopping.
+    async fn committed(self) -> bool {
         while !self.ack_waiter.is_complete() {
             self.notifier.wait().await;
         }
+        !self.ack_waiter.has_failed()
     }
 }
 
@@ -237,30 +247,48 @@ impl Replay {
     }
 
     /// Reads all matching messages. The first go into the head, and the rest are queued as the client takes them.
-    async fn run(mut self, retained: &Retained, caught_up: &CaughtUp) {
-        if !self.found.is_nothing() {
-            let filter = self.filter.clone();
-            let found = std::mem::take(&mut self.found);
-            let (into, batches) = mpsc::channel::<RetainedMessages>(READ_AHEAD_BATCHES);
-            let read = async {
-                let read = retained.cluster.retained.read(&filter, found, caught_up, &into).await;
-                drop(into);
-                read
-            };
-            // Either side ends the other by dropping its end of the channel.
-            let (read, ()) = tokio::join!(read, self.queue_all(retained, batches));
-            if let Err(error) = read {
-                retained.counters.replays_failed.add(1);
-                tracing::warn!(%error, %filter, "failed to read retained messages for a subscription");
+    /// Returns false if the replay failed.
+    async fn run(mut self, retained: &Retained, caught_up: &CaughtUp) -> bool {
+        if !self.found.is_nothing()
+            && let Err(error) = self.queue_stored(retained, caught_up).await
+        {
+            retained.counters.replays_failed.add(1);
+            tracing::warn!(%error, filter = %self.filter, "failed to replay retained messages to a subscription");
+            if self.durable.is_none() {
+                // The SUBACK may have been sent already.
+                self.subscriber.mailbox.kick(ReasonCode::UnspecifiedError);
             }
+            return false;
         }
         if is_sys(self.filter.as_str()) {
             self.queue_sys(retained).await;
         }
         let guard = self.guard.take();
         self.end_head(guard);
-        if let Some(durable) = self.durable.take() {
-            durable.committed().await;
+        match self.durable.take() {
+            Some(durable) => durable.committed().await,
+            None => true,
+        }
+    }
+
+    /// Queues the messages from the shards, until all are read or the subscription or connection ends.
+    async fn queue_stored(&mut self, retained: &Retained, caught_up: &CaughtUp) -> Result<(), ShardError> {
+        let filter = self.filter.clone();
+        let subscriber = Arc::clone(&self.subscriber);
+        let found = std::mem::take(&mut self.found);
+        let (into, batches) = mpsc::channel::<RetainedMessages>(READ_AHEAD_BATCHES);
+        let read = async {
+            let read = retained.cluster.retained.read(&filter, found, caught_up, &into).await;
+            drop(into);
+            read
+        };
+        // Either side ends the other by dropping its end of the channel.
+        let replayed = async { tokio::try_join!(read, self.queue_all(retained, batches)).map(drop) };
+        let is_subscribed = || retained.subscriptions.is_recorded(&filter, subscriber.key);
+        tokio::select! {
+            biased;
+            () = subscriber.mailbox.wait_unsubscribed(is_subscribed) => Ok(()),
+            replayed = replayed => replayed,
         }
     }
 
@@ -277,29 +305,26 @@ impl Replay {
         }
     }
 
-    async fn queue_all(&mut self, retained: &Retained, mut batches: mpsc::Receiver<RetainedMessages>) {
+    async fn queue_all(
+        &mut self,
+        retained: &Retained,
+        mut batches: mpsc::Receiver<RetainedMessages>,
+    ) -> Result<(), ShardError> {
         while let Some(batch) = batches.recv().await {
             for record in batch {
                 let Some(delivery) = self.delivery(retained, &record) else { continue };
                 retained.counters.replayed.add(1);
-                let queued = match &mut self.durable {
-                    Some(durable) if !self.subscriber.uses_mailbox(delivery.qos) => {
-                        durable
-                            .queue(
-                                &retained.cluster,
-                                &self.subscriber,
-                                &record,
-                                delivery.qos.max(QoS::AtLeastOnce),
-                            )
-                            .await
-                    }
-                    _ => self.queue(delivery).await,
-                };
-                if !queued {
-                    return;
+                if let Some(durable) =
+                    self.durable.as_mut().filter(|_| !self.subscriber.uses_mailbox(delivery.qos))
+                {
+                    let qos = delivery.qos.max(QoS::AtLeastOnce);
+                    durable.queue(&retained.cluster, &self.subscriber, &record, qos).await?;
+                } else if !self.queue(delivery).await {
+                    return Ok(());
                 }
             }
         }
+        Ok(())
     }
 
     /// Adds a message to the head or the mailbox. Returns false if the client is gone.

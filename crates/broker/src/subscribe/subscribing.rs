@@ -159,15 +159,13 @@ impl Subscribing {
             request.into_wanted_replay(is_new)
         });
         let replays = self.retained.look_up(wanted.collect()).await;
-        if !replays.is_empty() {
-            // Boxed because most subscriptions have nothing to replay.
-            Box::pin(self.replay_transient(replays, barrier)).await;
-        }
-        reasons
+        // Boxed because most subscriptions have nothing to replay.
+        let is_replayed = replays.is_empty() || Box::pin(self.replay_transient(replays, barrier)).await;
+        fail_unless(is_replayed, reasons)
     }
 
-    /// Starts the replays of a clean session, and queues their heads.
-    async fn replay_transient(self, mut replays: Vec<Replay>, barrier: BarrierGuard) {
+    /// Starts the replays of a clean session, and queues their heads. Returns false if one of them could not be read.
+    async fn replay_transient(self, mut replays: Vec<Replay>, barrier: BarrierGuard) -> bool {
         let budget = Budget::new();
         let heads: Vec<_> = replays.iter_mut().map(|replay| replay.head(budget.clone())).collect();
         let mut barrier = Some(barrier);
@@ -182,7 +180,7 @@ impl Subscribing {
             }
         };
         // The semaphore is never closed.
-        let Ok(slot) = slot else { return };
+        let Ok(slot) = slot else { return false };
         let retained = self.retained;
         self.tasks.spawn("subscription change", async move {
             retained.replay(replays).await;
@@ -191,8 +189,10 @@ impl Subscribing {
         let heads = join_all(heads).await;
         // There is no await from here to the reply. So the SUBACK goes out first, and anything published after the
         // client has seen it follows the retained messages.
+        let is_complete = heads.iter().all(Result::is_ok);
         heads.into_iter().flatten().for_each(Head::queue);
         drop(barrier);
+        is_complete
     }
 
     /// Subscribes a persistent session. The reply waits until all retained messages are committed to its queue.
@@ -232,14 +232,12 @@ impl Subscribing {
         let replays: Vec<Replay> =
             replays.into_iter().map(|replay| replay.into_durable(epoch, barrier.clone())).collect();
         drop(barrier);
-        if !replays.is_empty() {
-            // Boxed because most subscriptions have nothing to replay.
-            Box::pin(self.retained.replay(replays)).await;
-        }
+        // Boxed because most subscriptions have nothing to replay.
+        let is_replayed = replays.is_empty() || Box::pin(self.retained.replay(replays)).await;
         if replay && let Err(error) = self.cluster.shards.end_replay(EndReplay { client_id, epoch }).await {
             tracing::debug!(%error, "failed to submit the end of a retained replay");
         }
-        reasons
+        fail_unless(is_replayed, reasons)
     }
 
     /// Publishes this node's route for each filter, and returns for each whether every node has applied it.
@@ -302,7 +300,7 @@ impl Subscribing {
     }
 
     /// Publishes this node's route for each filter, and waits only briefly for every node to apply it. A failed node
-    /// blocks that until it is declared down, and these routes carry only QoS 0 for a persistent session.
+    /// blocks that until it is suspended, and these routes carry only QoS 0 for a persistent session.
     async fn route_with_timeout(&self, filters: Vec<TopicFilter>, barrier: Option<BarrierSlot>) {
         let routing = self.clone();
         let (done, routed) = oneshot::channel();
@@ -319,6 +317,7 @@ impl Subscribing {
     pub(crate) fn unsubscribe(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
         let remove = |filter: &TopicFilter| self.subscriptions.remove(filter, self.key);
         let existed: Vec<bool> = filters.iter().map(remove).collect();
+        self.mailbox.wake_replays();
         async move {
             let mut existed = existed;
             for (filter, _) in filters.iter().zip(&existed).filter(|(_, existed)| **existed) {
@@ -387,6 +386,14 @@ fn reason_codes(requests: &[FilterRequest], routed: &[bool]) -> Vec<ReasonCode> 
         if *routed { granted(request.filter.options.qos) } else { ReasonCode::UnspecifiedError }
     };
     requests.iter().zip(routed).map(code).collect()
+}
+
+/// Turns all reason codes into errors if the retained messages could not be replayed.
+fn fail_unless(is_replayed: bool, mut reasons: Vec<ReasonCode>) -> Vec<ReasonCode> {
+    if !is_replayed {
+        reasons.fill(ReasonCode::UnspecifiedError);
+    }
+    reasons
 }
 
 fn granted(qos: QoS) -> ReasonCode {

@@ -56,7 +56,8 @@ async fn the_futures_of_attaching_and_detaching_are_small() {
 async fn cost_of_rules() {
     let mut world = Brokers::new(1);
     let second = Duration::from_secs(1);
-    world.lease = LeaseConfig { interval: second, ttl: 60 * second, margin: second, ..LeaseConfig::default() };
+    world.lease =
+        LeaseConfig { interval: second, ttl: 60 * second, margin: second, ..LeaseConfig::default() };
     world.start(1, Config::default()).await;
     world.ready().await;
     zwerm_fixture::until("the node can route", || world.cluster(1).lease.routing().is_some()).await;

@@ -24,11 +24,10 @@ async fn without_a_lease_nothing_is_delivered_or_acknowledged_not_even_afterward
     publisher.offer(publish("t", "during", QoS::AtLeastOnce, 2));
     subscriber.take();
     assert_eq!(subscriber.taken_payloads(), ["before"], "the client may have another owner by now");
-    // Subscribe on another node. The SUBACK does not wait for a node that is down.
+    // Subscribe on another node. The SUBACK does not wait for a node that is suspended.
     let mut remote = world.client(1, "elsewhere").await;
     remote.subscribe(vec![sub_filter("t", QoS::AtLeastOnce)], 0).await;
-    // The control leader has applied the change; the other node applies it a moment later.
-    assert!([1, 2].into_iter().any(|node| !world.cluster(node).control.is_up(3, incarnation)));
+    until("the node is declared down", || !world.cluster(1).control.is_up(3, incarnation)).await;
     publisher.offer(publish("t", "missed", QoS::AtLeastOnce, 3));
     publisher.take();
     assert_eq!(publisher.accepted.len(), 1);

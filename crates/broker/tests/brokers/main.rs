@@ -27,4 +27,5 @@ mod presence;
 mod queued_qos0;
 mod retained;
 mod shared;
+mod suspension;
 mod sys;

@@ -1,9 +1,14 @@
 //! Tests of retained messages (P5): a new subscription on any node receives the last acknowledged value.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use zwerm_broker::Config;
-use zwerm_wire::{Publish, QoS, ReasonCode};
+use zwerm_cluster::{CaughtUp, Found};
+use zwerm_wire::{Publish, QoS, ReasonCode, TopicFilter};
 
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
+use zwerm_fixture::{soon, until};
 
 fn retained(topic: &str, payload: &str, id: u16) -> Publish {
     Publish { retain: true, ..publish(topic, payload, QoS::AtLeastOnce, id) }
@@ -81,13 +86,14 @@ async fn retained_and_other_messages_of_one_publisher_stay_in_order() {
     world.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pending_replays_of_a_stalled_client_are_limited() {
-    const RETAINED: u16 = 1_200;
+/// This is more than is queued along with a SUBACK regardless of the queue limits.
+const RETAINED: u16 = 1_200;
+
+/// Forms a cluster with tiny mailboxes and [`RETAINED`] messages below `r/`.
+async fn with_long_replay() -> Brokers {
     let queue = zwerm_broker::QueueLimits { messages: 2, ..Config::default().queue };
     let world = Brokers::formed(Config { queue, ..Config::default() }).await;
     let mut publisher = world.client(1, "publisher").await;
-    // This is more than is queued along with a SUBACK regardless of the queue limits.
     for number in 0..RETAINED {
         publisher.offer(retained(&format!("r/{number}"), "v", number + 1));
         if number % 200 == 199 {
@@ -95,6 +101,50 @@ async fn pending_replays_of_a_stalled_client_are_limited() {
             publisher.until("all are acknowledged", accepted).await;
         }
     }
+    world
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unsubscribing_cancels_the_replay() {
+    let world = with_long_replay().await;
+    let mut subscriber = world.client(2, "subscriber").await;
+    // The client takes nothing, so only cancelled replays can make room for the later ones.
+    for _ in 0..6 {
+        subscriber.subscribe(vec![sub_filter("r/#", QoS::AtLeastOnce)], 0).await;
+        subscriber.unsubscribe("r/#").await;
+    }
+    world.shutdown().await;
+}
+
+#[tokio::test]
+async fn read_waits_for_unreachable_shards_however_long_it_takes() {
+    let world = Brokers::formed(Config::default()).await;
+    let mut publisher = world.client(1, "publisher").await;
+    for number in 0..16 {
+        publisher.publish_accepted(retained(&format!("r/{number}"), "v", 1)).await;
+    }
+    world.isolate(3);
+    until("the lease is lost", || !world.cluster(3).lease.is_valid()).await;
+    let (into, mut batches) = tokio::sync::mpsc::channel(64);
+    let (filter, caught_up) = (TopicFilter::new("r/#").unwrap(), CaughtUp::default());
+    {
+        let mut read = pin!(world.cluster(3).retained.read(&filter, Found::default(), &caught_up, &into));
+        tokio::time::pause();
+        for _ in 0..20 {
+            assert!(futures::poll!(&mut read).is_pending());
+            tokio::time::advance(Duration::from_secs(5)).await;
+        }
+        tokio::time::resume();
+        world.rejoin(3);
+        soon("the read ends", read).await.unwrap();
+    }
+    assert_eq!(std::iter::from_fn(|| batches.try_recv().ok()).flatten().count(), 16);
+    world.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_replays_of_a_stalled_client_are_limited() {
+    let world = with_long_replay().await;
     let mut subscriber = world.client(2, "subscriber").await;
     for _ in 0..4 {
         subscriber.subscribe(vec![sub_filter("r/#", QoS::AtLeastOnce)], 0).await;
@@ -108,10 +158,7 @@ async fn pending_replays_of_a_stalled_client_are_limited() {
     let fifth = tokio::spawn(fifth);
     // The route is already applied, so only the earlier replays can block the fifth subscription.
     let permitted = world.cluster(2).routes.permit().await.unwrap();
-    permitted
-        .set(zwerm_wire::TopicFilter::new("marker").unwrap(), zwerm_routing::Interest::new(1))
-        .await
-        .unwrap();
+    permitted.set(TopicFilter::new("marker").unwrap(), zwerm_routing::Interest::new(1)).await.unwrap();
     assert!(!fifth.is_finished());
     let everything = 5 * usize::from(RETAINED);
     subscriber.until("five complete replays", |client| client.taken.len() == everything).await;

@@ -16,7 +16,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper::{Request, Response, Uri};
-use hyper_util::rt::TokioTimer;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -27,6 +26,7 @@ use zwerm_transport::{AnyLink, Peer};
 
 use super::call::UpgradeResult;
 use super::http::{AppFactory, EngineIo, IO_TIMEOUT, PendingUpgrade, Upgraded};
+use super::read_timer::ReadTimer;
 use super::stream::Stream;
 
 /// The new owner of an upgraded connection.
@@ -121,7 +121,7 @@ impl<M: AppFactory> EngineIo<M> {
             async move { Ok::<_, Infallible>(served.respond(request, route, &shared).await) }
         });
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(IO_TIMEOUT);
+        http.timer(ReadTimer).header_read_timeout(IO_TIMEOUT);
         let stream = Stream::new(link, early, Arc::clone(&activity));
         let mut connection = pin!(http.serve_connection(stream, service).with_upgrades());
         let served = tokio::select! {

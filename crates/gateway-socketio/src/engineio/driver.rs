@@ -54,6 +54,12 @@ pub trait Application: Send + 'static {
     /// Records that the client is receiving data, although too slowly for the engine to have capacity yet.
     fn record_progress(&self) {}
 
+    /// Returns for how long this node has been unable to serve the client since an instant. The ping timeout does not count
+    /// that time.
+    fn lost_time(&self, _since: Instant) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns whether no response is pending, so that the connection could migrate to another node.
     fn is_idle(&self) -> bool {
         false
@@ -92,6 +98,8 @@ pub(super) struct Driver<A> {
     capacity_freed: bool,
     /// The WebSocket did not accept all bytes of the last write.
     is_blocked: bool,
+    /// The time up to which this node's interruptions have been added to the ping timeout.
+    extended_at: Option<Instant>,
 }
 
 enum Wake<W> {
@@ -122,6 +130,7 @@ impl<A: Application> Driver<A> {
             readable: false,
             capacity_freed: false,
             is_blocked: false,
+            extended_at: None,
         }
     }
 
@@ -179,9 +188,8 @@ impl<A: Application> Driver<A> {
     /// Does all work that is possible without waiting, and then writes once. Returns `true` if the connection must
     /// migrate now.
     fn turn(&mut self, now: Instant) -> bool {
-        // The answer to a ping may be among the packets that have arrived but have not been read yet.
-        if (self.readable || self.post.is_some()) && self.engine.deadline() <= now.into_std() {
-            self.engine.record_write_progress(now.into_std());
+        if self.engine.deadline() <= now.into_std() {
+            self.extend_timeout(now);
         }
         self.engine.tick(now.into_std());
         self.probe();
@@ -196,6 +204,18 @@ impl<A: Application> Driver<A> {
         self.write(now);
         self.capacity_freed = was_full && self.engine.has_capacity();
         should_migrate
+    }
+
+    /// Extends the ping timeout if the client's answer may be waiting for this node.
+    fn extend_timeout(&mut self, now: Instant) {
+        // The answer may be among the packets that have arrived but have not been read yet.
+        if self.readable || self.post.is_some() {
+            return self.engine.record_write_progress(now.into_std());
+        }
+        let Some(since) = self.engine.waiting_since().map(Instant::from_std) else { return };
+        let lost = self.application.lost_time(self.extended_at.map_or(since, |at| at.max(since)));
+        self.extended_at = Some(now);
+        self.engine.record_write_progress(now.min(since + lost).into_std());
     }
 
     fn should_migrate(&mut self, now: Instant) -> bool {

@@ -25,6 +25,7 @@ use super::call::{Call, CallResponse, UpgradeOwner, UpgradeResult};
 use super::driver::{Application, Driver};
 use super::frames::Frames;
 use super::headers;
+use super::read_timer::expiry;
 use super::registry::{Calls, ConnectionHandle, ConnectionRegistry, Entry};
 use super::relay::MigratedSocket;
 
@@ -584,7 +585,13 @@ impl<M: AppFactory> EngineIo<M> {
 async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, RequestError> {
     let mut body = Limited::new(body, max_bytes);
     let mut bytes = BytesMut::new();
-    while let Some(frame) = timeout(IO_TIMEOUT, body.frame()).await.map_err(|_| RequestError::Bad)? {
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = body.frame() => frame,
+            () = expiry(Instant::now() + IO_TIMEOUT) => return Err(RequestError::Bad),
+        };
+        let Some(frame) = frame else { break };
         match frame {
             Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Err(error) if error.is::<http_body_util::LengthLimitError>() => {

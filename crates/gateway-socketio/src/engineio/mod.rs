@@ -11,6 +11,7 @@ mod frames;
 mod headers;
 mod http;
 mod migration;
+mod read_timer;
 mod registry;
 mod relay;
 mod stream;

@@ -75,9 +75,9 @@ pub(super) async fn flush(attachment: &mut Attachment) -> bool {
     timeout(FLUSH_TIMEOUT, wait_until(attachment, Attachment::is_flushed)).await.is_ok()
 }
 
-/// Waits until all messages are in the queues of their subscribers, or the time is up.
-pub(super) async fn accepted(attachment: &mut Attachment, within: Duration) {
-    drop(timeout(within, wait_until(attachment, |attachment| attachment.is_idle())).await);
+/// Waits until all messages are in the queues of their subscribers, and returns false on timeout.
+pub(super) async fn accepted(attachment: &mut Attachment, within: Duration) -> bool {
+    timeout(within, wait_until(attachment, |attachment| attachment.is_idle())).await.is_ok()
 }
 
 async fn wait_until(attachment: &mut Attachment, condition: fn(&mut Attachment) -> bool) {

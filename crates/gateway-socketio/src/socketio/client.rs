@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use futures::future::{BoxFuture, join_all, select_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use zwerm_cluster::MovedConnection;
 use zwerm_gateway::{RateLimiter, TokenBucket};
 use zwerm_socketio::engine::{CloseReason, Data, Engine, Revision};
@@ -157,7 +157,11 @@ impl Client {
         let introduction = self.introduction.clone();
         self.joining.push(namespace.clone());
         let joining = NamespaceConnect { context, introduction, namespace, payload };
-        self.queue(Box::pin(async move { Wakeup::Joined(joining.join().await) }));
+        if self.sockets.is_empty() {
+            self.queue(Box::pin(async move { Wakeup::Joined(joining.join().await) }));
+        } else {
+            self.queue(Box::pin(async move { Wakeup::Joined(joining.join_established().await) }));
+        }
     }
 
     fn socket(&mut self, namespace: &Namespace) -> Option<usize> {
@@ -456,6 +460,10 @@ impl Application for Client {
 
     fn record_progress(&self) {
         self.sockets.iter().for_each(|socket| socket.attachment.record_progress());
+    }
+
+    fn lost_time(&self, since: Instant) -> Duration {
+        self.context.shared.broker.lost_time(since)
     }
 
     fn is_idle(&self) -> bool {

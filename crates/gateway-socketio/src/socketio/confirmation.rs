@@ -5,21 +5,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout_at};
-use zwerm_broker::is_socket;
+use tokio::time::{Instant, sleep};
+use zwerm_broker::{Broker, is_socket};
 use zwerm_cluster::level::SOCKET_ORDER;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{Cluster, CommandProgress, NodeId, RelayRequest};
 
 use super::directory::{SocketDirectory, SocketSelector, other_nodes};
 
-/// How long nodes may take to list their sockets, and then sockets to carry the command out. A dead node is declared down sooner.
+/// How long nodes may take to list their sockets, and then sockets to carry the command out. A crashed node is declared down
+/// sooner, but a suspended one may not be. An interruption of this node does not count.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often to check whether a node that is awaited has been declared down.
@@ -66,11 +68,12 @@ pub(super) struct Confirmation {
 impl Confirmation {
     /// Returns when the command may be published. Below feature level 4, only the sockets of this node are watched.
     pub(super) async fn begin(
-        cluster: &Cluster,
+        broker: &Broker,
         directory: &Arc<SocketDirectory>,
         command: u64,
         wanted: SocketSelector,
     ) -> Self {
+        let cluster = broker.cluster();
         let includes_peers = cluster.control.level() >= SOCKET_ORDER;
         let others = if includes_peers { other_nodes(cluster) } else { Vec::new() };
         // A socket that is named by its ID is missing unless some node lists it.
@@ -88,13 +91,18 @@ impl Confirmation {
             missing,
             is_complete: false,
         };
-        confirmation.is_complete = confirmation.read_until(|it| it.unready.is_empty()).await;
+        let timeout = broker.sleep_serving(Instant::now(), TIMEOUT);
+        confirmation.is_complete = confirmation.read_until(timeout, |it| it.unready.is_empty()).await;
         confirmation
     }
 
     /// Waits for the sockets. Call it once the command has been published.
-    pub(super) async fn finish(mut self) -> Outcome {
-        self.read_until(|it| it.waiting.is_empty()).await;
+    pub(super) async fn finish(self, broker: &Broker) -> Outcome {
+        self.finish_before(broker.sleep_serving(Instant::now(), TIMEOUT)).await
+    }
+
+    async fn finish_before(mut self, timeout: impl Future<Output = ()>) -> Outcome {
+        self.read_until(timeout, |it| it.waiting.is_empty()).await;
         if !self.is_complete {
             return Outcome::TimedOut;
         }
@@ -103,12 +111,15 @@ impl Confirmation {
     }
 
     /// Returns false if the condition is not met in time.
-    async fn read_until(&mut self, condition: fn(&Self) -> bool) -> bool {
-        let deadline = Instant::now() + TIMEOUT;
+    async fn read_until(&mut self, timeout: impl Future<Output = ()>, condition: fn(&Self) -> bool) -> bool {
+        let mut timeout = pin!(timeout);
         while !condition(self) {
-            let Ok(Some((node, progress))) = timeout_at(deadline, self.reports.next()).await else {
-                return false;
+            let report = tokio::select! {
+                biased;
+                report = self.reports.next() => report,
+                () = &mut timeout => None,
             };
+            let Some((node, progress)) = report else { return false };
             self.handle_report(node, progress);
         }
         true
@@ -183,7 +194,7 @@ mod tests {
         };
         let listed = CommandProgress { expected: vec!["s".into()], ..CommandProgress::default() };
         [1, 2].into_iter().for_each(|node| confirmation.handle_report(node, Some(listed.clone())));
-        confirmation.finish().await
+        confirmation.finish_before(sleep(TIMEOUT)).await
     }
 
     #[tokio::test(start_paused = true)]

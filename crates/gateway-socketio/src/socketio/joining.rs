@@ -9,7 +9,7 @@ use bytestring::ByteString;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::SemaphorePermit;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use zwerm_broker::{AttachError, Attached, Delivery, Detach, Identity, Stage, transient_socket};
 use zwerm_gateway::event_log;
 use zwerm_socketio::engine::Revision;
@@ -30,7 +30,11 @@ use crate::engineio::HandshakeInfo;
 /// How many seconds a back end has to admit a client. After that, the client tries again.
 const ADMISSION_SECONDS: u32 = 5;
 
+/// The pause before a connect that failed during an interruption of this node is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// A request to connect to a namespace.
+#[derive(Clone)]
 pub(super) struct NamespaceConnect {
     pub(super) context: Arc<ListenerContext>,
     pub(super) introduction: HandshakeInfo,
@@ -88,6 +92,21 @@ impl NamespaceConnect {
                 let error = data.into_iter().fold(error, |error, data| error.with("data", data));
                 ConnectOutcome::Rejected(namespace, error.to_string())
             }
+        }
+    }
+
+    /// Like [`join`](Self::join), for a connection that has other namespaces. [`ConnectOutcome::Retry`] would close those too,
+    /// so a connect that fails while this node is interrupted is repeated here (P15).
+    pub(super) async fn join_established(self) -> ConnectOutcome {
+        let shared = Arc::clone(&self.context.shared);
+        loop {
+            let start = Instant::now();
+            let outcome = self.clone().join().await;
+            let is_interrupted = || !shared.is_closed() && shared.broker.lost_time(start) >= RETRY_DELAY;
+            if !(matches!(outcome, ConnectOutcome::Retry) && is_interrupted()) {
+                return outcome;
+            }
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use futures::future::BoxFuture;
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use zwerm_broker::{Attachment, BarrierGuard, Broker, Detach, Grant, Identity, transient_socket};
 use zwerm_cluster::SocketEntry;
 use zwerm_socketio::event::{
@@ -53,11 +53,15 @@ impl ReplyTo {
     }
 }
 
+/// Returns the namespace level of a message's topic, if that is the topic for requests.
+pub(super) fn request_level(publish: &Publish) -> Option<&str> {
+    publish.topic.as_ref()?.strip_prefix("$io/")?.strip_suffix("/do")
+}
+
 /// Parses a message as a request, and returns `None` if it is not one. An invalid request yields an error reply if it
 /// has a Response Topic.
 pub(super) fn api_request(publish: &Publish) -> Option<Result<ApiRequest, Publish>> {
-    let level = publish.topic.as_ref()?.strip_prefix("$io/")?.strip_suffix("/do")?;
-    let (namespace, topics) = NamespaceTopics::from_level(level)?;
+    let (namespace, topics) = NamespaceTopics::from_level(request_level(publish)?)?;
     let reply_to = publish.properties.as_deref().and_then(|properties| {
         Some(ReplyTo {
             topic: properties.response_topic.clone()?,
@@ -165,11 +169,12 @@ impl ApiRequest {
         let SocketOperation::Emit { name, arguments, timeout } = self.operation() else {
             return listing(&sockets).to_string();
         };
-        let until = Instant::now() + timeout.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
+        let start = Instant::now();
+        let timeout = timeout.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
         let ids: Vec<String> = sockets.into_iter().map(|socket| socket.id).collect();
         requester.emit_all(&ids, name, arguments).await;
         drop(barrier);
-        requester.collect_acks(ids, until).await
+        requester.collect_acks(ids, start, timeout).await
     }
 }
 
@@ -187,7 +192,9 @@ pub enum CommandApiError {
     #[error("{0}")]
     Invalid(&'static str),
     /// The node cannot confirm that the request took effect.
-    #[error("the request could not be confirmed: this node is not connected to the cluster")]
+    #[error(
+        "the request could not be confirmed, and may still take effect: a node is unreachable, or a receiver is too slow"
+    )]
     Unavailable,
 }
 
@@ -226,10 +233,10 @@ impl Sockets {
         let result = match messages {
             Some(messages) if api_request.is_command() && !messages.is_empty() => {
                 let confirmation =
-                    Confirmation::begin(cluster, &self.directory, command, api_request.selector()).await;
+                    Confirmation::begin(&self.broker, &self.directory, command, api_request.selector()).await;
                 messages.into_iter().for_each(|message| requester.publish(message));
                 let outcome = if flush(&mut requester.attachment).await {
-                    confirmation.finish().await
+                    confirmation.finish(&self.broker).await
                 } else {
                     Outcome::TimedOut
                 };
@@ -237,10 +244,9 @@ impl Sockets {
             }
             Some(messages) => {
                 messages.into_iter().for_each(|message| requester.publish(message));
-                // The next request may go to another node, and must not overtake this one. A slow subscriber is not a
-                // failure.
-                accepted(&mut requester.attachment, FLUSH_TIMEOUT).await;
-                Some(json!({ "ok": true }).to_string())
+                // The next request may go to another node, and must not overtake this one.
+                let is_accepted = accepted(&mut requester.attachment, FLUSH_TIMEOUT).await;
+                is_accepted.then(|| json!({ "ok": true }).to_string())
             }
             None => Some(
                 api_request
@@ -263,6 +269,7 @@ fn rooms_of(rooms: &[String]) -> Arguments {
 
 /// A temporary client that has the requester's permissions and receives the replies to one request.
 struct Requester {
+    broker: Broker,
     topics: NamespaceTopics,
     id: ByteString,
     attachment: Attachment,
@@ -274,7 +281,12 @@ impl Requester {
         let id = transient_socket(broker.cluster().own.id, rand::random());
         let identity = Identity { is_internal: true, ..identity };
         let attached = broker.attach(&connect(id.clone()), identity).await.ok()?;
-        Some(Self { topics: topics.clone(), id: id.into(), attachment: attached.attachment })
+        Some(Self {
+            broker: broker.clone(),
+            topics: topics.clone(),
+            id: id.into(),
+            attachment: attached.attachment,
+        })
     }
 
     async fn begin(broker: &Broker, topics: &NamespaceTopics, identity: Identity) -> Option<Self> {
@@ -294,7 +306,8 @@ impl Requester {
 
     /// Detaches, and returns whether all of its messages were routed.
     async fn detach(mut self) -> bool {
-        let is_routed = flush(&mut self.attachment).await;
+        // A node that was declared down drops the messages, and disconnects its clients.
+        let is_routed = flush(&mut self.attachment).await && self.attachment.kicked().is_none();
         self.attachment.detach(Detach::default()).await;
         is_routed
     }
@@ -312,20 +325,21 @@ impl Requester {
         flush(&mut self.attachment).await;
     }
 
-    /// Collects the answers of those sockets, as JSON.
-    async fn collect_acks(&mut self, sockets: Vec<String>, until: Instant) -> String {
+    /// Collects the answers of those sockets, as JSON. The timeout does not count an interruption of this node.
+    async fn collect_acks(&mut self, sockets: Vec<String>, start: Instant, timeout: Duration) -> String {
         let mut missing: Vec<Option<String>> = sockets.into_iter().map(Some).collect();
         let mut answers = Vec::new();
         let mut accepted = Vec::new();
         let mut batch = Vec::new();
-        while missing.iter().any(Option::is_some) {
+        while missing.iter().any(Option::is_some) && self.attachment.kicked().is_none() {
             self.attachment.take_accepted(&mut accepted);
             self.attachment.take(64, &mut batch);
             if batch.is_empty() {
-                if timeout_at(until, self.attachment.wait()).await.is_err() {
-                    break;
+                tokio::select! {
+                    biased;
+                    () = self.attachment.wait() => continue,
+                    () = self.broker.sleep_serving(start, timeout) => break,
                 }
-                continue;
             }
             for delivery in batch.drain(..) {
                 let Some(DeliveryKind::Ack(number)) = self.topics.classify(delivery.message.topic()) else {

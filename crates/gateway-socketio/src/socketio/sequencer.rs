@@ -4,6 +4,7 @@
 //! routed by the subscriptions of that moment, so it has to wait until the connection's earlier `join` and `leave` commands have
 //! taken effect. Commands overlap unless one selects its sockets by a room that another changes. Start at [`Sequencer::prepare`].
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -40,6 +41,9 @@ pub struct Sequencer {
     sockets: Sockets,
     /// Each has a task, and a connection with too many tasks is not read.
     commands: Vec<Command>,
+    /// The answers to `emit` requests, each with the position of the messages that must be accepted first. Each request
+    /// stays in the connection's pipeline until then, which bounds their number.
+    emitted: VecDeque<(u64, Publish)>,
     /// Whether the connection has published an event with QoS 1 or 2.
     has_queued_events: bool,
 }
@@ -62,8 +66,13 @@ impl PublishSequencer for Sequencer {
         }
     }
 
-    /// Publishes the answers to the commands that have finished.
+    /// Publishes the answers to the requests that have finished.
     fn answer(&mut self, attachment: &mut Attachment, now: Instant) {
+        while let Some((_, answer)) =
+            self.emitted.pop_front_if(|(position, _)| attachment.has_accepted(*position))
+        {
+            publish_all([answer], attachment, now);
+        }
         self.commands.retain_mut(|command| {
             let Some(outcome) = command.outcome.peek() else { return true };
             publish_all(command.reply_to.take().map(|to| to.answer(outcome.to_json())), attachment, now);
@@ -74,7 +83,12 @@ impl PublishSequencer for Sequencer {
 
 impl Sequencer {
     pub(crate) fn new(broker: Broker, directory: Arc<SocketDirectory>) -> Self {
-        Self { sockets: Sockets { broker, directory }, commands: Vec::new(), has_queued_events: false }
+        Self {
+            sockets: Sockets { broker, directory },
+            commands: Vec::new(),
+            emitted: VecDeque::new(),
+            has_queued_events: false,
+        }
     }
 
     /// Returns whether a connection needs a sequencer for this message.
@@ -126,8 +140,9 @@ impl Sequencer {
             !selector.rooms.is_empty() && selector.rooms.iter().all(|room| self.is_one_socket(room));
         let task = if is_for_sockets { None } else { self.await_commands(attachment) };
         let answer = if is_allowed { r#"{"ok":true}"# } else { r#"{"error":"not authorized"}"# };
-        let answer = request.reply_to().map(|to| to.answer(answer.to_owned()));
-        publish_all(messages.into_iter().chain(answer), attachment, now);
+        publish_all(messages, attachment, now);
+        let position = attachment.publish_position();
+        self.emitted.extend(request.reply_to().map(|to| (position, to.answer(answer.to_owned()))));
         task
     }
 
@@ -150,11 +165,11 @@ impl Sequencer {
         let outcome = async move {
             let watched = async {
                 earlier.await;
-                Confirmation::begin(broker.cluster(), &directory, command, selector).await
+                Confirmation::begin(&broker, &directory, command, selector).await
             };
             let (barrier, confirmation) = tokio::join!(pause, watched);
             drop(barrier);
-            let outcome = confirmation.finish().await;
+            let outcome = confirmation.finish(&broker).await;
             drop(acknowledgements);
             outcome
         };

@@ -18,6 +18,7 @@ use zwerm_wire::Publish;
 use super::context::ListenerContext;
 use super::directory::SocketDirectory;
 use super::node_state::SocketIo;
+use super::request::request_level;
 use super::sequencer::Sequencer;
 use crate::engineio::{EngineIo, Hub};
 
@@ -59,6 +60,10 @@ impl Extension for SocketIo {
     #[inline]
     fn needs_sequencer(&self, publish: &Publish) -> bool {
         Sequencer::is_needed_for(publish) && self.enabled.is_some()
+    }
+
+    fn is_request(&self, publish: &Publish) -> bool {
+        request_level(publish).is_some()
     }
 
     fn sequencer(&self) -> Sequencer {

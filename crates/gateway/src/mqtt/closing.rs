@@ -128,11 +128,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 }
 
-/// Waits until everything that the client sent has taken effect.
+/// Waits until everything that the client sent has taken effect, unless it never will because the connection is fenced.
 pub(super) async fn wait_flushed(attachment: &mut Attachment, responses: &mut Option<Box<PendingResponses>>) {
     loop {
         attachment.abandon_space_wait();
-        if attachment.is_flushed() && responses.is_none() {
+        if (attachment.is_flushed() && responses.is_none()) || attachment.is_fenced() {
             return;
         }
         tokio::select! {

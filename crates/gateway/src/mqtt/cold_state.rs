@@ -2,7 +2,8 @@
 //!
 //! Start at [`ColdState`].
 
-use zwerm_wire::Packet;
+use tokio::time::Instant;
+use zwerm_wire::{Packet, Publish};
 
 use super::monitoring::TracedInFlight;
 use super::stall::Stall;
@@ -16,6 +17,10 @@ pub(super) struct ColdState<S> {
     pub(super) unacked_shared: Option<UnackedShared>,
     /// QoS 2 replies that wait until this node holds its lease again.
     pub(super) deferred: Vec<Packet>,
+    /// A request to the extension that waits until this node holds its lease again. Nothing is read meanwhile.
+    pub(super) waiting_request: Option<Box<Publish>>,
+    /// The time up to which this node's interruptions have been added to the keep alive.
+    pub(super) extended_at: Option<Instant>,
     /// The rate limit state, or `None` if the client is not limited.
     pub(super) rates: Option<RateLimiter>,
     /// It is set while the link does not accept all that is written.
@@ -30,6 +35,8 @@ impl<S> Default for ColdState<S> {
         Self {
             unacked_shared: None,
             deferred: Vec::new(),
+            waiting_request: None,
+            extended_at: None,
             rates: None,
             stall: None,
             sequencer: None,

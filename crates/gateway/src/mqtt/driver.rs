@@ -41,7 +41,7 @@ use crate::{Counters, event_log};
 const MAX_PENDING_RESPONSES: usize = 16;
 
 /// How long a closing connection waits for its client's packets to take effect. It is longer than the time it takes to
-/// declare a node down.
+/// suspend a node, and shorter than the default time to declare it down, which would publish the client's will.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 thread_local! {
@@ -113,7 +113,7 @@ pub(super) struct Driver<L, E: Extension> {
     pub(super) readable: bool,
     /// Whether the mailbox may have deliveries.
     pub(super) has_deliveries: bool,
-    /// Whether the lease was found valid in this turn, after the last read. It saves reading the clock for each reply.
+    /// Whether the lease was found valid in this turn, after the last read. It saves reading the clock for each packet.
     pub(super) has_seen_lease: bool,
     /// The pending close, if any. Boxed because it is needed only once.
     pub(super) closing: Option<Box<Closing>>,
@@ -209,6 +209,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.session.lend_outputs(OUTPUTS.take());
         self.handle_kick(now);
         self.send_deferred(now);
+        self.retry_request(now);
         if let Some(rates) = self.cold.as_mut().and_then(|cold| cold.rates.as_mut()) {
             rates.clear_expired(now);
         }
@@ -454,24 +455,44 @@ impl<L: Link, E: Extension> Driver<L, E> {
             Wake::Readable => self.readable = true,
             Wake::Broker => self.has_deliveries = true,
             Wake::Writable => {}
+            Wake::Response(Input::Tick) => self.tick(now),
             Wake::Response(response) => self.feed(response, now),
             Wake::Deadline => {
                 timer.armed = None;
                 if self.closing.is_some() {
                     return;
                 }
-                if self.is_backpressured() {
-                    self.feed(Input::Alive, now);
-                }
-                self.feed(Input::Tick, now);
+                self.tick(now);
             }
             Wake::Broken(error) => self.handle_broken_link(&error, now),
         }
     }
 
+    /// Lets the session check its deadline.
+    fn tick(&mut self, now: Instant) {
+        if self.is_backpressured() {
+            self.feed(Input::Alive, now);
+        } else if self.session.deadline().is_some_and(|(at, _)| at <= now.into_std()) {
+            self.extend_keep_alive(now);
+        }
+        self.feed(Input::Tick, now);
+    }
+
+    /// Extends the keep alive by the time in which this node could not serve the client, whose packets may still be unread.
+    fn extend_keep_alive(&mut self, now: Instant) {
+        let Some(attachment) = &self.attachment else { return };
+        let last_activity = Instant::from_std(self.session.last_activity());
+        let extended_at = self.cold.as_ref().and_then(|cold| cold.extended_at);
+        let lost = attachment.lost_time(extended_at.map_or(last_activity, |at| at.max(last_activity)));
+        if !lost.is_zero() {
+            self.cold.get_or_insert_default().extended_at = Some(now);
+            self.record_activity(now.min(last_activity + lost));
+        }
+    }
+
     /// Releases the client ID and closes the link concurrently. After a DISCONNECT, the link closes only when the
-    /// release is committed or times out. A client that sees the close can therefore rely on its will not firing, even
-    /// if this node fails.
+    /// release is committed or times out. A prompt close therefore means that the will does not fire, even if this node
+    /// fails. A late one does not, and neither does a crash, which looks the same to the client.
     async fn shut_down(mut self) {
         let unknown = Ending { fire_will: true, session_expiry: None, cause: Cause::LinkClosed };
         let ending = self.session.ending().unwrap_or(unknown);

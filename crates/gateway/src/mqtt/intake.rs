@@ -203,13 +203,32 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn publish(&mut self, mut publish: Publish, now: Instant) {
         let has_sequencer = self.cold.as_ref().is_some_and(|cold| cold.sequencer.is_some());
         if has_sequencer || self.shared.extension.needs_sequencer(&publish) {
+            if self.shared.extension.is_request(&publish) && !self.has_lease() {
+                return self.defer_request(publish);
+            }
             self.sequence(&mut publish, now);
         }
         let Some(attachment) = &mut self.attachment else { return };
-        self.busy = attachment.publish(publish, now) == Admission::Busy;
+        self.busy = attachment.publish_in_batch(publish, now, &mut self.has_seen_lease) == Admission::Busy;
         if let Some(pause) = self.shared.memory_pressure.pause() {
             self.cold.get_or_insert_default().rates.get_or_insert_default().pause_for(pause, now);
             self.shared.counters.publishers_held_total.increment();
+        }
+    }
+
+    /// Stops reading at a request to the extension, until the lease is back. A fenced connection drops all its input.
+    #[cold]
+    fn defer_request(&mut self, request: Publish) {
+        if !self.attachment.as_ref().is_some_and(Attachment::is_fenced) {
+            self.cold.get_or_insert_default().waiting_request = Some(Box::new(request));
+            self.busy = true;
+        }
+    }
+
+    /// Retries the request that waits for the lease.
+    pub(super) fn retry_request(&mut self, now: Instant) {
+        if let Some(request) = self.cold.as_mut().and_then(|cold| cold.waiting_request.take()) {
+            self.publish(*request, now);
         }
     }
 
@@ -267,9 +286,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
         if !matches!(packet, Packet::PubRec(_) | Packet::PubRel(_) | Packet::PubComp(_)) {
             return false;
         }
+        !self.has_lease() || self.has_deferred()
+    }
+
+    /// Returns whether this node has held its lease in this turn, after the last read.
+    fn has_lease(&mut self) -> bool {
         self.has_seen_lease =
             self.has_seen_lease || self.attachment.as_ref().is_none_or(Attachment::is_serving);
-        !self.has_seen_lease || self.has_deferred()
+        self.has_seen_lease
     }
 
     /// Returns whether replies are waiting for the lease.
@@ -317,7 +341,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.take_commits(now);
         }
         // This comes last, because the steps above may have freed capacity.
-        if self.busy {
+        if self.busy && self.cold.as_ref().is_none_or(|cold| cold.waiting_request.is_none()) {
             let attachment = self.attachment.as_mut();
             self.busy = attachment.is_some_and(|attachment| attachment.poll_admission() == Admission::Busy);
         }

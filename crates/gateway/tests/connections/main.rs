@@ -20,6 +20,7 @@ mod closing;
 mod durable;
 mod http_auth;
 mod order;
+mod pauses;
 mod rate_limits;
 mod revocation;
 mod shared;

@@ -1,8 +1,8 @@
 //! Reads session queues from a replica on another node, by credit-based long polling over one stream per shard.
 //!
 //! A reader has at most one open request, so pending requests and buffered replies are bounded by the readers and their
-//! credit. If the stream breaks or its replica is partitioned from the shard, all open requests are resent to the next
-//! replica. Start at [`RemoteReader::read`]; `serve.rs` is the server side.
+//! credit. If the stream breaks, or its replica is suspended or partitioned from the shard, all open requests are resent
+//! to the next replica. Start at [`RemoteReader::read`]; `serve.rs` is the server side.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use zwerm_wire::QoS;
 
 use super::message::QueuedMessage;
 use crate::replicas::Replicas;
+use crate::stale_target::{is_available, until_unavailable};
 
 /// The maximum number of requests handed to gRPC and not yet written.
 const STREAM_BUFFER: usize = 64;
@@ -76,7 +77,7 @@ impl RemoteQueues {
             if self.replicas.readable(shard).is_some() {
                 queues.wake_all();
             } else if let Some(holder) = self.holder(shard, attempt)
-                && let Err(error) = self.stream(holder, queues).await
+                && let Err(error) = self.stream_while_available(holder, queues).await
             {
                 tracing::debug!(shard, holder = format_args!("{holder:016x}"), %error, "queue read stream failed");
             }
@@ -85,13 +86,28 @@ impl RemoteQueues {
         }
     }
 
-    /// Picks a remote replica that is up, round-robin, starting with the preferred leader.
+    /// Picks a remote replica that is up, round-robin, starting with the preferred leader. A suspended one is picked only if
+    /// there is no other.
     fn holder(&self, shard: u32, attempt: usize) -> Option<NodeId> {
         let control = self.context.control.state();
         let is_up = |node: &NodeId| control.node(*node).is_some_and(|node| node.up);
         let mut holders = control.placement_of(shard)?.voters.clone();
         holders.retain(|node| *node != self.context.own.id && is_up(node));
+        let is_available = |node: &NodeId| is_available(&self.context.control, *node);
+        if holders.iter().any(is_available) {
+            holders.retain(is_available);
+        }
         holders.get(attempt.checked_rem(holders.len())?).copied()
+    }
+
+    /// Runs one stream until it breaks, or its node is suspended or down.
+    async fn stream_while_available(&self, holder: NodeId, queues: &Requests) -> Result<(), CallError> {
+        // A request stays open until its reply is handled, so the stream can be dropped at any wait.
+        tokio::select! {
+            biased;
+            ended = self.stream(holder, queues) => ended,
+            () = until_unavailable(&self.context.control, holder) => Ok(()),
+        }
     }
 
     /// Runs one stream until it breaks.

@@ -29,7 +29,7 @@ use zwerm_wire::TopicFilter;
 
 use super::answer::{Answer, LookupServer};
 use super::batch::{Batch, Lookup};
-use super::leaders::Leaders;
+use super::leaders::{Leaders, abandoned};
 use super::search::Matches;
 
 /// The maximum number of queued lookups. Further callers wait in [`Lookups::look_up`].
@@ -194,7 +194,11 @@ impl BatchSender {
     async fn call_peer(&self, node: NodeId, call: &Call, may_wait: bool) -> Result<Answer, CallError> {
         let filters = call.filters.iter().map(|filter| filter.as_byte_string().as_bytes().clone()).collect();
         let request = LookupRequest { shards: call.shards.clone(), filters, may_wait };
-        Answer::from_reply(self.peers.look_up(node, &request, CALL_TIMEOUT).await?)
+        tokio::select! {
+            biased;
+            reply = self.peers.look_up(node, &request, CALL_TIMEOUT) => Answer::from_reply(reply?),
+            () = self.leaders.until_stale(node, &call.shards) => Err(abandoned()),
+        }
     }
 }
 

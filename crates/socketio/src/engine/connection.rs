@@ -387,6 +387,12 @@ impl Engine {
         self.heartbeat.deadline()
     }
 
+    /// Returns since when the client has been silent, if the [deadline](Self::deadline) closes the connection.
+    #[must_use]
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.heartbeat.waiting_since()
+    }
+
     /// Sends a ping or closes the connection if the heartbeat deadline has passed.
     pub fn tick(&mut self, now: Instant) {
         match self.heartbeat.tick(now) {

@@ -60,6 +60,15 @@ impl Heartbeat {
         }
     }
 
+    /// Returns when the timeout began, or `None` if the deadline is only that of the next ping.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        match self.state {
+            State::Idle(_) => None,
+            State::AwaitingPong(until) => until.checked_sub(self.timeout),
+            State::AwaitingPing(until) => until.checked_sub(self.interval + self.timeout),
+        }
+    }
+
     /// Returns whether a ping is outstanding.
     pub(super) fn is_awaiting_pong(&self) -> bool {
         matches!(self.state, State::AwaitingPong(_))

@@ -1,0 +1,128 @@
+//! The times at which this node could not serve its clients: it was paused, had no lease, or its disk was stalled.
+//!
+//! A client that seems silent or slow at such a time may only be waiting for this node, so its timers do not count that
+//! time (P15). The time is subtracted, and the timers are not restarted, so a node that is interrupted again and again
+//! still detects dead clients. A timer can only expire later, on which no other guarantee depends.
+//!
+//! A pause shows as a late tick. A timer may run before the first tick after a pause, so the time since the last tick
+//! is classified on demand. Start at [`Interruptions::lost_time`].
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use parking_lot::Mutex;
+use tokio::time::{Duration, Instant};
+
+/// The longest time between two ticks that is not a pause. Ticks follow the Raft heartbeats, every 400 ms. A shorter pause
+/// cannot use up the tolerance of any keep alive.
+const MAX_TICK: Duration = Duration::from_millis(500);
+/// The part of a pause that still counts, so that timers also expire on a node whose ticks are always late.
+const LATE_TICK: Duration = Duration::from_millis(100);
+/// The number of interruptions that are remembered. Beyond it, the oldest is forgotten.
+const MAX_INTERRUPTIONS: usize = 256;
+
+/// The recent interruptions of this node.
+#[derive(Debug)]
+pub(crate) struct Interruptions(Mutex<History>);
+
+#[derive(Debug)]
+struct History {
+    last_tick: Instant,
+    /// Whether the node was serving at the last tick.
+    was_serving: bool,
+    /// The interruptions up to the last tick, oldest first.
+    past: VecDeque<Range<Instant>>,
+}
+
+impl History {
+    /// Returns the interruption since the last tick, if there is one.
+    fn current(&self, now: Instant, is_serving: bool) -> Option<Range<Instant>> {
+        if is_serving && self.was_serving {
+            (now > self.last_tick + MAX_TICK).then(|| self.last_tick + LATE_TICK..now)
+        } else {
+            Some(self.last_tick..now)
+        }
+    }
+}
+
+impl Interruptions {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self(Mutex::new(History { last_tick: now, was_serving: true, past: VecDeque::new() }))
+    }
+
+    /// Records whether the node is serving. Returns the time since the last tick, in which a pause counts as one tick.
+    pub(super) fn tick(&self, now: Instant, is_serving: bool) -> Duration {
+        let mut history = self.0.lock();
+        if let Some(current) = history.current(now, is_serving) {
+            match history.past.back_mut() {
+                Some(last) if last.end == current.start => last.end = current.end,
+                _ => history.past.push_back(current),
+            }
+            if history.past.len() > MAX_INTERRUPTIONS {
+                history.past.pop_front();
+            }
+        }
+        history.was_serving = is_serving;
+        now.saturating_duration_since(std::mem::replace(&mut history.last_tick, now)).min(MAX_TICK)
+    }
+
+    /// Returns for how long the node was interrupted between `since` and `now`.
+    pub(super) fn lost_time(&self, since: Instant, now: Instant, is_serving: bool) -> Duration {
+        let history = self.0.lock();
+        let past = history.past.iter().rev().take_while(|past| past.end > since).cloned();
+        let all = past.chain(history.current(now, is_serving));
+        all.map(|lost| lost.end.saturating_duration_since(lost.start.max(since))).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(400);
+
+    #[test]
+    fn a_pause_is_lost_before_and_after_the_next_tick() {
+        let start = Instant::now();
+        let interruptions = Interruptions::new(start);
+        assert_eq!(interruptions.tick(start + TICK, true), TICK);
+        assert_eq!(interruptions.lost_time(start, start + 2 * TICK, true), Duration::ZERO);
+        let pause = Duration::from_secs(3_600);
+        let resumed = start + TICK + pause;
+        assert_eq!(interruptions.lost_time(start, resumed, true), pause - LATE_TICK);
+        assert_eq!(interruptions.tick(resumed, true), MAX_TICK, "a late tick counts once");
+        assert_eq!(interruptions.lost_time(start, resumed + TICK, true), pause - LATE_TICK);
+        assert_eq!(interruptions.lost_time(resumed, resumed + TICK, true), Duration::ZERO);
+    }
+
+    #[test]
+    fn time_without_a_lease_is_lost_from_the_last_tick_with_it_to_the_next() {
+        let start = Instant::now();
+        let interruptions = Interruptions::new(start);
+        for (number, is_serving) in (1..).zip([true, false, false, true, true]) {
+            interruptions.tick(start + number * TICK, is_serving);
+        }
+        let now = start + 5 * TICK;
+        assert_eq!(interruptions.lost_time(start, now, true), 3 * TICK);
+        assert_eq!(interruptions.lost_time(start + 3 * TICK, now, true), TICK);
+        assert_eq!(interruptions.lost_time(now, now + TICK, false), TICK);
+        assert_eq!(interruptions.0.lock().past.len(), 1);
+    }
+
+    #[test]
+    fn repeated_pauses_do_not_stop_the_timers() {
+        let start = Instant::now();
+        let interruptions = Interruptions::new(start);
+        let mut now = start;
+        for _ in 0..100 {
+            now += Duration::from_secs(2);
+            interruptions.tick(now, true);
+        }
+        assert_eq!(now - start - interruptions.lost_time(start, now, true), 100 * LATE_TICK);
+        for _ in 0..MAX_INTERRUPTIONS {
+            now += Duration::from_secs(2);
+            interruptions.tick(now, true);
+        }
+        assert_eq!(interruptions.0.lock().past.len(), MAX_INTERRUPTIONS);
+    }
+}
