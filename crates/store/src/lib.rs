@@ -23,6 +23,7 @@ mod memory;
 mod message_log;
 mod sled_engine;
 mod sled_guard;
+mod sled_idle;
 mod split_engine;
 mod stores;
 mod sync_counter;
