@@ -6,7 +6,7 @@ use zwerm_wire::QoS;
 use super::connection::Connection;
 use super::plan::{self, MsRange};
 use super::session::Outgoing;
-use super::{Behavior, Client, Environment, SubscriptionPlan};
+use super::{Behavior, Client, Environment, Patience, Plan, SubscriptionPlan};
 
 /// A delay that no run lasts.
 const NEVER_MS: MsRange = (1 << 40, (1 << 40) + 1);
@@ -16,6 +16,13 @@ pub(super) struct QueuedMessage {
     topic: String,
     qos: QoS,
     retain: bool,
+}
+
+impl Plan {
+    /// Like [`clean`](Self::clean), but the client never gives up, and the oracle requires its connection to survive.
+    pub(crate) fn witness() -> Self {
+        Self { patience: Some(Patience::Witness), ..Self::clean() }
+    }
 }
 
 impl Client {

@@ -6,20 +6,23 @@
 //! steps that scenarios are written in. Start at [`World::run_scenario`].
 
 mod access;
+mod availability;
 mod delivery;
 mod routes;
 mod script;
 mod shared;
 mod socketio;
 mod storage;
+mod suspension;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
 
+use self::suspension::{Change, Moment};
 use super::World;
-use crate::topology::Topology;
+use crate::topology::{TEXT_ROUTES, Topology};
 
-/// The number of nodes in every scenario.
+/// The number of nodes in a scenario, unless it is about a single node.
 const NODES: u64 = 3;
 
 /// A scripted sequence of client actions and faults.
@@ -48,11 +51,47 @@ pub(crate) enum Scenario {
     StaleReplica,
     /// A client subscribes on a node that cannot reach the shard leader of a retained message.
     UnreachableRetained,
+    /// A client subscribes to retained messages in all shards, while the link to one shard's leader stays cut.
+    ReplayAcrossCut,
 
     /// A topic is denied to clients that are already using it.
     DeniedTopic,
     /// Another user connects with the client ID of a persistent session.
     Hijack,
+
+    /// A client subscribes just after a node was suspended, while that node still has its lease.
+    SubscribeAtSuspend,
+    /// A topic is denied just after a node was suspended, while that node still has its lease.
+    DenyAtSuspend,
+    /// A client leaves a node that was just suspended and still has its lease.
+    TakeoverAtSuspend,
+    /// The control group changes its leader just after a node was suspended, and then a client subscribes.
+    ElectionAtSuspend,
+    /// A client subscribes just before a node is resumed, and that node learns of both late.
+    SubscribeAtResume,
+    /// A topic is denied just before a node is resumed, and that node learns of both late.
+    DenyAtResume,
+    /// The control group changes its leader after it has resumed a node that does not know that yet.
+    ElectionAtResume,
+    /// A client leaves a suspended node that is unreachable, and that is resumed afterwards.
+    TakeoverBeforeResume,
+    /// A client leaves a node that was just resumed, for one that still takes it for suspended.
+    TakeoverAfterResume,
+    /// A client publishes at a suspended node, moves to another one, and publishes there.
+    SupersededInput,
+
+    /// The link between two followers of the control group is cut.
+    LinkBetweenFollowers,
+    /// The link between the leaders of a shard and of the control group is cut.
+    LinkToControlLeader,
+    /// A follower is paused for longer than the keep alive of its client.
+    PausedFollower,
+    /// A single node is paused repeatedly, also for longer than the failure timeout.
+    PausedSingleNode,
+    /// The leader of the control group dies while all disks are slow.
+    SlowElection,
+    /// All disks hang for longer than the failure timeout.
+    AllDisksHang,
 
     /// A node delivers QoS 2 messages to a member of a shared subscription, and is declared down before it can confirm
     /// that.
@@ -126,8 +165,12 @@ impl Scenario {
     }
 
     pub(super) fn topology(self) -> Topology {
-        let last_old_node = if self == Self::RouteConversion { NODES } else { 0 };
-        Topology { last_old_node, ..Topology::plain(NODES) }
+        let plain = Topology::plain(NODES);
+        match self {
+            Self::RouteConversion => Topology { last_old_node: NODES, old_level: TEXT_ROUTES, ..plain },
+            Self::PausedSingleNode => Topology::plain(1),
+            _ => plain,
+        }
     }
 }
 
@@ -146,8 +189,25 @@ impl World {
             Scenario::RouteConversion => Self::route_conversion,
             Scenario::StaleReplica => Self::stale_replica,
             Scenario::UnreachableRetained => Self::unreachable_retained,
+            Scenario::ReplayAcrossCut => Self::replay_across_cut,
             Scenario::DeniedTopic => Self::denied_topic,
             Scenario::Hijack => Self::hijack,
+            Scenario::SubscribeAtSuspend => |world| world.race(Change::Subscribe, Moment::Suspend),
+            Scenario::SubscribeAtResume => |world| world.race(Change::Subscribe, Moment::Resume),
+            Scenario::DenyAtSuspend => |world| world.race(Change::Deny, Moment::Suspend),
+            Scenario::DenyAtResume => |world| world.race(Change::Deny, Moment::Resume),
+            Scenario::ElectionAtSuspend => |world| world.race(Change::Election, Moment::Suspend),
+            Scenario::ElectionAtResume => |world| world.race(Change::Election, Moment::Resume),
+            Scenario::TakeoverAtSuspend => Self::takeover_at_suspend,
+            Scenario::TakeoverBeforeResume => Self::takeover_before_resume,
+            Scenario::TakeoverAfterResume => Self::takeover_after_resume,
+            Scenario::SupersededInput => Self::superseded_input,
+            Scenario::LinkBetweenFollowers => Self::link_between_followers,
+            Scenario::LinkToControlLeader => Self::link_to_control_leader,
+            Scenario::PausedFollower => Self::paused_follower,
+            Scenario::PausedSingleNode => Self::paused_single_node,
+            Scenario::SlowElection => Self::slow_election,
+            Scenario::AllDisksHang => Self::all_disks_hang,
             Scenario::UnconfirmedMember => Self::unconfirmed_member,
             Scenario::RepublishedOutbox => Self::republished_outbox,
             Scenario::TopicAffinity => Self::topic_affinity,

@@ -5,7 +5,12 @@ use crate::simulator::simulate;
 
 #[track_caller]
 fn assert_detected(scenario: &str, rule: &str, violation: &str) {
-    let arguments = ["--seed", "1", "--scenario", scenario];
+    assert_detected_with(&["--scenario", scenario], rule, violation);
+}
+
+#[track_caller]
+fn assert_detected_with(options: &[&str], rule: &str, violation: &str) {
+    let arguments = [&["--seed", "1"], options].concat();
     simulate(&arguments).assert_passed();
     simulate(&[&arguments[..], &["--break", rule]].concat()).assert_failed_with(violation);
 }
@@ -71,6 +76,13 @@ fn detects_a_refused_lookup_that_counts_as_empty() {
 }
 
 #[test]
+fn detects_a_replay_that_gives_up_on_an_unreachable_shard() {
+    // From level 5, a suspension moves the shard before the lookup times out.
+    let options = ["--scenario", "replay-across-cut", "--max-level", "4"];
+    assert_detected_with(&options, "CompleteReplay", "P5 Stale");
+}
+
+#[test]
 fn detects_a_stale_acl_decision_after_a_rule_change() {
     assert_detected("denied-topic", "JudgeAnew", "P11 Forbidden");
 }
@@ -117,4 +129,99 @@ fn detects_a_deadlock_of_two_nodes_that_redispatch_to_each_other() {
 #[test]
 fn detects_an_event_that_overtakes_a_join_or_leave() {
     assert_detected("pipelined-rooms", "RoomsBeforeEvents", "of room room");
+}
+
+#[test]
+fn detects_a_suback_while_a_suspended_node_still_has_its_lease() {
+    assert_detected("subscribe-at-suspend", "SkipOnlyExpired", "P4 Lost");
+}
+
+#[test]
+fn detects_an_acl_change_that_returns_while_a_suspended_node_still_has_its_lease() {
+    assert_detected("deny-at-suspend", "SkipOnlyExpired", "P11 Forbidden");
+}
+
+#[test]
+fn detects_a_connack_while_the_suspended_owner_still_has_its_lease() {
+    assert_detected("takeover-at-suspend", "SkipOnlyExpired", "P3 OldOwner");
+}
+
+#[test]
+fn detects_a_new_leader_that_ignores_the_lease_of_a_suspended_node() {
+    assert_detected("election-at-suspend", "SkipOnlyExpired", "P4 Lost");
+}
+
+#[test]
+fn detects_a_lease_before_a_resumed_node_has_the_routes() {
+    assert_detected("subscribe-at-resume", "ApplyResumeBeforeLease", "P4 Lost");
+}
+
+#[test]
+fn detects_a_lease_before_a_resumed_node_has_the_rules() {
+    assert_detected("deny-at-resume", "ApplyResumeBeforeLease", "P11 Forbidden");
+}
+
+#[test]
+fn detects_a_message_routed_without_a_lease() {
+    assert_detected("subscribe-at-resume", "RouteWithLease", "P4 Lost");
+}
+
+#[test]
+fn detects_a_message_routed_without_a_lease_across_an_election() {
+    assert_detected("election-at-resume", "RouteWithLease", "P4 Lost");
+}
+
+#[test]
+fn detects_a_message_authorized_without_a_lease() {
+    assert_detected("deny-at-resume", "AuthorizeWithLease", "P11 Forbidden");
+}
+
+#[test]
+fn detects_a_takeover_that_is_not_recorded_for_a_suspended_node() {
+    assert_detected("takeover-before-resume", "RecordDeferredKick", "P3 OldOwner");
+}
+
+#[test]
+fn detects_a_takeover_that_trusts_a_stale_view_of_a_suspension() {
+    assert_detected("takeover-after-resume", "RecordDeferredKick", "P3 OldOwner");
+}
+
+#[test]
+fn detects_a_node_that_resumes_without_closing_superseded_connections() {
+    assert_detected("takeover-before-resume", "KickBeforeResume", "P3 OldOwner");
+}
+
+#[test]
+fn detects_input_of_a_superseded_connection_that_is_routed_after_a_resumption() {
+    assert_detected("superseded-input", "DiscardSupersededInput", "P9 Reordered");
+}
+
+#[test]
+fn detects_a_broken_link_that_suspends_neither_end() {
+    assert_detected("link-between-followers", "SuspendBrokenLink", "P15 Slow");
+}
+
+#[test]
+fn detects_a_node_that_keeps_its_shards_without_a_lease() {
+    assert_detected("link-to-control-leader", "YieldWithoutLease", "P15 Slow");
+}
+
+#[test]
+fn detects_a_keep_alive_that_counts_a_pause_of_the_node() {
+    assert_detected("paused-follower", "TimersNeedLease", "P15 Closed");
+}
+
+#[test]
+fn detects_a_leader_that_counts_its_own_pause_as_silence() {
+    assert_detected("paused-single-node", "ObservedSilence", "P15 Closed");
+}
+
+#[test]
+fn detects_elections_that_never_finish_on_slow_disks() {
+    assert_detected("slow-election", "DelayElections", "P15 Unready");
+}
+
+#[test]
+fn detects_leases_that_expire_while_all_disks_hang() {
+    assert_detected("all-disks-hang", "HeartbeatsBypassDisk", "P15 Unready");
 }

@@ -11,3 +11,8 @@ fn a_browser_that_waits_for_admission_beyond_its_deadline_causes_no_busy_loop() 
 fn no_will_is_required_of_a_browser_whose_unanswered_recovery_kept_its_session() {
     simulate(&["--seed", "1", "--scenario", "unanswered-recovery"]).assert_passed();
 }
+
+#[test]
+fn a_replay_across_a_cut_link_completes_when_one_end_is_suspended() {
+    simulate(&["--seed", "1", "--scenario", "replay-across-cut"]).assert_passed();
+}

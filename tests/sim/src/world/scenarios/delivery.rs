@@ -46,12 +46,8 @@ impl World {
         let publisher = self.connect("publisher", 1, Plan::clean())?;
         let subscriber = self.connect("subscriber", 2, Plan::clean().subscribed("t", QoS::AtLeastOnce))?;
 
-        let host = self.client(subscriber).host();
-        self.pinned.insert(host, 3);
-        self.client(subscriber).take_over();
-        self.wait_until("the new connection is accepted", |world| {
-            world.count(|event| event.connection == 2 && matches!(event.kind, EventKind::ConnAck { .. })) > 0
-        })?;
+        self.move_client(subscriber, 3);
+        self.wait_reconnected(subscriber)?;
         self.run_for(2 * IN_FLIGHT_MS)?;
         self.publish(publisher, "t", QoS::AtLeastOnce, 1)
     }

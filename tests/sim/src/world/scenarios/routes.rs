@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use zwerm_oracle::RetainedRead;
 use zwerm_wire::QoS;
 
-use super::script::{COMMIT_MS, Roles};
+use super::script::{COMMIT_MS, Followers, Roles};
 use crate::client::Plan;
 use crate::net::HostId;
 use crate::world::World;
@@ -13,6 +13,8 @@ use crate::world::World;
 const SKIPPED_NODE: HostId = 2;
 /// The shard whose routes are lost if `ConvertAllRoutes` is disabled.
 const UNCONVERTED_SHARD: u32 = 0;
+/// Longer than all timeouts of a lookup and a replay together, so that one that gives up would do so during the cut.
+const LONG_CUT_MS: u64 = 30_000;
 
 impl World {
     pub(super) fn slow_route(&mut self) -> anyhow::Result<()> {
@@ -69,6 +71,27 @@ impl World {
 
     pub(super) fn unreachable_retained(&mut self) -> anyhow::Result<()> {
         self.read_retained_across(Self::cut)
+    }
+
+    pub(super) fn replay_across_cut(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let publisher = self.connect("publisher", leader, Plan::clean())?;
+        let subscriber = self.connect("subscriber", healthy, Plan::witness())?;
+        for shard in 0..self.topology.shards {
+            let topic = self.name_in(shard, "r/")?;
+            self.client(publisher).queue_publish(&topic, QoS::AtLeastOnce, true);
+        }
+        self.wait_settled(publisher)?;
+
+        self.cut(healthy, faulty);
+        self.client(subscriber).add_subscription("r/+", QoS::AtLeastOnce, RetainedRead::Always);
+        // A suspension moves the unreachable shard. Below feature level 5, it stays unreachable.
+        let until_ms = self.now_ms + LONG_CUT_MS;
+        while self.now_ms < until_ms && !self.client(subscriber).is_settled() {
+            self.run_for(COMMIT_MS)?;
+        }
+        self.rejoin(faulty)?;
+        self.wait_settled(subscriber)
     }
 
     /// Replaces a retained message and subscribes to it, while `fault` impairs the link from its shard's leader to the

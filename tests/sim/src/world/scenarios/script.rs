@@ -37,6 +37,16 @@ pub(super) struct Roles {
     pub(super) shard: u32,
 }
 
+/// The three nodes of a cluster, by their part in a suspension.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Followers {
+    /// The leader of the control group.
+    pub(super) leader: HostId,
+    pub(super) healthy: HostId,
+    /// The follower with the higher ID, which is the one that is suspended if the link between them breaks.
+    pub(super) faulty: HostId,
+}
+
 /// Identifies a client of a scenario.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientIndex(usize);
@@ -53,6 +63,16 @@ impl World {
         let mut hosts = self.nodes.iter().map(|node| node.host);
         let follower = hosts.find(|host| ![control_leader, shard_leader].contains(host));
         Ok(Roles { control_leader, shard_leader, follower: follower.context("a node is missing")?, shard })
+    }
+
+    /// Waits until the leaders have settled, and returns the nodes by their part in a suspension.
+    pub(super) fn followers(&mut self) -> anyhow::Result<Followers> {
+        let Roles { control_leader, shard_leader, follower, .. } = self.roles()?;
+        Ok(Followers {
+            leader: control_leader,
+            healthy: shard_leader.min(follower),
+            faulty: shard_leader.max(follower),
+        })
     }
 
     fn has_preferred_leaders(&self) -> bool {
@@ -84,6 +104,12 @@ impl World {
         names.find(|name| parts.cluster.shard_of(name) == Some(shard)).context("no name belongs to the shard")
     }
 
+    /// Returns a client ID or topic that begins with `prefix` and belongs to a shard that `node` leads.
+    pub(super) fn name_led_by(&self, node: HostId, prefix: &str) -> anyhow::Result<String> {
+        let shard = (0..self.topology.shards).find(|shard| self.shard_leader(*shard) == Some(node));
+        self.name_in(shard.with_context(|| format!("node {node} leads no shard"))?, prefix)
+    }
+
     /// Returns the host of a new client that always connects to `node`.
     pub(super) fn host_at(&mut self, node: HostId) -> HostId {
         let host = FIRST_HOST + self.pinned.len() as u64;
@@ -102,6 +128,22 @@ impl World {
 
     pub(super) fn client(&mut self, ClientIndex(index): ClientIndex) -> &mut Client {
         &mut self.clients[index]
+    }
+
+    /// Lets a client open a second connection to `node`, without closing its first one.
+    pub(super) fn move_client(&mut self, client: ClientIndex, node: HostId) {
+        let host = self.client(client).host();
+        self.pinned.insert(host, node);
+        self.client(client).take_over();
+    }
+
+    /// Waits until the second connection of a client is accepted.
+    pub(super) fn wait_reconnected(&mut self, client: ClientIndex) -> anyhow::Result<()> {
+        let name = self.client(client).name.clone();
+        let is_accepted = |event: &Event| {
+            event.client == name && event.connection == 2 && matches!(event.kind, EventKind::ConnAck { .. })
+        };
+        self.wait_until("the new connection is accepted", |world| world.count(is_accepted) > 0)
     }
 
     /// Publishes `count` messages, and waits for their acknowledgements.
@@ -144,6 +186,22 @@ impl World {
         })
     }
 
+    /// Returns whether `host` is suspended in the state that `observer` has applied.
+    pub(super) fn is_suspended(&self, observer: HostId, host: HostId) -> bool {
+        let mut observers = self.nodes.iter().filter(|node| node.host == observer).filter_map(Node::parts);
+        observers.any(|parts| parts.cluster.control.is_suspended(host))
+    }
+
+    pub(super) fn wait_suspended(&mut self, observer: HostId, host: HostId) -> anyhow::Result<()> {
+        self.wait_until(&format!("node {observer} knows that node {host} is suspended"), |world| {
+            world.is_suspended(observer, host)
+        })
+    }
+
+    pub(super) fn is_node_ready(&self, host: HostId) -> bool {
+        self.nodes.iter().any(|node| node.host == host && node.not_ready().is_empty())
+    }
+
     /// Returns the number of such events in the history.
     pub(super) fn count(&self, is_counted: impl Fn(&Event) -> bool) -> usize {
         self.recorder.history.events().iter().filter(|event| is_counted(event)).count()
@@ -184,6 +242,13 @@ impl World {
         self.net.stall(from, to);
     }
 
+    /// Holds back both directions of the connections that `opener` opens to `acceptor`. Those carry a leader's log,
+    /// while a follower opens the connection for its lease.
+    pub(super) fn stall_opened_by(&mut self, opener: HostId, acceptor: HostId) {
+        self.record_fault(format!("the connections from {opener} to {acceptor} are stalled"));
+        self.net.stall_opened_by(opener, acceptor);
+    }
+
     /// Delays everything that `from` sends to `to` by [`SLOW_LINK_MS`].
     pub(super) fn slow_down(&mut self, from: HostId, to: HostId) {
         self.record_fault(format!("the link from {from} to {to} is slow"));
@@ -202,6 +267,45 @@ impl World {
         self.net.heal(one, other);
         self.net.delay(one, other, None);
         self.net.delay(other, one, None);
+    }
+
+    /// Cuts the links between a node and all other nodes.
+    pub(super) fn isolate(&mut self, host: HostId) {
+        (1..=self.topology.nodes).filter(|other| *other != host).for_each(|other| self.cut(host, other));
+    }
+
+    /// Ends all faults of a node's links to other nodes, and waits until it is ready.
+    pub(super) fn rejoin(&mut self, host: HostId) -> anyhow::Result<()> {
+        (1..=self.topology.nodes).filter(|other| *other != host).for_each(|other| self.heal(host, other));
+        self.wait_until(&format!("node {host} is ready"), |world| world.is_node_ready(host))
+    }
+
+    /// Stops the process of a node for `ms`, while everything else runs.
+    pub(super) fn pause(&mut self, host: HostId, ms: u64) -> anyhow::Result<()> {
+        self.record_fault(format!("Stop {host}"));
+        self.node(host)?.pause();
+        self.run_for(ms)?;
+        self.record_fault(format!("repaired: Continue({host})"));
+        self.node(host)?.resume();
+        Ok(())
+    }
+
+    /// Makes the syncs of all disks take `extra_ms` longer than normal.
+    pub(super) fn slow_down_disks(&mut self, extra_ms: u64) {
+        self.record_fault(format!("all syncs take {extra_ms} ms longer than normal"));
+        self.nodes.iter().for_each(|node| node.disk.slow_down(extra_ms));
+    }
+
+    pub(super) fn hang_disks(&mut self, until_ms: u64) {
+        self.record_fault(format!("all disks hang until {until_ms} ms"));
+        self.nodes.iter().for_each(|node| node.disk.hang_until(until_ms));
+    }
+
+    /// Sets whether a node drains, which makes it transfer the groups that it leads.
+    pub(super) fn set_draining(&mut self, host: HostId, is_draining: bool) -> anyhow::Result<()> {
+        let parts = self.node(host)?.parts().context("the node is not running")?;
+        parts.cluster.set_draining(is_draining);
+        Ok(())
     }
 
     pub(super) fn node(&mut self, host: HostId) -> anyhow::Result<&mut Node> {
