@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use bytestring::ByteString;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
@@ -124,7 +124,6 @@ pub(crate) struct Mailbox {
     limits: (usize, usize),
     queue: Mutex<Queue>,
     notifier: Notifier,
-    /// Wakes the replays when there is capacity, and when the connection or one of its subscriptions ends.
     not_full: Notify,
     /// The reason code for disconnecting the client, or 0 for none.
     kicked: AtomicU8,
@@ -329,23 +328,23 @@ impl Mailbox {
         }
     }
 
-    /// Waits until the mailbox is closed, or `is_subscribed` returns false after [`wake_replays`](Self::wake_replays).
-    pub(crate) async fn wait_unsubscribed(&self, is_subscribed: impl Fn() -> bool) {
-        loop {
-            let woken = self.not_full.notified();
-            tokio::pin!(woken);
-            woken.as_mut().enable();
-            let is_closed = self.queue.lock().closed;
-            if is_closed || !is_subscribed() {
-                return;
-            }
-            woken.await;
+    /// Returns a receiver that resolves when a replay in progress is [cancelled](Self::cancel_replays) or the mailbox is closed.
+    pub(crate) fn watch_replay(&self, filter: TopicFilter) -> oneshot::Receiver<()> {
+        let (sender, cancelled) = oneshot::channel();
+        let mut queue = self.queue.lock();
+        let is_open = !queue.closed;
+        if let Some(replays) = queue.replays.as_mut().filter(|_| is_open) {
+            replays.reads.retain(|(_, read)| !read.is_closed());
+            replays.reads.push((filter, sender));
         }
+        cancelled
     }
 
-    /// Makes the replays check whether their subscriptions still exist.
-    pub(crate) fn wake_replays(&self) {
-        self.not_full.notify_waiters();
+    /// Cancels the replays for these filters, even if the client subscribes to them again before the replays notice.
+    pub(crate) fn cancel_replays(&self, filters: &[TopicFilter]) {
+        if let Some(replays) = &mut self.queue.lock().replays {
+            replays.reads.retain(|(filter, _)| !filters.contains(filter));
+        }
     }
 
     /// Ends a retained replay.

@@ -274,7 +274,11 @@ impl Replay {
     /// Queues the messages from the shards, until all are read or the subscription or connection ends.
     async fn queue_stored(&mut self, retained: &Retained, caught_up: &CaughtUp) -> Result<(), ShardError> {
         let filter = self.filter.clone();
-        let subscriber = Arc::clone(&self.subscriber);
+        // Watch first, so that an UNSUBSCRIBE is either seen here or cancels the read.
+        let cancelled = self.subscriber.mailbox.watch_replay(filter.clone());
+        if !retained.subscriptions.is_recorded(&filter, self.subscriber.key) {
+            return Ok(());
+        }
         let found = std::mem::take(&mut self.found);
         let (into, batches) = mpsc::channel::<RetainedMessages>(READ_AHEAD_BATCHES);
         let read = async {
@@ -284,10 +288,9 @@ impl Replay {
         };
         // Either side ends the other by dropping its end of the channel.
         let replayed = async { tokio::try_join!(read, self.queue_all(retained, batches)).map(drop) };
-        let is_subscribed = || retained.subscriptions.is_recorded(&filter, subscriber.key);
         tokio::select! {
             biased;
-            () = subscriber.mailbox.wait_unsubscribed(is_subscribed) => Ok(()),
+            _ = cancelled => Ok(()),
             replayed = replayed => replayed,
         }
     }

@@ -317,7 +317,7 @@ impl Subscribing {
     pub(crate) fn unsubscribe(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
         let remove = |filter: &TopicFilter| self.subscriptions.remove(filter, self.key);
         let existed: Vec<bool> = filters.iter().map(remove).collect();
-        self.mailbox.wake_replays();
+        self.mailbox.cancel_replays(&filters);
         async move {
             let mut existed = existed;
             for (filter, _) in filters.iter().zip(&existed).filter(|(_, existed)| **existed) {

@@ -1,8 +1,10 @@
-//! Prevents a replayed retained message from following a newer one that the client has already received live.
+//! The retained replays of one client. They can be cancelled, and a replayed message never follows a newer one that the
+//! client has already received live.
 
 use std::collections::HashMap;
 
-use zwerm_wire::TopicName;
+use tokio::sync::oneshot;
+use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::message::{Message, is_sys};
 
@@ -14,6 +16,8 @@ const MAX_REPLAY_TOPICS: usize = 65_536;
 #[derive(Debug, Default)]
 pub(super) struct Replays {
     pub(super) running: usize,
+    /// The filters that are being read. Dropping a sender cancels its read.
+    pub(super) reads: Vec<(TopicFilter, oneshot::Sender<()>)>,
     /// The newest version delivered live during the replays, by topic. An older one must not follow it.
     live_retained: HashMap<TopicName, u64>,
 }
