@@ -23,7 +23,6 @@ mod memory;
 mod message_log;
 mod sled_engine;
 mod sled_guard;
-mod sled_idle;
 mod split_engine;
 mod stores;
 mod sync_counter;

@@ -13,8 +13,7 @@
 //!    compared with 80 MB. sled overwrites a compacted segment once the segment with its moved pages and one more are
 //!    full. A sync must happen in between, or a power loss can destroy both copies. The thread syncs after each round
 //!    of compaction, and a round lasts at most half the interval, so the interval is short. For the same reason, a
-//!    commit syncs once a few MiB are unsynced ([`MAX_UNSYNCED_BYTES`]). The thread is [paused](crate::sled_idle) while
-//!    the database is idle.
+//!    commit syncs once a few MiB are unsynced ([`MAX_UNSYNCED_BYTES`]).
 //!
 //! The tests here check that a sync calls `fdatasync` on the right file, that a failure is reported and is permanent,
 //! and that `kill -9` loses no synced data. They do not prove that the *disk* keeps that data, which requires a
@@ -32,7 +31,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use crate::batch::Write;
-use crate::sled_idle::{IdlePause, Use};
 use crate::sync_timer::SyncTimer;
 use crate::{Batch, Engine, StoreError, SyncMode};
 
@@ -66,8 +64,6 @@ impl DataSync for File {
 
 /// A sled database in a directory of its own.
 pub struct SledEngine {
-    /// It is dropped before `db`, which waits for sled's background thread.
-    _idle: IdlePause,
     db: sled::Db,
     data: Box<dyn DataSync>,
     mode: SyncMode,
@@ -95,7 +91,6 @@ impl SledEngine {
     /// [`StoreError::Locked`] if another process has it open, [`StoreError::NewerFormat`], or as [`Engine`].
     pub fn open(dir: &Path, cache_bytes: u64, mode: SyncMode) -> Result<Self, StoreError> {
         std::fs::create_dir_all(dir).map_err(StoreError::io("create the data directory"))?;
-        let _use = Use::begin();
         let db = open_database(dir, cache_bytes)?;
         let data = File::options()
             .read(true)
@@ -103,9 +98,7 @@ impl SledEngine {
             .open(dir.join(DATA_FILE))
             .map_err(StoreError::io("open the data file for syncing"))?;
         let inode = data.metadata().map_err(StoreError::io("inspect the data file"))?.ino();
-        let idle = data.try_clone().and_then(|file| IdlePause::start(db.clone(), file));
         let engine = Self {
-            _idle: idle.map_err(StoreError::io("start a thread of the database"))?,
             db,
             data: Box::new(data),
             mode,
@@ -127,7 +120,6 @@ impl SledEngine {
 
     /// Runs an operation of sled, which panics on some damaged pages instead of returning an error.
     fn guarded<T>(&self, operation: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
-        let _use = Use::begin();
         // The node stops using the database after this error.
         let done = std::panic::catch_unwind(AssertUnwindSafe(operation));
         let panicked = || sled::Error::ReportableBug("a page is invalid".to_owned());
