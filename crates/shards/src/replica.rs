@@ -349,6 +349,14 @@ impl Machine for ShardReplica {
         |batch| payloads::in_batch(batch, MIN_PART_BYTES)
     }
 
+    fn may_write(&self, command_bytes: usize) -> bool {
+        if command_bytes == 0 {
+            return !self.may_wait() || self.log.has_forgotten();
+        }
+        // The overhead of the command's messages is not known before it is applied.
+        self.unwritten + command_bytes >= MAX_UNWRITTEN_BYTES * 3 / 4
+    }
+
     fn should_write_records(&self) -> bool {
         self.unwritten >= self.may_wait
     }
