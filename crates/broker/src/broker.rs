@@ -228,6 +228,14 @@ impl Broker {
         mailbox.is_some_and(|mailbox| mailbox.kick(ReasonCode::AdministrativeAction))
     }
 
+    /// Waits for the lease, as [`attach`](Self::attach) does. A caller can then check whether its client is still there.
+    ///
+    /// # Errors
+    /// Fails if the lease does not return in time, or this node is partitioned.
+    pub async fn wait_for_lease(&self) -> Result<(), AttachError> {
+        self.claims.wait_caught_up().await
+    }
+
     /// Returns for how long this node has been unable to serve its clients since an instant, because it was paused, had no
     /// lease, or its disk was stalled. A timer that judges a client must not count that time (P15).
     #[must_use]

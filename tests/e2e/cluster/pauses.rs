@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 use zwerm_harness::raw::{Connect, Connection, DISCONNECT, PUBACK, Publish, SUBACK, subscribe};
 use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Signal, Version, Will, send_signal};
@@ -184,6 +186,32 @@ async fn a_takeover_during_a_suspension_closes_the_old_connection_and_discards_i
     // QoS 1 allows a repetition when the shard's leader changes.
     received.retain(|message| message.text() != "after the takeover");
     ensure!(received.is_empty(), "input of the old connection was published: {received:?}");
+    scenario.cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_connect_that_was_abandoned_during_a_suspension_takes_nothing_over() -> Result<()> {
+    let mut scenario = Scenario::start(LONGEST_TIMEOUT).await?;
+    let Scenario { cluster, follower, other } = &scenario;
+    let mut watcher = connect_subscriber(cluster, *other, "watcher", WILL_TOPIC).await?;
+
+    scenario.suspend().await?;
+    // The newcomer's SUBACK shows that the follower's lease has expired.
+    connect_subscriber(cluster, *other, "newcomer", "readings").await?;
+    let mut abandoned = Vec::new();
+    for last_packet in [&[][..], &[DISCONNECT, 0]] {
+        let mut stream = TcpStream::connect(cluster.mqtt(*follower)).await?;
+        stream.write_all(&[&device_with_will().encode()[..], last_packet].concat()).await?;
+        stream.shutdown().await?;
+        abandoned.push(Connection::over(stream));
+    }
+    let mut device = connect_device(cluster, *other, &device_with_will()).await?;
+
+    scenario.resume().await?;
+    for mut connection in abandoned {
+        connection.until_closed().await?;
+    }
+    check_device_never_left(&mut device, &mut watcher).await?;
     scenario.cluster.finish().await
 }
 

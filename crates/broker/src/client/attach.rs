@@ -129,17 +129,10 @@ impl Claims {
         resume_only: bool,
     ) -> Result<Attached, AttachError> {
         let context = &self.context;
-        // Check the lease too, because the flag is cleared only some time after the lease is back.
-        if self.partitioned.load(Ordering::Acquire) && !context.cluster.lease.is_valid() {
-            // Some shards may have a quorum on this side of the partition. Their clients would be accepted but not
-            // served.
-            context.local.counters.attach_failed.add(1);
-            return Err(AttachError::Partitioned);
-        }
+        self.wait_caught_up().await?;
         let assigned_client_id = connect.client_id.is_empty().then(assign_client_id);
         // Copy the ID, because a slice of the packet would keep the whole read buffer alive.
         let client_id = assigned_client_id.clone().unwrap_or_else(|| ByteString::from(&*connect.client_id));
-        self.wait_caught_up().await?;
         let permissions = ClientPermissions::new(client_id.clone(), identity);
         context.local.rules.enable_token_rules(permissions.identity());
         let will = self.effective_will(connect, &permissions)?;
@@ -229,7 +222,7 @@ impl Claims {
 
     /// Waits until this node holds its lease. A node that is suspended or has just started may have outdated rules, by which
     /// a client that is no longer allowed could replace a session or set a will (P11).
-    async fn wait_caught_up(&self) -> Result<(), AttachError> {
+    pub(crate) async fn wait_caught_up(&self) -> Result<(), AttachError> {
         let ClientContext { cluster, local, .. } = &*self.context;
         let is_caught_up = || {
             let has_lease = cluster.lease.is_valid();
@@ -239,6 +232,12 @@ impl Claims {
         };
         if is_caught_up() {
             return Ok(());
+        }
+        if self.partitioned.load(Ordering::Acquire) {
+            // Some shards may have a quorum on this side of the partition. Their clients would be accepted but not
+            // served.
+            local.counters.attach_failed.add(1);
+            return Err(AttachError::Partitioned);
         }
         let mut resumed = cluster.lease.resumed();
         let lease_resumed = async { while !is_caught_up() && resumed.changed().await.is_ok() {} };

@@ -44,6 +44,9 @@ const MAX_PENDING_RESPONSES: usize = 16;
 /// suspend a node, and shorter than the default time to declare it down, which would publish the client's will.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The first byte of a DISCONNECT packet.
+const DISCONNECT_HEADER: u8 = 0xe0;
+
 thread_local! {
     /// An output buffer that the sessions of a thread borrow in turn.
     static OUTPUTS: Cell<Outputs> = Cell::default();
@@ -355,7 +358,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
         let scram = self.exchange.take().and_then(|scram| scram.proof);
         let input = match shared.logins.log_in(&mut connect, scram, &self.peer).await {
-            Ok(login) => self.claim(&connect, login).await,
+            Ok(login) => match self.wait_for_lease().await {
+                Ok(()) => self.claim(&connect, login).await,
+                Err(_) if self.session.is_closed() => return,
+                Err(reason) => Input::Refused(reason),
+            },
             Err(denial) => {
                 shared.counters.authentications_failed_total.increment();
                 let name = connect.username.as_deref().unwrap_or_default();
@@ -387,6 +394,24 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.fill(now);
         }
         self.session.is_closed()
+    }
+
+    /// Waits if this node has no lease, and rejects the CONNECT if its client has given up meanwhile. Such a client has
+    /// usually connected to another node, and would lose that connection, or with Clean Start its session.
+    async fn wait_for_lease(&mut self) -> Result<(), ReasonCode> {
+        if self.shared.broker.cluster().lease.is_valid() {
+            return Ok(());
+        }
+        if let Err(error) = self.shared.broker.wait_for_lease().await {
+            self.log_event("client rejected", &error);
+            return Err(error.reason());
+        }
+        if self.has_hung_up(Instant::now()) || self.input.bytes().first() == Some(&DISCONNECT_HEADER) {
+            self.shared.counters.connects_given_up_total.increment();
+            debug!(peer = %self.peer, "client disconnected while its CONNECT waited for the lease");
+            return Err(ReasonCode::ServerUnavailable);
+        }
+        Ok(())
     }
 
     async fn claim(&mut self, connect: &Connect, login: Login) -> Input {

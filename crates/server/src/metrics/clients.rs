@@ -47,7 +47,7 @@ fn connection_metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition)
     );
     out.counter(
         "connects_given_up",
-        "Total CONNECT packets abandoned because the client disconnected while queued",
+        "Total CONNECT packets abandoned because the client disconnected while it waited",
         gateway.connects_given_up_total.get(),
     );
     out.counter(

@@ -73,7 +73,7 @@ fn message_metrics(broker: &zwerm_broker::Counters, gateway: &Counters, out: &mu
     );
     out.counter(
         "retained_reads_failed",
-        "Total reads of retained messages that failed because a shard had no leader",
+        "Total reads of retained messages that failed",
         broker.replays_failed.get(),
     );
 }
