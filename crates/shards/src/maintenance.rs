@@ -29,6 +29,8 @@ const TRANSFER_STAGGER: Duration = Duration::from_millis(150);
 const MAX_TRANSFER_LAG: u64 = 16;
 /// How recently the target must have responded. In an idle shard, a node that is cut off has caught up too.
 const MAX_RESPONSE_AGE: Duration = Duration::from_millis(800);
+/// The longest time that the target may need to store an entry.
+const MAX_WRITE_TIME: Duration = Duration::from_millis(250);
 /// How long after the start of a suspension a node gets no leadership back, so that a flapping node disturbs others once.
 const SUSPENSION_COOLDOWN_MS: u64 = 30_000;
 
@@ -63,7 +65,7 @@ pub(crate) async fn run_leader_maintenance(
             {
                 continue;
             }
-            transfer_to_preferred(context, shard, group, since).await;
+            transfer_to_preferred(context, shard, group, client, since).await;
         } else {
             reported.clear();
             leading = None;
@@ -81,7 +83,13 @@ pub(crate) async fn run_leader_maintenance(
 }
 
 /// Transfers leadership to the shard's preferred leader, if that node is healthy and has caught up.
-async fn transfer_to_preferred(context: &NodeContext, shard: u32, group: &Group, since: Instant) {
+async fn transfer_to_preferred(
+    context: &NodeContext,
+    shard: u32,
+    group: &Group,
+    client: &ShardClient,
+    since: Instant,
+) {
     if since.elapsed() < MIN_LEADER_TENURE + TRANSFER_STAGGER * shard {
         return;
     }
@@ -103,7 +111,7 @@ async fn transfer_to_preferred(context: &NodeContext, shard: u32, group: &Group,
         let status = status.borrow();
         status.matched.get(&successor).is_some_and(|matched| matched + MAX_TRANSFER_LAG >= status.last_log)
     };
-    if is_healthy && has_caught_up {
+    if is_healthy && has_caught_up && writes_promptly(group, client, successor).await {
         match group.transfer_leader(successor).await {
             Ok(()) => tracing::debug!(
                 shard,
@@ -113,6 +121,21 @@ async fn transfer_to_preferred(context: &NodeContext, shard: u32, group: &Group,
             Err(error) => tracing::debug!(shard, %error, "failed to transfer leadership; retrying"),
         }
     }
+}
+
+/// Tests whether a follower stores an entry quickly. Taking over needs several syncs, during which the shard has no leader.
+async fn writes_promptly(group: &Group, client: &ShardClient, follower: NodeId) -> bool {
+    let test = async {
+        client.submit(Command::Tick(Tick {})).await.ok()?;
+        let index = group.status().applied;
+        let mut status = group.watch();
+        status
+            .wait_for(|status| status.matched.get(&follower).is_some_and(|at| *at >= index))
+            .await
+            .ok()
+            .map(drop)
+    };
+    matches!(tokio::time::timeout(MAX_WRITE_TIME, test).await, Ok(Some(())))
 }
 
 fn until_due(context: &NodeContext, heartbeat: Duration, state: &Shard) -> Duration {
