@@ -64,10 +64,20 @@ enum LinkFailure {
     Outbound,
     /// Connections are reset, and new ones fail at once.
     Rejecting,
+    /// A stateful firewall drops the connections that the peers open.
+    BlockAccepted,
+    /// A stateful firewall drops the connections that the node opens.
+    BlockOpened,
 }
 
-const LINK_FAILURES: [LinkFailure; 4] =
-    [LinkFailure::Silent, LinkFailure::Inbound, LinkFailure::Outbound, LinkFailure::Rejecting];
+const LINK_FAILURES: [LinkFailure; 6] = [
+    LinkFailure::Silent,
+    LinkFailure::Inbound,
+    LinkFailure::Outbound,
+    LinkFailure::Rejecting,
+    LinkFailure::BlockAccepted,
+    LinkFailure::BlockOpened,
+];
 
 /// What a fault does to one node or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +86,7 @@ enum Effect {
     SlowDisk { host: HostId, extra_ms: u64 },
     HungDisk(HostId),
     Stall { from: HostId, to: HostId },
+    Block { opener: HostId, acceptor: HostId },
     Cut(HostId, HostId),
     Crash(HostId),
 }
@@ -145,6 +156,8 @@ impl LinkFailure {
                 Self::Inbound => vec![inbound],
                 Self::Outbound => vec![outbound],
                 Self::Rejecting => vec![Effect::Cut(host, peer)],
+                Self::BlockAccepted => vec![Effect::Block { opener: peer, acceptor: host }],
+                Self::BlockOpened => vec![Effect::Block { opener: host, acceptor: peer }],
             }
         });
         effects.collect()
@@ -185,6 +198,10 @@ impl Nemesis {
             Effect::Stall { from, to } => {
                 targets.net.stall(from, to);
                 Repair::Heal(from, to)
+            }
+            Effect::Block { opener, acceptor } => {
+                targets.net.stall_opened_by(opener, acceptor);
+                Repair::Heal(opener, acceptor)
             }
             Effect::Cut(one, other) => {
                 targets.net.cut(one, other);
