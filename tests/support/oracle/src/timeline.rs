@@ -1,4 +1,5 @@
-//! The periods in which P15 applies, from the faults and the readiness that the harness recorded.
+//! The periods of faults and of readiness that the harness recorded. They determine when P15 applies, and how late a
+//! will may be.
 //!
 //! Start at [`Timeline::build`].
 
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::history::{CheckOptions, Event, EventKind};
+use crate::history::{CheckOptions, Event, EventKind, Impairment};
 
 /// How long the cluster may take to recover from a fault. A fault that begins sooner is not a separate one.
 const RECOVERY: Duration = Duration::from_secs(5);
@@ -30,6 +31,8 @@ struct Episode {
     period: Period,
     faults: usize,
     has_only_interruptions: bool,
+    /// Whether every group had a majority throughout.
+    has_majority: bool,
 }
 
 impl Timeline {
@@ -44,7 +47,7 @@ impl Timeline {
                 }
                 EventKind::Impaired(impairment) => {
                     has_majority = impairment.has_majority;
-                    timeline.add_fault(event.at, impairment.is_interruption);
+                    timeline.add_fault(event.at, impairment);
                 }
                 EventKind::Repaired => {
                     has_majority = true;
@@ -61,17 +64,19 @@ impl Timeline {
         timeline
     }
 
-    fn add_fault(&mut self, at: Duration, is_interruption: bool) {
+    fn add_fault(&mut self, at: Duration, Impairment { has_majority, is_interruption }: Impairment) {
         match self.episodes.last_mut().filter(|episode| at < episode.period.end.saturating_add(RECOVERY)) {
             Some(episode) => {
                 episode.period.end = Duration::MAX;
                 episode.faults += 1;
                 episode.has_only_interruptions &= is_interruption;
+                episode.has_majority &= has_majority;
             }
             None => self.episodes.push(Episode {
                 period: at..Duration::MAX,
                 faults: 1,
                 has_only_interruptions: is_interruption,
+                has_majority,
             }),
         }
     }
@@ -88,6 +93,18 @@ impl Timeline {
         let covers = |ready: &Period| ready.start <= period.start && period.end <= ready.end;
         let mut nodes = self.ready.iter().filter(|(id, _)| node.is_none_or(|node| node == **id));
         nodes.any(|(_, ready)| !ready.iter().any(covers))
+    }
+
+    /// Returns until when faults may have kept the cluster from acting on something that became due in `period`. With a
+    /// majority, it waits at most the failure timeout for a faulty node. Without one, it waits for the repair.
+    pub(crate) fn delayed_until(&self, period: &Period, options: &CheckOptions) -> Duration {
+        let overlaps = |it: &&Episode| it.period.start <= period.end && period.start <= it.period.end;
+        let ends = self.episodes.iter().filter(overlaps).map(|episode| {
+            let began = episode.period.start.max(period.start);
+            let limit = if episode.has_majority { began + options.failure_timeout } else { Duration::MAX };
+            episode.period.end.min(limit)
+        });
+        ends.max().unwrap_or(period.start)
     }
 
     /// Returns whether a fault may have closed a connection at some time in `period`. A node can be declared down

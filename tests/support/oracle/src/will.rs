@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::history::{CheckOptions, Ending, Will};
 use crate::index::{Arrival, Connection, HistoryIndex};
 use crate::report::{Guarantee, Violation, ViolationKind};
+use crate::timeline::Timeline;
 
 /// Finds wills that were missed, and wills that should not have been published.
 pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
@@ -17,13 +18,14 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
     for arrival in index.arrivals.iter().filter(|arrival| arrival.publication.is_none()) {
         deliveries.entry(arrival.message).or_default().push(arrival);
     }
+    let timeline = &Timeline::build(index.events);
     let mut later: HashMap<&str, Vec<&Connection>> = HashMap::new();
     let mut violations = Vec::new();
     for connection in index.connections.iter().rev() {
         let later = later.entry(&connection.client).or_default();
         if let Some(will) = &connection.will {
             let arrivals = deliveries.remove(&will.message).unwrap_or_default();
-            let context = WillContext { index, options, connection, will, later };
+            let context = WillContext { index, options, timeline, connection, will, later };
             violations.extend(context.check(&arrivals));
         }
         later.push(connection);
@@ -51,6 +53,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
 struct WillContext<'a, 'h> {
     index: &'a HistoryIndex<'h>,
     options: &'a CheckOptions,
+    timeline: &'a Timeline,
     connection: &'a Connection,
     will: &'a Will,
     /// The later connections of the same client, newest first.
@@ -177,8 +180,12 @@ impl WillContext<'_, '_> {
         if ending != Ending::Lost {
             return None;
         }
-        let due = self.index.at(position) + self.delay();
-        let deadline = due + self.options.will_timeout + self.options.clock_slack;
+        let lost = self.index.at(position);
+        let due = lost + self.delay();
+        // The delay starts when the cluster notices the loss, which a paused or suspended node postpones.
+        let noticed = self.timeline.delayed_until(&(lost..due), self.options);
+        let deadline =
+            noticed.saturating_add(self.delay() + self.options.will_timeout + self.options.clock_slack);
         // If the client reconnected near the deadline, the history cannot show whether it was in time.
         let reconnected = self.later.iter().any(|later| self.index.at(later.connect) < deadline)
             || self.has_older_unanswered_connect();

@@ -1,6 +1,6 @@
-//! P15: each clause, with histories on both sides of its limit.
+//! P15: each clause, with histories on both sides of its limit. Also the effect of recorded faults on wills.
 
-use zwerm_oracle::ViolationKind::{Closed, Failed, Slow, WillWrong};
+use zwerm_oracle::ViolationKind::{Closed, Failed, Slow, WillMissed, WillWrong};
 use zwerm_oracle::{CheckOptions, EventKind, Granted, Guarantee, Impairment, Stage, ViolationKind};
 
 use crate::script::Script;
@@ -145,4 +145,17 @@ fn a_single_node_keeps_its_connections_through_any_interruption() {
         ("a crash", witnessed().fault(CRASH, 1).lost("w", 1), &[]),
     ];
     assert_verdicts(&CheckOptions { is_single_node: true, ..CheckOptions::default() }, table);
+}
+
+#[test]
+fn a_fault_postpones_the_will_delay_only_while_the_loss_can_go_unnoticed() {
+    let reconnected = |impairment, fault_s, later_s| {
+        let script = cluster().transient("s", 1).subscribed("s", 1, "w").with_will("c", 1, 9, 4, 3_600);
+        let script = script.connack("c", 1, false).impaired(impairment).lost("c", 1).wait(fault_s).repaired();
+        script.wait(later_s).durable("c", 2, true).wait(30).drained("s", 1)
+    };
+    reconnected(OUTAGE, 60, 0).passes();
+    reconnected(OUTAGE, 60, 21).fails(Guarantee::P6, WillMissed, 9);
+    reconnected(MINORITY, 25, 0).passes();
+    reconnected(MINORITY, 60, 0).fails(Guarantee::P6, WillMissed, 9);
 }
