@@ -64,7 +64,9 @@ pub use decommission::{LeaveError, await_departure, decommission};
 pub use groups::{CONTROL, Groups, ProposalError, control_request, group_of, shard_of_group};
 pub use heartbeat::{GrantTargets, LeaseRenewer};
 pub use heartbeat_table::HeartbeatTable;
-pub use leadership::{step_down, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease};
+pub use leadership::{
+    step_down, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
+};
 pub use lease::{Lease, LeaseConfig};
 pub use lease_grantor::LeaseGrantor;
 pub use lease_stream::serve_lease_stream;

@@ -242,6 +242,7 @@ impl SymptomMonitor {
             unreachable: peers_with(&|link| link.unanswered_since.is_some_and(has_expired)),
             refused: peers_with(&|link| link.is_refused),
         };
+        findings.unreachable.iter().for_each(|node| self.peers.mark_unreachable(*node));
         replace_if_changed(&self.symptoms.findings, findings);
         let holders = peers_with(&|link| link.has_lease == Some(true));
         let members = control.nodes().count();

@@ -381,6 +381,17 @@ impl Peers {
         self.with_peer(node, |peer| peer.contact.sample()).unwrap_or(Reachability::Answering)
     }
 
+    /// Stops the Raft calls to a node that has not answered since the last sample, until it answers another call. The
+    /// caller must keep probing it.
+    ///
+    /// If a link fails in one direction, a leader that hears no reply can commit nothing, but its heartbeats would keep
+    /// the followers from replacing it. Raft tolerates lost messages, so this is always safe.
+    pub fn mark_unreachable(&self, node: NodeId) {
+        if let Some(peer) = self.address_book.lock().get(&node) {
+            peer.contact.mark_unreachable();
+        }
+    }
+
     /// Asks a node whether it holds a lease. Requires feature level 5.
     pub async fn probe(&self, node: NodeId, timeout: Duration) -> Result<ProbeReply, CallError> {
         let mut client = self.with_peer(node, |peer| peer.control.clone())?;
@@ -501,9 +512,11 @@ impl Peers {
     /// Sends one Raft call and waits for its reply.
     pub async fn raft(&self, node: NodeId, call: RaftCall) -> Result<RaftReply, CallError> {
         let is_large = call.payload.len() > BULK_THRESHOLD;
-        let link =
-            self.with_peer(node, |peer| Arc::clone(if is_large { &peer.large } else { &peer.raft }))?;
-        link.call(call).await
+        let link = self.with_peer(node, |peer| {
+            (!peer.contact.is_unreachable())
+                .then(|| Arc::clone(if is_large { &peer.large } else { &peer.raft }))
+        })?;
+        link.ok_or(CallError::Timeout)?.call(call).await
     }
 }
 

@@ -18,6 +18,8 @@ const WAITING: u8 = 1;
 const SAMPLED: u8 = 2;
 /// The last attempt to connect was refused.
 const REFUSED: u8 = 4;
+/// The wait has lasted so long that the peer counts as unreachable.
+const UNREACHABLE: u8 = 8;
 
 /// Whether a peer answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +47,16 @@ impl Contact {
         } else {
             self.0.fetch_and(!REFUSED, Ordering::Relaxed);
         }
+    }
+
+    /// Marks the peer as unreachable until it sends something, unless it has done so since the previous sample.
+    pub(crate) fn mark_unreachable(&self) {
+        let mark = |state| (state & SAMPLED != 0).then_some(state | UNREACHABLE);
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, mark);
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & UNREACHABLE != 0
     }
 
     /// Returns what has happened since the previous call.
@@ -126,8 +138,12 @@ mod tests {
         assert_eq!(samples(), [Answering, Answering]);
         stream.write_all(b"?").await.unwrap();
         assert_eq!(samples(), [Answering, Unanswered]);
+        contact.mark_unreachable();
+        assert!(contact.is_unreachable());
         peer.write_all(b"!").await.unwrap();
         stream.read_u8().await.unwrap();
+        contact.mark_unreachable();
+        assert!(!contact.is_unreachable(), "it has answered since the sample");
         assert_eq!(samples(), [Answering, Answering]);
 
         drop(peer);
