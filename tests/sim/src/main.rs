@@ -137,7 +137,8 @@ impl Arguments {
     fn extended_topology(&self, seed: u64) -> Option<Topology> {
         let is_extended = self.nodes.is_some() || (topology::is_extended(seed) && !self.is_restricted());
         let mut topology = is_extended.then(|| Topology::extended(seed, self.nodes))?;
-        topology.has_collisions |= self.collisions;
+        // A collision sends a message to a node without subscribers, so P15 could not say which messages may wait for it.
+        topology.has_collisions = self.collisions || (topology.has_collisions && !self.is_gray(seed));
         topology.last_old_node = topology.last_old_node.max(self.upgrade.into());
         topology.has_zones &= topology.nodes >= topology::ZONES;
         // Level 3 has no presence events, and does not survive storage faults.
