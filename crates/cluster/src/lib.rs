@@ -33,8 +33,8 @@ pub use status::{ClusterStatus, Formed};
 
 pub use zwerm_control::{
     AccessError, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, Lease, LeaseConfig,
-    LeaveError, LevelError, LevelTooLow, NodeContext, RebuildError, ReplicasError, RouteClient, RoutePermit,
-    Pause, Routed, Symptoms, Tasks, WallClock, ZoneLoss, load as load_formation, log_may_move,
+    LeaveError, LevelError, LevelTooLow, NodeContext, Pause, RebuildError, ReplicasError, RouteClient,
+    RoutePermit, Routed, Symptoms, Tasks, WallClock, ZoneLoss, load as load_formation, log_may_move,
 };
 pub use zwerm_lanes::{self as forward, Lanes, ack};
 pub use zwerm_peers::proto::{

@@ -155,9 +155,9 @@ async fn confirmation_waits_until_a_partitioned_node_is_fenced() {
     world.isolate(3);
     session.subscribe_routed(&world, "a").await;
     // The control leader has applied the change; the other node applies it a moment later.
-    let is_down = |node| !world.cluster(node).control.is_up(3, incarnation);
+    let is_inactive = |node| !world.cluster(node).control.state().is_active(3);
     assert!(
-        [1, 2].into_iter().any(is_down),
+        [1, 2].into_iter().any(is_inactive),
         "confirmed while node 3 could still acknowledge messages without the route"
     );
     assert!(!world.cluster(3).lease.is_valid());
@@ -167,6 +167,7 @@ async fn confirmation_waits_until_a_partitioned_node_is_fenced() {
         "the partitioned node cannot have the route"
     );
 
+    until("the node is down", || !world.cluster(1).control.is_up(3, incarnation)).await;
     world.rejoin(3);
     let partitioned = world.cluster(3);
     until("the node rejoins", || partitioned.own.incarnation() > incarnation).await;

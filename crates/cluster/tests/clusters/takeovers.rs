@@ -11,6 +11,15 @@ fn incarnation(world: &World<App>, node: u64) -> u64 {
     world.cluster(node).own.incarnation()
 }
 
+/// Returns whether an incarnation has no lease, and another node knows that it is suspended or down.
+fn is_fenced(world: &World<App>, node: u64, incarnation: u64) -> bool {
+    let knows = |other: u64| {
+        let control = &world.cluster(other).control;
+        other != node && (control.is_suspended(node) || !control.is_up(node, incarnation))
+    };
+    !world.cluster(node).lease.is_valid() && (1..=3).any(knows)
+}
+
 fn was_kicked(world: &World<App>, node: u64, epoch: u64) -> bool {
     world.recorder(node).kicks.lock().contains(&(CLIENT.to_owned(), epoch))
 }
@@ -27,15 +36,12 @@ async fn kick_is_relayed_around_a_broken_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn takeover_waits_until_an_unreachable_owner_is_declared_down() {
+async fn takeover_waits_until_an_unreachable_owner_has_no_lease() {
     let world = World::formed().await;
     let before = incarnation(&world, 1);
     world.isolate(1);
     soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
-    assert!(
-        !world.cluster(2).control.is_up(1, before),
-        "completed while the previous owner may have a lease"
-    );
+    assert!(is_fenced(&world, 1, before), "completed while the previous owner may have a lease");
     assert!(!was_kicked(&world, 1, 7), "the kick cannot have arrived");
     world.rejoin(1);
     world.stop().await;
@@ -49,10 +55,7 @@ async fn takeover_waits_for_a_node_that_refuses_only_some_peers() {
     world.net.stall(&address(1), &address(2));
     world.net.refuse(&address(1), &address(3));
     soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
-    assert!(
-        !world.cluster(2).control.is_up(1, before),
-        "completed while the previous owner may have a lease"
-    );
+    assert!(is_fenced(&world, 1, before), "completed while the previous owner may have a lease");
     world.rejoin(1);
     world.stop().await;
 }
@@ -78,10 +81,10 @@ async fn takeover_waits_for_an_unfinished_earlier_takeover() {
     // Drop the future, as happens when the client disconnects.
     drop(world.cluster(2).takeovers.close_connection(1, first, CLIENT, 7));
     let mut pending = Box::pin(world.cluster(2).takeovers.wait_completed(CLIENT, 7));
-    assert!(pending.as_mut().now_or_never().is_none() || !world.cluster(2).control.is_up(1, first));
+    assert!(pending.as_mut().now_or_never().is_none() || is_fenced(&world, 1, first));
     soon("the takeover completes", world.cluster(3).takeovers.close_connection(2, second, CLIENT, 8)).await;
     assert!(was_kicked(&world, 2, 8));
-    assert!(!world.cluster(2).control.is_up(1, first), "completed while the first owner may have a lease");
+    assert!(is_fenced(&world, 1, first), "completed while the first owner may have a lease");
     soon("no takeover is pending", pending).await;
     world.rejoin(1);
     world.stop().await;
