@@ -60,6 +60,8 @@ pub(super) async fn subscribe_unless_kicked(
     let answer = subscribe_all(attachment, filters, None);
     let ended = async {
         while attachment.kicked().is_none() {
+            // Without a lease, the subscription waits in the pipeline, which only its owner advances.
+            attachment.poll_admission();
             attachment.wait().await;
         }
     };
