@@ -34,12 +34,11 @@ struct Scenario {
 impl Scenario {
     async fn start(failure_timeout: &str) -> Result<Self> {
         let cluster = Cluster::start_with(3, &[failure_timeout, "cluster.shards=4"]).await?;
-        let find_follower =
-            |status: &Value| (1..=3).find(|number| row(status, *number)["member"]["role"] == "voter");
+        let find_follower = |status: &Value| (1..=3).find(|number| row(status, *number)["role"] == "voter");
         let is_formed = |status: &Value| {
             status["levels"]["cluster"] == status["levels"]["newest"]
-                && (1..=3).any(|number| row(status, number)["member"]["role"] == "leader")
-                && (1..=3).filter(|number| row(status, *number)["member"]["role"] == "voter").count() == 2
+                && (1..=3).any(|number| row(status, number)["role"] == "leader")
+                && (1..=3).filter(|number| row(status, *number)["role"] == "voter").count() == 2
         };
         let status =
             cluster.node(1).wait_for_status("three voters at the newest level", DEADLINE, is_formed).await?;
