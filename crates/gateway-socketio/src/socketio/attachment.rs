@@ -61,7 +61,7 @@ pub(super) async fn subscribe_unless_kicked(
     let ended = async {
         while attachment.kicked().is_none() {
             // Without a lease, the subscription waits in the pipeline, which only its owner advances.
-            attachment.poll_admission();
+            attachment.is_flushed();
             attachment.wait().await;
         }
     };
