@@ -106,22 +106,20 @@ impl Config {
             snapshot_policy: openraft::SnapshotPolicy::Never,
             // Only `LogSizeTracker::purge_upto` decides what is purged. openraft's own policy would move a pending purge backward.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A lagging follower is served from the log as long as the log has the entries it needs.
-            replication_lag_threshold: self.snapshot_after_entries.saturating_add(self.keep_entries),
+            // The host's shared timer sends the heartbeats (`ticker.rs`).
+            enable_tick: false,
             // Requests are limited in bytes by the log reader.
             max_payload_entries: 4_096,
             // A node that restarts or was partitioned must not depose a healthy leader.
             enable_pre_vote: Some(true),
-            // A leader that restarts must win a new election. The commit index is persisted lazily, so a restored
-            // leader would not know it, and openraft would use the first entry of the old term as the read index. A
-            // linearizable read could then miss the most recently acknowledged writes.
+            // A leader that restarts would otherwise stand for election without a pre-vote, and disturb its successor.
             enable_leader_restore: Some(false),
             // openraft preallocates this capacity for every group. Callers wait in the proposal queue of each shard, so
             // no more requests than this are ever in flight.
             api_channel_size: Some(4_096),
-            api_batch_capacity: 256,
+            api_batch_capacity: Some(256),
             // A peer that recovers is retried within half a second.
-            backoff: "50ms 100ms 200ms ...500ms".into(),
+            backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| HostError::Config(error.to_string()))

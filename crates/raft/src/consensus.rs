@@ -30,7 +30,6 @@ openraft::declare_raft_types!(
         R = Bytes,
         NodeId = u64,
         Node = (),
-        AsyncRuntime = crate::runtime::Runtime,
 );
 
 /// A term and its leader. Leader IDs are totally ordered, so the greater node ID wins a split vote.
@@ -38,6 +37,7 @@ pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<NodeId, ()>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, ()>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, ()>;
-pub(crate) type Entry = openraft::Entry<LeaderId, openraft::EntryPayload<Command, NodeId, ()>>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
+pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;

@@ -13,6 +13,7 @@ use openraft::errors::{
     RaftError,
 };
 use openraft::metrics::WaitError;
+use openraft::raft::WriteOption;
 use openraft::{ChangeMembers, LinearizerOption, ReadPolicy, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -23,7 +24,6 @@ use crate::pacing::{Pace, Pacing};
 use crate::replica::Raft;
 use crate::rounds::Rounds;
 use crate::serve::Server;
-use crate::transfer::LeaderTransfer;
 use crate::{
     Config, GroupId, GroupStatus, HandleError, MembershipError, NodeId, ProposeError, Role, status,
     transfer_time,
@@ -68,7 +68,6 @@ struct Inner {
     role: watch::Receiver<Option<Role>>,
     timeout: Duration,
     priority: Priority,
-    transfer: LeaderTransfer,
     pacing: Arc<Pacing>,
     writes: Rounds<Bytes, Written>,
     reads: Rounds<(), Result<u64, ProposeError>>,
@@ -97,7 +96,6 @@ impl Group {
         pacing: Arc<Pacing>,
     ) -> Self {
         let timeout = config.propose_timeout;
-        let transfer = LeaderTransfer::new(config.election_max);
         let writes = Rounds::default();
         let reads = Rounds::default();
         let local_reads = Rounds::sequential();
@@ -110,7 +108,6 @@ impl Group {
             role,
             timeout,
             priority: config.priority(id),
-            transfer,
             pacing,
             writes,
             reads,
@@ -134,9 +131,7 @@ impl Group {
         match self.inner.raft.initialize(members).await {
             // `NotAllowed` means that this node already has a vote or an entry, because another voter was first.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Rejected(error.to_string()))
-            }
+            Err(RaftError::APIError(error)) => Err(MembershipError::Rejected(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Closed.into()),
         }
     }
@@ -222,7 +217,8 @@ impl Group {
         let timeout = self.inner.timeout + transfer_time(commands.iter().map(Bytes::len).sum());
         let write = async {
             self.admit(self.inner.priority).await?;
-            let results = self.inner.raft.client_write_many(commands.into_iter().map(Command)).await;
+            let commands = commands.into_iter().map(Command);
+            let results = self.inner.raft.client_write_many(commands, WriteOption::default()).await;
             let results = results.map_err(|error| closed(&error))?.map(|result| {
                 let done = result.map_err(|error| closed(&error))?;
                 let done = done.map_err(|error| self.write_error(RaftError::APIError(error)))?;
@@ -313,7 +309,7 @@ impl Group {
     /// Enables elections for a group that was opened [as a learner](crate::Host::open_as_learner). The local log must
     /// already contain the entry that makes this node a voter.
     pub fn enable_elections(&self) {
-        self.inner.raft.runtime_config().elect(true);
+        self.inner.server.tick_state().set_electable(true);
     }
 
     /// Returns the current leader, if this node knows it.
@@ -384,7 +380,6 @@ impl Group {
             return Ok(());
         }
         let raft = &self.inner.raft;
-        self.inner.transfer.begin(raft);
         raft.trigger().transfer_leader(to).await.map_err(|error| closed(&error))?;
         let stopped = raft.wait(Some(self.inner.timeout));
         let stopped = stopped.metrics(|metrics| metrics.state != ServerState::Leader, "transfer leadership");
@@ -439,16 +434,17 @@ impl Group {
     }
 
     #[cfg(test)]
+    pub(crate) fn disable_elections(&self) {
+        self.inner.server.tick_state().set_electable(false);
+    }
+
+    #[cfg(test)]
     pub(crate) fn raft(&self) -> &Raft {
         &self.inner.raft
     }
 
     /// Runs one tick of the host's shared timer.
     pub(crate) async fn tick(&self) {
-        // Stepping down needs the disk. A leader that is transferring sends no heartbeats, so the others replace it anyway.
-        if !self.inner.server.writer().is_hung() {
-            self.inner.transfer.abandon_if_overdue(&self.inner.raft).await;
-        }
         self.inner.server.tick_state().tick(&self.inner.raft).await;
     }
 

@@ -14,7 +14,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -28,7 +28,6 @@ use crate::pacing::Pacing;
 use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
-use crate::runtime::without_timeout;
 use crate::snapshot::{Snapshot, SnapshotData};
 use crate::{Config, GroupId, Network, NodeId, PanicGuard, transfer_time};
 
@@ -57,6 +56,9 @@ pub(crate) struct Peer {
     records: Option<RecordSender>,
     pacing: Arc<Pacing>,
     election_delay: Arc<ElectionDelay>,
+    /// openraft suggests the heartbeat interval for every append. That is shorter than a sync on a slow disk, so the same
+    /// entries would be resent forever.
+    append_timeout: Duration,
     /// openraft does not notice a panic in the task that owns this client, and the peer would fall behind forever.
     _guard: PanicGuard,
 }
@@ -75,8 +77,14 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             records: self.records.clone(),
             pacing: Arc::clone(&self.pacing),
             election_delay: Arc::clone(&self.election_delay),
+            append_timeout: self.config.sync_call_timeout,
             _guard: self.config.watchdog.on_panic("Raft replication"),
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &()) -> Peer {
+        // The next heartbeat is sent only when this one has ended.
+        Peer { append_timeout: self.config.heartbeat, ..self.new_client(target, node).await }
     }
 }
 
@@ -116,29 +124,23 @@ impl Peer {
     async fn append(
         &self,
         rpc: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if has_later_leaders_commit(&rpc) {
-            return Err(NetworkError::from_string("the request is from an earlier term of this node").into());
-        }
-        // openraft's timeout is the heartbeat interval, which is shorter than a sync on a slow disk, so the same
-        // entries would be resent forever. Heartbeats still time out at that interval in their caller.
-        let timeout = self.config.sync_call_timeout;
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
         self.pacing.record_sent(self.target, last.min(rpc.leader_commit).map_or(0, |id| id.index));
-        let reply = self.call(RPCTypes::AppendEntries, timeout, append_request(rpc)).await?;
+        let reply = self.call(RPCTypes::AppendEntries, self.append_timeout, append_request(rpc)).await?;
         let reply::Reply::Append(proto::AppendReply { result: Some(result) }) = reply else {
             return Err(unexpected().into());
         };
         Ok(match result {
-            append_reply::Result::Success(_) => AppendEntriesResponse::Success,
+            append_reply::Result::Success(_) => Ok(last),
             append_reply::Result::Partial(partial) => {
-                AppendEntriesResponse::PartialSuccess(proto::parse_log_id(partial.upto))
+                let upto = proto::parse_log_id(partial.upto);
+                Ok((prev..=last).contains(&upto).then_some(upto).ok_or_else(unexpected)?)
             }
-            // Nothing conflicts with the beginning of the log, and openraft relies on it.
-            append_reply::Result::Conflict(_) if prev.is_none() => return Err(unexpected().into()),
-            append_reply::Result::Conflict(_) => AppendEntriesResponse::Conflict,
-            append_reply::Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            // Nothing conflicts with the beginning of the log.
+            append_reply::Result::Conflict(_) => Err(AppendError::Conflict { log_id: prev.ok_or_else(unexpected)?, hint: None }),
+            append_reply::Result::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         })
     }
 
@@ -252,15 +254,6 @@ impl Peer {
     }
 }
 
-/// Returns whether a request of a deposed leader carries a commit index that the same node reached after it was elected again.
-///
-/// openraft 0.10.0-alpha.37 builds such a request if a thread is suspended between checking the leader and reading the commit
-/// index (openraft issue 2245, fixed in 0.10.2). The follower would commit entries that the later term has overwritten.
-/// Only a leader publishes that index, and only for an entry of its own term, so the entry's leader reveals the race.
-fn has_later_leaders_commit(rpc: &AppendEntriesRequest<Types>) -> bool {
-    rpc.leader_commit.is_some_and(|commit| commit.leader_id > rpc.vote.leader_id)
-}
-
 /// Returns `true` unless the simulation injects the bug.
 fn elections_wait_for_disks() -> bool {
     #[cfg(feature = "sabotage")]
@@ -283,7 +276,7 @@ fn vote_request(rpc: &VoteRequest<Types>) -> proto::VoteRequest {
     proto::VoteRequest {
         vote: Some(rpc.vote.into()),
         last: proto::log_id(rpc.last_log_id),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
@@ -308,7 +301,7 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.append(rpc).await
     }
 
@@ -318,7 +311,7 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
@@ -335,15 +328,12 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let call =
-            self.request_vote(request::Request::Vote(vote_request(&rpc)), self.config.sync_call_timeout);
-        if !elections_wait_for_disks() {
-            return call.await;
-        }
+        // A voter answers only after a sync. openraft ignores a late vote unless it answers the current candidacy.
+        let timeout = if elections_wait_for_disks() { self.config.sync_call_timeout } else { option.hard_ttl() };
         let _awaited = self.election_delay.await_vote(self.target);
-        without_timeout(call).await
+        self.request_vote(request::Request::Vote(vote_request(&rpc)), timeout).await
     }
 
     async fn pre_vote(
@@ -386,25 +376,5 @@ impl RaftNetworkV2<Types> for Peer {
             return Err(unexpected().into());
         };
         parse_transfer(reply).ok_or_else(|| unexpected().into())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::consensus::LogId;
-
-    #[test]
-    fn only_a_commit_of_a_later_term_is_withheld() {
-        let is_withheld = |commit_term: Option<u64>| {
-            let commit = |term| LogId { leader_id: Vote::new(term, 1).leader_id, index: 7 };
-            has_later_leaders_commit(&AppendEntriesRequest {
-                vote: Vote::new_committed(5, 1),
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: commit_term.map(commit),
-            })
-        };
-        assert_eq!([None, Some(4), Some(5), Some(6)].map(is_withheld), [false, false, false, true]);
     }
 }

@@ -7,14 +7,9 @@
 //!
 //! # Why this is safe
 //!
-//! Results are reported in the order of their requests, with two precautions:
-//!
-//! * The network may reorder calls, so a conflict can merely mean that a request overtook another. openraft would conclude
-//!   that the follower has lost entries. Such a conflict ends the stream instead, and openraft starts a new one after the
-//!   last acknowledged entry.
-//! * openraft takes an acknowledgment as the reply to *every* request that it has produced and that ends at the same
-//!   entry, and dates the confirmation of its leadership from the latest. A commit notification that follows an append in
-//!   flight is therefore sent at once, and the append's acknowledgment is reported only with the reply to it.
+//! Results are reported in the order of their requests. The network may reorder calls, so a conflict can merely mean that a
+//! request overtook another. openraft would conclude that the follower has lost entries. Such a conflict ends the stream
+//! instead, and openraft starts a new one after the last acknowledged entry.
 //!
 //! Start at [`pipeline`].
 
@@ -26,7 +21,7 @@ use futures::stream::FuturesOrdered;
 use futures::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 use tokio::time::{Instant, sleep_until};
 
 use crate::commit_notify::{Append, Appends};
@@ -37,8 +32,7 @@ const OVERLAP_AFTER: Duration = Duration::from_millis(10);
 /// The maximum number of unanswered appends. Further entries wait in the log.
 const MAX_IN_FLIGHT: usize = 64;
 
-type Reply = Result<AppendEntriesResponse<Types>, RPCError<Types>>;
-type Outcome = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Reply = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// Sends `appends` with `send`, and returns their results. Nothing more is sent while `max_bytes` of commands are in
 /// flight.
@@ -46,7 +40,7 @@ pub(crate) fn pipeline<'a, S: Stream<Item = Append> + Unpin>(
     appends: Appends<S>,
     max_bytes: usize,
     send: impl Fn(Append) -> BoxFuture<'a, Reply>,
-) -> impl Stream<Item = Outcome> {
+) -> impl Stream<Item = Reply> {
     let pipeline = Pipeline {
         appends,
         send,
@@ -88,20 +82,16 @@ struct Sent {
 
 impl<'a, S: Stream<Item = Append> + Unpin, F: Fn(Append) -> BoxFuture<'a, Reply>> Pipeline<'a, S, F> {
     /// Returns the next result, and whether the follower accepted the whole request, so that the stream may continue.
-    async fn next(&mut self) -> Option<(Outcome, bool)> {
-        loop {
-            let reply = self.next_reply().await?;
-            let Sent { prev, last, overlaps, .. } = self.sent.pop_front()?;
-            match reply {
-                Ok(AppendEntriesResponse::Success) => {}
-                // The preceding reply has acknowledged `last`, and a conflict also confirms the leader.
-                Ok(AppendEntriesResponse::Conflict) if overlaps && prev == last => {}
-                Ok(AppendEntriesResponse::Conflict) if overlaps => return None,
-                other => return Some((other.map(|reply| reply.into_stream_result(prev, last)), false)),
+    async fn next(&mut self) -> Option<(Reply, bool)> {
+        let reply = self.next_reply().await?;
+        let Sent { prev, last, overlaps, .. } = self.sent.pop_front()?;
+        match reply {
+            Ok(Ok(upto)) => Some((reply, upto == last)),
+            // Without entries nothing is missing, because the preceding reply has acknowledged `last`.
+            Ok(Err(AppendError::Conflict { .. })) if overlaps => {
+                (prev == last).then_some((Ok(Ok(last)), true))
             }
-            if self.sent.front().is_none_or(|next| next.last != last) {
-                return Some((Ok(Ok(last)), true));
-            }
+            _ => Some((reply, false)),
         }
     }
 
@@ -170,14 +160,19 @@ mod tests {
             Some(Append { vote: Vote::new_committed(1, 1), prev_log_id, leader_commit: None, entries })
         });
         let steps = Mutex::new(script.chars());
-        let send = |_| {
+        let send = |append: Append| {
             let conflicts = steps.lock().next().unwrap().is_uppercase();
-            let reply =
-                if conflicts { AppendEntriesResponse::Conflict } else { AppendEntriesResponse::Success };
+            let prev = append.prev_log_id.unwrap();
+            let last = append.entries.last().map_or(prev, |entry| entry.log_id);
+            let reply = if conflicts {
+                Err(AppendError::Conflict { log_id: prev, hint: None })
+            } else {
+                Ok(Some(last))
+            };
             tokio::time::sleep(Duration::from_millis(100)).map(|()| Ok(reply)).boxed()
         };
         let began = Instant::now();
-        let describe = |outcome: Outcome| {
+        let describe = |outcome: Reply| {
             let result =
                 outcome.unwrap().map_or("conflict".to_owned(), |last| last.unwrap().index.to_string());
             format!("{result}@{}", began.elapsed().as_millis())
@@ -190,10 +185,10 @@ mod tests {
     async fn results_are_ordered_and_claim_no_more_than_the_follower_has_answered() {
         for (script, expected) in [
             ("eee", "1@100 2@110 3@120"),
-            ("enne", "1@120 2@130"),
+            ("enne", "1@100 1@110 1@120 2@130"),
             ("Ee", "conflict@100"),
             ("eEe", "1@100"),
-            ("eNe", "1@110 2@120"),
+            ("eNe", "1@100 1@110 2@120"),
         ] {
             assert_eq!(reported(script).await, expected, "{script}");
         }

@@ -14,7 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use zwerm_store::{Engine, StoreError};
 
-use crate::consensus::{Command, LogId, SnapshotMeta, StoredMembership, Types};
+use crate::consensus::{Command, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 use crate::disk::Disk;
 use crate::log_size::LogSizeTracker;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotStore};
@@ -86,7 +86,7 @@ impl Replica {
         self.call_blocking(|machine| machine.write_records()).await
     }
 
-    async fn apply_one(&mut self, id: LogId, payload: EntryPayload<Command, u64, ()>) -> io::Result<Bytes> {
+    async fn apply_one(&mut self, id: LogId, payload: Payload) -> io::Result<Bytes> {
         self.applied = Some(id);
         self.log_size
             .add(id.index, if let EntryPayload::Normal(command) = &payload { command.0.len() } else { 0 });

@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::metrics::WaitError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
 use prost::Message;
@@ -21,7 +21,6 @@ use tokio::time::timeout;
 
 use crate::consensus::{LeaderId, LogId, SnapshotMeta, Types, Vote};
 use crate::divergence::contradicts;
-use crate::heartbeat::Heartbeat;
 use crate::log::admission::Priority;
 use crate::log::writer::Writer;
 use crate::proto::{
@@ -102,6 +101,7 @@ impl Server {
         records: Option<records::RecordReceiver>,
     ) -> Self {
         let incoming = tokio::sync::Mutex::new(SnapshotTransfer { snapshot, records });
+        let tick_state = TickState::new(raft.runtime_config().is_elect_enabled());
         Self {
             raft,
             group,
@@ -111,7 +111,7 @@ impl Server {
             snapshot_timeout: config.snapshot_chunk_timeout,
             sync_timeout: config.sync_call_timeout,
             brief_timeout: config.election_max,
-            tick_state: TickState::new(),
+            tick_state,
             incoming,
         }
     }
@@ -135,12 +135,12 @@ impl Server {
                 reply::Reply::Append(self.append(append, sync_timeout).await?)
             }
             request::Request::Vote(vote) => {
-                let reply = timeout(sync_timeout, self.raft.vote(parse_vote_request(vote)?)).await??;
+                let reply = timeout(sync_timeout, self.raft.vote(self.parse_vote_request(vote)?)).await??;
                 reply::Reply::Vote(vote_reply(&reply))
             }
             request::Request::PreVote(vote) => {
                 let reply =
-                    timeout(self.brief_timeout, self.raft.pre_vote(parse_vote_request(vote)?)).await??;
+                    timeout(self.brief_timeout, self.raft.pre_vote(self.parse_vote_request(vote)?)).await??;
                 reply::Reply::Vote(vote_reply(&reply))
             }
             request::Request::Snapshot(chunk) => reply::Reply::Snapshot(self.snapshot(chunk).await?),
@@ -164,31 +164,57 @@ impl Server {
         check_consecutive(&request)?;
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         self.check_history(request.vote, ids)?;
-        let result = match Heartbeat::recognize(&self.raft, &request) {
-            Some(heartbeat) => {
-                timeout(self.brief_timeout, heartbeat.answer(&self.raft, request, self.writer.is_hung()))
-                    .await??
+        let result = if self.is_heartbeat(&request) {
+            #[cfg(feature = "sabotage")]
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::HeartbeatsBypassDisk) && self.writer.is_hung()
+            {
+                return Err(HandleError::Timeout);
             }
-            None => timeout(sync_timeout, self.append_when_admitted(request)).await??,
+            timeout(self.brief_timeout, self.raft.append_entries(request)).await??
+        } else {
+            timeout(sync_timeout, self.append_when_admitted(request)).await??
         };
-        if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             self.tick_state.record_contact();
         }
         let result = match result {
-            AppendEntriesResponse::Success => append_reply::Result::Success(proto::Empty {}),
-            AppendEntriesResponse::PartialSuccess(upto) => {
-                append_reply::Result::Partial(proto::PartialSuccess { upto: proto::log_id(upto) })
-            }
-            AppendEntriesResponse::Conflict => append_reply::Result::Conflict(proto::Empty {}),
-            AppendEntriesResponse::HigherVote(vote) => append_reply::Result::HigherVote(vote.into()),
+            // openraft accepts a request as a whole.
+            Ok(_) => append_reply::Result::Success(proto::Empty {}),
+            Err(AppendError::Conflict { .. }) => append_reply::Result::Conflict(proto::Empty {}),
+            Err(AppendError::HigherVote(vote)) => append_reply::Result::HigherVote(vote.into()),
         };
         Ok(proto::AppendReply { result: Some(result) })
+    }
+
+    /// Returns whether the reply acknowledges only entries that are already flushed. openraft then answers without waiting
+    /// for the disk, so that leaders stay confirmed, and nodes keep their leases, while most disks are stalled.
+    fn is_heartbeat(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        request.entries.is_empty()
+            && self
+                .raft
+                .watch_log_progress()
+                .get()
+                .is_some_and(|flushed| request.prev_log_id <= flushed.last_log_id)
+    }
+
+    fn parse_vote_request(&self, request: proto::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
+        let vote: Vote = proto::required(request.vote, "vote")?.into();
+        // The request does not name the leader that asked for the transfer, but its target stands in the next term. A
+        // delayed request therefore cannot override the lease of a leader of a later term.
+        let followed = self.raft.metrics().borrow_watched().vote;
+        let is_transfer = request.leadership_transfer
+            && followed.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+        Ok(VoteRequest {
+            vote,
+            last_log_id: proto::parse_log_id(request.last),
+            leadership_transfer_from: is_transfer.then_some(followed),
+        })
     }
 
     async fn append_when_admitted(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, RaftError<Types>> {
+    ) -> Result<AppendResult<Types>, RaftError<Types>> {
         self.writer.admit(self.priority).await;
         self.raft.append_entries(request).await
     }
@@ -293,14 +319,6 @@ fn check_consecutive(request: &AppendEntriesRequest<Types>) -> Result<(), Malfor
         }
     }
     Ok(())
-}
-
-fn parse_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
-    Ok(VoteRequest {
-        vote: proto::required(request.vote, "vote")?.into(),
-        last_log_id: proto::parse_log_id(request.last),
-        leadership_transfer: request.leadership_transfer,
-    })
 }
 
 fn vote_reply(reply: &VoteResponse<Types>) -> proto::VoteReply {

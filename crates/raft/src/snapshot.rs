@@ -23,12 +23,12 @@ use zwerm_store::{Batch, Engine, StoreError};
 use self::chunks::{ChunkStore, Chunks, Draft};
 pub(crate) use self::data::SnapshotData;
 pub(crate) use self::receiver::{Received, SnapshotReceiver};
-use crate::consensus::{LeaderId, LogId, SnapshotMeta};
+use crate::consensus::{LeaderId, LogId, Membership, SnapshotMeta};
 use crate::log::disk::damaged;
-use crate::{NodeId, SnapshotEncoder, proto, record};
+use crate::{SnapshotEncoder, proto, record};
 
 /// A snapshot's position in the log, and its contents.
-pub(crate) type Snapshot = openraft::Snapshot<LeaderId, NodeId, (), SnapshotData>;
+pub(crate) type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotData>;
 
 /// A group's snapshots on disk: the current one, or none.
 pub(crate) struct SnapshotStore {

@@ -86,7 +86,7 @@ pub(crate) fn from_metrics(id: GroupId, metrics: &RaftMetrics<Types>) -> GroupSt
         snapshot: index(metrics.snapshot),
         purged: index(metrics.purged),
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         matched: matched.map(|(node, matching)| (*node, index(*matching))).collect(),
         running: metrics.running_state.is_ok(),
     }

@@ -10,7 +10,7 @@ mod seeded;
 mod slow_disks;
 mod throttle;
 mod ticker;
-pub(crate) mod transfers;
+mod transfers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,14 +1,13 @@
 //! The shared timer that drives the heartbeats and election timers of all groups of a host.
 //!
-//! openraft gives each group its own timer, which fires five times per heartbeat. A node with seventeen groups would
-//! wake up five hundred times a second with nothing to do, which would be most of an idle node's cost. Instead, one
-//! task visits all groups once per [`Config::heartbeat`](crate::Config::heartbeat):
+//! openraft gives each group its own timers, whose wake-ups would be most of an idle node's cost. Instead, one task visits
+//! all groups once per [`Config::heartbeat`](crate::Config::heartbeat):
 //!
 //! * Every group that this node leads sends its heartbeats. They are sent at the same moment, so those for one peer
 //!   travel together and wake it only once. This works best if all nodes tick in phase
 //!   ([`Config::first_heartbeat`](crate::Config::first_heartbeat)).
-//! * openraft's timer is paused while a group does not need it: while this node is the leader, or follows a responsive
-//!   leader.
+//! * openraft's election timer is off while this node follows a responsive leader. Silence is counted in ticks, so a node
+//!   that was paused does not blame its leader.
 //!
 //! openraft's guarantees are unchanged. A heartbeat is still a separate call for each group and follower, and what it
 //! confirms (the leader's lease, linearizable reads) counts from when it was sent. A follower still starts an election
@@ -55,12 +54,23 @@ pub(crate) struct TickState {
     had_contact: AtomicBool,
     /// The number of ticks since the leader last made contact.
     silent_ticks: AtomicU32,
+    /// Whether this node may stand for election when its leader is silent.
+    is_electable: AtomicBool,
 }
 
 impl TickState {
     /// Creates the state for a group that has had no contact with a leader yet.
-    pub(crate) fn new() -> Self {
-        Self { had_contact: AtomicBool::new(false), silent_ticks: AtomicU32::new(MAX_SILENT_TICKS) }
+    pub(crate) fn new(is_electable: bool) -> Self {
+        Self {
+            had_contact: AtomicBool::new(false),
+            silent_ticks: AtomicU32::new(MAX_SILENT_TICKS),
+            is_electable: AtomicBool::new(is_electable),
+        }
+    }
+
+    /// Allows or forbids elections from the next tick on.
+    pub(crate) fn set_electable(&self, is_electable: bool) {
+        self.is_electable.store(is_electable, Ordering::Relaxed);
     }
 
     /// Records contact from the leader.
@@ -76,7 +86,12 @@ impl TickState {
             let members = metrics.membership_config.membership().nodes();
             (metrics.state == ServerState::Leader, members.count() > 1)
         };
-        raft.runtime_config().tick(!is_leader && self.is_silent());
+        // A leader stands for election only to abandon a transfer that has timed out.
+        let may_elect = is_leader || (self.is_silent() && self.is_electable.load(Ordering::Relaxed));
+        // Setting the switch wakes the group's task.
+        if raft.runtime_config().is_elect_enabled() != may_elect {
+            raft.runtime_config().elect(may_elect);
+        }
         if is_leader {
             // The election timer must resume as soon as this node stops being the leader.
             self.silent_ticks.store(MAX_SILENT_TICKS, Ordering::Relaxed);
@@ -101,7 +116,7 @@ mod tests {
 
     #[test]
     fn election_timer_runs_only_while_the_leader_is_silent() {
-        let beat = TickState::new();
+        let beat = TickState::new(true);
         assert!(beat.is_silent(), "a new group has had no contact with a leader");
         beat.record_contact();
         let silent: Vec<bool> = (0..=MAX_SILENT_TICKS).map(|_| beat.is_silent()).collect();
