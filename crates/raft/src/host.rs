@@ -222,7 +222,7 @@ impl Host {
             disk: disk.clone(),
             records: outgoing,
             pacing: Arc::clone(&pacing),
-            election_delay: log.election_delay(),
+            log: log.clone(),
         };
         let raft = Raft::new(*node, openraft, peers, log.clone(), replica)
             .await

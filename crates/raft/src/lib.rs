@@ -47,7 +47,7 @@ pub use group::{Group, LeaderConfirmation, Proposed};
 pub use group_id::GroupId;
 pub use health::{Fault, FaultKind, Health};
 pub use host::{FlushStats, Host};
-pub use machine::{CompletenessCheck, Machine, RecordFilter, Records, SnapshotEncoder};
+pub use machine::{CommandReader, CompletenessCheck, Machine, RecordFilter, Records, SnapshotEncoder};
 pub use network::{MemoryNetwork, Network, NetworkError, transfer_time};
 pub use pacing::Pace;
 pub use seed::seed;

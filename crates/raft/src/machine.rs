@@ -118,7 +118,11 @@ pub struct Records {
 ///
 /// The sender checks this, because the receiver of a snapshot cannot tell a lost record from one that a later entry deleted
 /// until it has applied that entry, and by then it counts as a replica.
-pub type CompletenessCheck = Arc<dyn Fn(&[u8]) -> BoxFuture<'static, bool> + Send + Sync>;
+pub type CompletenessCheck = Arc<dyn Fn(&[u8], CommandReader) -> BoxFuture<'static, bool> + Send + Sync>;
+
+/// Reads a page of this node's log from an index on, including entries that are not known to be committed. The page has
+/// one item per entry, which is `None` for an entry without a command. It is empty if the log lacks that index.
+pub type CommandReader = Box<dyn Fn(u64) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> + Send + Sync>;
 
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -23,7 +23,7 @@ use prost::Message;
 use crate::commit_notify::{Appends, piggyback_commits};
 use crate::consensus::{SnapshotMeta, Types, Vote};
 use crate::disk::Disk;
-use crate::election::ElectionDelay;
+use crate::log::store::LogStore;
 use crate::pacing::Pacing;
 use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
@@ -42,7 +42,7 @@ pub(crate) struct PeerFactory {
     /// The state machine's records, if it has any.
     pub(crate) records: Option<RecordSender>,
     pub(crate) pacing: Arc<Pacing>,
-    pub(crate) election_delay: Arc<ElectionDelay>,
+    pub(crate) log: LogStore,
 }
 
 /// Client of one group on one other node.
@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     disk: Disk,
     records: Option<RecordSender>,
     pacing: Arc<Pacing>,
-    election_delay: Arc<ElectionDelay>,
+    log: LogStore,
     /// openraft suggests the heartbeat interval for every append. That is shorter than a sync on a slow disk, so the same
     /// entries would be resent forever.
     append_timeout: Duration,
@@ -76,7 +76,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             disk: self.disk.clone(),
             records: self.records.clone(),
             pacing: Arc::clone(&self.pacing),
-            election_delay: Arc::clone(&self.election_delay),
+            log: self.log.clone(),
             append_timeout: self.config.sync_call_timeout,
             _guard: self.config.watchdog.on_panic("Raft replication"),
         }
@@ -121,10 +121,7 @@ impl Peer {
         reply.reply.ok_or_else(|| unexpected().into())
     }
 
-    async fn append(
-        &self,
-        rpc: AppendEntriesRequest<Types>,
-    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RPCError<Types>> {
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
         self.pacing.record_sent(self.target, last.min(rpc.leader_commit).map_or(0, |id| id.index));
@@ -139,7 +136,9 @@ impl Peer {
                 Ok((prev..=last).contains(&upto).then_some(upto).ok_or_else(unexpected)?)
             }
             // Nothing conflicts with the beginning of the log.
-            append_reply::Result::Conflict(_) => Err(AppendError::Conflict { log_id: prev.ok_or_else(unexpected)?, hint: None }),
+            append_reply::Result::Conflict(_) => {
+                Err(AppendError::Conflict { log_id: prev.ok_or_else(unexpected)?, hint: None })
+            }
             append_reply::Result::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         })
     }
@@ -168,7 +167,7 @@ impl Peer {
             record_reply::Result::Next(next) => next,
             record_reply::Result::HigherVote(vote) => return Ok(Some(vote.into())),
         };
-        if !(records.records.is_complete)(&from).await {
+        if !(records.records.is_complete)(&from, self.log.command_reader()).await {
             return Err(Unreachable::from_string("this node is missing records of its snapshot").into());
         }
         loop {
@@ -309,10 +308,7 @@ impl RaftNetworkV2<Types> for Peer {
         &'s mut self,
         appends: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -331,8 +327,9 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         // A voter answers only after a sync. openraft ignores a late vote unless it answers the current candidacy.
-        let timeout = if elections_wait_for_disks() { self.config.sync_call_timeout } else { option.hard_ttl() };
-        let _awaited = self.election_delay.await_vote(self.target);
+        let timeout =
+            if elections_wait_for_disks() { self.config.sync_call_timeout } else { option.hard_ttl() };
+        let _awaited = self.log.election_delay().await_vote(self.target);
         self.request_vote(request::Request::Vote(vote_request(&rpc)), timeout).await
     }
 
@@ -341,7 +338,7 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if elections_wait_for_disks() && !self.election_delay.allows_pre_vote(self.target) {
+        if elections_wait_for_disks() && !self.log.election_delay().allows_pre_vote(self.target) {
             // openraft learns nothing from a rejection with the lowest vote and an empty log.
             return Ok(VoteResponse { vote: Vote::new(0, 0), vote_granted: false, last_log_id: None });
         }

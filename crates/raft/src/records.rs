@@ -179,7 +179,11 @@ mod tests {
 
     fn records(next: u64) -> Records {
         let next = Arc::new(move || MessageLog::key_from(GROUP, next));
-        Records { keys: MessageLog::keys(GROUP), next, is_complete: Arc::new(|_| Box::pin(async { true })) }
+        Records {
+            keys: MessageLog::keys(GROUP),
+            next,
+            is_complete: Arc::new(|_, _| Box::pin(async { true })),
+        }
     }
 
     /// Creates a receiver for a machine that already has the records before `next`.

@@ -2,7 +2,12 @@
 //!
 //! Whether a missing message is damage is decided in `audit.rs`. Start at [`audit_page`].
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use prost::Message as _;
+use zwerm_raft::CommandReader;
+use zwerm_state_machine::records::ShardBatch;
 
 use crate::replica::ShardView;
 
@@ -38,9 +43,9 @@ pub async fn audit_page(view: &ShardView, from: u64) -> Option<AuditPage> {
     })
 }
 
-/// Returns whether a replica has every message from number `from` on. A leader checks this before it sends them to
-/// another node.
-pub(crate) async fn is_complete(view: &ShardView, mut from: u64) -> bool {
+/// Returns whether a replica has every message from number `from` on that is still needed. A leader checks this before
+/// it sends them to another node.
+pub(crate) async fn is_complete(view: &ShardView, mut from: u64, log: &CommandReader) -> bool {
     #[cfg(feature = "sabotage")]
     if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SendCompleteSnapshots) {
         return true;
@@ -52,7 +57,7 @@ pub(crate) async fn is_complete(view: &ShardView, mut from: u64) -> bool {
     {
         if !page.missed.is_empty() {
             tokio::time::sleep(MISSING_GRACE).await;
-            if let Some(number) = first_referenced(view, &page.missed) {
+            if let Some(number) = first_needed(view, &page.missed, log).await {
                 view.messages().suspect(number);
                 return false;
             }
@@ -62,7 +67,72 @@ pub(crate) async fn is_complete(view: &ShardView, mut from: u64) -> bool {
     true
 }
 
+/// Returns the first of these messages that the state refers to, and that no later entry in the log deletes.
+///
+/// The commit index is saved lazily, so a node that has restarted may have deleted messages for entries that it no longer
+/// knows to be committed. If it leads and needs the receiver of the snapshot for a quorum, it cannot wait until it has
+/// applied them again. A leader's log has every committed entry, so applying the rest of the log to a copy of the state
+/// finds all such deletions. Should a lost message be deleted by an entry that is never committed, the receiver's own
+/// audit reports it.
+async fn first_needed(view: &ShardView, numbers: &[u64], log: &CommandReader) -> Option<u64> {
+    // The state may be newer than this index, but a batch that is applied again has no effect.
+    let mut next = *view.applied().borrow() + 1;
+    let mut state = Arc::unwrap_or_clone(view.state());
+    loop {
+        let needed = numbers.iter().copied().find(|number| state.references_message(*number))?;
+        let Some(page) = log(next).await.ok().filter(|page| !page.is_empty()) else { return Some(needed) };
+        next += page.len() as u64;
+        for command in page.into_iter().flatten() {
+            let Ok(batch) = ShardBatch::decode(command) else { return Some(needed) };
+            state.apply_batch(&batch);
+            drop(state.take_effects());
+        }
+    }
+}
+
 pub(crate) fn first_referenced(view: &ShardView, numbers: &[u64]) -> Option<u64> {
     let state = view.state();
     numbers.iter().copied().find(|number| state.references_message(*number))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use zwerm_raft::{DiskWork, GroupId};
+    use zwerm_state_machine::Shard;
+    use zwerm_state_machine::records::{Message, Retain, ShardCommand, shard_command::Command};
+    use zwerm_store::MemoryEngine;
+
+    use super::*;
+    use crate::queue::MessageStore;
+
+    fn retain(topic: &str, payload: &'static str) -> ShardBatch {
+        let message = Some(Message { topic: topic.into(), payload: payload.into(), ..Message::default() });
+        let command = Some(Command::Retain(Retain { message, out_of_line: true, ..Retain::default() }));
+        ShardBatch { commands: vec![ShardCommand { command, at_ms: 1 }], ..ShardBatch::default() }
+    }
+
+    /// Checks a replica whose disk lacks the retained message of the topic `a`, and whose log continues with a blank
+    /// entry and the deletion of these topics.
+    async fn is_complete_before_deleting(topics: &[&str]) -> bool {
+        let view =
+            ShardView::new(MessageStore::new(GroupId(1), Arc::new(MemoryEngine::new()), DiskWork::Threads));
+        let mut state = Shard::new();
+        state.apply_batch(&retain("a", "value"));
+        view.publish(state, 1);
+        let deletions = topics.iter().map(|topic| Some(Bytes::from(retain(topic, "").encode_to_vec())));
+        let entries: Vec<_> = [None, None, None].into_iter().chain(deletions).collect();
+        let log: CommandReader = Box::new(move |index| {
+            let page = Vec::from_iter(entries.get(usize::try_from(index).unwrap()).cloned());
+            Box::pin(std::future::ready(Ok(page)))
+        });
+        is_complete(&view, 0, &log).await
+    }
+
+    #[tokio::test]
+    async fn a_message_may_be_missing_only_if_an_unapplied_entry_deletes_it() {
+        assert!(!is_complete_before_deleting(&[]).await);
+        assert!(!is_complete_before_deleting(&["b"]).await);
+        assert!(is_complete_before_deleting(&["b", "a"]).await);
+    }
 }

@@ -142,7 +142,7 @@ impl ShardView {
         self.leader_work.subscribe()
     }
 
-    fn publish(&self, state: Shard, index: u64) {
+    pub(crate) fn publish(&self, state: Shard, index: u64) {
         let leader_work = |state: &Shard| (state.next_due_ms(), state.routes_version());
         let now = leader_work(&state);
         let has_outbox = state.outbox_len() > 0;
@@ -386,10 +386,10 @@ impl Machine for ShardReplica {
         let view = Arc::clone(&self.view);
         let next = move || MessageLog::key_from(group, view.state().next_message());
         let view = Arc::clone(&self.view);
-        let is_complete: CompletenessCheck = Arc::new(move |from| {
+        let is_complete: CompletenessCheck = Arc::new(move |from, log| {
             let view = Arc::clone(&view);
             let from = ShardMessage::parse_prefix(from).map_or(0, |key| key.number);
-            Box::pin(async move { is_complete(&view, from).await })
+            Box::pin(async move { is_complete(&view, from, &log).await })
         });
         Some(Records { keys: MessageLog::keys(group), next: Arc::new(next), is_complete })
     }

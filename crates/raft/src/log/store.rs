@@ -9,7 +9,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use zwerm_store::{Engine, PartFinder, StoreError, part_finder_for};
@@ -17,6 +17,7 @@ use zwerm_store::{Engine, PartFinder, StoreError, part_finder_for};
 use super::disk::{self, StoredLogState};
 use super::tail::Tail;
 use super::writer::{Work, Writer};
+use crate::CommandReader;
 use crate::consensus::{Entry, LogId, Types, Vote};
 use crate::disk::Disk;
 use crate::election::ElectionDelay;
@@ -88,8 +89,27 @@ impl LogStore {
     }
 
     /// Returns the delay that each saved vote starts.
-    pub(crate) fn election_delay(&self) -> Arc<ElectionDelay> {
-        Arc::clone(&self.election_delay)
+    pub(crate) fn election_delay(&self) -> &ElectionDelay {
+        &self.election_delay
+    }
+
+    /// Returns a reader for the commands in this log.
+    pub(crate) fn command_reader(&self) -> CommandReader {
+        let store = self.clone();
+        Box::new(move |from| {
+            let store = store.clone();
+            Box::pin(async move {
+                let entries = store.read(from..u64::MAX, store.max_read_bytes).await?;
+                if entries.first().is_some_and(|first| first.log_id.index != from) {
+                    return Ok(Vec::new());
+                }
+                let commands = entries.into_iter().map(|entry| match entry.payload {
+                    EntryPayload::Normal(command) => Some(command.0),
+                    EntryPayload::Blank | EntryPayload::Membership(_) => None,
+                });
+                Ok(commands.collect())
+            })
+        })
     }
 
     /// The last entry that was deleted because a snapshot covers it.

@@ -148,7 +148,7 @@ impl Machine for Archive {
         Some(Records {
             keys: MessageLog::keys(self.group),
             next: Arc::new(next),
-            is_complete: Arc::new(|_| Box::pin(async { true })),
+            is_complete: Arc::new(|_, _| Box::pin(async { true })),
         })
     }
 

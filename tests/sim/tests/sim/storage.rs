@@ -5,9 +5,7 @@ use crate::simulator::{Run, simulate};
 
 /// Checks that a scenario passes, and runs it again with a rule disabled.
 fn simulate_without_rule(scenario: &str, rule: &str) -> Run {
-    // With seed 1, this scenario reaches the deadlock after a leader's crash that `docs/reference/limits.md` describes.
-    let seed = if scenario == "lost-log-tail" { "2" } else { "1" };
-    let arguments = ["--seed", seed, "--no-pipelining", "--scenario", scenario];
+    let arguments = ["--seed", "1", "--no-pipelining", "--scenario", scenario];
     simulate(&arguments).assert_passed();
     simulate(&[&arguments[..], &["--break", rule]].concat())
 }
