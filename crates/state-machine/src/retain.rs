@@ -23,7 +23,8 @@ impl Shard {
         let origin = retain.origin.as_ref();
         outbox_dedup::check_origin(origin)?;
         if !self.outbox_dedup.is_new(origin, Destination::Retained) {
-            return Ok(Reply::Retained(STALE));
+            let version = if retain.track_superseded { self.version_of_duplicate(&topic) } else { 0 };
+            return Ok(Reply::Retained(Retained { version, ..STALE }));
         }
         // A write from a fenced node, or from an earlier connection of the publisher, may arrive late. It has been
         // resent and acknowledged elsewhere, and must not replace newer messages.
@@ -47,6 +48,16 @@ impl Shard {
         let stored = stored.then(|| self.store_retained(message, version, retain.out_of_line));
         let replaced = self.set_retained(topic, stored);
         Ok(Reply::Retained(Retained { replaced, repeated: false, version }))
+    }
+
+    /// Returns the version with which an outbox message is routed when it is repeated.
+    ///
+    /// This may be its first delivery, and a replay that is in progress must not follow it with an older value (P5). Its
+    /// own version is not recorded, so it supersedes every value of the topic except the current one.
+    fn version_of_duplicate(&self, topic: &TopicName) -> u64 {
+        self.retained
+            .get(topic)
+            .map_or(self.epoch, |current| current.message(topic).version.saturating_sub(1))
     }
 
     fn store_retained(&mut self, message: &Message, version: u64, is_out_of_line: bool) -> RetainedEntry {

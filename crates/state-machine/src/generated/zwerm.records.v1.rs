@@ -1579,7 +1579,7 @@ pub struct Retained {
     /// True if the message is a duplicate from a shard's outbox and had no effect.
     #[prost(bool, tag = "2")]
     pub repeated: bool,
-    /// The version of the message; 0 if it has none or was stale.
+    /// The version of the message; 0 if it has none or was stale. A duplicate gets one just below the current value's.
     #[prost(uint64, tag = "3")]
     pub version: u64,
 }

@@ -83,6 +83,31 @@ fn duplicate_from_an_outbox_does_not_overwrite_a_newer_message() {
 }
 
 #[test]
+fn duplicate_from_an_outbox_supersedes_earlier_values_but_not_the_current_one() {
+    let mut shard = Replica::new();
+    let mut version = |sequence, payload: &str| {
+        let origin = (sequence > 0).then_some(Origin { shard: 3, sequence });
+        let retain = Retain {
+            message: Some(message("a", payload)),
+            origin,
+            track_superseded: true,
+            ..Retain::default()
+        };
+        let Reply::Retained(retained) = shard.reply(NOW, Command::Retain(retain)) else {
+            panic!("not stored")
+        };
+        retained.version
+    };
+    let earlier = version(0, "earlier");
+    version(1, "will");
+    assert!(version(1, "will") >= earlier);
+    let later = version(0, "later");
+    assert!((earlier..later).contains(&version(1, "will")));
+    version(2, "");
+    assert!(version(2, "") >= later, "a repeated deletion supersedes the deleted value");
+}
+
+#[test]
 fn stale_write_from_an_older_connection_or_dead_node_is_ignored() {
     let mut shard = Replica::new();
     let retain = |payload: &str, publisher: &str, epoch, incarnation| {
