@@ -10,5 +10,5 @@ mod socketio;
 
 pub use engineio::{AppFactory, Application, EngineIo, EngineIoConfig, HandshakeInfo, Hub};
 pub use socketio::{
-    CommandApiError, RelayRule, RelayRuleError, Sequencer, SocketIo, SocketIoConfig, Sockets,
+    CommandApiError, FetchTimeout, RelayRule, RelayRuleError, Sequencer, SocketIo, SocketIoConfig, Sockets,
 };

@@ -15,7 +15,7 @@ use zwerm_wire::{
 };
 
 use crate::local::{Local, PacketRules};
-use crate::retained::retained_message;
+use crate::retained::require_retained;
 
 /// How long a request waits for its messages to be accepted.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,7 +56,7 @@ pub(crate) async fn delete_retained(
     topic: String,
     by: String,
 ) -> Result<DeletedRetained, ControlError> {
-    retained_message(local, topic.clone()).await?;
+    require_retained(local, topic.clone()).await?;
     let empty = NewMessage { topic: topic.clone(), qos: 1, retain: true, ..NewMessage::default() };
     match publish(local, vec![empty], by).await?.results.into_iter().find(|result| !result.accepted) {
         None => Ok(DeletedRetained { topic }),

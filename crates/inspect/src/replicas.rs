@@ -36,7 +36,13 @@ pub(crate) trait ShardRead: Clone + Serialize + DeserializeOwned + Send + Sync +
     /// The answer for all shards that the node was asked for.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Returns how long to wait for the replicas to catch up. After that, they are read as they are.
+    /// Returns whether a replica that has not caught up may be read. Without a leader, a slightly stale answer is usually
+    /// more useful than none.
+    fn accepts_stale(&self) -> bool {
+        true
+    }
+
+    /// Returns how long to wait for the replicas to catch up.
     fn catch_up(&self) -> Duration {
         OBJECT_CATCH_UP
     }
@@ -108,12 +114,14 @@ impl<R: ShardRead> Query for ReadShards<R> {
     const NAME: &'static str = R::NAME;
     type Reply = Result<ShardsRead<R::Reply>, String>;
 
-    async fn answer(self, local: &Arc<Local>) -> Self::Reply {
+    async fn answer(mut self, local: &Arc<Local>) -> Self::Reply {
         let cluster = local.cluster();
         let patience = self.read.catch_up();
         if !patience.is_zero() {
-            // Without a leader, a slightly stale answer is more useful than none.
-            drop(tokio::time::timeout(patience, cluster.retained.catch_up_shards(&self.shards)).await);
+            let caught_up =
+                tokio::time::timeout(patience, cluster.retained.catch_up_shards(&self.shards)).await;
+            let caught_up = caught_up.unwrap_or_default();
+            self.shards.retain(|shard| self.read.accepts_stale() || caught_up.has(*shard));
         }
         let mut applied = Vec::new();
         let mut shards = Vec::new();

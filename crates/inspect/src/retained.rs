@@ -187,6 +187,9 @@ pub(crate) async fn retained(
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReadRetained {
     topic: String,
+    /// Whether only a replica that has caught up may answer. Nodes before 0.4.0 ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_linearizable: bool,
 }
 
 /// The answer to [`ReadRetained`].
@@ -239,6 +242,10 @@ impl ShardRead for ReadRetained {
     const NAME: &'static str = "read_retained";
     type Reply = Option<EncodedMessage>;
 
+    fn accepts_stale(&self) -> bool {
+        !self.is_linearizable
+    }
+
     async fn read(self, snapshots: Snapshots) -> Result<Self::Reply, String> {
         let topic = TopicName::new(self.topic).map_err(|error| error.to_string())?;
         let Some(shard) = snapshots.shards.first() else { return Ok(None) };
@@ -252,12 +259,26 @@ pub(crate) async fn retained_message(
     local: &Arc<Local>,
     topic: String,
 ) -> Result<RetainedMessage, ControlError> {
-    parse_topic(&topic)?;
-    let found =
-        read_one(local, &topic, ReadRetained { topic: topic.clone() }, &mut Coverage::default()).await?;
-    let not_found = || ControlError::NotFound(format!("the topic {topic:?} has no retained message"));
+    let found = find(local, ReadRetained { topic: topic.clone(), is_linearizable: false }).await?;
     let invalid = || ControlError::Unavailable("another node sent an invalid record; retry".to_owned());
-    found.ok_or_else(not_found)?.decode(topic).ok_or_else(invalid)
+    found.decode(topic).ok_or_else(invalid)
+}
+
+/// Fails unless the topic has a retained message. It never reports one as absent because a replica lags.
+pub(crate) async fn require_retained(local: &Arc<Local>, topic: String) -> Result<(), ControlError> {
+    match find(local, ReadRetained { topic: topic.clone(), is_linearizable: false }).await {
+        Err(ControlError::NotFound(_)) => {
+            find(local, ReadRetained { topic, is_linearizable: true }).await.map(drop)
+        }
+        found => found.map(drop),
+    }
+}
+
+async fn find(local: &Arc<Local>, read: ReadRetained) -> Result<EncodedMessage, ControlError> {
+    let topic = read.topic.clone();
+    parse_topic(&topic)?;
+    let found = read_one(local, &topic, read, &mut Coverage::default()).await?;
+    found.ok_or_else(|| ControlError::NotFound(format!("the topic {topic:?} has no retained message")))
 }
 
 #[cfg(test)]

@@ -16,7 +16,9 @@ impl NodeSockets for SocketIoApi {
             })?;
             let response = sockets.execute(request).await.map_err(|unasked| match unasked {
                 CommandApiError::Invalid(_) => ControlError::Invalid(unasked.to_string()),
-                CommandApiError::Unavailable => ControlError::Unavailable(unasked.to_string()),
+                CommandApiError::Unavailable | CommandApiError::Incomplete(_) => {
+                    ControlError::Unavailable(unasked.to_string())
+                }
             })?;
             RawValue::from_string(response)
                 .map_err(|error| ControlError::Unavailable(format!("invalid response: {error}")))

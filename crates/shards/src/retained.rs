@@ -136,9 +136,9 @@ impl Retained {
     }
 
     /// Waits until the local replicas of `shards` have applied everything that was committed before the call, or have
-    /// failed to.
-    pub async fn catch_up_shards(&self, shards: &[u32]) {
-        self.read_index.catch_up(shards.iter().copied()).await;
+    /// failed to. Returns those that caught up.
+    pub async fn catch_up_shards(&self, shards: &[u32]) -> CaughtUp {
+        self.read_index.catch_up(shards.iter().copied()).await
     }
 
     /// Returns the shards with topics that `filter` may match. The range is empty before this node belongs to a

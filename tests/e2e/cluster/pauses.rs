@@ -11,7 +11,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use zwerm_harness::raw::{Connect, Connection, DISCONNECT, PUBACK, Publish, SUBACK, subscribe};
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Signal, Version, Will, send_signal};
+use zwerm_harness::{
+    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, Will, get, post, request, send_signal, until_ok,
+};
 
 const SHORTEST_TIMEOUT: &str = "cluster.failure_timeout=1";
 const LONGEST_TIMEOUT: &str = "cluster.failure_timeout=3600";
@@ -229,5 +231,44 @@ async fn a_follower_that_stays_paused_is_declared_down_and_its_wills_are_publish
 
     scenario.resume().await?;
     device.until_closed().await?;
+    scenario.cluster.finish().await
+}
+
+#[tokio::test]
+async fn requests_fail_instead_of_answering_without_the_paused_nodes() -> Result<()> {
+    let mut scenario = Scenario::start(LONGEST_TIMEOUT).await?;
+    let http = scenario.cluster.node(scenario.other).http();
+    let fetch_sockets = async || post(http, "/api/v1/socketio/do", r#"{"fetch":true}"#).await;
+    let delete_retained =
+        async || request(http, "DELETE", "/api/v1/retained/message?topic=absent", &[], "").await;
+
+    scenario.suspend().await?;
+    // The request fails for another reason while its own shard elects a leader.
+    let names_the_cause = async || {
+        let answer = fetch_sockets().await?;
+        ensure!(answer.status == 503 && answer.body.contains("list its sockets"), "{answer:?}");
+        Ok(())
+    };
+    until_ok("an error for the incomplete list", DEADLINE, names_the_cause).await?;
+
+    // Without a majority, the node cannot know that the topic has no message.
+    let third = scenario.other % 3 + 1;
+    signal(&scenario.cluster, third, Signal::STOP)?;
+    let has_no_lease = async || {
+        ensure!(get(http, "/readyz").await?.status == 503, "the node is ready");
+        Ok(())
+    };
+    until_ok("the loss of the majority", DEADLINE, has_no_lease).await?;
+    let answer = delete_retained().await?;
+    ensure!(answer.status == 503, "{answer:?}");
+
+    signal(&scenario.cluster, third, Signal::CONT)?;
+    scenario.resume().await?;
+    let are_answered = async || {
+        let statuses = [fetch_sockets().await?.status, delete_retained().await?.status];
+        ensure!(statuses == [200, 404], "{statuses:?}");
+        Ok(())
+    };
+    until_ok("complete answers", DEADLINE, are_answered).await?;
     scenario.cluster.finish().await
 }

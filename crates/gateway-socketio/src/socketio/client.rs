@@ -19,7 +19,7 @@ use zwerm_wire::ReasonCode;
 
 use super::command::{self, ChangeResult, NOTICES, Outcome};
 use super::context::{ListenerContext, MQTT};
-use super::directory::{SocketSelector, listing};
+use super::directory::{FetchTimeout, SocketSelector, listing};
 use super::joining::{ConnectOutcome, NamespaceConnect};
 use super::migration::IncomingMigration;
 use super::mqtt;
@@ -251,7 +251,8 @@ impl Client {
         let socket = socket.id.clone();
         self.queue(Box::pin(async move {
             let sockets = directory.fetch(broker.cluster(), wanted).await;
-            Wakeup::Answer { socket, number, json: listing(&sockets).to_string() }
+            let json = sockets.map_or_else(FetchTimeout::to_json, |sockets| listing(&sockets).to_string());
+            Wakeup::Answer { socket, number, json }
         }));
     }
 

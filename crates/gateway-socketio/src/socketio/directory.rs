@@ -14,7 +14,7 @@ use futures::stream::{self, Stream, StreamExt as _};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{Cluster, CommandProgress, NodeId, RelayPiece, RelayRequest, SocketEntry};
 use zwerm_gateway::Counters;
@@ -27,9 +27,23 @@ const MAX_LISTED_SOCKETS: usize = 1_000;
 
 /// How long another node may take to list its sockets.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a node that has failed to answer is asked again.
+const FETCH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a command is watched for another node that never hangs up.
 const MAX_WATCH_TIME: Duration = Duration::from_secs(60);
+
+/// A node neither listed its sockets nor was declared down in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("timed out waiting for a node to list its sockets; the request had no effect, and can be repeated")]
+pub struct FetchTimeout;
+
+impl FetchTimeout {
+    /// Returns the result of the request.
+    pub(super) fn to_json(self) -> String {
+        json!({ "error": self.to_string() }).to_string()
+    }
+}
 
 /// The directory entry of a socket.
 #[derive(Debug)]
@@ -250,18 +264,19 @@ impl SocketDirectory {
         named.collect()
     }
 
-    /// Returns the matching sockets on all nodes that are up, ordered by connect time. Nodes that do not respond in
-    /// time are omitted.
-    pub(super) async fn fetch(&self, cluster: &Cluster, selector: SocketSelector) -> Vec<SocketEntry> {
-        let requests = other_nodes(cluster)
-            .into_iter()
-            .map(|node| timeout(FETCH_TIMEOUT, fetch_remote(cluster, node, &selector)));
-        let responses = join_all(requests).await;
+    /// Returns the matching sockets on all nodes that are up, ordered by connect time.
+    pub(super) async fn fetch(
+        &self,
+        cluster: &Cluster,
+        selector: SocketSelector,
+    ) -> Result<Vec<SocketEntry>, FetchTimeout> {
+        let requests = other_nodes(cluster).into_iter().map(|node| fetch_remote(cluster, node, &selector));
+        let responses = timeout(FETCH_TIMEOUT, join_all(requests)).await.map_err(|_| FetchTimeout)?;
         let mut sockets = self.local_sockets(&selector);
-        sockets.extend(responses.into_iter().flatten().flatten());
+        sockets.extend(responses.into_iter().flatten());
         sockets.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
         sockets.truncate(MAX_LISTED_SOCKETS);
-        sockets
+        Ok(sockets)
     }
 
     /// Returns the response to a `fetch` from another node.
@@ -322,10 +337,30 @@ pub(super) fn other_nodes(cluster: &Cluster) -> Vec<NodeId> {
     control.nodes().filter(|node| node.up && node.id != cluster.own.id).map(|node| node.id).collect()
 }
 
-async fn fetch_remote(cluster: &Cluster, node: u64, selector: &SocketSelector) -> Vec<SocketEntry> {
-    let response = cluster.relays.send_request(node, selector.request(Kind::Sockets), Bytes::new()).await;
-    let Ok(Some((_pieces, mut answers))) = response else { return Vec::new() };
-    answers.next().await.map(|piece| piece.sockets).unwrap_or_default()
+/// Asks a node for its sockets until it answers. A node that is declared down has none.
+async fn fetch_remote(cluster: &Cluster, node: NodeId, selector: &SocketSelector) -> Vec<SocketEntry> {
+    let attempt = || async {
+        let response = cluster.relays.send_request(node, selector.request(Kind::Sockets), Bytes::new()).await;
+        // Below the feature level for relays, only this node's sockets can be listed.
+        let Some((_pieces, mut answers)) = response.ok()? else { return Some(Vec::new()) };
+        answers.next().await.map(|piece| piece.sockets)
+    };
+    let answered = async {
+        loop {
+            match attempt().await {
+                Some(sockets) => return sockets,
+                None => sleep(FETCH_RETRY_DELAY).await,
+            }
+        }
+    };
+    let mut topology = cluster.control.watch_topology();
+    let is_down = |_: &u64| !cluster.control.state().node(node).is_some_and(|node| node.up);
+    let declared_down = async { topology.wait_for(is_down).await.is_ok() };
+    tokio::select! {
+        biased;
+        sockets = answered => sockets,
+        true = declared_down => Vec::new(),
+    }
 }
 
 /// Formats sockets as the JSON result of a `fetch`.

@@ -26,6 +26,7 @@ mod watch;
 
 pub use self::config::SocketIoConfig;
 
+pub use self::directory::FetchTimeout;
 pub use self::node_state::SocketIo;
 pub use self::request::{CommandApiError, Sockets};
 pub use self::sequencer::Sequencer;

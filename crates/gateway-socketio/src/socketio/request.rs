@@ -23,7 +23,7 @@ use zwerm_wire::{Publish, QoS, ReasonCode, TopicName};
 
 use super::attachment::{FLUSH_TIMEOUT, accepted, connect, flush, subscribe_filter, subscribe_unless_kicked};
 use super::confirmation::{Confirmation, Outcome};
-use super::directory::{SocketDirectory, SocketSelector, listing};
+use super::directory::{FetchTimeout, SocketDirectory, SocketSelector, listing};
 use super::publish::{SocketPublish, arguments_of};
 
 /// How long to wait for the sockets' acknowledgements if a request sets no timeout.
@@ -149,7 +149,10 @@ impl ApiRequest {
             let (requester, (sockets, barrier)) =
                 tokio::join!(Requester::begin(&broker, &self.topics, identity), fetched);
             let Some(mut requester) = requester else { return };
-            let result = self.fetch_or_emit(sockets, &mut requester, barrier).await;
+            let result = match sockets {
+                Ok(sockets) => self.fetch_or_emit(sockets, &mut requester, barrier).await,
+                Err(timeout) => timeout.to_json(),
+            };
             if let Some(reply_to) = self.reply_to {
                 requester.publish(reply_to.answer(result));
             }
@@ -196,6 +199,9 @@ pub enum CommandApiError {
         "the request could not be confirmed, and may still take effect: a node is unreachable, or a receiver is too slow"
     )]
     Unavailable,
+    /// The sockets that the request addresses are not all known.
+    #[error(transparent)]
+    Incomplete(#[from] FetchTimeout),
 }
 
 impl Sockets {
@@ -248,15 +254,13 @@ impl Sockets {
                 let is_accepted = accepted(&mut requester.attachment, FLUSH_TIMEOUT).await;
                 is_accepted.then(|| json!({ "ok": true }).to_string())
             }
-            None => Some(
-                api_request
-                    .fetch_or_emit(
-                        self.directory.fetch(cluster, api_request.selector()).await,
-                        &mut requester,
-                        None,
-                    )
-                    .await,
-            ),
+            None => match self.directory.fetch(cluster, api_request.selector()).await {
+                Ok(sockets) => Some(api_request.fetch_or_emit(sockets, &mut requester, None).await),
+                Err(timeout) => {
+                    requester.detach().await;
+                    return Err(timeout.into());
+                }
+            },
         };
         let is_routed = requester.detach().await;
         result.filter(|_| is_routed).ok_or(CommandApiError::Unavailable)
