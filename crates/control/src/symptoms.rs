@@ -242,7 +242,11 @@ impl SymptomMonitor {
             unreachable: peers_with(&|link| link.unanswered_since.is_some_and(has_expired)),
             refused: peers_with(&|link| link.is_refused),
         };
-        findings.unreachable.iter().for_each(|node| self.peers.mark_unreachable(*node));
+        let unreachable = findings.unreachable.iter();
+        #[cfg(feature = "sabotage")]
+        let unreachable =
+            unreachable.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::StopCallsToUnreachable));
+        unreachable.for_each(|node| self.peers.mark_unreachable(*node));
         replace_if_changed(&self.symptoms.findings, findings);
         let holders = peers_with(&|link| link.has_lease == Some(true));
         let members = control.nodes().count();

@@ -124,7 +124,12 @@ async fn transfer_to_preferred(
 }
 
 /// Tests whether a follower stores an entry quickly. Taking over needs several syncs, during which the shard has no leader.
+/// Omitting a transfer is always safe, because it only balances the load.
 async fn writes_promptly(group: &Group, client: &ShardClient, follower: NodeId) -> bool {
+    #[cfg(feature = "sabotage")]
+    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::TestSuccessorDisk) {
+        return true;
+    }
     let test = async {
         client.submit(Command::Tick(Tick {})).await.ok()?;
         let index = group.status().applied;

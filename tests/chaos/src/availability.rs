@@ -84,6 +84,7 @@ fn fault_events(incident: &Incident) -> Vec<Event> {
         // With three replicas on five nodes, a minority of the nodes can be the majority of a shard.
         has_majority: !kind.affects_all() && kind != Kind::Halves,
         is_interruption: Kind::GRAY.contains(&kind) || kind == Kind::Halves,
+        max_unready: None,
     };
     // A fault that begins twice is not a single interruption.
     let beginnings = if kind.flaps() { 2 } else { 1 };

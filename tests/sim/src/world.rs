@@ -280,7 +280,7 @@ fn simulate(config: RunConfig) -> anyhow::Result<Outcome> {
     let mut world = World::new(config)?;
     // An aborted run counts as a failure, and its history is still checked and printed.
     let errors = world.run(&config).unwrap_or_else(|error| vec![format!("{error:#}")]);
-    let mut outcome = world.into_outcome(errors);
+    let mut outcome = world.into_outcome(&config, errors);
     if config.scenario.is_some_and(|scenario| !scenario.is_survivable()) {
         outcome.report.violations.clear();
     }
@@ -608,7 +608,7 @@ impl World {
         text
     }
 
-    fn into_outcome(mut self, errors: Vec<String>) -> Outcome {
+    fn into_outcome(mut self, config: &RunConfig, errors: Vec<String>) -> Outcome {
         self.recorder.history = without_unconfirmed_sockets(&self.recorder.history);
         let options = CheckOptions {
             in_flight_grace: Duration::from_millis(IN_FLIGHT_MS),
@@ -618,6 +618,7 @@ impl World {
             affinity: self.affinity,
             failure_timeout: Duration::from_millis(self.failure_timeout_ms),
             is_single_node: self.nodes.len() == 1,
+            check_order_across_sessions: config.scenario == Some(Scenario::SupersededInput),
         };
         let mut report = check(&self.recorder.history, &options);
         if starts_below_level_4(&self.topology) {

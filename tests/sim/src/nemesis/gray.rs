@@ -4,6 +4,7 @@
 //! A crash of one node is drawn too, because P15 also bounds the wait for a failover. Start at [`GrayFault::random`].
 
 use std::ops::Range;
+use std::time::Duration;
 
 use zwerm_oracle::Impairment;
 
@@ -14,6 +15,8 @@ use crate::rng::Rng;
 
 /// How much longer a sync takes on a slow disk.
 const SLOW_SYNC_MS: Range<u64> = 200..601;
+/// How long most nodes may report that they are not ready while a fault hits only one.
+const MAX_UNREADY: Duration = Duration::from_secs(5);
 
 /// A type of gray fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +132,12 @@ impl GrayFault {
     /// Returns what the fault means for P15. One node is a minority of every group, but all nodes with slow disks are
     /// not healthy.
     pub(crate) fn impairment(&self) -> Impairment {
-        Impairment { has_majority: self.scope != Scope::AllNodes, is_interruption: self.kind != Kind::Crash }
+        let has_majority = self.scope != Scope::AllNodes;
+        Impairment {
+            has_majority,
+            is_interruption: self.kind != Kind::Crash,
+            max_unready: has_majority.then_some(MAX_UNREADY),
+        }
     }
 }
 

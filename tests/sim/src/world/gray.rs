@@ -11,7 +11,7 @@ use anyhow::ensure;
 use zwerm_cluster::{GroupId, Role};
 use zwerm_oracle::{EventKind, Impairment};
 
-use super::{POLL_INTERVAL_MS, SETTLE_TIMEOUT_MS, World};
+use super::{SETTLE_TIMEOUT_MS, World};
 use crate::nemesis::{GrayFault, Targets};
 use crate::node::Node;
 
@@ -32,10 +32,7 @@ const FLAPPING_PERCENT: u64 = 20;
 /// The percentage of gray faults that ordinary faults accompany.
 const MIXED_PERCENT: u64 = 25;
 /// What a mix of faults may do.
-const MIXED: Impairment = Impairment { has_majority: false, is_interruption: false };
-/// How long most nodes may report that they are not ready while a fault hits only one. P15 binds ready nodes only, so
-/// a cluster could otherwise satisfy it by never being ready.
-const MAX_UNREADY_MS: u64 = 5_000;
+const MIXED: Impairment = Impairment { has_majority: false, is_interruption: false, max_unready: None };
 
 impl World {
     /// Runs the workload under a series of gray faults.
@@ -87,11 +84,7 @@ impl World {
             self.run_clients(gap_ms)?;
             self.record_condition(EventKind::Impaired(impairment));
             self.inject_gray(fault, length_ms);
-            if impairment.has_majority {
-                self.run_with_ready_majority(fault, length_ms)?;
-            } else {
-                self.run_clients(length_ms)?;
-            }
+            self.run_clients(length_ms)?;
             self.record_condition(EventKind::Repaired);
         }
         self.await_recovery(fault)
@@ -146,25 +139,6 @@ impl World {
 
     fn run_clients(&mut self, ms: u64) -> anyhow::Result<()> {
         (0..ms).try_for_each(|_| self.step(true))
-    }
-
-    /// Runs the clients, and fails if most nodes are not ready for too long.
-    fn run_with_ready_majority(&mut self, fault: &GrayFault, ms: u64) -> anyhow::Result<()> {
-        let end_ms = self.now_ms + ms;
-        let mut ready_ms = self.now_ms;
-        while self.now_ms < end_ms {
-            self.run_clients(POLL_INTERVAL_MS.min(end_ms - self.now_ms))?;
-            let ready = self.readiness.iter().flatten().filter(|(_, ready)| **ready).count();
-            if ready > self.nodes.len() / 2 {
-                ready_ms = self.now_ms;
-            }
-            ensure!(
-                self.now_ms - ready_ms <= MAX_UNREADY_MS,
-                "P15 Unready: most nodes have not been ready since {ready_ms} ms ({fault}): {:?}",
-                self.unready_nodes()
-            );
-        }
-        Ok(())
     }
 
     fn await_recovery(&mut self, fault: &GrayFault) -> anyhow::Result<()> {

@@ -92,6 +92,12 @@ pub(crate) enum Scenario {
     SlowElection,
     /// All disks hang for longer than the failure timeout.
     AllDisksHang,
+    /// The disk of a single node hangs for longer than the keep alive of a client that it does not hear meanwhile.
+    HungSingleDisk,
+    /// The leader of a shard can send to its peers, but receives nothing.
+    DeafLeader,
+    /// The preferred leader of some shards has a slow disk while other nodes lead them.
+    SlowPreferredLeader,
 
     /// A node delivers QoS 2 messages to a member of a shared subscription, and is declared down before it can confirm
     /// that.
@@ -168,7 +174,7 @@ impl Scenario {
         let plain = Topology::plain(NODES);
         match self {
             Self::RouteConversion => Topology { last_old_node: NODES, old_level: TEXT_ROUTES, ..plain },
-            Self::PausedSingleNode => Topology::plain(1),
+            Self::PausedSingleNode | Self::HungSingleDisk => Topology::plain(1),
             _ => plain,
         }
     }
@@ -208,6 +214,9 @@ impl World {
             Scenario::PausedSingleNode => Self::paused_single_node,
             Scenario::SlowElection => Self::slow_election,
             Scenario::AllDisksHang => Self::all_disks_hang,
+            Scenario::HungSingleDisk => Self::hung_single_disk,
+            Scenario::DeafLeader => Self::deaf_leader,
+            Scenario::SlowPreferredLeader => Self::slow_preferred_leader,
             Scenario::UnconfirmedMember => Self::unconfirmed_member,
             Scenario::RepublishedOutbox => Self::republished_outbox,
             Scenario::TopicAffinity => Self::topic_affinity,

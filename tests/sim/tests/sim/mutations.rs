@@ -225,3 +225,18 @@ fn detects_elections_that_never_finish_on_slow_disks() {
 fn detects_leases_that_expire_while_all_disks_hang() {
     assert_detected("all-disks-hang", "HeartbeatsBypassDisk", "P15 Unready");
 }
+
+#[test]
+fn detects_a_keep_alive_that_counts_a_stall_of_the_disk() {
+    assert_detected("hung-single-disk", "TimersNeedLease", "P15 Closed");
+}
+
+#[test]
+fn detects_a_leader_that_hears_nobody_and_is_not_replaced() {
+    assert_detected("deaf-leader", "StopCallsToUnreachable", "P15 Slow");
+}
+
+#[test]
+fn detects_a_shard_that_is_handed_to_a_slow_disk() {
+    assert_detected("slow-preferred-leader", "TestSuccessorDisk", "P15 Unready");
+}

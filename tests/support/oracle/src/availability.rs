@@ -12,7 +12,7 @@
 //!    any length.
 //!
 //! A harness records [`EventKind::Readiness`] for each node, and [`EventKind::Impaired`] and [`EventKind::Repaired`]
-//! for each fault. A history without probes and witnesses always passes. Start at [`check`].
+//! for each fault. [`readiness`] checks that enough nodes stay ready. Start at [`check`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use crate::history::{CheckOptions, Ending, EventKind, Granted, Stage};
 use crate::index::HistoryIndex;
+use crate::readiness;
 use crate::report::{Guarantee, Violation, ViolationKind};
 use crate::timeline::{Period, Timeline};
 
@@ -36,7 +37,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
     };
     let requests = checker.observed.requests.iter().filter_map(|request| checker.check_request(request));
     let witnesses = checker.observed.witnesses.iter().flat_map(|witness| checker.check_witness(*witness));
-    requests.chain(witnesses).collect()
+    requests.chain(witnesses).chain(readiness::check(index)).collect()
 }
 
 /// A CONNECT, a SUBSCRIBE, or a PUBLISH with QoS 1 or 2, that a probe sent.

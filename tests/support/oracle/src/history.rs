@@ -207,6 +207,8 @@ pub struct Impairment {
     /// Whether the faults only delay the nodes, as pauses, partitions and slow or hung disks do. A crash, a restart
     /// and a damaged or full disk are not interruptions.
     pub is_interruption: bool,
+    /// For how long at a time most nodes may report that they are not ready, or `None` if there is no limit.
+    pub max_unready: Option<Duration>,
 }
 
 /// What a presence event says about a connection.
@@ -331,6 +333,9 @@ pub struct CheckOptions {
     pub failure_timeout: Duration,
     /// Whether the cluster has only one node, which must keep its connections through interruptions of any length.
     pub is_single_node: bool,
+    /// Whether a publisher's messages must stay in order from one of its sessions to the next. Disable it if a fault can
+    /// delay an unacknowledged message that is already routed.
+    pub check_order_across_sessions: bool,
 }
 
 /// Which messages must go to the same member of a shared subscription while its members do not change.
@@ -354,6 +359,7 @@ impl Default for CheckOptions {
             affinity: None,
             failure_timeout: Duration::from_secs(10),
             is_single_node: false,
+            check_order_across_sessions: false,
         }
     }
 }

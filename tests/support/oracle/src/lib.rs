@@ -19,6 +19,7 @@ mod loss;
 mod order;
 mod owner;
 mod presence;
+mod readiness;
 mod report;
 mod retained;
 mod sockets;
@@ -57,7 +58,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(loss::check(&index));
     violations.extend(unsolicited::check(&index));
     violations.extend(duplicate::check(&index));
-    violations.extend(order::check(&index));
+    violations.extend(order::check(&index, options));
     violations.extend(affinity::check(&index, options));
     violations.extend(sockets::check(history.events()));
     violations.extend(presence::check(history.events()));

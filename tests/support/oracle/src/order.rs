@@ -14,11 +14,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use crate::history::CheckOptions;
 use crate::index::{HistoryIndex, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// Finds messages that were overtaken by later ones.
-pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
+pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
     let mut subs_by_session: HashMap<usize, Vec<usize>> = HashMap::new();
     for (number, sub) in index.subscriptions.iter().enumerate() {
         subs_by_session.entry(sub.session).or_default().push(number);
@@ -26,6 +27,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     let mut seen = HashSet::new();
     // The newest publication and its arrival event, by session, stream and delivery QoS.
     let mut newest: HashMap<(usize, usize, u8), (usize, usize)> = HashMap::new();
+    let mut first_streams = HashMap::new();
     let mut violations = Vec::new();
     for arrival in index.arrivals.iter().filter(|arrival| !arrival.retain) {
         let Some(publication) = arrival.publication.filter(|it| seen.insert((arrival.session, *it))) else {
@@ -40,9 +42,14 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
         if matching.clone().any(|sub| sub.share.is_some()) || !matching.clone().any(was_subscribed) {
             continue;
         }
-        let latest = newest
-            .entry((arrival.session, published.stream, arrival.qos))
-            .or_insert((publication, arrival.event));
+        let stream = if options.check_order_across_sessions {
+            let publisher = &index.streams[published.stream].client;
+            *first_streams.entry((publisher, published.topic, published.qos)).or_insert(published.stream)
+        } else {
+            published.stream
+        };
+        let latest =
+            newest.entry((arrival.session, stream, arrival.qos)).or_insert((publication, arrival.event));
         if latest.0 <= publication {
             *latest = (publication, arrival.event);
             continue;

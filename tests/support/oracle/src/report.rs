@@ -73,6 +73,8 @@ pub enum ViolationKind {
     Failed,
     /// An established connection was closed, although nothing worse than a short interruption had happened.
     Closed,
+    /// Most nodes were not ready for longer than the fault explains.
+    Unready,
 }
 
 /// One violation of a guarantee.

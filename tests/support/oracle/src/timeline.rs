@@ -64,7 +64,7 @@ impl Timeline {
         timeline
     }
 
-    fn add_fault(&mut self, at: Duration, Impairment { has_majority, is_interruption }: Impairment) {
+    fn add_fault(&mut self, at: Duration, Impairment { has_majority, is_interruption, .. }: Impairment) {
         match self.episodes.last_mut().filter(|episode| at < episode.period.end.saturating_add(RECOVERY)) {
             Some(episode) => {
                 episode.period.end = Duration::MAX;

@@ -100,11 +100,15 @@ pub enum Rule {
     DelayElections,
     /// A follower answers heartbeats without waiting for its disk (P15).
     HeartbeatsBypassDisk,
+    /// A node sends no Raft calls to a peer that does not answer, so that a leader that hears nobody is replaced (P15).
+    StopCallsToUnreachable,
+    /// A shard returns to its preferred leader only if that node's disk is fast (P15).
+    TestSuccessorDisk,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 45] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -148,6 +152,8 @@ impl Rule {
         Self::TimersNeedLease,
         Self::DelayElections,
         Self::HeartbeatsBypassDisk,
+        Self::StopCallsToUnreachable,
+        Self::TestSuccessorDisk,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -1,11 +1,11 @@
 //! Scenarios about gray faults that must not become an outage (P15).
 //!
-//! The oracle checks the requests of probes and the connections of witnesses. P15 binds only the nodes that are ready,
-//! so a scenario whose bug makes all nodes unready checks their readiness itself.
+//! The oracle checks the requests of probes, the connections of witnesses and the readiness of the nodes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use zwerm_oracle::{EventKind, Impairment, RetainedRead};
 use zwerm_wire::QoS;
 
@@ -14,6 +14,7 @@ use crate::client::{Patience, Plan};
 use crate::net::HostId;
 use crate::world::World;
 
+const SINGLE_NODE: HostId = 1;
 /// Longer than the time after which a client's keep alive expires, and shorter than the failure timeout.
 const LONG_PAUSE_MS: u64 = 8_000;
 /// How long after a pause a client's lost packets arrive.
@@ -24,6 +25,14 @@ const SHORT_PAUSE_MS: u64 = 2_200;
 const OUTAGE_MS: u64 = 15_000;
 /// How long a sync of a slow disk takes. That is longer than some election timeouts.
 const SLOW_SYNC_MS: u64 = 600;
+/// How long a sync takes on a disk that is slow, but fast enough to complete a leadership transfer.
+const SLUGGISH_SYNC_MS: u64 = 400;
+
+/// An interruption of one node or link.
+const MINORITY: Impairment =
+    Impairment { has_majority: true, is_interruption: true, max_unready: Some(Duration::from_secs(5)) };
+/// An interruption of all nodes.
+const ALL_NODES: Impairment = Impairment { has_majority: false, is_interruption: true, max_unready: None };
 
 impl World {
     pub(super) fn link_between_followers(&mut self) -> anyhow::Result<()> {
@@ -40,60 +49,99 @@ impl World {
     fn connect_across_cut(&mut self, node: HostId, faulty: HostId) -> anyhow::Result<()> {
         let name = self.name_led_by(faulty, "probe")?;
         self.connect("witness", faulty, Plan::witness())?;
-        self.begin_interruption(true);
+        self.begin_fault(MINORITY);
         self.cut(node, faulty);
         let probe = Plan { patience: Some(Patience::Probe), ..Plan::persistent() };
         let probe = self.connect(&name, node, probe.subscribed("t", QoS::AtLeastOnce))?;
         self.publish(probe, "t", QoS::AtLeastOnce, 1)?;
         self.heal(node, faulty);
-        self.end_interruption()
+        self.end_fault()
     }
 
     pub(super) fn paused_follower(&mut self) -> anyhow::Result<()> {
         let Followers { faulty, .. } = self.followers()?;
         let witness = self.connect("witness", faulty, Plan::witness())?;
         let host = self.client(witness).host();
-        self.begin_interruption(true);
+        self.begin_fault(MINORITY);
         // A paused virtual machine drops packets, so the pings arrive only with a retransmission after the pause.
         self.stall(host, faulty);
         self.pause(faulty, LONG_PAUSE_MS)?;
         self.run_for(RETRANSMISSION_MS)?;
         self.heal(host, faulty);
-        self.end_interruption()
+        self.end_fault()
     }
 
     pub(super) fn paused_single_node(&mut self) -> anyhow::Result<()> {
-        const NODE: HostId = 1;
-        self.connect("witness", NODE, Plan::witness())?;
-        self.begin_interruption(false);
+        self.connect("witness", SINGLE_NODE, Plan::witness())?;
+        self.begin_fault(ALL_NODES);
         // The order in which the node's overdue timers fire depends on the moment of the pause.
         for gap_ms in [50, 150, 250, 350] {
-            self.pause(NODE, SHORT_PAUSE_MS)?;
+            self.pause(SINGLE_NODE, SHORT_PAUSE_MS)?;
             self.run_for(gap_ms)?;
-            self.pause(NODE, OUTAGE_MS)?;
+            self.pause(SINGLE_NODE, OUTAGE_MS)?;
             self.run_for(gap_ms)?;
         }
-        self.end_interruption()
+        self.end_fault()
     }
 
     pub(super) fn slow_election(&mut self) -> anyhow::Result<()> {
-        let Followers { leader, healthy, faulty } = self.followers()?;
+        let Followers { leader, healthy, .. } = self.followers()?;
         let publisher = self.connect("publisher", healthy, Plan::witness())?;
         self.slow_down_disks(SLOW_SYNC_MS);
         // Every node measures a slow sync.
         self.client(publisher).queue_publish("r", QoS::AtLeastOnce, true);
         self.wait_settled(publisher)?;
 
+        let max_unready = Some(Duration::from_millis(OUTAGE_MS));
+        self.begin_fault(Impairment { is_interruption: false, max_unready, ..ALL_NODES });
         self.crash(leader)?;
-        let has_recovered = |world: &Self| {
-            world.control_leader().is_ok()
-                && (0..world.topology.shards).all(|shard| world.shard_leader(shard).is_some())
-                && world.is_node_ready(healthy)
-                && world.is_node_ready(faulty)
-        };
-        self.wait_until("the other nodes have elected leaders", has_recovered).context("P15 Unready")?;
+        self.run_for(OUTAGE_MS + 5_000)?;
         self.slow_down_disks(0);
-        self.restart(leader)
+        self.restart(leader)?;
+        self.end_fault()
+    }
+
+    pub(super) fn deaf_leader(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        self.begin_fault(MINORITY);
+        let name = self.name_led_by(faulty, "probe")?;
+        self.stall(healthy, faulty);
+        self.stall(leader, faulty);
+        self.connect(&name, healthy, Plan { patience: Some(Patience::Probe), ..Plan::clean() })?;
+        self.rejoin(faulty)?;
+        self.end_fault()
+    }
+
+    pub(super) fn slow_preferred_leader(&mut self) -> anyhow::Result<()> {
+        let Followers { faulty, .. } = self.followers()?;
+        self.set_draining(faulty, true)?;
+        self.wait_until("other nodes lead all shards", |world| {
+            (0..world.topology.shards)
+                .all(|shard| world.shard_leader(shard).is_some_and(|leader| leader != faulty))
+        })?;
+        self.set_draining(faulty, false)?;
+        self.run_for(COMMIT_MS)?;
+
+        self.begin_fault(Impairment { max_unready: Some(Duration::ZERO), ..MINORITY });
+        self.node(faulty)?.disk.slow_down(SLUGGISH_SYNC_MS);
+        self.run_for(OUTAGE_MS)?;
+        self.slow_down_disks(0);
+        self.end_fault()
+    }
+
+    pub(super) fn hung_single_disk(&mut self) -> anyhow::Result<()> {
+        let witness = self.connect("witness", SINGLE_NODE, Plan::witness())?;
+        let host = self.client(witness).host();
+        self.begin_fault(ALL_NODES);
+        self.hang_disks(self.now_ms + 4 * OUTAGE_MS);
+        self.client(witness).queue_publish("r", QoS::AtLeastOnce, true);
+        self.run_for(COMMIT_MS)?;
+        // A client that blocks until its message is acknowledged sends no pings.
+        self.stall(host, SINGLE_NODE);
+        self.run_for(4 * OUTAGE_MS)?;
+        self.heal(host, SINGLE_NODE);
+        self.wait_settled(witness)?;
+        self.end_fault()
     }
 
     pub(super) fn all_disks_hang(&mut self) -> anyhow::Result<()> {
@@ -104,27 +152,27 @@ impl World {
         self.run_for(COMMIT_MS)?;
 
         let until_ms = self.now_ms + OUTAGE_MS;
+        self.begin_fault(Impairment { max_unready: Some(Duration::ZERO), ..ALL_NODES });
         self.hang_disks(until_ms);
         // The route is an entry of the control group, which no node can store.
         self.client(writer).add_subscription("u", QoS::AtLeastOnce, RetainedRead::Never);
         while self.now_ms + 2_000 < until_ms {
             self.run_for(1_000)?;
-            ensure!(self.is_ready(), "P15 Unready: {:?}", self.unready_nodes());
             self.publish(publisher, "t", QoS::AtLeastOnce, 1)?;
-            ensure!(self.now_ms < until_ms, "P15 Slow: a message for a clean session waited for the disks");
+            ensure!(self.now_ms < until_ms, "a message for a clean session waited for the disks");
         }
-        self.wait_settled(writer)
+        self.wait_settled(writer)?;
+        self.end_fault()
     }
 
-    /// Tells the oracle that an interruption begins, and records the readiness of the nodes from now on.
-    fn begin_interruption(&mut self, has_majority: bool) {
+    /// Tells the oracle that a fault begins, and records the readiness of the nodes from now on.
+    fn begin_fault(&mut self, impairment: Impairment) {
         self.readiness = Some(BTreeMap::new());
         self.record_readiness();
-        let impairment = Impairment { has_majority, is_interruption: true };
         self.recorder.push(self.now_ms, &"nemesis".into(), 0, EventKind::Impaired(impairment));
     }
 
-    fn end_interruption(&mut self) -> anyhow::Result<()> {
+    fn end_fault(&mut self) -> anyhow::Result<()> {
         self.recorder.push(self.now_ms, &"nemesis".into(), 0, EventKind::Repaired);
         self.wait_until("all nodes are ready", Self::is_ready)
     }

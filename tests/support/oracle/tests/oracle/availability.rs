@@ -1,13 +1,15 @@
 //! P15: each clause, with histories on both sides of its limit. Also the effect of recorded faults on wills.
 
-use zwerm_oracle::ViolationKind::{Closed, Failed, Slow, WillMissed, WillWrong};
+use std::time::Duration;
+
+use zwerm_oracle::ViolationKind::{Closed, Failed, Slow, Unready, WillMissed, WillWrong};
 use zwerm_oracle::{CheckOptions, EventKind, Granted, Guarantee, Impairment, Stage, ViolationKind};
 
 use crate::script::Script;
 
-const MINORITY: Impairment = Impairment { has_majority: true, is_interruption: true };
-const OUTAGE: Impairment = Impairment { has_majority: false, is_interruption: true };
-const CRASH: Impairment = Impairment { has_majority: true, is_interruption: false };
+const MINORITY: Impairment = Impairment { has_majority: true, is_interruption: true, max_unready: None };
+const OUTAGE: Impairment = Impairment { has_majority: false, is_interruption: true, max_unready: None };
+const CRASH: Impairment = Impairment { has_majority: true, is_interruption: false, max_unready: None };
 
 impl Script {
     fn ready(self, node: u64, ready: bool) -> Self {
@@ -158,4 +160,19 @@ fn a_fault_postpones_the_will_delay_only_while_the_loss_can_go_unnoticed() {
     reconnected(OUTAGE, 60, 21).fails(Guarantee::P6, WillMissed, 9);
     reconnected(MINORITY, 25, 0).passes();
     reconnected(MINORITY, 60, 0).fails(Guarantee::P6, WillMissed, 9);
+}
+
+#[test]
+fn most_nodes_stay_ready_within_the_limit_of_the_fault() {
+    let limited = Impairment { max_unready: Some(Duration::from_secs(5)), ..MINORITY };
+    let one = || cluster().impaired(limited).ready(1, false);
+    let most = || one().ready(2, false);
+    let table: Vec<(_, _, &[_])> = vec![
+        ("one node", one().wait(9).repaired(), &[]),
+        ("most nodes", most().wait(6).repaired(), &[Unready]),
+        ("briefly, twice", most().wait(4).ready(2, true).ready(3, false).wait(4).repaired(), &[]),
+        ("after the repair", most().wait(4).repaired().wait(4).ready(2, true), &[]),
+        ("no limit", most().fault(OUTAGE, 9), &[]),
+    ];
+    assert_verdicts(&CheckOptions::default(), table);
 }
