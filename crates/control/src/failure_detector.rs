@@ -11,6 +11,10 @@
 //! the failure timeout, or at once if it is silent and all other nodes find that its address refuses connections. Below
 //! feature level 5, silence is the only symptom and leads straight to being declared down.
 //!
+//! If most nodes are silent although they answer the leader's Raft calls, the fault is the leader's own: it can open
+//! connections but accepts none, as behind a stateful firewall. It then hands over instead of suspending them all. That is
+//! an ordinary leadership transfer, which is safe at any time.
+//!
 //! All times are on an [`ObservedClock`], which stands still while the leader is paused or has no quorum. No guarantee
 //! depends on these decisions being right: `heartbeat_table.rs` checks by the real clock that a lease has expired before
 //! anything relies on that. Start at [`FailureDetector::decide`].
@@ -133,6 +137,33 @@ impl FailureDetector {
             seen.healthy_since = is_healthy.then(|| seen.healthy_since.unwrap_or(now));
         }
         Survey::new(self, control, now).decide()
+    }
+
+    /// Returns the voter to hand over to, if most nodes cannot reach this leader. `responds` tells whether a node answers
+    /// its Raft calls.
+    pub(crate) fn successor(
+        &self,
+        control: &Control,
+        is_voter: impl Fn(NodeId) -> bool,
+        responds: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::YieldWhenUnreachable) {
+            return None;
+        }
+        let survey = Survey::new(self, control, self.clock.now());
+        // A node that has restarted is heard under a new incarnation.
+        let observations = |id: NodeId| self.observed.range((id, 0)..=(id, u64::MAX)).map(|(_, seen)| seen);
+        let is_blocked = |id: NodeId| {
+            id != self.leader && !observations(id).any(|seen| survey.is_heard(seen)) && responds(id)
+        };
+        let (successor, _) = survey.up.iter().find(|(id, (_, seen))| {
+            survey.is_silent(**id, seen) && is_blocked(**id) && control.is_active(**id) && is_voter(**id)
+        })?;
+        let blocked = control.nodes().filter(|node| is_blocked(node.id)).count();
+        // If all disks have stalled, no successor can store a vote.
+        let is_stalling = observations(self.leader).any(|seen| !seen.disk_stall().is_zero());
+        (blocked > control.nodes().count() / 2 && !is_stalling).then_some(*successor)
     }
 
     /// Brings the observations in line with the leader's state.

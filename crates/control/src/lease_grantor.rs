@@ -121,12 +121,31 @@ impl LeaseGrantor {
             return unconfirmed();
         }
         self.heartbeats.fence_suspended(&control, index, since, &self.lease);
+        if self.yield_if_unreachable(group, &control).await {
+            return unconfirmed();
+        }
         let mut detector = self.detector.lock();
         let decisions = detector.decide(&control, index);
         let step = self.lease.next_check(detector.is_alert(&control), self.ctx.now_ms());
         detector.clock.allow(step + self.lease.tick());
         drop(detector);
         (self.commands_for(&decisions, &control, since), step)
+    }
+
+    /// Transfers the leadership if most nodes cannot reach this one. Returns whether it has tried.
+    async fn yield_if_unreachable(&self, group: &Group, control: &Control) -> bool {
+        let is_voter = |node| group.watch().borrow().voters.contains(&node);
+        let responds = |node| group.has_responded(node, self.lease.heartbeat_gap());
+        let Some(successor) = self.detector.lock().successor(control, is_voter, responds) else {
+            return false;
+        };
+        tracing::warn!(
+            "most nodes answer this node but cannot reach it, so it gives up leading the control group; check that its cluster port accepts connections"
+        );
+        if let Err(error) = group.transfer_leader(successor).await {
+            tracing::debug!(%error, "leadership transfer failed");
+        }
+        true
     }
 
     /// Turns decisions into commands, with at most one for each node.

@@ -157,3 +157,22 @@ async fn node_that_is_down_recovers_only_when_its_link_does() {
     leader.run(6, &[Healthy; 3]).await;
     assert!(leader.detector.has_recovered(3, 2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_hands_over_only_if_most_nodes_answer_it_but_cannot_reach_it() {
+    let table: [(_, &[NodeId], _); 4] = [
+        ([Healthy, Nothing, Nothing], &[2, 3], Some(2)),
+        ([Healthy, Nothing, Nothing], &[2], None),
+        ([Healthy, Nothing, Healthy], &[2, 3], None),
+        ([Stalled, Nothing, Nothing], &[2, 3], None),
+    ];
+    for (nodes, responding, expected) in table {
+        let mut leader = Leader::new(3, SUSPENSION);
+        let successor =
+            |it: &Leader| it.detector.successor(&it.control, |_| true, |id| responding.contains(&id));
+        leader.run(18, &nodes).await;
+        assert_eq!(successor(&leader), None, "they have not been silent for long enough");
+        leader.run(1, &nodes).await;
+        assert_eq!(successor(&leader), expected);
+    }
+}

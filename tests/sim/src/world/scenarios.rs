@@ -96,6 +96,8 @@ pub(crate) enum Scenario {
     HungSingleDisk,
     /// The leader of a shard can send to its peers, but receives nothing.
     DeafLeader,
+    /// A stateful firewall drops the connections that the peers open to the leader of the control group.
+    FirewalledLeader,
     /// The preferred leader of some shards has a slow disk while other nodes lead them.
     SlowPreferredLeader,
 
@@ -216,6 +218,7 @@ impl World {
             Scenario::AllDisksHang => Self::all_disks_hang,
             Scenario::HungSingleDisk => Self::hung_single_disk,
             Scenario::DeafLeader => Self::deaf_leader,
+            Scenario::FirewalledLeader => Self::firewalled_leader,
             Scenario::SlowPreferredLeader => Self::slow_preferred_leader,
             Scenario::UnconfirmedMember => Self::unconfirmed_member,
             Scenario::RepublishedOutbox => Self::republished_outbox,

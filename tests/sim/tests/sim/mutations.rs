@@ -240,3 +240,8 @@ fn detects_a_leader_that_hears_nobody_and_is_not_replaced() {
 fn detects_a_shard_that_is_handed_to_a_slow_disk() {
     assert_detected("slow-preferred-leader", "TestSuccessorDisk", "P15 Unready");
 }
+
+#[test]
+fn detects_a_firewalled_leader_that_suspends_all_other_nodes() {
+    assert_detected("firewalled-leader", "YieldWhenUnreachable", "P15 Unready");
+}

@@ -104,11 +104,13 @@ pub enum Rule {
     StopCallsToUnreachable,
     /// A shard returns to its preferred leader only if that node's disk is fast (P15).
     TestSuccessorDisk,
+    /// A leader of the control group that most nodes cannot reach hands over, instead of suspending them (P15).
+    YieldWhenUnreachable,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -154,6 +156,7 @@ impl Rule {
         Self::HeartbeatsBypassDisk,
         Self::StopCallsToUnreachable,
         Self::TestSuccessorDisk,
+        Self::YieldWhenUnreachable,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -112,6 +112,19 @@ impl World {
         self.end_fault()
     }
 
+    pub(super) fn firewalled_leader(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        self.connect("witness", leader, Plan::witness())?;
+        let name = self.name_led_by(leader, "probe")?;
+        self.begin_fault(MINORITY);
+        self.stall_opened_by(healthy, leader);
+        self.stall_opened_by(faulty, leader);
+        let probe = Plan { patience: Some(Patience::Probe), ..Plan::clean() };
+        self.connect(&name, healthy, probe.subscribed("t", QoS::AtLeastOnce))?;
+        self.rejoin(leader)?;
+        self.end_fault()
+    }
+
     pub(super) fn slow_preferred_leader(&mut self) -> anyhow::Result<()> {
         let Followers { faulty, .. } = self.followers()?;
         self.set_draining(faulty, true)?;
