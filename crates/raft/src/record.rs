@@ -151,9 +151,9 @@ mod tests {
     use zwerm_store::no_parts;
 
     use super::*;
-    use crate::consensus::{LeaderId, Vote};
+    use crate::consensus::{LeaderId, Payload, Vote};
 
-    fn entry(index: u64, payload: EntryPayload<Command, u64, ()>) -> Entry {
+    fn entry(index: u64, payload: Payload) -> Entry {
         Entry { log_id: LogId { leader_id: LeaderId { term: 3, node_id: 7 }, index }, payload }
     }
 
