@@ -21,7 +21,7 @@ use zwerm_state_machine::Control;
 use zwerm_state_machine::level::{
     CLUSTER_TIME, SUSPENSION, level_from_wire, level_to_wire, replicas_from_wire, replicas_to_wire,
 };
-use zwerm_state_machine::records::{Bootstrap, Node, NodeDown, NodeUp, control_command::Command};
+use zwerm_state_machine::records::{Bootstrap, Node, NodeDown, NodeUp, Symptom, control_command::Command};
 
 use crate::context::NodeContext;
 use crate::failure_detector::{Decision, FailureDetector, MAX_APPLY_LAG};
@@ -129,7 +129,7 @@ impl LeaseGrantor {
         let step = self.lease.next_check(detector.is_alert(&control), self.ctx.now_ms());
         detector.clock.allow(step + self.lease.tick());
         drop(detector);
-        (self.commands_for(&decisions, &control, since), step)
+        (self.commands_for(group, &decisions, &control, since), step)
     }
 
     /// Transfers the leadership if most nodes cannot reach this one. Returns whether it has tried.
@@ -151,6 +151,7 @@ impl LeaseGrantor {
     /// Turns decisions into commands, with at most one for each node.
     fn commands_for(
         &self,
+        group: &Group,
         decisions: &[Decision],
         control: &Control,
         since: Instant,
@@ -158,7 +159,17 @@ impl LeaseGrantor {
         let mut commands = BTreeMap::new();
         for decision in decisions {
             match *decision {
-                Decision::Suspend(suspend) => drop(commands.insert(suspend.id, Command::Suspend(suspend))),
+                Decision::Suspend(mut suspend) => {
+                    // A node that the log cannot reach lags before its link has been broken for long enough to be reported.
+                    if suspend.symptom() == Symptom::Lag
+                        && !group.has_responded(suspend.id, self.lease.ttl)
+                        && suspend.id != self.ctx.own.id
+                    {
+                        suspend.set_symptom(Symptom::Link);
+                        suspend.peer = self.ctx.own.id;
+                    }
+                    commands.insert(suspend.id, Command::Suspend(suspend));
+                }
                 Decision::Resume(resume) => drop(commands.insert(resume.id, Command::Resume(resume))),
                 Decision::Down { id, .. } => {
                     if let Some(node) = control.node(id) {

@@ -69,7 +69,7 @@ pub(crate) struct Member {
     /// Whether the node is permanently down, so that no incarnation can bring it back.
     pub(crate) removing: bool,
     pub(crate) suspension: SuspensionState,
-    /// Unlike the suspension, it outlasts the incarnation.
+    /// Unlike the suspension, it outlasts the incarnation, unless the node went down without being suspended.
     pub(crate) instability: Option<Instability>,
 }
 
@@ -215,6 +215,8 @@ impl Control {
     fn node_down(&mut self, down: &NodeDown, now_ms: u64) -> Result<(), Refusal> {
         let member = self.current_member(down.id, down.incarnation)?;
         member.lost = true;
+        // A suspension that has ended must not be taken for the cause.
+        member.instability = member.instability.filter(|_| member.suspension.current.is_some());
         member.suspension = SuspensionState::default();
         member.node.up = false;
         member.node.since_ms = now_ms;

@@ -121,7 +121,7 @@ impl Control {
         self.nodes.get(&id).is_some_and(|member| member.suspension.is_full())
     }
 
-    /// Returns the last suspensions of a node, or `None` if it was never suspended.
+    /// Returns the last suspensions of a node, or `None` if it has had none since it last stopped or crashed.
     #[must_use]
     pub fn instability(&self, id: u64) -> Option<&Instability> {
         self.nodes.get(&id)?.instability.as_ref()
@@ -207,6 +207,15 @@ mod tests {
             assert!(control.instability(1).is_some());
             assert_eq!(apply(&mut control, 4, suspend(0)), Err(Refusal::StaleIncarnation));
         }
+    }
+
+    #[test]
+    fn a_suspension_that_has_ended_is_forgotten_when_the_node_goes_down() {
+        let mut control = control(SUSPENSION);
+        for command in [suspend(0), resume(1), Command::NodeDown(NodeDown { id: 1, incarnation: 1 })] {
+            apply(&mut control, 2, command).unwrap();
+        }
+        assert_eq!(control.instability(1), None);
     }
 
     #[test]

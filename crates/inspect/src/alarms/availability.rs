@@ -7,9 +7,6 @@ use super::kinds::{
 };
 use super::stability;
 
-/// A suspension that began longer before a node went down is not mentioned as its cause.
-const MAX_SYMPTOM_AGE_S: u64 = 15 * 60;
-
 /// Which nodes and shards of a cluster work.
 #[derive(Debug, Clone, Default)]
 pub struct Availability {
@@ -79,7 +76,7 @@ fn zone_loss(zone: &Zone, all_shards: u32) -> Option<String> {
 fn last_symptom(node: &NodeRow) -> Option<String> {
     let last = node.last_suspension.as_ref().filter(|_| node.state == NodeState::Down && !node.damaged)?;
     let seconds = node.since_ms.checked_sub(last.since_ms)? / 1_000;
-    (seconds <= MAX_SYMPTOM_AGE_S && last.symptom != Symptom::Silence)
+    (last.symptom != Symptom::Silence)
         .then(|| format!("It was suspended {seconds} s earlier because {}.", last.cause()))
 }
 

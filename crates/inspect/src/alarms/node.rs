@@ -17,6 +17,8 @@ pub const NEAR_LIMIT_PERCENT: u64 = 80;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The number of slow syncs that the alarm also needs, because one outlier is the 99th percentile of an idle node.
 const MIN_SLOW_SYNCS: u64 = 5;
+/// The number of slow syncs that is enough by itself. A disk that has just become slow completes too few to reach one percent.
+const MANY_SLOW_SYNCS: u64 = 15;
 /// The time after which a single write or sync makes a disk slow.
 const STALLED_SYNC: Duration = Duration::from_secs(5);
 const DAY_MS: u64 = 86_400_000;
@@ -181,11 +183,16 @@ fn slow_disk(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {
         return Some((kinds::DISK_SLOW, message));
     }
     let (_, fast) = syncs.cumulative().find(|(bound, _)| *bound >= SLOW_SYNC)?;
-    let p99 =
-        syncs.quantile(0.99).filter(|p99| *p99 > SLOW_SYNC && syncs.count() - fast >= MIN_SLOW_SYNCS)?;
-    let message =
-        format!("Disk syncs on {name} are slow: their 99th percentile is {:.1} s.", p99.as_secs_f64());
-    Some((kinds::DISK_SLOW, message))
+    let slow = syncs.count() - fast;
+    let p99 = syncs.quantile(0.99)?;
+    let evidence = if p99 > SLOW_SYNC && slow >= MIN_SLOW_SYNCS {
+        format!("their 99th percentile is {:.1} s", p99.as_secs_f64())
+    } else if slow >= MANY_SLOW_SYNCS {
+        format!("{slow} recently took longer than {} ms", SLOW_SYNC.as_millis())
+    } else {
+        return None;
+    };
+    Some((kinds::DISK_SLOW, format!("Disk syncs on {name} are slow: {evidence}.")))
 }
 
 fn fsync(NodeCondition { name, storage, .. }: &NodeCondition) -> Finding {

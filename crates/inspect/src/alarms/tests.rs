@@ -142,7 +142,6 @@ const RAISING: &[(Change, &str)] = &[
     ),
     (|node| node.availability.nodes[2].state = NodeState::Down, "Warning node_down node-3: node-3 is down."),
     (|node| down_after(node, Symptom::Silence, 10), "Warning node_down node-3: node-3 is down."),
-    (|node| down_after(node, Symptom::Disk, 901), "Warning node_down node-3: node-3 is down."),
     (
         |node| down_after(node, Symptom::Disk, 10),
         "Warning node_down node-3: node-3 is down. It was suspended 10 s earlier because its disk stalled.",
@@ -196,6 +195,10 @@ const RAISING: &[(Change, &str)] = &[
     (
         |node| space(node, SpaceState::Full, 3),
         "Critical disk_full node-1: The disk of node-1 is full: 1.0 MB of 50.0 MB are free, and 3 shards accept no new data.",
+    ),
+    (
+        |node| syncs(node, 100_000, 15),
+        "Warning disk_slow node-1: Disk syncs on node-1 are slow: 15 recently took longer than 500 ms.",
     ),
     (
         |node| syncs(node, 95, 5),
