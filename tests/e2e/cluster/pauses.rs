@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use zwerm_harness::raw::{Connect, Connection, DISCONNECT, PUBACK, Publish, SUBACK, subscribe};
 use zwerm_harness::{
-    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, Will, get, post, request, send_signal, until_ok,
+    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, Will, get, request, send_signal, until_ok,
 };
 
 const SHORTEST_TIMEOUT: &str = "cluster.failure_timeout=1";
@@ -238,7 +238,7 @@ async fn a_follower_that_stays_paused_is_declared_down_and_its_wills_are_publish
 async fn requests_fail_instead_of_answering_without_the_paused_nodes() -> Result<()> {
     let mut scenario = Scenario::start(LONGEST_TIMEOUT).await?;
     let http = scenario.cluster.node(scenario.other).http();
-    let fetch_sockets = async || post(http, "/api/v1/socketio/do", r#"{"fetch":true}"#).await;
+    let fetch_sockets = async || request(http, "POST", "/api/v1/socketio/do", &[], r#"{"fetch":true}"#).await;
     let delete_retained =
         async || request(http, "DELETE", "/api/v1/retained/message?topic=absent", &[], "").await;
 
