@@ -12,7 +12,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use zwerm_control::{
     Admission, Bootstrap, Groups, Lease, LeaseGrantor, Membership, NodeContext, NodeInfoSource,
-    RollbackDetector, Tasks,
+    RollbackDetector, Symptoms, Tasks,
 };
 use zwerm_lanes::{Inbound, InboundState, accept_lane};
 use zwerm_peers::proto::peer_server::Peer;
@@ -48,6 +48,7 @@ pub(crate) struct ControlCalls {
     pub(crate) groups: Arc<Groups>,
     pub(crate) grantor: Arc<LeaseGrantor>,
     pub(crate) lease: Arc<Lease>,
+    pub(crate) symptoms: Arc<Symptoms>,
 }
 
 /// The handlers of forwarded messages.
@@ -163,7 +164,7 @@ impl Peer for Service {
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {
-        self.caller(&request)?;
+        self.control.symptoms.record_probe(self.caller(&request)?);
         Ok(Response::new(ProbeReply { has_lease: self.control.lease.is_valid() }))
     }
 

@@ -522,6 +522,7 @@ impl BaseServices {
                 groups: led(),
                 grantor: Arc::clone(&control_plane.grantor),
                 lease: Arc::clone(&lease),
+                symptoms: Arc::clone(&control_plane.symptoms),
             },
             lanes: LaneCalls {
                 ctx: ctx.clone(),

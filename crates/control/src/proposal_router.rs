@@ -15,7 +15,7 @@ use zwerm_peers::Peers;
 use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
-use zwerm_state_machine::level::BATCHES;
+use zwerm_state_machine::level::{BATCHES, SUSPENSION};
 use zwerm_state_machine::records::ControlReply;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
@@ -24,11 +24,11 @@ use crate::context::NodeContext;
 use crate::groups::{CONTROL, Groups, ProposalError, control_request};
 use crate::membership::Membership;
 
-/// The timeout of one attempt with a small command. It exceeds an election, so that a slow leader does not get needless
-/// retries.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout of one attempt with a barrier, which may have to wait for the lease of a faulty node to expire.
-const BARRIER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout of one attempt with a small command. A commit can wait for four syncs of a disk that is just fast enough not
+/// to be suspended, and a shorter attempt would be repeated forever. A barrier may wait for a lease to expire.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same without a barrier below feature level 5, where no suspension ends an attempt across a broken link.
+const SHORT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a slow attempt checks whether another node has become the better target.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an attempt waits for a node that is suspended or down, unless the local replica names it as the leader.
@@ -183,7 +183,10 @@ impl ProposalRouter {
         request: &ProposeRequest,
         pace_ms: u32,
     ) -> Result<ProposeReply, ProposalError> {
-        let time_limit = if request.barrier { BARRIER_ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let is_short = !request.barrier && self.ctx.control.level() < SUSPENSION;
+        #[cfg(feature = "sabotage")]
+        let is_short = is_short || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AwaitSlowCommit);
+        let time_limit = if is_short { SHORT_ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT };
         let time_limit = time_limit + transfer_time(request.command.len());
         if node == self.ctx.own.id {
             let attempt =

@@ -1,7 +1,7 @@
 //! What this node observes about itself: a stalled disk, peers that do not answer, and pauses of its own process.
 //!
 //! Heartbeats carry the first two to the failure detector (`failure_detector.rs`), and alarms name all three. A peer is
-//! probed only while an answer from it is overdue, or while this node has no lease and needs to know who has one. A
+//! probed only while an answer from it is overdue, or while this node has no lease or is about to lose it. A
 //! healthy cluster therefore sends almost no probes. Start at [`SymptomMonitor::run`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +49,8 @@ pub struct Symptoms {
     timing: LeaseConfig,
     findings: watch::Sender<Findings>,
     pauses: Mutex<Vec<Pause>>,
+    /// When each peer last probed this node, if that was a moment ago.
+    probed_by: Mutex<BTreeMap<NodeId, Instant>>,
     /// While this node should lead no group, the peers whose last probe reported a lease.
     lease_holders: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -63,8 +65,8 @@ impl Symptoms {
     /// Creates an empty record for a [`SymptomMonitor`] to fill.
     #[must_use]
     pub fn new(host: Host, timing: LeaseConfig) -> Self {
-        let (findings, pauses, lease_holders) = Default::default();
-        Self { host, timing, findings, pauses, lease_holders }
+        let (findings, pauses, probed_by, lease_holders) = Default::default();
+        Self { host, timing, findings, pauses, probed_by, lease_holders }
     }
 
     /// Returns for how long a write or sync has been running, if that is long enough to suspend this node.
@@ -83,6 +85,22 @@ impl Symptoms {
     #[must_use]
     pub fn recent_pauses(&self) -> Vec<Pause> {
         self.pauses.lock().clone()
+    }
+
+    /// Records a probe from a peer. Its process is then alive even if its address refuses connections, so it is behind a
+    /// firewall and gets the whole failure timeout. Declaring a node down later is always safe.
+    pub fn record_probe(&self, from: NodeId) {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ProbeProvesLife) {
+            return;
+        }
+        self.probed_by.lock().insert(from, Instant::now());
+    }
+
+    fn recent_probers(&self) -> Vec<NodeId> {
+        let mut probed_by = self.probed_by.lock();
+        probed_by.retain(|_, at| at.elapsed() < self.timing.heartbeat_gap());
+        probed_by.keys().copied().collect()
     }
 
     pub(crate) fn watch_findings(&self) -> watch::Receiver<Findings> {
@@ -201,16 +219,19 @@ impl SymptomMonitor {
         let seeks_leases = self.seeks_leases(control);
         let own = self.ctx.own.id;
         self.links.retain(|node, _| control.node(*node).is_some());
+        // The peers must know that this node is alive before its silence has lasted for a whole lease.
+        let is_losing_lease = self.lease.remaining().is_none_or(|left| left < timing.settling_time());
+        let probers = self.symptoms.recent_probers();
         let mut due = Vec::new();
         for node in control.nodes().map(|node| node.id).filter(|node| *node != own) {
             let link = self.links.entry(node).or_default();
             let reachability = self.peers.sample_reachability(node);
-            link.is_refused = reachability == Reachability::Refused;
+            link.is_refused = reachability == Reachability::Refused && !probers.contains(&node);
             link.unanswered_since =
                 (reachability != Reachability::Answering).then(|| link.unanswered_since.unwrap_or(previous));
             link.has_lease = link.has_lease.filter(|_| seeks_leases);
             let is_overdue = link.unanswered_since.is_some_and(|since| now >= since + timing.settling_time());
-            if (is_overdue || seeks_leases) && !link.is_probing && now >= link.next_probe {
+            if (is_overdue || is_losing_lease) && !link.is_probing && now >= link.next_probe {
                 (link.is_probing, link.next_probe) = (true, now + timing.interval / 2);
                 due.push(node);
             }

@@ -76,7 +76,7 @@ impl Default for Config {
             control_group: GroupId(0),
             sync_call_timeout: Duration::from_secs(5),
             snapshot_chunk_timeout: Duration::from_secs(10),
-            propose_timeout: Duration::from_secs(5),
+            propose_timeout: Duration::from_secs(8),
             disk_work: DiskWork::Threads,
             health: Health::default(),
             watchdog: Watchdog::default(),

@@ -48,6 +48,8 @@ struct State {
     stalled_openers: BTreeSet<(HostId, HostId)>,
     /// The links that are cut in both directions, with the smaller host ID first.
     broken: BTreeSet<(HostId, HostId)>,
+    /// The hosts whose firewall refuses connections from peers.
+    refusing: BTreeSet<HostId>,
     listeners: BTreeMap<HostId, mpsc::Sender<PeerStream>>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
@@ -104,6 +106,7 @@ impl Net {
             stalled: BTreeSet::new(),
             stalled_openers: BTreeSet::new(),
             broken: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next_pipe: 0,
@@ -157,6 +160,16 @@ impl Net {
     /// firewall would. Connections that `acceptor` opens still work.
     pub(crate) fn stall_opened_by(&self, opener: HostId, acceptor: HostId) {
         self.0.lock().stalled_openers.insert((opener, acceptor));
+    }
+
+    /// Sets whether new connections from peers to a host are refused, as if nothing listened there.
+    pub(crate) fn set_refusing(&self, host: HostId, is_refusing: bool) {
+        let refusing = &mut self.0.lock().refusing;
+        if is_refusing {
+            refusing.insert(host);
+        } else {
+            refusing.remove(&host);
+        }
     }
 
     /// Resets all connections between two hosts and refuses new ones until [`heal`](Self::heal).
@@ -498,7 +511,10 @@ impl Dial for Dialer {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let connected = address.parse().map_err(|_| refused()).and_then(|to: HostId| {
             let ends = self.net.connect(self.from, to).ok_or(io::ErrorKind::HostUnreachable)?;
-            let listener = self.net.0.lock().listeners.get(&to).cloned();
+            let listener = {
+                let state = self.net.0.lock();
+                state.listeners.get(&to).filter(|_| !state.refusing.contains(&to)).cloned()
+            };
             Ok((ends, listener.ok_or_else(refused)?))
         });
         Box::pin(async move {

@@ -98,6 +98,10 @@ pub(crate) enum Scenario {
     DeafLeader,
     /// A stateful firewall drops the connections that the peers open to the leader of the control group.
     FirewalledLeader,
+    /// A firewall refuses connections to the leader of the control group, as if its process had crashed.
+    RefusingLeader,
+    /// A node dies, so that every commit needs another node whose disk is very slow.
+    SlowQuorum,
     /// The preferred leader of some shards has a slow disk while other nodes lead them.
     SlowPreferredLeader,
 
@@ -219,6 +223,8 @@ impl World {
             Scenario::HungSingleDisk => Self::hung_single_disk,
             Scenario::DeafLeader => Self::deaf_leader,
             Scenario::FirewalledLeader => Self::firewalled_leader,
+            Scenario::RefusingLeader => Self::refusing_leader,
+            Scenario::SlowQuorum => Self::slow_quorum,
             Scenario::SlowPreferredLeader => Self::slow_preferred_leader,
             Scenario::UnconfirmedMember => Self::unconfirmed_member,
             Scenario::RepublishedOutbox => Self::republished_outbox,

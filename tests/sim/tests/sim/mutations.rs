@@ -245,3 +245,13 @@ fn detects_a_shard_that_is_handed_to_a_slow_disk() {
 fn detects_a_firewalled_leader_that_suspends_all_other_nodes() {
     assert_detected("firewalled-leader", "YieldWhenUnreachable", "P15 Unready");
 }
+
+#[test]
+fn detects_a_refusing_firewall_that_is_taken_for_a_crash() {
+    assert_detected("refusing-leader", "ProbeProvesLife", "P15 Closed");
+}
+
+#[test]
+fn detects_proposals_that_time_out_before_a_slow_disk_commits_them() {
+    assert_detected("slow-quorum", "AwaitSlowCommit", "timed out waiting until");
+}

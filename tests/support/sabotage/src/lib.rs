@@ -106,11 +106,15 @@ pub enum Rule {
     TestSuccessorDisk,
     /// A leader of the control group that most nodes cannot reach hands over, instead of suspending them (P15).
     YieldWhenUnreachable,
+    /// A node that sends probes is not taken for crashed, even if its address refuses connections (P15).
+    ProbeProvesLife,
+    /// A proposal is not repeated while a slow disk may still be committing it.
+    AwaitSlowCommit,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 48] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -157,6 +161,8 @@ impl Rule {
         Self::StopCallsToUnreachable,
         Self::TestSuccessorDisk,
         Self::YieldWhenUnreachable,
+        Self::ProbeProvesLife,
+        Self::AwaitSlowCommit,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

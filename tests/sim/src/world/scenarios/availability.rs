@@ -27,6 +27,8 @@ const OUTAGE_MS: u64 = 15_000;
 const SLOW_SYNC_MS: u64 = 600;
 /// How long a sync takes on a disk that is slow, but fast enough to complete a leadership transfer.
 const SLUGGISH_SYNC_MS: u64 = 400;
+/// How long a sync takes on a disk that is just fast enough not to be suspended.
+const SLOWEST_SYNC_MS: u64 = 1_700;
 
 /// An interruption of one node or link.
 const MINORITY: Impairment =
@@ -123,6 +125,42 @@ impl World {
         self.connect(&name, healthy, probe.subscribed("t", QoS::AtLeastOnce))?;
         self.rejoin(leader)?;
         self.end_fault()
+    }
+
+    pub(super) fn refusing_leader(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        self.connect("witness", leader, Plan::witness())?;
+        self.begin_fault(MINORITY);
+        self.net.set_refusing(leader, true);
+        for peer in [healthy, faulty] {
+            // This resets the connections that are open.
+            self.cut(peer, leader);
+            self.heal(peer, leader);
+        }
+        self.run_for(LONG_PAUSE_MS)?;
+        self.net.set_refusing(leader, false);
+        self.end_fault()
+    }
+
+    pub(super) fn slow_quorum(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        self.crash(healthy)?;
+        self.wait_declared_down(healthy)?;
+        let first = self.connect("first", leader, Plan::witness())?;
+        let second = self.connect("second", faulty, Plan::witness())?;
+        self.node(faulty)?.disk.slow_down(SLOWEST_SYNC_MS);
+        // Writes to all shards keep the disk busy.
+        for shard in 0..self.topology.shards {
+            let topic = self.name_in(shard, "r")?;
+            for client in [first, second] {
+                self.client(client).queue_publish(&topic, QoS::AtLeastOnce, true);
+                self.run_for(COMMIT_MS)?;
+            }
+        }
+        self.wait_settled(first)?;
+        self.wait_settled(second)?;
+        self.slow_down_disks(0);
+        self.restart(healthy)
     }
 
     pub(super) fn slow_preferred_leader(&mut self) -> anyhow::Result<()> {
