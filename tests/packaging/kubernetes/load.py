@@ -246,9 +246,11 @@ class Load:
             await asyncio.sleep(1 / self.rate)
         await self.rest()
         self.result = verdict(self.publishers, self.subscribers, self.events)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        # Before Python 3.12, wait_for swallows a cancellation that coincides with a packet.
+        while tasks:
+            for task in tasks:
+                task.cancel()
+            _, tasks = await asyncio.wait(tasks, timeout=1)
 
     async def rest(self):
         """Until all is answered and delivered, or PATIENCE is over."""
