@@ -482,7 +482,13 @@ impl BaseServices {
             auditor,
         ));
         let running = Arc::clone(&scrub);
-        self.tasks.spawn_essential("scrub", async move { running.run().await });
+        let groups = Arc::clone(&self.groups);
+        self.tasks.spawn_essential("scrub", async move {
+            // While the control log is replayed, a node that joined later seems to have no replicas. It would pass the
+            // first scrub, and report ready, before it has opened them.
+            groups.control().await;
+            running.run().await;
+        });
         scrub
     }
 
