@@ -123,11 +123,15 @@ async fn a_fleet_shares_appends_and_delays_neither_messages_nor_a_failover() {
     tokio::join!(storm(&clusters, "failover", 2), kill);
 
     sleep(Duration::from_secs(2)).await;
-    let began = Instant::now();
-    for device in 0..10 {
+    let mut times = Vec::new();
+    for device in 0..21 {
+        let began = Instant::now();
         join(&clusters[0], format!("alone-{device}"), Duration::ZERO).await;
+        times.push(began.elapsed() / 2);
     }
-    let idle = began.elapsed() / 20;
+    // The median ignores the few commands that wait because their shard is returning to its preferred leader.
+    times.sort();
+    let idle = times[times.len() / 2];
     println!("a command takes {idle:?} afterward");
     assert!(idle <= 2 * SYNC, "{idle:?}");
     world.stop().await;

@@ -43,6 +43,8 @@ async fn seeded_group_continues_and_grows(disk: fn() -> Disk) {
     assert_eq!(*cluster.wait_applied(1, third.index).await.commands, commands);
     cluster.start_node(2).await;
     cluster.wait_status(1, "it leads", |status| status.state == Role::Leader).await;
+    // A leader changes the membership only once it has committed an entry of its own term.
+    cluster.group(1).linearize().await.unwrap();
     cluster.group(1).add_learner(2).await.unwrap();
     with_timeout("the second node becomes a voter", cluster.group(1).change_voters([1, 2].into(), false))
         .await
