@@ -270,10 +270,16 @@ impl SocketDirectory {
         cluster: &Cluster,
         selector: SocketSelector,
     ) -> Result<Vec<SocketEntry>, FetchTimeout> {
-        let requests = other_nodes(cluster).into_iter().map(|node| fetch_remote(cluster, node, &selector));
-        let responses = timeout(FETCH_TIMEOUT, join_all(requests)).await.map_err(|_| FetchTimeout)?;
+        let requests = other_nodes(cluster)
+            .into_iter()
+            .map(|node| timeout(FETCH_TIMEOUT, fetch_remote(cluster, node, &selector)));
+        let responses = join_all(requests).await;
+        let has_all_nodes = responses.iter().all(Result::is_ok);
         let mut sockets = self.local_sockets(&selector);
-        sockets.extend(responses.into_iter().flatten());
+        sockets.extend(responses.into_iter().flatten().flatten());
+        if !has_all_nodes && !has_all_by_id(&selector.rooms, &sockets) {
+            return Err(FetchTimeout);
+        }
         sockets.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
         sockets.truncate(MAX_LISTED_SOCKETS);
         Ok(sockets)
@@ -337,6 +343,11 @@ pub(super) fn other_nodes(cluster: &Cluster) -> Vec<NodeId> {
     control.nodes().filter(|node| node.up && node.id != cluster.own.id).map(|node| node.id).collect()
 }
 
+/// Returns whether a request names only socket IDs, all of which were found, so that it needs no other node.
+fn has_all_by_id(rooms: &[String], found: &[SocketEntry]) -> bool {
+    !rooms.is_empty() && rooms.iter().all(|room| found.iter().any(|socket| socket.id == *room))
+}
+
 /// Asks a node for its sockets until it answers. A node that is declared down has none.
 async fn fetch_remote(cluster: &Cluster, node: NodeId, selector: &SocketSelector) -> Vec<SocketEntry> {
     let attempt = || async {
@@ -375,6 +386,14 @@ pub(super) fn listing(sockets: &[SocketEntry]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partial_list_is_complete_only_for_sockets_that_are_named_by_id() {
+        let found = [SocketEntry { id: "id".into(), rooms: vec!["room".into()], ..SocketEntry::default() }];
+        assert!(has_all_by_id(&["id".into()], &found));
+        assert!(!has_all_by_id(&["id".into(), "room".into()], &found));
+        assert!(!has_all_by_id(&[], &found));
+    }
 
     #[test]
     fn sockets_are_found_by_their_rooms_their_users_and_their_ids() {
