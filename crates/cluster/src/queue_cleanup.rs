@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use prost::Message as _;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use zwerm_shards::{ShardError, TakeoverResult};
 use zwerm_state_machine::level::{ACCESS, PRESENCE};
 use zwerm_state_machine::records::{Claim, Release};
@@ -112,7 +113,7 @@ impl Cluster {
             ..Claim::default()
         };
         let TakeoverResult { claimed, waited_for_previous, claim_guard } =
-            self.takeovers.acquire(&self.shards, claim).await?;
+            self.takeovers.acquire(&self.shards, claim, &CancellationToken::new()).await?;
         let connected = claimed.previous.filter(|previous| previous.connected);
         let ended = connected.map(|previous| {
             self.takeovers.close_connection(previous.node, previous.incarnation, &client_id, claimed.epoch)

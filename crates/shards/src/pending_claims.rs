@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -38,6 +38,20 @@ impl PendingClaims {
         let number = table.last;
         table.claims.entry(client_id.to_owned()).or_default().push((number, Waiters::new()));
         ClaimGuard { pending: Arc::clone(self), client_id: client_id.to_owned(), number }
+    }
+
+    /// Like [`begin`](Self::begin), but then waits until the previous claim of the client ID has completed.
+    pub(crate) async fn begin_in_order(self: &Arc<Self>, client_id: &str) -> ClaimGuard {
+        let previous = self.0.lock().claims.get_mut(client_id).and_then(|claims| claims.last_mut()).map(
+            |(_, waiting)| {
+                let (sender, completed) = oneshot::channel();
+                waiting.push(sender);
+                completed
+            },
+        );
+        let guard = self.begin(client_id);
+        OptionFuture::from(previous).await;
+        guard
     }
 
     /// Waits until the claims that are currently in flight for `client_id` have completed.
@@ -116,5 +130,19 @@ mod tests {
         assert!(over.as_mut().now_or_never().is_none() && claim.is_awaited());
         drop(over);
         assert!(!claim.is_awaited());
+    }
+
+    #[tokio::test]
+    async fn attempts_for_one_client_id_take_turns() {
+        let attempts = Arc::<PendingClaims>::default();
+        let first = attempts.begin_in_order("a").await;
+        let [mut second, mut third] = ["a"; 2].map(|id| Box::pin(attempts.begin_in_order(id)));
+        assert!(futures::poll!(&mut second).is_pending() && futures::poll!(&mut third).is_pending());
+        attempts.begin_in_order("b").await;
+        drop(first);
+        let second = second.await;
+        assert!(futures::poll!(&mut third).is_pending());
+        drop(second);
+        third.await;
     }
 }

@@ -101,6 +101,8 @@ pub struct Takeovers {
     /// The takeovers in progress on this node, by client ID. Bounded by the number of claims.
     pending: Mutex<HashMap<String, Vec<PendingTakeover>>>,
     pending_claims: Arc<PendingClaims>,
+    /// The calls of [`acquire`](Self::acquire), each of which may send several claims.
+    attempts: Arc<PendingClaims>,
 }
 
 impl std::fmt::Debug for Takeovers {
@@ -156,6 +158,7 @@ impl Takeovers {
             connections,
             pending: Mutex::default(),
             pending_claims: Arc::default(),
+            attempts: Arc::default(),
         }
     }
 
@@ -173,13 +176,20 @@ impl Takeovers {
     /// Makes this node the owner of a client ID. An existing connection is closed first if it responds in time, and is
     /// superseded by force otherwise.
     ///
+    /// A client that retries during a stall leaves several attempts behind, and an earlier one must not take over from
+    /// the last (P15). The attempts on this node therefore take turns, and one that is `abandoned` starts no further
+    /// takeover. Both only delay or omit claims, as a slow or lost CONNECT would.
+    ///
     /// # Errors
     /// See [`ShardError`].
     pub async fn acquire(
         self: &Arc<Self>,
         shards: &Shards,
         claim: Claim,
+        abandoned: &CancellationToken,
     ) -> Result<TakeoverResult, ShardError> {
+        let turn = abandoned.run_until_cancelled(self.attempts.begin_in_order(&claim.client_id));
+        let _turn = turn.await.ok_or(ShardError::Unavailable)?;
         let finish = |(claimed, claim_guard): (Claimed, ClaimGuard), ended: u64| {
             let was_connected = claimed.previous.as_ref().is_some_and(|previous| previous.connected);
             Ok(TakeoverResult { claimed, waited_for_previous: ended != 0 || was_connected, claim_guard })
@@ -192,6 +202,9 @@ impl Takeovers {
                 return finish((claimed, claim_guard), claim.ended);
             }
             drop(claim_guard);
+            if abandoned.is_cancelled() {
+                return Err(ShardError::Unavailable);
+            }
             match claimed.previous {
                 Some(previous) => {
                     let epoch = previous.epoch;

@@ -11,6 +11,7 @@ use bytestring::ByteString;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use tokio::time::Duration;
+use tokio_util::sync::CancellationToken;
 use zwerm_access::ClientAcl;
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::ACCESS;
@@ -448,6 +449,7 @@ struct PendingClaim {
     context: Arc<ClientContext>,
     client_id: String,
     resume_only: bool,
+    abandoned: CancellationToken,
     reply: Option<BoxFuture<'static, Result<TakeoverResult, ShardError>>>,
 }
 
@@ -456,8 +458,10 @@ impl PendingClaim {
         let client_id = claim.client_id.clone();
         let resume_only = claim.continues;
         let cluster = context.cluster.clone();
-        let reply = async move { cluster.takeovers.acquire(&cluster.shards, claim).await };
-        Self { context: Arc::clone(context), client_id, resume_only, reply: Some(Box::pin(reply)) }
+        let abandoned = CancellationToken::new();
+        let token = abandoned.clone();
+        let reply = async move { cluster.takeovers.acquire(&cluster.shards, claim, &token).await };
+        Self { context: Arc::clone(context), client_id, resume_only, abandoned, reply: Some(Box::pin(reply)) }
     }
 }
 
@@ -477,6 +481,7 @@ impl Future for PendingClaim {
 impl Drop for PendingClaim {
     fn drop(&mut self) {
         let Some(reply) = self.reply.take() else { return };
+        self.abandoned.cancel();
         let context = Arc::clone(&self.context);
         let client_id = std::mem::take(&mut self.client_id);
         let resume_only = self.resume_only;
