@@ -1,5 +1,7 @@
 //! Tests of cluster-wide session takeover and of wills.
 
+use std::time::Duration;
+
 use zwerm_broker::{Config, Detach, Identity};
 use zwerm_wire::{Connect, QoS, ReasonCode};
 
@@ -24,7 +26,9 @@ async fn new_connection_takes_over_on_any_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_connections_with_one_id_leave_one_owner() {
-    let world = Brokers::formed(Config::default()).await;
+    // These connections never close, so each takeover waits for its whole timeout, one after the other.
+    let world =
+        Brokers::formed(Config { attach_timeout: Duration::from_secs(60), ..Config::default() }).await;
     let attaching: Vec<_> = (0..12_u64)
         .map(|number| {
             let broker = world.app(number % 3 + 1).clone();
