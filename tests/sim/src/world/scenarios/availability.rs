@@ -87,7 +87,7 @@ impl World {
     }
 
     pub(super) fn slow_election(&mut self) -> anyhow::Result<()> {
-        let Followers { leader, healthy, .. } = self.followers()?;
+        let Followers { leader, healthy, faulty } = self.followers()?;
         let publisher = self.connect("publisher", healthy, Plan::witness())?;
         self.slow_down_disks(SLOW_SYNC_MS);
         // Every node measures a slow sync.
@@ -99,6 +99,11 @@ impl World {
         self.crash(leader)?;
         self.run_for(OUTAGE_MS + 5_000)?;
         self.slow_down_disks(0);
+        let has_recovered = self.control_leader().is_ok()
+            && (0..self.topology.shards).all(|shard| self.shard_leader(shard).is_some())
+            && self.is_node_ready(healthy)
+            && self.is_node_ready(faulty);
+        ensure!(has_recovered, "the other nodes have not elected leaders");
         self.restart(leader)?;
         self.end_fault()
     }
@@ -207,11 +212,14 @@ impl World {
         self.hang_disks(until_ms);
         // The route is an entry of the control group, which no node can store.
         self.client(writer).add_subscription("u", QoS::AtLeastOnce, RetainedRead::Never);
+        let mut were_all_ready = true;
         while self.now_ms + 2_000 < until_ms {
             self.run_for(1_000)?;
+            were_all_ready &= self.is_ready();
             self.publish(publisher, "t", QoS::AtLeastOnce, 1)?;
             ensure!(self.now_ms < until_ms, "a message for a clean session waited for the disks");
         }
+        ensure!(were_all_ready, "a node was not ready while the disks hung");
         self.wait_settled(writer)?;
         self.end_fault()
     }
