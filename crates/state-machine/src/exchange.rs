@@ -62,7 +62,7 @@ impl Shard {
         for position in &acknowledge.done {
             match session.queue.finish(*position) {
                 Some(removed) => release(removed),
-                None => self.drop_counts.revoke(number),
+                None => self.drop_counts.revoke(number, *position),
             }
         }
         self.queued.add(session.queue.usage());

@@ -67,7 +67,8 @@ pub const FEATURES: &[(Level, &str)] = &[
     (
         5,
         "suspended nodes: `Suspend`, `Resume`, `DeferKick`, `Heartbeat.condition`, `Probe`; dead letters and \
-         drop counts of connectors: `Message.moved`, `ListQueued`, `RemoveQueued`, `CountDrops`",
+         drop counts of connectors: `Message.moved`, `ListQueued`, `RemoveQueued`, `CountDrops`; message IDs in \
+         backups: `KeptIds`",
     ),
 ];
 

@@ -17,6 +17,7 @@ impl Shard {
             owner: self.owner(&list.client_id).map(|entry| entry.owner),
             positions: queued.map(|queued| queued.position).collect(),
             last_position: session.last_position(),
+            kept_ids: self.kept_ids(session.number()),
         }))
     }
 
@@ -29,7 +30,9 @@ impl Shard {
         let session = Arc::make_mut(session.ok_or(Refusal::NoSession)?);
         self.queued.subtract(session.queue.usage());
         let mut messages = 0;
-        for removed in remove.positions.iter().filter_map(|position| session.queue.finish(*position)) {
+        for &position in &remove.positions {
+            let Some(removed) = session.queue.finish(position) else { continue };
+            self.drop_counts.record_removal(remove.session, position);
             self.messages.release(removed.message);
             messages += 1;
         }

@@ -68,6 +68,7 @@ impl Shard {
         self.queued.subtract(session.queue.usage());
         Arc::make_mut(&mut session).subscriptions = SmallMap::new();
         self.drop_counts.end(number);
+        self.kept_ids.remove(&number);
         self.ended.insert(number, session);
         self.reclaim_ended_sessions();
     }

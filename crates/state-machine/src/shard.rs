@@ -25,7 +25,7 @@ use crate::peers::{BatchStatus, Peers};
 use crate::records::shard_command::Command;
 use crate::records::shard_reply::Reply;
 use crate::records::{
-    Holder, Ignored, OutboxPublished, Refusal, ShardBatch, ShardCommand, ShardReplies, ShardReply,
+    Holder, Ignored, KeptIds, OutboxPublished, Refusal, ShardBatch, ShardCommand, ShardReplies, ShardReply,
 };
 use crate::retained_entry::RetainedEntry;
 use crate::routes::Routes;
@@ -58,6 +58,8 @@ pub struct Shard {
     /// The total size of all queues, except those of ended sessions.
     pub(crate) queued: QueueUsage,
     pub(crate) drop_counts: DropCounts,
+    /// The message IDs from before a restore, by session number.
+    pub(crate) kept_ids: OrdMap<u64, Vec<KeptIds>>,
     pub(crate) touched: Vec<SmolStr>,
     pub(crate) overflowed: Vec<SmolStr>,
     pub(crate) expired: u64,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use smol_str::SmolStr;
 use zwerm_wire::TopicFilter;
 
+use crate::drop_counts::DropCount;
 use crate::entry::Entry;
 use crate::message;
 use crate::records::shard_record::Record;
@@ -52,7 +53,8 @@ impl Shard {
         self.peers.records().for_each(|peer| push(Record::Peer(peer)));
         self.clients.iter().for_each(|(client, entry)| push(Record::Client(entry.record(client))));
         for session in self.sessions.values().chain(self.ended.values()) {
-            push(Record::Session(session.record(self.drop_counts.get(session.number()))));
+            let number = session.number();
+            push(Record::Session(session.record(self.drop_counts.get(number), self.kept_ids(number))));
             session.queue_records().for_each(|chunk| push(Record::Queue(chunk)));
         }
         for (filter, route) in self.interest.routes() {
@@ -177,8 +179,12 @@ impl Shard {
         let owner = known.filter(|(_, entry)| entry.session == Some(record.number));
         let client = known.map_or_else(|| record.client_id.as_str().into(), |(client, _)| client.clone());
         let is_online = owner.map(|(_, entry)| entry.owner.connected);
-        if let Some(dropped) = record.dropped {
-            self.drop_counts.start(record.number, dropped);
+        if let Some(messages) = record.dropped {
+            let SessionRecord { number, removed, last_removed, .. } = record;
+            self.drop_counts.start(number, DropCount { messages, removed, last_removed });
+        }
+        if !record.kept_ids.is_empty() {
+            self.kept_ids.insert(record.number, record.kept_ids.clone());
         }
         let session = Session::restore(record, client).ok_or(damaged("invalid session record"))?;
         let number = session.number();

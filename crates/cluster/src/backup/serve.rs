@@ -21,6 +21,7 @@ use zwerm_peers::proto::{BackupHeld, BackupRead, BackupRefused, BackupReply, Bac
 use zwerm_raft::{Group, ProposeError};
 use zwerm_shards::{Replicas, ShardView, Shards};
 use zwerm_state_machine::Shard;
+use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::{Tick, shard_command};
 use zwerm_store::Batch;
 use zwerm_store::keyspace::{KeySpace, Pinned as PinnedSpace};
@@ -315,8 +316,15 @@ impl QuiescedShard {
     async fn read(&self, server: &BackupServer, replies: &Replies) -> Result<(), ServeError> {
         let shard = self.shard;
         let state = self.state.as_ref().ok_or_else(unexpected_request)?;
-        let encoding = Arc::clone(state);
-        let encoded = server.volume.disk_work.run(move || encoding.encode_snapshot()).await;
+        let mut copy = Shard::clone(state);
+        let control = server.ctx.control.state();
+        let encode = move || {
+            if let Some(cluster_id) = control.cluster_id().filter(|_| control.level() >= DEAD_LETTERS) {
+                copy.keep_message_ids(cluster_id);
+            }
+            copy.encode_snapshot()
+        };
+        let encoded = server.volume.disk_work.run(encode).await;
         let mut encoded = Bytes::from(encoded.map_err(|error| refused(error.to_string()))?);
         while !encoded.is_empty() {
             let part = encoded.split_to(encoded.len().min(PAGE_BYTES));

@@ -1636,7 +1636,7 @@ pub struct ListQueued {
     pub after: u64,
 }
 /// The reply to `ListQueued`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueListing {
     /// The number of the session.
     #[prost(uint64, tag = "1")]
@@ -1650,6 +1650,9 @@ pub struct QueueListing {
     /// The last position assigned.
     #[prost(uint64, tag = "4")]
     pub last_position: u64,
+    /// See `SessionRecord.kept_ids`.
+    #[prost(message, repeated, tag = "5")]
+    pub kept_ids: ::prost::alloc::vec::Vec<KeptIds>,
 }
 /// Removes messages from a queue. Positions that are not pending have no effect. The reply is `Trimmed`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2267,6 +2270,25 @@ pub struct SessionRecord {
     /// The number of messages that its queue has dropped since `CountDrops`; absent if they are not counted. From level 5.
     #[prost(uint64, optional, tag = "12")]
     pub dropped: ::core::option::Option<u64>,
+    /// The IDs that its messages had before a restore, in the order of their positions. From level 5.
+    #[prost(message, repeated, tag = "13")]
+    pub kept_ids: ::prost::alloc::vec::Vec<KeptIds>,
+    /// The position that `RemoveQueued` removed last, if drops are counted; otherwise 0. From level 5.
+    #[prost(uint64, tag = "14")]
+    pub last_removed: u64,
+    /// The number of messages that `RemoveQueued` has removed, if drops are counted; otherwise 0. From level 5.
+    #[prost(uint64, tag = "15")]
+    pub removed: u64,
+}
+/// The IDs of consecutive positions in the queue of a connector, which an earlier cluster assigned.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptIds {
+    /// The first half of each ID. The second half is the position.
+    #[prost(fixed64, tag = "1")]
+    pub prefix: u64,
+    /// The last of the positions.
+    #[prost(uint64, tag = "2")]
+    pub last_position: u64,
 }
 /// An inbound QoS 2 message that awaits PUBREL.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -67,10 +67,12 @@ impl Shard {
     /// Applies a batch that follows lost log entries.
     ///
     /// The lost entries may have used up epochs and queue positions, so later commands refer to the wrong ones. A command of a
-    /// client is therefore attributed to its current connection. Acknowledgements are skipped because they could remove a
-    /// message that was never delivered; a duplicate is better than a loss.
+    /// client is therefore attributed to its current connection. Acknowledgements and removals are skipped because they could
+    /// remove a message that was never delivered; a duplicate is better than a loss.
     pub fn apply_batch_after_gap(&mut self, mut batch: ShardBatch) {
-        batch.commands.retain(|command| !matches!(command.command, Some(Command::Acknowledge(_))));
+        batch.commands.retain(|command| {
+            !matches!(command.command, Some(Command::Acknowledge(_) | Command::RemoveQueued(_)))
+        });
         for command in &mut batch.commands {
             let (client_id, epoch) = match &mut command.command {
                 Some(Command::Subscribe(command)) => (&command.client_id, &mut command.epoch),

@@ -8,12 +8,13 @@ use zwerm_wire::{QoS, TopicFilter};
 
 use super::chunk::{Chunk, Slot};
 use super::{DeliveryOptions, Options, Queue, Received, Replay, Session};
+use crate::drop_counts::DropCount;
 use crate::message::parse_qos;
-use crate::records::{DeliveryOptionsRecord, QueueRecord, ReceivedRecord, SessionRecord};
+use crate::records::{DeliveryOptionsRecord, KeptIds, QueueRecord, ReceivedRecord, SessionRecord};
 
 impl Session {
-    /// Returns the record of everything except the queue's chunks.
-    pub(crate) fn record(&self, dropped: Option<u64>) -> SessionRecord {
+    /// Returns the record of everything except the queue's chunks. The shard stores the arguments apart from the session.
+    pub(crate) fn record(&self, drops: Option<DropCount>, kept_ids: Vec<KeptIds>) -> SessionRecord {
         let received = self.received.iter().map(|(packet_id, received)| ReceivedRecord {
             packet_id: u32::from(*packet_id),
             number: received.message,
@@ -35,7 +36,10 @@ impl Session {
             replays: self.replay.running(),
             live_topics: self.replay.topics().map(ToString::to_string).collect(),
             live_versions: self.replay.versions(),
-            dropped,
+            dropped: drops.map(|drops| drops.messages),
+            removed: drops.map_or(0, |drops| drops.removed),
+            last_removed: drops.map_or(0, |drops| drops.last_removed),
+            kept_ids,
         }
     }
 

@@ -2,11 +2,11 @@
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-use zwerm_state_machine::Shard;
 use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::*;
+use zwerm_state_machine::{Shard, message_id_prefix};
 
 const CLIENT: &str = "$connector/db";
 
@@ -87,4 +87,38 @@ fn drops_are_counted_unless_the_message_is_delivered_after_all() {
         claim(&mut shard, full);
         assert_eq!(shard.dropped_messages(CLIENT), None);
     }
+}
+
+#[test]
+fn acknowledging_a_skipped_message_hides_no_drop() {
+    let mut shard = Shard::new();
+    claim(&mut shard, QueueFull::DropNewest);
+    apply(&mut shard, Command::CountDrops(CountDrops { client_id: CLIENT.into() }));
+    for _ in 0..3 {
+        apply(&mut shard, deliver(false));
+    }
+    let skip = RemoveQueued { client_id: CLIENT.into(), session: 1, positions: vec![1] };
+    apply(&mut shard, Command::RemoveQueued(skip));
+    let mut shard = Shard::decode_snapshot(&shard.encode_snapshot()).unwrap();
+    let late = Acknowledge { client_id: CLIENT.into(), epoch: 1, done: vec![1], received: Vec::new() };
+    apply(&mut shard, Command::Acknowledge(late));
+    assert_eq!((shard.dropped_messages(CLIENT), shard.removed_messages(CLIENT)), (Some(1), Some(1)));
+}
+
+#[test]
+fn each_backup_keeps_the_ids_of_the_messages_that_are_still_queued() {
+    let mut shard = Shard::new();
+    claim(&mut shard, QueueFull::DropOldest);
+    for (cluster, new_messages) in [("a", 1), ("b", 1), ("c", 0), ("d", 1)] {
+        for _ in 0..new_messages {
+            apply(&mut shard, deliver(false));
+        }
+        shard.keep_message_ids(cluster);
+        shard = Shard::decode_snapshot(&shard.encode_snapshot()).unwrap();
+    }
+    let ids =
+        |cluster, last_position| KeptIds { prefix: message_id_prefix(cluster, CLIENT, 1), last_position };
+    assert_eq!(list(&mut shard).kept_ids, [ids("b", 2), ids("d", 3)]);
+    claim(&mut shard, QueueFull::DropOldest);
+    assert_eq!(list(&mut shard).kept_ids, []);
 }

@@ -68,6 +68,11 @@ impl Survey {
         })
     }
 
+    /// Returns whether the replayed entries have no gaps, and are all known to be committed.
+    pub(super) fn is_exact(&self) -> bool {
+        self.report.group.gaps.is_empty() && self.report.group.uncommitted_entries == 0
+    }
+
     /// Builds the same state again for the second pass. Every message that it refers to is readable.
     pub(super) fn rebuild(&self, stores: &Stores) -> Result<(Shard, Messages), RecoverError> {
         let (mut history, mut report) = stores.history(self.group)?;
