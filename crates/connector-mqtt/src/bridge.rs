@@ -17,6 +17,7 @@ use crate::exchange::{Departure, Exchange, Queues};
 use crate::inbox::Inbox;
 use crate::outbox::Outbox;
 use crate::reports::Reports;
+use crate::retained::RetainedSync;
 use crate::settings::Settings;
 use crate::subscriptions::Subscriptions;
 use crate::translate::Translator;
@@ -30,10 +31,11 @@ const LAZY_BYTES: usize = 1 << 20;
 
 /// Runs a bridge until the link is closed or a rejected message stops it.
 pub(crate) async fn run(settings: &Settings, context: &Context, link: Link) -> Failure {
-    let Link { outbound, reporter, inbound, accepted } = link;
+    let Link { outbound, reporter, inbound, accepted, retained } = link;
     let translator = Translator::new(&context.cluster_id);
+    let retained = RetainedSync::new(settings, translator.clone(), retained);
     let queues = Queues {
-        outbox: Outbox::new(&settings.routes, translator.clone(), outbound),
+        outbox: Outbox::new(&settings.routes, translator.clone(), outbound, retained),
         inbox: Inbox::new(&settings.routes, translator, inbound, accepted),
         reports: Reports::new(reporter),
     };
@@ -88,6 +90,8 @@ impl Bridge<'_> {
         if connection.unanswered.is_some() {
             self.queues.reports.push(Event::Counted("protocol_downgraded"));
         }
+        let changed = self.while_disconnected(self.queues.outbox.retained.find_changed()).await?;
+        self.queues.outbox.retained.start_connection(&connection, changed);
         let mut subscriptions = self.subscriptions(&connection);
         let exchange =
             Exchange::new(self.settings, self.context, &mut self.queues, &mut connection, &mut subscriptions);

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until};
 use zwerm_connector::{Context, Event, Failure};
 use zwerm_mqtt_client::ClientError;
-use zwerm_wire::{Ack, Packet, Publish, QoS, TopicName};
+use zwerm_wire::{Ack, Packet, Protocol, Publish, QoS, TopicName};
 
+use crate::catch_up::{CatchUp, Stored};
 use crate::connection::{Connection, Loss, STATE_ID, packet_id};
 use crate::inbox::Inbox;
 use crate::outbox::{MAX_OUTPUT_BYTES, Outbox};
@@ -50,6 +51,7 @@ pub(crate) struct Exchange<'a, 'q> {
     queues: &'q mut Queues<'a>,
     connection: &'q mut Connection,
     subscriptions: &'q mut Subscriptions,
+    catch_up: Option<CatchUp>,
     watchdog: Watchdog,
     awaits_state_ack: bool,
     /// The problem that was last reported, or `None` before the first report.
@@ -80,6 +82,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
             queues,
             connection,
             subscriptions,
+            catch_up: None,
             watchdog: Watchdog::new(settings.ack_timeout),
             awaits_state_ack: false,
             reported: None,
@@ -121,12 +124,44 @@ impl<'a, 'q> Exchange<'a, 'q> {
 
     fn start(&mut self) -> Result<(), ClientError> {
         self.queues.outbox.start_connection(self.connection, Instant::now())?;
+        // Otherwise the first SUBSCRIBE fetches the retained messages.
+        let resumes_subscriptions = self.connection.is_session_present
+            && (self.connection.version.protocol == Protocol::V5 || self.subscriptions.is_complete());
+        if resumes_subscriptions && self.settings.sync_retained && !self.settings.routes.inbound.is_empty() {
+            self.catch_up = Some(CatchUp::new(Stored::Backlog, Instant::now()));
+        } else {
+            self.await_remainder(Instant::now());
+        }
         if let Some(topic) = self.settings.state_topic_of(self.context) {
             let qos = self.connection.limits.max_qos.min(QoS::AtLeastOnce);
             self.publish_state(topic, b"1", qos)?;
             self.awaits_state_ack = qos != QoS::AtMostOnce;
         }
         Ok(())
+    }
+
+    fn await_remainder(&mut self, now: Instant) {
+        self.catch_up =
+            self.queues.outbox.retained.is_catching_up().then(|| CatchUp::new(Stored::Remainder, now));
+    }
+
+    /// Takes the next step when the broker has sent its stored messages, and returns when to look again.
+    fn check_catch_up(&mut self, now: Instant) -> Result<Option<Instant>, ClientError> {
+        let catch_up = self.catch_up.as_mut().filter(|_| !self.subscriptions.is_waiting());
+        let Some(catch_up) = catch_up.filter(|_| self.departure.is_none()) else { return Ok(None) };
+        let until = catch_up.check(self.connection, self.queues.inbox.is_empty(), now)?;
+        match (until, catch_up.awaited) {
+            (Some(_), _) => {}
+            (None, Stored::Backlog) => {
+                self.subscriptions.fetch_retained(&self.settings.routes, self.connection);
+                self.await_remainder(now);
+            }
+            (None, Stored::Remainder) => {
+                self.catch_up = None;
+                self.queues.outbox.retained.end_catch_up();
+            }
+        }
+        Ok(until)
     }
 
     fn publish_state(
@@ -147,6 +182,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
         }
         self.queues.inbox.acknowledge(self.connection, now)?;
         let blocked_until = self.handle_input(now)?;
+        let catch_up_at = self.check_catch_up(now)?;
         let resubscribe_at = self.subscriptions.request(self.connection, now)?;
         let is_ready = !self.awaits_state_ack
             && (!self.subscriptions.is_waiting() || self.subscriptions.problem().is_some());
@@ -165,7 +201,10 @@ impl<'a, 'q> Exchange<'a, 'q> {
         // While the bridge does not read, it cannot know what the broker has acknowledged.
         let awaited = self.awaited().filter(|_| blocked_until.is_none());
         let check_at = self.watchdog.check(awaited, self.connection, now)?;
-        let until = [blocked_until, resubscribe_at, depart_at, send_at, check_at].into_iter().flatten().min();
+        let until = [blocked_until, catch_up_at, resubscribe_at, depart_at, send_at, check_at]
+            .into_iter()
+            .flatten()
+            .min();
         Ok(Next::Wait { is_reading: blocked_until.is_none(), until })
     }
 
@@ -202,7 +241,10 @@ impl<'a, 'q> Exchange<'a, 'q> {
         match packet {
             Packet::Publish(publish) => {
                 self.last_message_at = now;
-                inbox.receive(publish, reports, now)?;
+                if let Some(catch_up) = &mut self.catch_up {
+                    catch_up.record(&publish);
+                }
+                inbox.receive(publish, outbox, reports, now)?;
             }
             // The ID may be from another node's connection. Its message was accepted before PUBREC was sent.
             Packet::PubRel(ack) => client.queue(&Packet::PubComp(Ack::success(ack.packet_id)))?,

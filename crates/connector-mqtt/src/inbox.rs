@@ -14,6 +14,7 @@ use zwerm_mqtt_client::ClientError;
 use zwerm_wire::{Ack, Packet, PacketId, Publish, QoS};
 
 use crate::connection::Connection;
+use crate::outbox::Outbox;
 use crate::reports::Reports;
 use crate::routes::Routes;
 use crate::translate::Translator;
@@ -99,6 +100,7 @@ impl<'a> Inbox<'a> {
     pub(crate) fn receive(
         &mut self,
         mut publish: Publish,
+        outbox: &mut Outbox,
         reports: &mut Reports,
         now: Instant,
     ) -> Result<(), ClientError> {
@@ -121,11 +123,16 @@ impl<'a> Inbox<'a> {
         let bytes = topic.len()
             + publish.payload.len()
             + user.map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        let is_replayed = publish.retain && outbox.retained.is_catching_up();
         match self.translator.inbound(self.routes, &topic, publish) {
-            Ok(Some(message)) => {
-                self.unsent.push_back(message);
-                self.forwarded += 1;
+            Ok(Some(mut message)) => {
+                if !message.retain || outbox.admit_retained(&mut message, reports) {
+                    self.unsent.push_back(message);
+                    self.forwarded += 1;
+                }
             }
+            // Some brokers ignore No Local for retained messages.
+            Ok(None) if is_replayed => {}
             Ok(None) => reports.push(Event::Counted("loop_detected")),
             Err(rejection) => reports.push(Event::Discarded(topic.to_string(), rejection)),
         }

@@ -5,6 +5,7 @@
 
 mod address;
 mod bridge;
+mod catch_up;
 mod connection;
 mod credentials;
 mod dialer;
@@ -16,6 +17,7 @@ mod pacer;
 mod pattern;
 mod property_bag;
 mod reports;
+mod retained;
 mod routes;
 mod settings;
 mod subscriptions;

@@ -12,20 +12,23 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use zwerm_connector::{Backoff, Event, Failure, Message, Rejection, Reporter};
+use zwerm_connector::{Backoff, Event, Failure, Inbound, Message, Rejection, Reporter};
 use zwerm_mqtt_client::ClientError;
 use zwerm_wire::{Ack, Packet, Protocol, QoS, ReasonCode};
 
 use crate::connection::{Connection, Loss, QOS2_IDS, describe, packet_id};
 use crate::pacer::Pacer;
 use crate::reports::Reports;
+use crate::retained::RetainedSync;
 use crate::routes::Routes;
 use crate::settings::MAX_INFLIGHT;
 use crate::translate::{Sending, Translator};
-use crate::window::{Entry, Window};
+use crate::window::{Entry, Purpose, Window};
 
 /// No message is added to the output of a connection beyond this size.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// No copies of retained values are read while this many messages are in the window.
+const MAX_WINDOW_FOR_COPIES: usize = 256;
 const LOSSES_BEFORE_ISOLATING: u8 = 2;
 /// The number of strikes at which a message needs a probe to get another.
 const STRIKES_AT_PROBE: u8 = 1;
@@ -66,6 +69,7 @@ enum Step {
 
 /// The outbound half of a bridge.
 pub(crate) struct Outbox<'a> {
+    pub(crate) retained: RetainedSync<'a>,
     routes: &'a Routes,
     translator: Translator,
     queue: mpsc::Receiver<Arc<Message>>,
@@ -85,8 +89,10 @@ impl<'a> Outbox<'a> {
         routes: &'a Routes,
         translator: Translator,
         queue: mpsc::Receiver<Arc<Message>>,
+        retained: RetainedSync<'a>,
     ) -> Self {
         Self {
+            retained,
             routes,
             translator,
             queue,
@@ -133,8 +139,12 @@ impl<'a> Outbox<'a> {
         if room == 0 {
             return std::future::pending().await;
         }
-        if self.queue.recv_many(&mut messages, room).await == 0 {
-            return Err(Reporter::closed());
+        let wants_copies = self.waiting.is_empty() && self.window.len() < MAX_WINDOW_FOR_COPIES;
+        tokio::select! {
+            count = self.queue.recv_many(&mut messages, room) => if count == 0 {
+                return Err(Reporter::closed());
+            },
+            copies = self.retained.next_copies(), if wants_copies => self.waiting.extend(copies),
         }
         let now = Instant::now();
         for message in messages {
@@ -153,6 +163,13 @@ impl<'a> Outbox<'a> {
             }
         }
         Ok(())
+    }
+
+    /// See [`RetainedSync::admit`].
+    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, reports: &mut Reports) -> bool {
+        let unsent = self.waiting.iter().filter(|entry| !entry.is_copy());
+        let unfinished = self.window.unanswered().chain(unsent).map(|entry| &*entry.message);
+        self.retained.admit(inbound, unfinished, reports)
     }
 
     /// Discards the waiting messages that would be sent with QoS 0. Retained ones are state, which is worth sending late.
@@ -202,8 +219,14 @@ impl<'a> Outbox<'a> {
     pub(crate) fn settle(&mut self, reports: &mut Reports) {
         while let Some((entry, result)) = self.window.pop_finished() {
             self.connection.has_delivered |= result.is_ok();
-            if entry.is_probe {
+            if entry.is_probe() {
                 self.connection.probe = Some(result.is_ok());
+                continue;
+            }
+            if entry.is_copy() {
+                if result.is_err() {
+                    reports.push(Event::Counted("retained_refused"));
+                }
                 continue;
             }
             (self.connection.probe, self.connection.problem) = (None, None);
@@ -263,14 +286,14 @@ impl<'a> Outbox<'a> {
         if until > now {
             return Some(until);
         }
-        self.waiting.retain(|entry| !entry.is_probe);
+        self.waiting.retain(|entry| !entry.is_probe());
         if self.window.is_halted() {
             self.cautious_until = Some(now + CAUTION);
         } else if let Some(sample) = reports.sample() {
             self.probe_with(sample, now);
         }
         self.connection.stall = None;
-        for (entry, _) in self.window.rewind().into_iter().rev().filter(|(entry, _)| !entry.is_probe) {
+        for (entry, _) in self.window.rewind().into_iter().rev().filter(|(entry, _)| !entry.is_probe()) {
             self.waiting.push_front(entry);
         }
         None
@@ -281,7 +304,7 @@ impl<'a> Outbox<'a> {
         let route = self.routes.for_local(&sample.topic).filter(|_| !self.translator.is_looping(&sample));
         if let Some(route) = route {
             let mut entry = Entry::new(sample, route, now);
-            entry.is_probe = true;
+            entry.purpose = Purpose::Probe;
             self.waiting.push_back(entry);
         }
     }
@@ -292,8 +315,13 @@ impl<'a> Outbox<'a> {
         reports: &mut Reports,
         now: Instant,
     ) -> Result<Step, ClientError> {
-        let Some(next) = self.waiting.front() else { return Ok(Step::Wait(None)) };
-        let is_isolated = |entry: &Entry| entry.losses >= LOSSES_BEFORE_ISOLATING || entry.is_probe;
+        let next = self.waiting.front().filter(|next| !self.retained.holds(&next.message));
+        let Some(next) = next else { return Ok(Step::Wait(None)) };
+        if next.is_copy() && !self.retained.wants_copy(&next.message, now) {
+            self.waiting.pop_front();
+            return Ok(Step::Continue);
+        }
+        let is_isolated = |entry: &Entry| entry.losses >= LOSSES_BEFORE_ISOLATING || entry.is_probe();
         let is_alone = is_isolated(next)
             || self.window.front().is_some_and(is_isolated)
             || self.cautious_until.is_some_and(|until| until > now);
@@ -305,7 +333,7 @@ impl<'a> Outbox<'a> {
         if let Some(until) = self.pacer.paused_until(now) {
             return Ok(Step::Wait(Some(until)));
         }
-        let sending = Sending { qos, id, may_retain: !next.is_probe, age: now - next.taken_at };
+        let sending = Sending { qos, id, may_retain: !next.is_probe(), age: now - next.taken_at };
         if is_isolated(next) {
             let ping = self.connection.ping.map_or_else(|| connection.client.ping(), Ok)?;
             self.connection.ping = Some(ping);
@@ -336,6 +364,11 @@ impl<'a> Outbox<'a> {
         match self.translator.outbound(&entry.message, entry.route, connection, sending) {
             Ok((packet, size)) if self.window.has_room_for(size, &connection.limits) => {
                 self.pacer.charge(&connection.limits, size, now);
+                match entry.purpose {
+                    Purpose::Delivery => self.retained.record_sent(&entry.message, reports),
+                    Purpose::Copy => reports.push(Event::Counted("retained_resent")),
+                    Purpose::Probe => {}
+                }
                 if sending.qos == QoS::AtMostOnce {
                     reports.sent_unconfirmed(entry.message.id);
                 } else {
@@ -343,7 +376,8 @@ impl<'a> Outbox<'a> {
                 }
                 connection.client.queue(&packet)?;
             }
-            Err(_) if entry.is_probe => {}
+            Err(_) if entry.is_probe() => {}
+            Err(_) if entry.is_copy() => reports.push(Event::Counted("retained_refused")),
             // Earlier messages are delivered before the bridge stops.
             Err(rejection) if self.window.is_empty() || !reports.stops_on_rejection() => {
                 reports.reject(entry.message, rejection);
@@ -379,7 +413,7 @@ impl<'a> Outbox<'a> {
         };
         connection.client.queue(&packet)?;
         self.pacer.charge(&connection.limits, size, now);
-        entry.is_probe = true;
+        entry.purpose = Purpose::Probe;
         self.window.push(entry, sending.id, size);
         Ok(true)
     }
@@ -388,9 +422,14 @@ impl<'a> Outbox<'a> {
     pub(crate) fn end_connection(&mut self, loss: Option<&Loss>, reports: &mut Reports) -> bool {
         self.settle(reports);
         let Progress { probe, has_delivered, .. } = std::mem::take(&mut self.connection);
+        let open_copy = self.window.unanswered().next().filter(|entry| entry.is_copy());
+        self.retained.end_connection(loss.is_some(), open_copy.map(|entry| &*entry.message), reports);
+        self.waiting.retain(|entry| !entry.is_copy());
         let loss = loss.filter(|loss| loss.is_suspicious);
-        for (mut entry, is_open) in self.window.rewind().into_iter().rev() {
-            if entry.is_probe {
+        for (mut entry, is_open) in
+            self.window.rewind().into_iter().rev().filter(|(entry, _)| !entry.is_copy())
+        {
+            if entry.is_probe() {
                 self.failed_probes += 1;
                 if let Some(suspect) = self.waiting.front_mut() {
                     suspect.strikes = 0;

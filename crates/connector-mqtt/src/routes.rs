@@ -157,6 +157,12 @@ impl Route {
         }
     }
 
+    /// Returns whether the remote topic of a message belongs to its local topic alone, which a template need not ensure.
+    pub(crate) fn keeps_topics_apart(&self, message: &Message) -> bool {
+        self.template.is_none()
+            || self.remote_topic(message).is_ok_and(|topic| topic.contains(&*message.topic))
+    }
+
     /// Returns the local topic of an inbound message.
     pub(crate) fn local_topic(&self, remote: &TopicName) -> Result<TopicName, Rejection> {
         self.remote.map(remote, &self.local)
@@ -203,6 +209,16 @@ impl Routes {
     /// Returns the entry for a remote topic.
     pub(crate) fn for_remote(&self, topic: &TopicName) -> Option<&Route> {
         self.inbound.iter().find(|route| route.remote.pattern.matches(topic))
+    }
+
+    /// Returns whether a local topic is sent to a remote topic, and is also received from it.
+    pub(crate) fn is_two_way(&self, local: &TopicName) -> bool {
+        let round_trip = || {
+            let outbound = self.for_local(local).filter(|route| route.template.is_none())?;
+            let remote = outbound.local.map(local, &outbound.remote).ok()?;
+            self.for_remote(&remote)?.local_topic(&remote).ok()
+        };
+        round_trip().is_some_and(|topic| topic == *local)
     }
 
     /// Returns the filters to subscribe to in the cluster.

@@ -84,6 +84,7 @@ struct Document {
     state_topic: Option<String>,
     lazy: Option<Lazy>,
     drop_qos0_offline: Option<bool>,
+    sync_retained: Option<bool>,
     keep_alive_s: Option<NonZeroU16>,
     session_expiry_s: Option<NonZeroU32>,
     receive_maximum: Option<NonZeroU16>,
@@ -125,6 +126,7 @@ pub(crate) struct Settings {
     pub(crate) state_topic: Option<TopicName>,
     pub(crate) lazy: Option<Lazy>,
     pub(crate) drop_qos0_offline: bool,
+    pub(crate) sync_retained: bool,
     pub(crate) keep_alive_s: u16,
     pub(crate) session_expiry_s: u32,
     /// The number of unacknowledged messages that an MQTT 5 broker may send.
@@ -223,12 +225,15 @@ impl Settings {
         let seconds = |value: Option<NonZeroU16>, default| value.map_or(default, NonZeroU16::get);
         let default_keep_alive = limits.max_keep_alive_s.min(60) as u16;
         let state_topic = document.state_topic.as_deref().map(TopicName::new).transpose();
+        let credentials = document.credentials()?;
         let settings = Self {
             addresses: document.addresses()?,
             prefer_first: document.prefer_first.unwrap_or(true),
             profile,
             versions: protocol.versions(document.bridge_bit.unwrap_or(profile.is_none())),
-            credentials: document.credentials()?,
+            // IoT Hub stores no retained messages, so each copy would be a duplicate event.
+            sync_retained: document.sync_retained.unwrap_or(!credentials.is_iot_hub),
+            credentials,
             tls: TlsFiles::new(document.ca, document.cert, document.key)?.with_mode(document.tls_mode)?,
             alpn: document.alpn.map(|alpn| alpn.as_slice().to_vec()).unwrap_or_default(),
             routes: Routes::new(document.out, document.inbound, document.remote_topic.as_ref())?,

@@ -42,6 +42,15 @@ impl Subscriptions {
         Self { missing: routes.remote_filters().into_iter().map(request).collect(), ..Self::default() }
     }
 
+    /// Requests all filters again, so that the broker sends their retained messages.
+    pub(crate) fn fetch_retained(&mut self, routes: &Routes, connection: &Connection) {
+        self.missing = Self::new(routes, connection).missing;
+        for request in &mut self.missing {
+            request.options.retain_handling = RetainHandling::default();
+        }
+        self.retry_at = None;
+    }
+
     /// Requests the missing filters if that is due, and otherwise returns when it will be.
     pub(crate) fn request(
         &mut self,

@@ -4,4 +4,5 @@ mod connecting;
 mod fixture;
 mod inbound;
 mod outbound;
+mod retained;
 mod validation;

@@ -19,6 +19,17 @@ const REFUSALS_BEFORE_COMPARING: u8 = 3;
 /// Such a message is skipped when it is refused while a later one is accepted, and that has happened this often before.
 const OVERTAKINGS_BEFORE_SKIPPING: u8 = 2;
 
+/// Why a message is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It is from the queue, and the runtime waits for its outcome.
+    Delivery,
+    /// It only shows whether the broker accepts any message.
+    Probe,
+    /// It restores a retained value. See the module `retained`.
+    Copy,
+}
+
 /// An outbound message and its history.
 #[derive(Clone)]
 pub(crate) struct Entry<'a> {
@@ -29,20 +40,40 @@ pub(crate) struct Entry<'a> {
     pub(crate) losses: u8,
     /// How many steps of the test for a harmful message it has failed. See the module `outbox`.
     pub(crate) strikes: u8,
-    /// Whether this is a copy that is sent only to see whether the broker accepts any message.
-    pub(crate) is_probe: bool,
+    pub(crate) purpose: Purpose,
     refusals: u8,
     overtakings: u8,
 }
 
 impl<'a> Entry<'a> {
     pub(crate) fn new(message: Arc<Message>, route: &'a Route, taken_at: Instant) -> Self {
-        Self { message, route, taken_at, losses: 0, strikes: 0, is_probe: false, refusals: 0, overtakings: 0 }
+        Self {
+            message,
+            route,
+            taken_at,
+            losses: 0,
+            strikes: 0,
+            purpose: Purpose::Delivery,
+            refusals: 0,
+            overtakings: 0,
+        }
+    }
+
+    pub(crate) fn copy(message: Message, route: &'a Route) -> Self {
+        Self { purpose: Purpose::Copy, ..Self::new(Arc::new(message), route, Instant::now()) }
+    }
+
+    pub(crate) fn is_probe(&self) -> bool {
+        self.purpose == Purpose::Probe
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        self.purpose == Purpose::Copy
     }
 
     /// Returns the QoS to send it with, if the broker supports that. A probe needs an answer.
     pub(crate) fn qos(&self) -> QoS {
-        let lowest = if self.is_probe { QoS::AtLeastOnce } else { self.route.min_qos };
+        let lowest = if self.is_probe() { QoS::AtLeastOnce } else { self.route.min_qos };
         self.message.qos.min(self.route.qos).max(lowest)
     }
 }
@@ -110,6 +141,11 @@ impl<'a> Window<'a> {
     /// Returns the oldest message.
     pub(crate) fn front(&self) -> Option<&Entry<'a>> {
         self.sent.front().map(|sent| &sent.entry)
+    }
+
+    /// Returns the messages without a final answer, oldest first.
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Entry<'a>> {
+        self.sent.iter().filter(|sent| sent.is_open()).map(|sent| &sent.entry)
     }
 
     /// Returns the oldest message if it was refused, and no answer is outstanding that could change what that means.
@@ -204,7 +240,10 @@ impl<'a> Window<'a> {
             State::Published | State::Released => return None,
             State::Accepted => Ok(()),
             State::Refused(reason) => {
-                if !(front.entry.is_probe || is_invalid(reason) || self.is_at_fault(reason)) {
+                if !(front.entry.purpose != Purpose::Delivery
+                    || is_invalid(reason)
+                    || self.is_at_fault(reason))
+                {
                     return None;
                 }
                 let label = match reason {

@@ -12,6 +12,7 @@ use zwerm_wire::{MessageProperties, QoS, TopicName};
 use crate::definition::OnRejected;
 use crate::failure::{Failure, Rejection};
 use crate::message::{Message, MessageId};
+use crate::retained::RetainedSource;
 
 /// The capacity of each channel. The runtime also limits the number and size of the unacknowledged messages.
 const CAPACITY: usize = 1_024;
@@ -28,6 +29,8 @@ pub struct Link {
     /// How many of this link's inbound messages the cluster has accepted, or has rejected permanently and counted. Only
     /// these may be acknowledged to the remote system.
     pub accepted: watch::Receiver<u64>,
+    /// The retained messages, unless several workers share the topics.
+    pub retained: Option<Arc<dyn RetainedSource>>,
 }
 
 /// The runtime's end of the link. The fields correspond to those of [`Link`].
@@ -56,7 +59,13 @@ impl Link {
         let (sample_tx, sample_rx) = watch::channel(None);
         let reporter = Reporter { events: events_tx, sample: sample_rx, on_rejected };
         (
-            Self { outbound: outbound_rx, reporter, inbound: inbound_tx, accepted: accepted_rx },
+            Self {
+                outbound: outbound_rx,
+                reporter,
+                inbound: inbound_tx,
+                accepted: accepted_rx,
+                retained: None,
+            },
             RuntimeEnd {
                 outbound: outbound_tx,
                 events: events_rx,

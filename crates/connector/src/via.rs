@@ -28,6 +28,12 @@ pub fn is_looping(properties: Option<&MessageProperties>, hop: &str) -> bool {
     })
 }
 
+/// Returns whether a message has passed through a bridge.
+#[must_use]
+pub fn is_bridged(properties: Option<&MessageProperties>) -> bool {
+    properties.is_some_and(|properties| hops(properties).any(|hop| !hop.contains('/')))
+}
+
 /// Appends a hop.
 pub fn append(properties: &mut MessageProperties, hop: &ByteString) {
     let list = match hops(properties).next() {

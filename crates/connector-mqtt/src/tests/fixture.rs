@@ -79,12 +79,18 @@ pub(super) struct Fixture {
 
 impl Fixture {
     /// Starts a bridge in the cluster `here`. The fixture's address follows those in the list `address`, if there is one.
-    pub(super) async fn start(mut settings: Value) -> Self {
+    pub(super) async fn start(settings: Value) -> Self {
+        Self::start_with(settings, None).await
+    }
+
+    pub(super) async fn start_with(mut settings: Value, retained: Option<Arc<dyn RetainedSource>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut addresses = settings["address"].as_array().cloned().unwrap_or_default();
         addresses.push(format!("mqtt://{}", listener.local_addr().unwrap()).into());
         settings["address"] = addresses.into();
         settings.as_object_mut().unwrap().entry("connect_timeout_s").or_insert(60.into());
+        // The second SUBSCRIBE would arrive at any point of a script.
+        settings.as_object_mut().unwrap().entry("sync_retained").or_insert(false.into());
         let definition = parse(&settings).unwrap();
         let directory = TempDir::new().unwrap();
         std::fs::write(directory.path().join("secret"), "c2VjcmV0\n").unwrap();
@@ -93,7 +99,7 @@ impl Fixture {
         let (link, runtime) = Link::new(definition.common.on_rejected);
         let endpoint = definition.endpoint.clone();
         let copy = context.clone();
-        let task = tokio::spawn(async move { endpoint.run(&copy, link).await });
+        let task = tokio::spawn(async move { endpoint.run(&copy, Link { retained, ..link }).await });
         Self { runtime, listener, definition, context, task, events: Vec::new(), _secrets: directory }
     }
 
