@@ -193,6 +193,7 @@ declare namespace Api {
     changed_ms: number;
     lag_messages: number;
     dead_letters: number;
+    not_queued: number;
     workers: ConnectorWorker[];
     missing_files: { node: { name: string }; problem: string }[];
   }

@@ -69,6 +69,10 @@ pub struct ConnectorRow {
     /// The number of messages that could not be delivered, and are kept until an operator retries or drops them.
     #[serde(default)]
     pub dead_letters: u64,
+    /// The QoS 0 messages that were dropped before they reached a queue, because a shard was stalled or out of space, or
+    /// because `queue_qos0` is off. Each node counts from its start.
+    #[serde(default)]
+    pub not_queued: u64,
     /// The workers that are running.
     pub workers: Vec<ConnectorWorker>,
     /// The files that a node cannot read. The connector avoids those nodes.

@@ -20,6 +20,7 @@ use crate::client::{
     review, run_housekeeping,
 };
 use crate::config::Config;
+use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
 use crate::delivery::{LocalSessions, Mailbox};
 use crate::error::AttachError;
@@ -259,6 +260,12 @@ impl Broker {
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.context.local.counters
+    }
+
+    /// Returns the counts of the QoS 0 messages that did not reach a connector.
+    #[must_use]
+    pub fn connector_drops(&self) -> &ConnectorDrops {
+        &self.context.local.connector_drops
     }
 
     /// Returns the number of connections on this node.

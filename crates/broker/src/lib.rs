@@ -9,6 +9,7 @@ mod broker;
 mod callbacks;
 mod client;
 mod config;
+mod connector_drops;
 mod counters;
 mod delivery;
 mod durable;
@@ -30,6 +31,7 @@ pub use access::{
 pub use broker::{Broker, ClientDrain, UnstartedBroker};
 pub use client::{Accepted, Admission, Attached, Attachment, Detach, TokenKeys};
 pub use config::{Config, Overlapping, QueueFull, QueueLimits, SessionQueue, SharedStrategy};
+pub use connector_drops::{ConnectorDrops, QueuedFilters};
 pub use counters::{Counter, Counters};
 pub use delivery::{
     ClientProtocol, ConnectionInfo, ConnectionMonitor, Delivery, DropReason, Drops, MessageRates, Transport,

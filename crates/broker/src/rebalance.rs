@@ -3,6 +3,8 @@
 //! Each node samples its connections and publishes in its routes which members are busy, so that publishers pass them over. While
 //! a group has a member that is not busy, its busy and offline members give up their backlog in batches. Those messages are
 //! published again, like the ones that a member leaves behind when its session ends. All of this is off the path of a message.
+//!
+//! The workers of a connector keep their backlog, because an edit can end their group while a batch is on its way (P16).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +80,8 @@ async fn publish_load(cluster: &Cluster, local: &LocalSessions, groups: &Groups)
 fn relieve_busy(cluster: &Cluster, local: &LocalSessions, groups: &Groups) {
     let routes = cluster.control.routes();
     for (filter, members) in groups {
-        let mut busy = members.iter().filter(|member| member.is_busy()).peekable();
+        let mut busy =
+            members.iter().filter(|member| member.is_busy() && !is_connector(&member.client_id)).peekable();
         let Some(size) = busy.peek().and_then(|_| size_if_ready(cluster, &routes, filter)) else { continue };
         for member in busy {
             if member.is_queued() {
@@ -109,7 +112,6 @@ async fn relieve_offline(
         let shard = view.state();
         let routes = cluster.control.routes();
         let backlogs = shard.offline_backlogs(|filter| size_if_ready(cluster, &routes, filter));
-        // A connector's worker is offline only while it moves or is changed, and a change can end the whole group (P16).
         let backlogs = backlogs.filter(|(_, _, session)| !is_connector(session.client_id()));
         for (filter, members, session) in backlogs.take(MAX_OFFLINE_MEMBERS) {
             let first_seen =

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+use zwerm_broker::{Broker, QueuedFilters};
 use zwerm_cluster::Cluster;
 use zwerm_connector::{Definition, Invalid, Secrets};
 use zwerm_state_machine::level::{CONNECTORS, Level};
@@ -17,6 +18,7 @@ use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, ConnectorProblem, ConnectorReport};
 
 use crate::catalog::parse_stored;
+use crate::session::{client_id, subscriptions};
 use crate::text::shorten;
 
 /// How often the files are read.
@@ -39,7 +41,8 @@ pub(crate) struct Checked {
 pub(crate) type Checks = BTreeMap<String, Arc<Checked>>;
 
 /// Keeps `checks` and this node's report up to date, forever. An entry is replaced only if it has changed.
-pub(crate) async fn check_connectors(cluster: &Cluster, secrets: &Secrets, checks: &watch::Sender<Checks>) {
+pub(crate) async fn check_connectors(broker: &Broker, secrets: &Secrets, checks: &watch::Sender<Checks>) {
+    let cluster = broker.cluster();
     let mut topology = cluster.control.watch_topology();
     let mut version = 0;
     let mut next_poll = Instant::now();
@@ -56,6 +59,8 @@ pub(crate) async fn check_connectors(cluster: &Cluster, secrets: &Secrets, check
                     check(record, before.get(&record.name), secrets, level).await,
                 );
             }
+            let queued = after.iter().map(|(name, checked)| (name.clone(), queued_filters(cluster, checked)));
+            broker.connector_drops().set_connectors(queued.collect());
             checks.send_replace(after);
             (version, next_poll) = (connectors.version(), Instant::now() + POLL_INTERVAL);
         }
@@ -107,6 +112,19 @@ async fn check(
         tracing::warn!(connector = record.name, problem, "this node cannot run a connector");
     }
     Arc::new(Checked { record: Arc::clone(record), definition, problems, fingerprint })
+}
+
+fn queued_filters(cluster: &Cluster, Checked { record, definition, .. }: &Checked) -> QueuedFilters {
+    let queuing = definition.iter().filter(|definition| definition.common.queue_qos0);
+    QueuedFilters {
+        shards: (0..record.workers)
+            .filter_map(|worker| cluster.shard_of(&client_id(&record.name, worker)))
+            .collect(),
+        filters: queuing
+            .flat_map(|definition| subscriptions(record, definition))
+            .map(|entry| entry.filter)
+            .collect(),
+    }
 }
 
 fn problems(checks: &Checks) -> Vec<ConnectorProblem> {

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use zwerm_api_types::dead_letters_id;
 use zwerm_broker::{Broker, Detach};
 use zwerm_connector::Rejection;
-use zwerm_state_machine::message::{Header, record};
 use zwerm_state_machine::records::{Message, Relocation};
 
 use crate::message_id::to_dead_letters;
 use crate::queue::{Queue, QueueError};
+use crate::record::to_record;
 use crate::status::Status;
 use crate::window::Unfinished;
 
@@ -121,21 +121,5 @@ fn describe(error: &QueueError) -> String {
                 .to_owned()
         }
         _ => format!("cannot store dead letters, so rejected messages stay in the queue: {error}"),
-    }
-}
-
-fn to_record(Unfinished { message, expires_at, .. }: &Unfinished, now_ms: u64) -> Message {
-    let header = Header {
-        publisher: &message.client,
-        qos: message.qos,
-        retain: message.retain,
-        properties: message.properties.as_deref(),
-    };
-    let remaining = expires_at.map(|at| at.saturating_duration_since(Instant::now()));
-    Message {
-        expires_at_ms: remaining.map_or(0, |remaining| now_ms + remaining.as_millis() as u64),
-        received_ms: message.received_ms,
-        user: message.user.as_deref().unwrap_or_default().to_owned(),
-        ..record(&message.topic, message.payload().clone(), header, now_ms)
     }
 }

@@ -65,15 +65,15 @@ impl Connectors {
         let Settings { secrets, max_message_bytes } = settings;
         let workers = LocalWorkers::default();
         let supervisor = Supervisor::new(broker.clone(), secrets.clone(), max_message_bytes);
-        let cluster = broker.cluster().clone();
+        let broker = broker.clone();
         let handle = Self { broker: broker.clone(), secrets: secrets.clone(), workers: workers.clone() };
         let stop = tasks.stopping();
         tasks.spawn_service("connector supervisor", async move {
             let checks = watch::Sender::default();
             tokio::join!(
                 supervisor.run(checks.subscribe(), &workers, &stop),
-                stop.run_until_cancelled(check_connectors(&cluster, &secrets, &checks)),
-                stop.run_until_cancelled(clean_up_sessions(&cluster)),
+                stop.run_until_cancelled(check_connectors(&broker, &secrets, &checks)),
+                stop.run_until_cancelled(clean_up_sessions(broker.cluster())),
             );
         });
         handle

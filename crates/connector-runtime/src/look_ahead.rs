@@ -9,10 +9,10 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{Message, MessageId, Metadata};
-use zwerm_state_machine::{message, records};
+use zwerm_connector::Message;
 
 use crate::queue::Queue;
+use crate::record::from_record;
 
 /// The number of topics that are remembered as tried. Beyond it, they are tried again.
 const MAX_TOPICS: usize = 1 << 16;
@@ -64,19 +64,4 @@ impl<F: Fn(&Message) -> bool> Scan<F> {
             }
         }
     }
-}
-
-/// Returns `None` if the message has expired or is malformed.
-fn from_record(id: MessageId, record: &records::Message, now_ms: u64) -> Option<Message> {
-    let metadata = Metadata {
-        id,
-        topic: message::topic(record).ok()?,
-        qos: message::qos(record).ok()?,
-        retain: record.retain,
-        client: record.publisher.as_str().into(),
-        user: (!record.user.is_empty()).then(|| record.user.as_str().into()),
-        received_ms: record.received_ms,
-        properties: message::properties(record, now_ms).ok()?,
-    };
-    (!message::is_expired(record, now_ms)).then(|| Message::new(metadata, record.payload.clone()))
 }

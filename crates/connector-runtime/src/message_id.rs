@@ -1,23 +1,27 @@
 //! The IDs of outbound messages. An ID follows from the message's position in its first queue, and moves with it.
 
-use xxhash_rust::xxh3::xxh3_64;
 use zwerm_connector::{MessageId, Rejection};
-use zwerm_state_machine::records::Relocation;
+use zwerm_state_machine::message_id_prefix;
+use zwerm_state_machine::records::{KeptIds, Relocation};
 
 use crate::text::shorten;
 
 /// The IDs of the messages in one queue.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct QueueIds(u64);
+#[derive(Debug)]
+pub(crate) struct QueueIds {
+    prefix: u64,
+    /// The prefixes of the messages that came from a backup.
+    kept: Vec<KeptIds>,
+}
 
 impl QueueIds {
-    /// A session never reuses a position, and a shard never reuses a session number, so no two messages get the same ID.
-    pub(crate) fn new(cluster_id: &str, client_id: &str, session_number: u64) -> Self {
-        Self(xxh3_64(format!("{cluster_id}\0{client_id}\0{session_number}").as_bytes()))
+    pub(crate) fn new(cluster_id: &str, client_id: &str, session_number: u64, kept: Vec<KeptIds>) -> Self {
+        Self { prefix: message_id_prefix(cluster_id, client_id, session_number), kept }
     }
 
-    pub(crate) fn at(self, position: u64, moved: Option<&Relocation>) -> MessageId {
-        moved.map_or(join(self.0, position), moved_id)
+    pub(crate) fn at(&self, position: u64, moved: Option<&Relocation>) -> MessageId {
+        let kept = self.kept.iter().find(|kept| position <= kept.last_position);
+        moved.map_or(join(kept.map_or(self.prefix, |kept| kept.prefix), position), moved_id)
     }
 }
 
@@ -53,8 +57,11 @@ mod tests {
     #[test]
     fn message_ids_do_not_change_between_versions_or_queues() {
         // Receivers compare the IDs that they got before and after an upgrade.
-        let id = QueueIds::new("cluster", "$connector/db", 7).at(300, None);
+        let id = QueueIds::new("cluster", "$connector/db", 7, Vec::new()).at(300, None);
         assert_eq!(id.to_string(), "0ce79b77-69af-48a7-0000-00000000012c");
-        assert_eq!(QueueIds::new("cluster", "$connector/db/1", 8).at(1, Some(&to_worker(id))), id);
+        assert_eq!(
+            QueueIds::new("cluster", "$connector/db/1", 8, Vec::new()).at(1, Some(&to_worker(id))),
+            id
+        );
     }
 }

@@ -51,13 +51,7 @@ pub(crate) struct Outbound<'a> {
 }
 
 impl<'a> Outbound<'a> {
-    pub(crate) fn new(
-        cluster_id: &str,
-        session_number: u64,
-        conditions: &'a [Condition],
-        status: &'a Status,
-    ) -> Self {
-        let ids = QueueIds::new(cluster_id, &status.client_id, session_number);
+    pub(crate) fn new(ids: QueueIds, conditions: &'a [Condition], status: &'a Status) -> Self {
         Self { window: Window::default(), conditions, status, ids, position: 0, deliveries: Vec::new() }
     }
 

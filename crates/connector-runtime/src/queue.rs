@@ -96,7 +96,8 @@ impl Queue {
             // The replica may not have applied the latest removals.
             found.retain(|queued| listing.positions.contains(&queued.position));
             if !found.is_empty() || listing.positions.is_empty() {
-                let ids = QueueIds::new(&cluster_id, &self.client_id, listing.session);
+                let ids =
+                    QueueIds::new(&cluster_id, &self.client_id, listing.session, listing.kept_ids.clone());
                 let with_id = |queued: QueuedMessage| {
                     (ids.at(queued.position, queued.message.moved.as_deref()), queued)
                 };

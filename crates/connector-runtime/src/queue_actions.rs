@@ -13,6 +13,7 @@ use crate::dead_letters;
 use crate::message_id::to_dead_letters;
 use crate::queue::{Page, Queue, QueueError, Selection};
 use crate::session::client_id;
+use crate::status::SKIPPED_BY_OPERATOR;
 
 const TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -51,7 +52,7 @@ fn select(DeadLetterRange { first, last }: DeadLetterRange) -> Selection {
 async fn skip(broker: &Broker, name: &str, queue: &Queue, count: &mut u64) -> Result<(), QueueError> {
     let Page { listing, messages } = queue.read(0).await?;
     let Some((id, head)) = messages.first() else { return Ok(()) };
-    let rejection = Rejection::new("skipped_by_operator", "an operator skipped it");
+    let rejection = Rejection::new(SKIPPED_BY_OPERATOR, "an operator skipped it");
     let letter = (Message::clone(&head.message), to_dead_letters(*id, &rejection, queue.cluster.now_ms()));
     dead_letters::append(broker, name, &[letter]).await.into_iter().collect::<Result<(), _>>()?;
     *count = 1;

@@ -13,6 +13,8 @@ use crate::text::shorten;
 
 /// The number of errors, and of skipped messages, that are kept.
 const MAX_RECENT: usize = 10;
+/// The reason of a message that `zwerm ctl connector skip` has removed.
+pub(crate) const SKIPPED_BY_OPERATOR: &str = "skipped_by_operator";
 
 /// The status of one worker. Its task writes it, and any other task may read it.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub(crate) struct Status {
     pub(crate) index: u32,
     pub(crate) client_id: String,
     cluster: Cluster,
+    /// The messages that operators had skipped before the worker started on this node. Its shard counts them.
+    removed_before: u64,
     progress: Mutex<Progress>,
 }
 
@@ -60,13 +64,9 @@ impl Status {
             logged: None,
             obstacle: None,
         });
-        Self {
-            connector: connector.to_owned(),
-            index,
-            client_id: client_id(connector, index),
-            cluster,
-            progress,
-        }
+        let client_id = client_id(connector, index);
+        let removed_before = QueueFigures::read(&cluster, &client_id).unwrap_or_default().removed;
+        Self { connector: connector.to_owned(), index, client_id, cluster, removed_before, progress }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -185,7 +185,8 @@ impl Status {
 
     /// Returns the status as the API shows it.
     pub(crate) fn snapshot(&self) -> ConnectorWorker {
-        let QueueFigures { lag_messages, queue_usage, dropped } = self.queue().unwrap_or_default();
+        let QueueFigures { lag_messages, queue_usage, dropped, removed } =
+            QueueFigures::read(&self.cluster, &self.client_id).unwrap_or_default();
         let owned = |counts: &BTreeMap<&str, u64>| {
             counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
         };
@@ -199,6 +200,9 @@ impl Status {
         if let Some(obstacle) = &progress.obstacle {
             (state, since_ms) = (ConnectorState::Failing, obstacle.at_ms);
             push_recent(&mut recent_errors, obstacle.clone());
+        }
+        if removed > self.removed_before {
+            progress.skipped.insert(SKIPPED_BY_OPERATOR, removed - self.removed_before);
         }
         ConnectorWorker {
             connector: self.connector.clone(),
@@ -221,30 +225,34 @@ impl Status {
             recent_skipped: progress.recent_skipped.clone(),
         }
     }
-
-    /// Describes the queue, if this node has a replica of its shard.
-    fn queue(&self) -> Option<QueueFigures> {
-        let shard = self.cluster.replicas.get(self.cluster.shard_of(&self.client_id)?)?.state();
-        let session = shard.session(&self.client_id)?;
-        let ratio = |used: u64, limit: u64| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };
-        let messages = session.queued_messages();
-        let limit = session.queue_limit();
-        Some(QueueFigures {
-            lag_messages: messages,
-            queue_usage: ratio(messages, limit.messages)
-                .max(ratio(session.queued_bytes(), limit.bytes))
-                .min(1.0),
-            dropped: shard.dropped_messages(&self.client_id),
-        })
-    }
 }
 
-/// The fields of [`ConnectorWorker`] that come from the shard.
+/// The figures of a [`ConnectorWorker`] that come from the shard.
 #[derive(Default)]
 struct QueueFigures {
     lag_messages: u64,
     queue_usage: f64,
     dropped: Option<u64>,
+    removed: u64,
+}
+
+impl QueueFigures {
+    /// Describes a queue, if this node has a replica of its shard.
+    fn read(cluster: &Cluster, client_id: &str) -> Option<Self> {
+        let shard = cluster.replicas.get(cluster.shard_of(client_id)?)?.state();
+        let session = shard.session(client_id)?;
+        let ratio = |used: u64, limit: u64| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };
+        let messages = session.queued_messages();
+        let limit = session.queue_limit();
+        Some(Self {
+            lag_messages: messages,
+            queue_usage: ratio(messages, limit.messages)
+                .max(ratio(session.queued_bytes(), limit.bytes))
+                .min(1.0),
+            dropped: shard.dropped_messages(client_id),
+            removed: shard.removed_messages(client_id).unwrap_or_default(),
+        })
+    }
 }
 
 fn push_recent<T>(recent: &mut Vec<T>, item: T) {

@@ -4,6 +4,7 @@
 
 use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::health::STABLE_MS;
 use crate::inbound::Intake;
 use crate::look_ahead::Samples;
 use crate::outbound::{Fed, MAX_READ, Outbound};
+use crate::queue::Queue;
+use crate::retained::Retained;
 use crate::status::Status;
 
 /// How long an interrupted link may finish the messages that it has, which would otherwise be delivered twice.
@@ -48,7 +51,7 @@ pub(crate) struct Transfer<'a> {
     pub(crate) intake: Intake<'a>,
     pub(crate) dead_letters: DeadLetterWriter<'a>,
     pub(crate) status: &'a Status,
-    /// Whether other workers can take over messages that this one has not read yet.
+    /// Whether the connector has other workers.
     pub(crate) is_shared: bool,
 }
 
@@ -62,6 +65,8 @@ struct Run<'a> {
     /// The samples behind the current window, once the endpoint has asked for one.
     samples: Option<Samples<'a>>,
     wants_sample: bool,
+    /// Whether the destination has rejected all messages of the endpoint, so that only a new one can show who is at fault.
+    is_blocked: bool,
 }
 
 impl<'a> Transfer<'a> {
@@ -75,7 +80,11 @@ impl<'a> Transfer<'a> {
         let mut interrupted = interrupted.boxed();
         let mut backoff = Backoff::default();
         loop {
-            let (link, end) = Link::new(definition.common.on_rejected);
+            let (mut link, end) = Link::new(definition.common.on_rejected);
+            if !self.is_shared {
+                let queue = Queue::new(self.cluster, self.status.client_id.clone());
+                link.retained = Some(Arc::new(Retained::new(queue, definition)));
+            }
             let mut run = Run {
                 end,
                 events: Vec::new(),
@@ -83,6 +92,7 @@ impl<'a> Transfer<'a> {
                 is_finishing: false,
                 samples: None,
                 wants_sample: false,
+                is_blocked: false,
             };
             let started = Instant::now();
             let outcome =
@@ -131,7 +141,7 @@ impl<'a> Transfer<'a> {
         let mut delay = pin!(delay);
         let mut interrupted = pin!(interrupted);
         while self.attachment.kicked().is_none() {
-            self.offer_backlog(true);
+            self.report_load(true);
             self.attachment.is_flushed();
             self.intake.finish(self.attachment, &mut Vec::new());
             tokio::select! {
@@ -158,7 +168,8 @@ impl<'a> Transfer<'a> {
                 return Err(Ending::Interrupted);
             }
             let fed = if run.is_finishing { Fed::WindowFull } else { self.feed(run) };
-            self.offer_backlog(matches!(fed, Fed::LinkFull | Fed::WindowFull));
+            let is_full = matches!(fed, Fed::LinkFull | Fed::WindowFull);
+            self.report_load(!run.is_blocked && (is_full || !self.status.is_working()));
             self.intake.publish(self.attachment);
             // This submits the acknowledgements.
             self.attachment.is_flushed();
@@ -231,6 +242,7 @@ impl<'a> Transfer<'a> {
                 Event::Idle => self.status.set(ConnectorState::Idle),
                 Event::Retrying(failure) => self.status.failed(&failure),
                 Event::Delivered(ids) => {
+                    run.is_blocked = false;
                     self.status.delivered(ids.into_iter().filter_map(finish).count() as u64)
                 }
                 Event::Unconfirmed(ids) => {
@@ -246,6 +258,7 @@ impl<'a> Transfer<'a> {
                     }
                 }
                 Event::Blocked => {
+                    run.is_blocked = true;
                     // Otherwise the endpoint gets all messages that there are.
                     run.wants_sample = self.outbound.window.room() == 0;
                     if run.wants_sample && run.samples.is_none() {
@@ -258,11 +271,10 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Lets the other workers take this one's unread messages while it is stalled.
-    fn offer_backlog(&mut self, is_stalled: bool) {
+    /// Directs new messages to the other workers while this one is stalled.
+    fn report_load(&mut self, is_stalled: bool) {
         if self.is_shared {
-            self.attachment.set_saturated(is_stalled || !self.status.is_working());
-            self.attachment.reassign_if_requested();
+            self.attachment.set_saturated(is_stalled);
         }
     }
 }

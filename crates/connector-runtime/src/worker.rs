@@ -16,8 +16,9 @@ use zwerm_state_machine::records::{Connector, PauseConnector, WorkerReady};
 use crate::checks::Checked;
 use crate::dead_letters::DeadLetterWriter;
 use crate::inbound::Intake;
+use crate::message_id::QueueIds;
 use crate::outbound::Outbound;
-use crate::queue::Queue;
+use crate::queue::{Queue, QueueError};
 use crate::session;
 use crate::status::Status;
 use crate::text::shorten;
@@ -161,15 +162,18 @@ impl Worker {
             cluster_id: cluster.cluster_id().await,
             secrets: self.secrets.clone(),
         };
+        let queue = Queue::new(cluster, status.client_id.clone());
+        let kept_ids = match session::unless_kicked(attachment, queue.list(0)).await {
+            Some(Ok(listing)) => listing.kept_ids,
+            Some(Err(QueueError::Level(_))) => Vec::new(),
+            Some(Err(_)) | None => return Ending::Lost,
+        };
+        let ids =
+            QueueIds::new(&context.cluster_id, &status.client_id, attachment.session_number(), kept_ids);
         let common = &definition.common;
         let mut transfer = Transfer {
             cluster,
-            outbound: Outbound::new(
-                &context.cluster_id,
-                attachment.session_number(),
-                &common.conditions,
-                status,
-            ),
+            outbound: Outbound::new(ids, &common.conditions, status),
             intake: Intake::new(common.on_rejected, self.max_message_bytes, status),
             dead_letters: DeadLetterWriter::new(&self.broker, status),
             attachment,

@@ -41,6 +41,19 @@ impl Query for ConnectorWorkers {
     }
 }
 
+/// Asks a node how many QoS 0 messages it has dropped on their way to each connector.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ConnectorDrops {}
+
+impl Query for ConnectorDrops {
+    const NAME: &'static str = "connector_drops";
+    type Reply = BTreeMap<String, u64>;
+
+    async fn answer(self, local: &Arc<Local>) -> Self::Reply {
+        local.broker.connector_drops().counts()
+    }
+}
+
 /// Omits recent errors and skipped messages, the older ones first, if the reply would otherwise be too large.
 fn shorten_to_fit(workers: &mut [ConnectorWorker]) {
     for kept in [1, 0] {
@@ -97,6 +110,8 @@ struct Activity {
     workers: BTreeMap<String, Vec<ConnectorWorker>>,
     /// The number of queued messages, by client ID.
     queued: BTreeMap<String, u64>,
+    /// The replies to [`ConnectorDrops`].
+    drops: Vec<BTreeMap<String, u64>>,
     missing: Vec<Missing>,
 }
 
@@ -104,8 +119,9 @@ impl Activity {
     /// Reads the activity of one connector, or of all.
     async fn read(local: &Arc<Local>, name: Option<&str>) -> Self {
         let mut coverage = Coverage::default();
-        let (Gathered { replies, missing }, queued) = tokio::join!(
+        let (Gathered { replies, missing }, drops, queued) = tokio::join!(
             ask_all(local, ConnectorWorkers { connector: name.map(str::to_owned) }),
+            ask_all(local, ConnectorDrops {}),
             queue_lengths(local, name.unwrap_or_default(), &mut coverage),
         );
         coverage.add_missing(missing);
@@ -113,7 +129,8 @@ impl Activity {
         for worker in replies.into_iter().flat_map(|(_, workers)| workers) {
             workers.entry(worker.connector.clone()).or_default().push(worker);
         }
-        Self { workers, queued, missing: coverage.missing }
+        let drops = drops.replies.into_iter().map(|(_, counts)| counts).collect();
+        Self { workers, queued, drops, missing: coverage.missing }
     }
 
     fn row(&mut self, stored: StoredConnector) -> ConnectorRow {
@@ -131,6 +148,7 @@ impl Activity {
             state: state(&stored, &workers),
             lag_messages: lags.values().sum(),
             dead_letters,
+            not_queued: self.drops.iter().filter_map(|counts| counts.get(&stored.name)).sum(),
             name: stored.name,
             type_name: stored.type_name,
             paused_reason: stored.paused_reason,
@@ -238,7 +256,7 @@ mod tests {
         let mut activity = Activity {
             workers: [("db".into(), vec![worker(0, Running), worker(1, Running)])].into(),
             queued: queued.map(|(name, length)| (format!("{CONNECTOR_PREFIX}{name}"), length)).into(),
-            missing: Vec::new(),
+            ..Activity::default()
         };
         assert_eq!(activity.row(stored(3)).lag_messages, 111);
     }

@@ -29,6 +29,7 @@ const QUERIES: &[Handler] = &[
     query::<crate::connections::LiveSubscriptions>(),
     query::<crate::connections::MailboxMessages>(),
     query::<crate::connectors::ConnectorWorkers>(),
+    query::<crate::connectors::ConnectorDrops>(),
     query::<crate::connectors::changes::TestConnector>(),
     query::<crate::events::ClientEvents>(),
     query::<crate::top::SaturatedClients>(),

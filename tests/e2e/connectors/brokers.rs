@@ -8,6 +8,7 @@ mod guide;
 mod load;
 mod mosquitto;
 pub(crate) mod remote;
+mod retained;
 mod scenario;
 mod slow_to_start;
 pub(crate) mod systems;

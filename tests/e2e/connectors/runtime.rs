@@ -1,6 +1,7 @@
 //! The connector runtime, mostly through `republish`: failover, changes at run time, workers, files and backups.
 
 mod changes;
+mod drops;
 mod failover;
 mod files;
 

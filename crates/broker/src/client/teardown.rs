@@ -81,6 +81,7 @@ impl Ownership {
         let queued = self.mailbox.close();
         let context = Arc::clone(&self.context);
         context.local.counters.dropped_with_session.add(queued.dropped);
+        context.local.connector_drops.count_for_mailbox(self.mailbox.client_id(), queued.dropped);
         context.clients.detach(self.mailbox.client_id(), self.epoch);
         // Unsubscribe before redispatching, so that this member is not picked again.
         let filters = context.local.subscriptions.remove_all(self.mailbox.key());

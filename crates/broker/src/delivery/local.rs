@@ -27,6 +27,7 @@ use super::subscriptions::Subscriptions;
 use super::targets::{LocalTarget, Resolver, Targets};
 use crate::access::Rules;
 use crate::config::{Config, Overlapping, SharedStrategy};
+use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
 use crate::history::ClientHistory;
 use crate::message::Message;
@@ -41,6 +42,7 @@ pub(crate) struct LocalSessions {
     pub(crate) tracer: Arc<Tracer>,
     /// Boxed, so that its lock does not share a cache line with what every message reads.
     pub(crate) history: Box<ClientHistory>,
+    pub(crate) connector_drops: Box<ConnectorDrops>,
     /// Empty until the cluster has started. No client is connected before then.
     lease: OnceLock<Arc<Lease>>,
     overlapping: Overlapping,
@@ -64,6 +66,7 @@ impl LocalSessions {
             counters,
             tracer: Arc::default(),
             history: Box::default(),
+            connector_drops: Box::default(),
             lease: OnceLock::new(),
             overlapping: config.overlapping,
             strategy: config.shared_strategy,
@@ -202,6 +205,7 @@ impl LocalSessions {
         }
         if let Some(last) = pushed.last_dropped {
             self.counters.dropped_queue_full.add(pushed.dropped);
+            self.connector_drops.count_for_mailbox(&subscriber.client_id, pushed.dropped);
             self.monitor(&subscriber.mailbox).dropped(DropReason::QueueFull, pushed.dropped, &last);
         }
         if pushed.is_congested {

@@ -144,6 +144,7 @@ impl RemoteDispatch<'_> {
             }
         }
         self.local.counters.dropped_shard_busy.add(1);
+        self.local.connector_drops.count_for_shard(shard, target, message.topic());
         self.local.trace(Step::Dropped, message, "shard_busy: a shard has no room to queue a QoS 0 message");
         None
     }

@@ -85,6 +85,9 @@ function counters(connector, rates) {
       note: [...reasons].join(", ") || "Could not be delivered",
       alert: skippedTotal(connector) > 0,
     },
+    ...(connector.not_queued > 0
+      ? [{ label: "Dropped", value: count(connector.not_queued), note: "With QoS 0, before the queue", alert: true }]
+      : []),
   ]);
 }
 

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Result, ensure};
 use zwerm_api_types::{ConnectorState, ConnectorTest};
-use zwerm_harness::{Client, Options, QoS, Version};
+use zwerm_harness::{Client, Options, QoS, Version, cli};
 
 use super::server::{PASSWORD, Postgres};
 use crate::connectors::harness::{ConnectorCluster, numbered_payload};
@@ -53,6 +53,47 @@ async fn each_valid_message_is_stored_once_after_a_node_kill_and_a_database_cras
 
     unusual_messages_are_stored_unchanged(&postgres, &mut client).await?;
     cluster.assert_not_disclosed(PASSWORD).await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_restore_neither_repeats_the_stored_backlog_nor_reuses_an_id() -> Result<()> {
+    let (postgres, mut cluster) = tokio::try_join!(Postgres::start(), ConnectorCluster::start(1))?;
+    postgres.sql("GRANT CREATE ON SCHEMA public TO zwerm").await?;
+    cluster.apply(&postgres.definition(&cluster, NAME)?).await?;
+    cluster.call::<ConnectorTest>("POST", "/connectors/history/test", r#"{"create_table":true}"#).await?;
+    let node = cluster.cluster.node(1);
+    let (mqtt, url) = (node.mqtt(), format!("http://{}", node.http()));
+    let data = node.data_dir().display().to_string();
+    let backup = cluster.secrets_dir().join("backup").display().to_string();
+    let mut numbers = 1..;
+    let mut publish_100 = async || {
+        let mut client = Client::connect(Options::new(mqtt, "sensor", Version::V5)).await?;
+        client.publish_all(NUMBERED, numbers.by_ref().take(100).map(numbered_payload), QoS::One).await
+    };
+    let run = async |arguments: &[&str]| {
+        let output = cli::zwerm(arguments).await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    cluster.set_paused(NAME, true).await?;
+    cluster.wait_for_state(NAME, ConnectorState::Paused).await?;
+    publish_100().await?;
+    run(&["ctl", "backup", &backup, "--http", &url]).await?;
+    for (restore, rows) in [(None, 200), (Some(&[][..]), 300), (Some(&["--shards", "3"][..]), 400)] {
+        if let Some(options) = restore {
+            cluster.cluster.node_mut(1).kill().await?;
+            std::fs::remove_dir_all(&data)?;
+            run(&[&["restore", &backup, "--data-dir", &data], options].concat()).await?;
+            cluster.restart(1).await?;
+            cluster.wait_for(NAME, "a worker", |row| !row.workers.is_empty()).await?;
+        }
+        publish_100().await?;
+        cluster.set_paused(NAME, false).await?;
+        cluster.wait_for(NAME, "an empty queue", |row| row.lag_messages == 0).await?;
+        let counts = postgres.sql("SELECT count(*), count(DISTINCT payload) FROM mqtt_messages").await?;
+        assert_eq!(counts, format!("{rows}|{rows}"));
+    }
     cluster.finish().await
 }
 

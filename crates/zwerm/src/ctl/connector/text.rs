@@ -65,6 +65,10 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
     summary.extend(problem(connector).map(|problem| ("Reason", problem.clone())));
     summary.push(("Lag", count(connector.lag_messages, "message")));
     summary.push(("Dead letters", connector.dead_letters.to_string()));
+    if connector.not_queued > 0 {
+        summary
+            .push(("Dropped", format!("{} before the queue", count(connector.not_queued, "QoS 0 message"))));
+    }
     summary.push(("Changed", format!("{} ({} ago)", time(*changed_ms), between(*changed_ms, now_ms))));
     let mut text = fields(&summary);
     text += &section("Settings", &lines(settings(definition)));
