@@ -1,17 +1,22 @@
 //! The Kafka sink, which produces one record for each message.
 //!
 //! `settings` validates a definition, `record` turns a message into a record, and `sink` writes the records through a
-//! `producer`. The client library has no timeouts and can keep stale metadata, so every call has a timeout here, and the
-//! producer is replaced after any failure.
+//! `writer`, one `round` at a time. `client` runs the library krafka on a `thread`, and `relay` opens its connections.
+//! `docs/internals/kafka-client.md` explains the choice of the library.
 
+mod client;
 mod errors;
 mod partitioner;
-mod producer;
 mod record;
+mod relay;
+mod round;
 mod settings;
 mod sink;
 #[cfg(test)]
 mod tests;
+mod thread;
+mod topics;
+mod writer;
 
 use std::sync::Arc;
 
@@ -60,9 +65,14 @@ async fn send_test_message(
     let security = if settings.tls.is_some() { "with" } else { "without" };
     report.steps.push(format!("Connected to {}, {security} TLS.", sink.connect().await?));
     let (outgoing, _) = sink.prepare(&test.message).map_err(rejected)?;
-    let written = format!("Wrote the test message to the topic {}, with acks = all.", outgoing.topic);
+    let written = format!("Wrote the test message to the topic {}, with acks = all.", outgoing.topic());
     sink.send(&[outgoing]).await.map_err(|error| error.into_failure(rejected))?;
     report.steps.push(written);
+    if !sink.is_idempotent() {
+        let warning = "The cluster refuses an idempotent producer, so a retry can write a record twice. Before Kafka 2.8, \
+                       the user needs the permission IdempotentWrite.";
+        report.warnings.push(warning.to_owned());
+    }
     if settings.tls.is_none() && settings.sasl.as_ref().is_some_and(|sasl| sasl.mechanism == Mechanism::Plain)
     {
         report.warnings.push("SASL PLAIN without TLS sends the password unencrypted.".to_owned());

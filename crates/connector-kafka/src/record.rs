@@ -1,10 +1,10 @@
 //! Turns a message into a Kafka record.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
-use rskafka::chrono::DateTime;
-use rskafka::record::Record;
+use krafka::Record;
 use tokio::time::Instant;
 use zwerm_connector::{Message, Rejection};
 
@@ -14,23 +14,28 @@ use crate::settings::{Settings, TOPIC_RULE, is_topic_name};
 /// The most that the encoding adds to a record, and to each of its headers.
 const RECORD_OVERHEAD: usize = 32;
 const HEADER_OVERHEAD: usize = 8;
+/// The client library refuses a record with more.
+const MAX_HEADERS: usize = 10_000;
 
 /// A record and its destination.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
-    pub(crate) topic: String,
     /// Selects the partition.
     pub(crate) hash: u32,
     pub(crate) record: Record,
-    /// Only a list of topics that is newer than this can show that the topic does not exist.
+    /// The most that it adds to an uncompressed batch.
+    pub(crate) bytes: usize,
+    /// When the cluster received the message.
+    pub(crate) received: SystemTime,
+    /// When the sink took the message from the queue.
     pub(crate) created: Instant,
     /// Set when its partition has stored it, so that it is not repeated if another part of the batch has to be.
-    pub(crate) is_written: AtomicBool,
+    is_stored: AtomicBool,
 }
 
 impl Outgoing {
-    /// Returns the record and its size. Fails if a template lacks a value, or the topic or the size is not acceptable.
-    pub(crate) fn new(settings: &Settings, message: &Message) -> Result<(Self, usize), Rejection> {
+    /// Fails if a template lacks a value, or the topic or the size is not acceptable.
+    pub(crate) fn new(settings: &Settings, message: &Message) -> Result<Self, Rejection> {
         let topic = settings.topic.render(message)?;
         if !is_topic_name(&topic) {
             let start: String = topic.chars().take(64).collect();
@@ -40,20 +45,45 @@ impl Outgoing {
         let key = settings.key.as_ref().map(|key| key.render(message)).transpose()?;
         // Without a key, the messages of each MQTT topic stay in order.
         let hash = partitioner::hash(key.as_deref().unwrap_or(&message.topic).as_bytes());
-        let timestamp = i64::try_from(message.received_ms).ok().and_then(DateTime::from_timestamp_millis);
-        let record = Record {
-            key: key.map(String::into_bytes),
-            value: Some(message.payload().to_vec()),
-            headers: headers(message),
-            timestamp: timestamp.unwrap_or_default(),
-        };
-        let size = record.approximate_size() + RECORD_OVERHEAD + HEADER_OVERHEAD * record.headers.len();
+        let headers = headers(message);
+        if headers.len() > MAX_HEADERS {
+            let detail = format!("the record has {} headers, but the limit is {MAX_HEADERS}", headers.len());
+            return Err(Rejection::new("too_large", detail));
+        }
+        let header_bytes: usize =
+            headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + value.len()).sum();
+        let size =
+            RECORD_OVERHEAD + key.as_ref().map_or(0, String::len) + message.payload().len() + header_bytes;
         if size > settings.max_record_bytes {
             let limit = settings.max_record_bytes;
             let detail = format!("the record has {size} bytes, but max_record_bytes is {limit}");
             return Err(Rejection::new("too_large", detail));
         }
-        Ok((Self { topic, hash, record, created: Instant::now(), is_written: AtomicBool::new(false) }, size))
+        let mut record = Record::new(topic, message.payload().clone());
+        record.key = key.map(Into::into);
+        record.timestamp = i64::try_from(message.received_ms).ok();
+        record.headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
+        let received = SystemTime::UNIX_EPOCH + Duration::from_millis(message.received_ms);
+        Ok(Self {
+            hash,
+            record,
+            bytes: size,
+            received,
+            created: Instant::now(),
+            is_stored: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn topic(&self) -> &str {
+        &self.record.topic
+    }
+
+    pub(crate) fn is_stored(&self) -> bool {
+        self.is_stored.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stored(&self, is_stored: bool) {
+        self.is_stored.store(is_stored, Ordering::Relaxed);
     }
 }
 
@@ -77,7 +107,7 @@ fn headers(message: &Message) -> BTreeMap<String, Vec<u8>> {
         // A publisher must not be able to forge the message ID or its own identity.
         let is_reserved = name.starts_with("mqtt_") || name.starts_with("zwerm_");
         let name = if is_reserved { format!("user_{name}") } else { name.to_string() };
-        // The client library allows each name only once.
+        // Each name occurs once, so that a consumer can read the headers as a map.
         headers
             .entry(name)
             .and_modify(|values: &mut Vec<u8>| values.extend(b",".iter().chain(value.as_bytes().iter())))

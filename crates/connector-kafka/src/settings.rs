@@ -17,6 +17,8 @@ const MAX_BROKERS: usize = 16;
 const MAX_TOPIC_BYTES: usize = 249;
 /// Kafka's default limit, `message.max.bytes`, applies to a whole batch of one partition, and is a little above 1 MiB.
 const MAX_BATCH_BYTES: usize = 1_000_000;
+/// The highest value of `max_record_bytes`.
+pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
 /// What [`is_topic_name`] accepts.
 pub(crate) const TOPIC_RULE: &str = "1 to 249 letters, digits, periods, underscores and hyphens";
 
@@ -39,6 +41,30 @@ struct Written {
     batch: Option<usize>,
     linger_ms: Option<usize>,
     max_record_bytes: Option<usize>,
+    compression: Option<Compression>,
+}
+
+/// How batches are compressed.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Compression {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl From<Compression> for krafka::Compression {
+    fn from(compression: Compression) -> Self {
+        match compression {
+            Compression::None => Self::None,
+            Compression::Gzip => Self::Gzip,
+            Compression::Snappy => Self::Snappy,
+            Compression::Lz4 => Self::Lz4,
+            Compression::Zstd => Self::Zstd,
+        }
+    }
 }
 
 /// A SASL mechanism.
@@ -72,6 +98,7 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) sasl: Option<Sasl>,
     pub(crate) limits: BatchLimits,
+    pub(crate) compression: Compression,
     /// A broker closes the connection on a request above 100 MiB instead of rejecting it, so this is always less.
     pub(crate) max_record_bytes: usize,
 }
@@ -106,7 +133,8 @@ impl Settings {
             tls,
             sasl,
             limits,
-            max_record_bytes: number("max_record_bytes", max_record_bytes, 1_024..=64 << 20)?,
+            compression: written.compression.unwrap_or(Compression::None),
+            max_record_bytes: number("max_record_bytes", max_record_bytes, 1_024..=MAX_RECORD_BYTES)?,
         })
     }
 }

@@ -1,7 +1,8 @@
-//! Tests of definitions and records. Those that need a broker are in `tests/e2e/connectors/kafka.rs`.
+//! Tests of definitions and records. Those that need a real broker are in `tests/e2e/connectors/kafka.rs`.
+
+mod faults;
 
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -21,6 +22,11 @@ fn parse(extra: Value) -> Result<Settings, Invalid> {
     settings.entry("brokers").or_insert(json!(["kafka.example:9093"]));
     settings.entry("topic").or_insert("mqtt.{topic[2]}".into());
     Settings::parse(&common, settings)
+}
+
+fn context() -> Context {
+    let secrets = Secrets::new(Path::new("unused"));
+    Context { name: "k".to_owned(), worker: 0, cluster_id: String::new(), secrets }
 }
 
 fn message(topic: &str, payload: &[u8], user: &[(&str, &str)]) -> Message {
@@ -53,6 +59,7 @@ fn each_invalid_setting_is_named() {
         (json!({"user": "u", "password_file": "p"}), "sasl"),
         (json!({"sasl": "plain", "user": "u"}), "password_file"),
         (json!({"sasl": "SCRAM-SHA-512", "password_file": "p"}), "user"),
+        (json!({"compression": "brotli"}), "compression"),
         (json!({"max_record_bytes": 100 << 20}), "max_record_bytes"),
     ] {
         let error = parse(settings).unwrap_err();
@@ -64,12 +71,12 @@ fn each_invalid_setting_is_named() {
 #[test]
 fn user_properties_cannot_replace_the_headers_of_the_connector() {
     let user = [("zwerm_id", "forged"), ("mqtt_user", "admin"), ("tag", "a"), ("tag", "b")];
-    let (outgoing, _) = Outgoing::new(&parse(json!({})).unwrap(), &message("a/b", b"", &user)).unwrap();
+    let outgoing = Outgoing::new(&parse(json!({})).unwrap(), &message("a/b", b"", &user)).unwrap();
     let record = outgoing.record;
     let headers: Vec<_> = record
         .headers
         .iter()
-        .map(|(name, value)| format!("{name}={}", String::from_utf8_lossy(value)))
+        .map(|(name, value)| format!("{name}={}", String::from_utf8_lossy(value.as_ref().unwrap())))
         .collect();
     let expected = [
         "mqtt_client=press-4",
@@ -82,15 +89,15 @@ fn user_properties_cannot_replace_the_headers_of_the_connector() {
         "zwerm_id=00000000-0000-0000-0000-000000000001",
     ];
     assert_eq!(headers, expected);
-    assert_eq!((outgoing.topic.as_str(), record.timestamp.timestamp_millis()), ("mqtt.b", 1_700_000_000_123));
-    assert_eq!((record.key, record.value), (Some(b"press-4".to_vec()), Some(Vec::new())));
+    assert_eq!((record.topic.as_str(), record.timestamp.unwrap()), ("mqtt.b", 1_700_000_000_123));
+    assert_eq!((record.key, record.value), (Some("press-4".into()), Some("".into())));
 }
 
 #[test]
 fn a_message_that_kafka_cannot_take_is_rejected() {
     let settings = parse(json!({"key": "", "max_record_bytes": 1_024})).unwrap();
     let convert = |topic: &str, size: usize| Outgoing::new(&settings, &message(topic, &vec![0; size], &[]));
-    assert_eq!(convert("a/b", 10).unwrap().0.record.key, None);
+    assert_eq!(convert("a/b", 10).unwrap().record.key, None);
     assert_eq!(convert("a/b", 1_024).unwrap_err().reason, "too_large");
     assert_eq!(convert("a/b c", 10).unwrap_err().reason, "invalid_topic");
     assert_eq!(convert(&format!("a/{}", "b".repeat(245)), 10).unwrap_err().reason, "invalid_topic");
@@ -102,10 +109,9 @@ async fn a_broker_that_never_responds_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let settings =
         parse(json!({"brokers": [silent.local_addr().unwrap().to_string()], "tls": false})).unwrap();
-    let secrets = Secrets::new(Path::new("unused"));
-    let context = Context { name: "k".to_owned(), worker: 0, cluster_id: String::new(), secrets };
+    let context = context();
     let mut sink = KafkaSink::new(&settings, &context);
-    let failure = tokio::time::timeout(Duration::from_secs(60), sink.connect()).await.unwrap().unwrap_err();
+    let failure = sink.connect().await.unwrap_err();
     assert!(
         failure.kind == FailureKind::Temporary && failure.message.contains("did not respond"),
         "{failure}"

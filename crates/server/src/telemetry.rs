@@ -20,7 +20,7 @@ use crate::panics;
 /// Libraries that never log, whatever `log.level` says. Their lines can contain URLs, credentials and payloads, and anyone
 /// who can open a connection could make rustls write some. zwerm logs their errors itself.
 const SILENCED: [&str; 7] =
-    ["hyper_util", "reqwest", "rskafka", "rustls", "tokio_postgres", "tokio_tungstenite", "tungstenite"];
+    ["hyper_util", "krafka", "reqwest", "rustls", "tokio_postgres", "tokio_tungstenite", "tungstenite"];
 
 /// Installs the global logger and the panic hook. Call it once.
 ///
