@@ -157,6 +157,10 @@ impl Sink for Publisher<'_> {
         Ok((Item { message, is_published: AtomicBool::new(false) }, bytes))
     }
 
+    fn forget_progress(&self, item: &Item) {
+        item.is_published.store(false, Ordering::Relaxed);
+    }
+
     async fn send(&mut self, batch: &[Item]) -> Result<(), SendError> {
         let mut may_renew = true;
         loop {

@@ -226,7 +226,9 @@ impl<S: Sink> Delivery<S> {
     }
 
     async fn probe_with(&mut self, index: usize) -> Probed {
-        let probed = Probed::from(self.destination.sink.send(self.backlog.items(index..index + 1)).await);
+        let probe = self.backlog.items(index..index + 1);
+        self.destination.sink.forget_progress(&probe[0]);
+        let probed = Probed::from(self.destination.sink.send(probe).await);
         if probed == Probed::Stored {
             (self.suspects, self.confirmed, self.is_probe_stored) = (index, index, true);
         }

@@ -27,6 +27,9 @@ pub trait Sink: Send {
         true
     }
 
+    /// Forgets that a failed batch has stored this item, so that sending it shows whether the destination works now.
+    fn forget_progress(&self, _item: &Self::Item) {}
+
     /// Sends a batch, which is not empty, and returns when the destination has stored it. It must apply a timeout.
     fn send(&mut self, batch: &[Self::Item]) -> impl Future<Output = Result<(), SendError>> + Send;
 }
