@@ -1,9 +1,12 @@
 //! Tests of connectors, in clusters of real processes and against real or strictly simulated remote systems.
 
 mod api;
+mod bridge;
 mod brokers;
+mod certificates;
 mod cli;
 mod clouds;
+mod faults;
 mod harness;
 mod http_server;
 mod kafka;

@@ -1,11 +1,11 @@
 //! The connector routes on real nodes: errors, merged state, lag, alarms, and how the client routes treat a connector.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use zwerm_api_types::{
     Alarm, Cause, ClientProtocol, ClientRow, ConnectorRow, ConnectorState, ConnectorTest, Explanation, Page,
 };
-use zwerm_harness::{request, until};
+use zwerm_harness::{DEADLINE, request, until, until_ok};
 
 use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Publisher};
 
@@ -112,5 +112,34 @@ async fn any_node_reports_the_state_and_lag_of_every_connector() -> Result<()> {
     nodes.wait_for("copy", "an empty queue", |row| row.lag_messages == 0).await?;
     let list: Page<ConnectorRow> = nodes.call("GET", "/connectors", "").await?;
     ensure!(list.items.iter().map(|row| &row.name).eq(["copy"]), "{list:#?}");
+    nodes.finish().await
+}
+
+#[tokio::test]
+async fn only_the_role_read_is_denied_the_values_of_headers() -> Result<()> {
+    const ADMIN_TOKEN: &str = "the-token-in-the-file-0123456789abcdef";
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, ADMIN_TOKEN)?;
+    let setting = format!("http.token_file={}", file.path().display());
+    let nodes = ConnectorCluster::start_with(1, &["cluster.shards=1", &setting]).await?;
+    let call = async |token: &str, method: &str, path: &str, body: &str| {
+        let headers = [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
+        let response =
+            request(nodes.cluster.node(1).http(), method, &format!("/api/v1{path}"), &headers, body).await?;
+        ensure!(response.status < 300, "{method} {path} returned {response:?}");
+        Ok(response.body)
+    };
+    let hook = r#"{"type":"webhook","from":["in"],"url_file":"url","headers":{"x-key":"hunter2"}}"#;
+    until_ok("the connector", DEADLINE, async || call(ADMIN_TOKEN, "PUT", "/connectors/hook", hook).await)
+        .await?;
+    for (role, is_shown) in [("read", false), ("operate", true)] {
+        let created =
+            call(ADMIN_TOKEN, "POST", "/tokens", &json!({ "name": role, "role": role }).to_string()).await?;
+        let created: Value = serde_json::from_str(&created)?;
+        for path in ["/connectors", "/connectors/hook"] {
+            let shown = call(created["token"].as_str().context("no token")?, "GET", path, "").await?;
+            ensure!(shown.contains("x-key") && shown.contains("hunter2") == is_shown, "{role} sees {shown}");
+        }
+    }
     nodes.finish().await
 }

@@ -3,7 +3,9 @@
 //! Start at [`ConnectorCluster::start`].
 
 mod cluster;
+mod counters;
 mod numbered;
+mod observer;
 mod publish;
 mod relay;
 
@@ -14,9 +16,11 @@ use anyhow::{Result, ensure};
 use zwerm_harness::repository;
 
 pub(crate) use cluster::ConnectorCluster;
+pub(crate) use counters::Counters;
 pub(crate) use numbered::{Publisher, Sequence, Subscriber, number_of, numbered_payload};
+pub(crate) use observer::Observer;
 pub(crate) use publish::{publish_and_wait, publish_each};
-pub(crate) use relay::Relay;
+pub(crate) use relay::{Direction, Relay};
 
 /// The timeout for anything that involves a connector. It is longer than the longest delay between two retries.
 pub(crate) const CONNECTOR_DEADLINE: Duration = Duration::from_secs(180);

@@ -47,6 +47,15 @@ impl HttpServer {
         tls: Option<Arc<ServerConfig>>,
         respond: impl Fn(Request) -> Response + Clone + Send + Sync + 'static,
     ) -> Result<Self> {
+        Self::start_async(port, tls, move |request| std::future::ready(respond(request))).await
+    }
+
+    /// Like [`start`](Self::start), for responses that wait for something.
+    pub(crate) async fn start_async<F: Future<Output = Response> + Send + 'static>(
+        port: u16,
+        tls: Option<Arc<ServerConfig>>,
+        respond: impl Fn(Request) -> F + Clone + Send + Sync + 'static,
+    ) -> Result<Self> {
         let router = Router::new().fallback(move |request: axum::extract::Request| async move {
             let (head, body) = request.into_parts();
             // A sender that is killed leaves an incomplete request, which must not be recorded.
@@ -54,7 +63,9 @@ impl HttpServer {
                 to_bytes(body, usize::MAX).await.map_err(|_| axum::http::StatusCode::REQUEST_TIMEOUT)?;
             let method = head.method.to_string();
             let target = head.uri.to_string();
-            Ok::<_, axum::http::StatusCode>(respond(Request { method, target, headers: head.headers, body }))
+            Ok::<_, axum::http::StatusCode>(
+                respond(Request { method, target, headers: head.headers, body }).await,
+            )
         });
         let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let port = tcp.local_addr()?.port();

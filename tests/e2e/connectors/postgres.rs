@@ -4,5 +4,7 @@ mod bench;
 mod devices;
 mod exactly_once;
 mod guide;
-mod server;
+mod pooler;
+pub(crate) mod server;
 mod tables;
+mod urls;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backlog;
 mod dead_letters;
 mod model;
 mod receiver;
@@ -17,7 +18,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 use zwerm_api_types::{ConnectorRow, ConnectorState, ConnectorTest};
-use zwerm_harness::{Certificates, Client, Options, QoS, Version, python};
+use zwerm_harness::{Certificates, QoS, python};
 
 use self::receiver::{Exchange, RETRY_AFTER_S, Receiver, reserve_port};
 use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Publisher, numbered_payload};
@@ -38,10 +39,6 @@ async fn pipeline(cluster: &ConnectorCluster, name: &str, settings: &str) -> Res
     Ok((receiver, Publisher::start(&cluster.mqtt(), name, &format!("{name}/n"))))
 }
 
-async fn client(cluster: &ConnectorCluster, id: &str) -> Result<Client> {
-    Client::connect(Options::new(cluster.mqtt()[0], id, Version::V311)).await
-}
-
 fn skipped(row: &ConnectorRow, reason: &str) -> u64 {
     row.workers.iter().filter_map(|worker| worker.skipped.get(reason)).sum()
 }
@@ -52,20 +49,10 @@ fn assert_repeated(first: &Exchange, second: &Exchange) {
     assert_eq!(first.request.body, second.request.body);
 }
 
-#[tokio::test]
-async fn nothing_is_lost_while_the_receiver_is_down() -> Result<()> {
-    survive_an_outage(ConnectorState::Retrying).await
-}
-
 /// Temporary failures make a connector fail once they have lasted for a minute.
 #[tokio::test]
 #[ignore = "slow: ./tests/run --full"]
 async fn a_long_outage_is_reported_as_a_failure_and_loses_nothing() -> Result<()> {
-    survive_an_outage(ConnectorState::Failing).await
-}
-
-/// The receiver rejects two requests, and then refuses connections until the connector is in `final_state`.
-async fn survive_an_outage(final_state: ConnectorState) -> Result<()> {
     let cluster = ConnectorCluster::start(1).await?;
     let (mut receiver, mut publisher) = pipeline(&cluster, "outage", "").await?;
     publisher.publish_until(100).await?;
@@ -81,7 +68,7 @@ async fn survive_an_outage(final_state: ConnectorState) -> Result<()> {
     };
     cluster.wait_for("outage", "a refused connection", is_unreachable).await?;
     cluster.wait_for("outage", "the whole backlog", |row| row.lag_messages == 900).await?;
-    cluster.wait_for_state("outage", final_state).await?;
+    cluster.wait_for_state("outage", ConnectorState::Failing).await?;
     let after = receiver.respond_with(200);
     receiver.listen(None).await?;
     assert_eq!(receiver.assert_complete(1_000).await?.duplicates, 0);
@@ -119,13 +106,7 @@ async fn ids_and_order_survive_the_death_of_the_node() -> Result<()> {
 #[tokio::test]
 async fn each_kind_of_response_has_its_documented_effect() -> Result<()> {
     let cluster = ConnectorCluster::start(1).await?;
-    tokio::try_join!(
-        is_retried(&cluster, 500),
-        is_retried(&cluster, 429),
-        is_retried(&cluster, 307),
-        a_rejected_message_does_not_block_the_rest(&cluster),
-        rejecting_everything_is_a_failure(&cluster),
-    )?;
+    tokio::try_join!(is_retried(&cluster, 500), is_retried(&cluster, 429), is_retried(&cluster, 307),)?;
     cluster.finish().await
 }
 
@@ -145,31 +126,6 @@ async fn is_retried(cluster: &ConnectorCluster, status: u16) -> Result<()> {
     receiver.respond_with(200);
     assert_eq!(receiver.assert_complete(300).await?.duplicates, 0);
     cluster.wait_for_state(&name, ConnectorState::Running).await.map(drop)
-}
-
-async fn a_rejected_message_does_not_block_the_rest(cluster: &ConnectorCluster) -> Result<()> {
-    let (receiver, _) = pipeline(cluster, "mixed", "").await?;
-    let payloads =
-        (1..=37).map(numbered_payload).chain([b"poison".to_vec()]).chain((38..=150).map(numbered_payload));
-    client(cluster, "mixed").await?.publish_all("mixed/n", payloads, QoS::One).await?;
-    assert_eq!(receiver.assert_complete(150).await?.duplicates, 0);
-    let row = cluster.wait_for("mixed", "an empty queue", |row| row.lag_messages == 0).await?;
-    assert_eq!((skipped(&row, "rejected"), row.state), (1, ConnectorState::Running));
-    Ok(())
-}
-
-async fn rejecting_everything_is_a_failure(cluster: &ConnectorCluster) -> Result<()> {
-    let (receiver, mut publisher) = pipeline(cluster, "wrong-secret", "").await?;
-    receiver.respond_with(400);
-    publisher.publish_until(500).await?;
-    let has_reason = |row: &ConnectorRow| json!(row.workers).to_string().contains("were all rejected");
-    let is_reported = |row: &ConnectorRow| row.state == ConnectorState::Failing && has_reason(row);
-    cluster.wait_for("wrong-secret", "the reason for the failure", is_reported).await?;
-    receiver.respond_with(200);
-    let row = cluster.wait_for("wrong-secret", "an empty queue", |row| row.lag_messages == 0).await?;
-    // A publisher that pauses at the start can leave up to nine messages without a successor.
-    assert!(skipped(&row, "rejected") < 10, "{row:?}");
-    Ok(())
 }
 
 #[tokio::test]
@@ -196,7 +152,7 @@ async fn the_receiver_in_the_guide_verifies_signatures(cluster: &ConnectorCluste
     let url = format!("url = 'http://127.0.0.1:{port}/zwerm'");
     cluster.apply(&example("webhooks.md", "readings", &url)?).await?;
     cluster.wait_for_state("readings", ConnectorState::Running).await?;
-    let mut sensor = client(cluster, "sensor").await?;
+    let mut sensor = cluster.client("sensor").await?;
     sensor.publish("plant/a", b"first", QoS::One, false).await?;
     let is_refused = |row: &ConnectorRow| json!(row.workers).to_string().contains("401 Unauthorized");
     cluster.wait_for("readings", "a refused signature", is_refused).await?;
@@ -223,7 +179,7 @@ async fn secrets_are_sent_and_never_shown(cluster: &ConnectorCluster) -> Result<
     let settings = "url_file = 'url'\ntoken_file = 'token'\nheader_files = { x-api-key = 'api-key' }\n\
         headers = { x-site = '4' }\nbody = 'payload'\nca = 'ca.pem'\ncert = 'client.pem'\nkey = 'client.key'";
     define(cluster, "private", settings).await?;
-    let mut publisher = client(cluster, "private").await?;
+    let mut publisher = cluster.client("private").await?;
     publisher.publish_all("private/a", [b"\xff\r\nx-evil: 1".to_vec(), b"poison".to_vec()], QoS::One).await?;
     let request = receiver.requests(2).await?.remove(0).request;
     assert_eq!((&*request.target, &*request.body), ("/hunter2?key=hunter2", &b"\xff\r\nx-evil: 1"[..]));
@@ -250,7 +206,7 @@ async fn templates_pass_through_a_proxy_in_order(cluster: &ConnectorCluster) -> 
     let origin = format!("http://localhost:{unused}");
     let settings = format!("url = '{origin}/in/{{topic[2]}}'\nproxy = 'http://127.0.0.1:{}'", proxy.port());
     define(cluster, "routed", &format!("{settings}\nlinger_ms = 1000")).await?;
-    let mut publisher = client(cluster, "routed").await?;
+    let mut publisher = cluster.client("routed").await?;
     for (number, level) in [(1, "a"), (2, "a"), (3, "b?c"), (0, ".."), (4, "a")] {
         publisher.publish(&format!("routed/{level}"), &numbered_payload(number), QoS::One, false).await?;
     }
@@ -278,7 +234,7 @@ async fn presence_events_arrive_in_order() -> Result<()> {
     cluster.apply(&example("webhooks.md", "readings", &changes)?).await?;
     cluster.wait_for_state("readings", ConnectorState::Running).await?;
     for _ in 0..2 {
-        client(&cluster, "press-4").await?.close().await?;
+        cluster.client("press-4").await?.close().await?;
     }
     let events = |exchanges: &[Exchange]| -> Vec<Value> {
         let topics = exchanges.iter().flat_map(Exchange::messages).map(|message| message["topic"].clone());

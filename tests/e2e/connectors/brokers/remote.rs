@@ -50,7 +50,7 @@ impl Remote {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.port(0)))
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         send_signal(self.process.id().context("the broker is not running")?, signal)
     }
 

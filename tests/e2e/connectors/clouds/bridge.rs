@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use zwerm_api_types::{ConnectorRow, ConnectorState};
 use zwerm_harness::Certificates;
-use zwerm_wire::{Publish, QoS};
+use zwerm_wire::{MessageProperties, Publish, QoS};
 
 use super::plain::{correlated, sized, user_property, with_properties};
 use crate::connectors::harness::{
@@ -238,6 +238,18 @@ async fn the_bridge_satisfies_iot_hub_across_token_expiry() -> Result<()> {
     ensure!(
         received.iter().any(|message| message.topic.as_deref() == Some(topic)),
         "nothing arrived on {topic}"
+    );
+    site.finish().await
+}
+
+#[tokio::test]
+async fn iot_hub_receives_the_content_type_and_the_user_properties() -> Result<()> {
+    let site = Site::start("iot-hub", services::IOT_HUB, "").await?;
+    let properties = MessageProperties { content_type: Some("application/json".into()), ..user_property(2) };
+    let received = site.skips_only(Vec::new(), vec![with_properties("plant/a", properties)]).await?;
+    assert_eq!(
+        received[0].topic.as_deref(),
+        Some("devices/site-4/messages/events/topic=plant%2Fa&%24.ct=application%2Fjson&%24.ce=utf-8&n=v")
     );
     site.finish().await
 }

@@ -10,12 +10,12 @@ use ring::rand::SystemRandom;
 use ring::signature::RSA_PKCS1_SHA256;
 use serde_json::{Value, json};
 use zwerm_api_types::{ConnectorRow, ConnectorState, ConnectorTest};
-use zwerm_harness::{Certificates, request, until};
+use zwerm_harness::{Certificates, DEADLINE, request, until};
 use zwerm_wire::MessageProperties;
 
 use super::plain::{sized, with_properties};
 use crate::connectors::harness::{
-    CONNECTOR_DEADLINE, ConnectorCluster, Publisher, Sequence, number_of, publish_each,
+    CONNECTOR_DEADLINE, ConnectorCluster, Counters, Publisher, Sequence, number_of, publish_each,
 };
 use crate::connectors::manual::example;
 use crate::connectors::strict::pubsub::{
@@ -120,6 +120,61 @@ async fn only_what_exceeds_a_limit_is_lost(cluster: &ConnectorCluster, server: &
         |row: &ConnectorRow| row.workers.first().map(|worker| json!([worker.skipped, worker.events]));
     let expected = Some(json!([{ "topic_too_long": 1 }, { "properties_omitted": 1 }]));
     cluster.wait_for("google", "the counters", |row| counts(row) == expected).await.map(drop)
+}
+
+/// Starts a server and a connector that waits for full batches. No request times out while its reply is held.
+async fn connect_with_batch(cluster: &ConnectorCluster, batch: usize) -> Result<PubSub> {
+    let server = PubSub::start(Some(Certificates::generate(cluster.secrets_dir())?.rustls_server()?)).await?;
+    cluster.write_secret("service-account.json", server.key_file().to_string())?;
+    let settings = format!(
+        "endpoint = 'https://localhost:{}'\nca = 'ca.pem'\nbatch = {batch}\nlinger_ms = 60000\ntimeout_s = 600",
+        server.port()
+    );
+    cluster.apply(&example("clouds.md", "google", &settings)?).await?;
+    cluster.wait_for_state("google", ConnectorState::Running).await?;
+    Ok(server)
+}
+
+#[tokio::test]
+async fn different_ordering_keys_are_in_flight_together_and_each_stays_in_order() -> Result<()> {
+    const DEVICES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let cluster = ConnectorCluster::start_small().await?;
+    let batch = 2 * DEVICES.len();
+    let server = connect_with_batch(&cluster, batch).await?;
+    server.hold_replies(true);
+    let mut publishers = DEVICES.map(|id| Publisher::start(&cluster.mqtt(), id, &format!("plant/{id}")));
+    for number in 1..=6 {
+        for publisher in &mut publishers {
+            publisher.publish_until(number).await?;
+        }
+    }
+    let in_flight = async || Some(server.state().received.len()).filter(|count| *count >= batch);
+    let (count, _) = until("a request for each ordering key", DEADLINE, in_flight).await?;
+    assert_eq!(count, batch, "an ordering key has two requests in flight");
+    server.hold_replies(false);
+    for device in DEVICES {
+        assert_complete(&server, device, 6).await?;
+    }
+    cluster.finish().await
+}
+
+/// The messages that were published before the fault began do not prove that the others are bad.
+#[tokio::test]
+async fn a_fault_that_begins_within_a_batch_holds_the_queue() -> Result<()> {
+    let cluster = ConnectorCluster::start_small().await?;
+    let server = connect_with_batch(&cluster, 21).await?;
+    server.state().refuse = |message| (message.ordering_key == "a").then_some(400);
+    server.hold_replies(true);
+    let [mut a, mut b] = ["a", "b"].map(|id| Publisher::start(&cluster.mqtt(), id, &format!("plant/{id}")));
+    a.publish_until(1).await?;
+    b.publish_until(1).await?;
+    a.publish_until(20).await?;
+    assert_complete(&server, "b", 1).await?;
+    server.state().refuse = |_| Some(400);
+    server.hold_replies(false);
+    cluster.wait_for_state("google", ConnectorState::Failing).await?;
+    cluster.wait_for_counters("google", Counters { queued: 21, ..Counters::default() }).await?;
+    cluster.finish().await
 }
 
 /// Sends a request, and returns its status and the rule that it has violated.

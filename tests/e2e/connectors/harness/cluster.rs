@@ -13,9 +13,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use zwerm_api_types::{
     ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorState, Page, QueuedMessage,
 };
-use zwerm_harness::{Cluster, DEADLINE, Node, Response, request, until_ok};
+use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, Response, Version, request, until_ok};
 
-use super::CONNECTOR_DEADLINE;
+use super::{CONNECTOR_DEADLINE, Counters};
 
 /// Each query of a connector's state involves all nodes, so more of them would slow down what the test is waiting for.
 const MIN_QUERY_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,6 +37,11 @@ impl ConnectorCluster {
     /// Starts the nodes and waits until they are ready.
     pub(crate) async fn start(nodes: u16) -> Result<Self> {
         Self::start_with(nodes, &[]).await
+    }
+
+    /// Starts one node with few shards, which takes the least CPU time.
+    pub(crate) async fn start_small() -> Result<Self> {
+        Self::start_with(1, &["cluster.shards=2"]).await
     }
 
     /// Starts the nodes with additional settings, each as `section.key=value`.
@@ -69,6 +74,11 @@ impl ConnectorCluster {
     /// Returns the MQTT addresses of the nodes that are running.
     pub(crate) fn mqtt(&self) -> Vec<SocketAddr> {
         self.running().map(Node::mqtt).collect()
+    }
+
+    /// Connects a client to the first running node.
+    pub(crate) async fn client(&self, id: &str) -> Result<Client> {
+        Client::connect(Options::new(self.mqtt()[0], id, Version::V311)).await
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> {
@@ -114,6 +124,15 @@ impl ConnectorCluster {
         self.call("POST", &format!("/connectors/{name}/{action}"), "").await
     }
 
+    /// Pauses a connector, and waits until its workers have stopped sending.
+    pub(crate) async fn pause_workers(&self, name: &str) -> Result<()> {
+        self.set_paused(name, true).await?;
+        let has_stopped = |row: &ConnectorRow| {
+            !row.workers.is_empty() && row.workers.iter().all(|worker| worker.state == ConnectorState::Paused)
+        };
+        self.wait_for(name, "the workers to pause", has_stopped).await.map(drop)
+    }
+
     /// Returns the state of a connector.
     pub(crate) async fn connector(&self, name: &str) -> Result<ConnectorRow> {
         self.call("GET", &format!("/connectors/{name}"), "").await
@@ -146,6 +165,18 @@ impl ConnectorCluster {
     /// Waits until a connector is in a state. Once it is running, its subscriptions exist.
     pub(crate) async fn wait_for_state(&self, name: &str, state: ConnectorState) -> Result<ConnectorRow> {
         self.wait_for(name, &format!("the state {state:?}"), |row| row.state == state).await
+    }
+
+    /// Waits until a connector has exactly these counters. The deadline does not allow for a long delay between retries.
+    pub(crate) async fn wait_for_counters(&self, name: &str, expected: Counters) -> Result<()> {
+        let mut rate_limit = interval(MIN_QUERY_INTERVAL);
+        let check = async || {
+            rate_limit.tick().await;
+            let row = self.connector(name).await?;
+            ensure!(Counters::of(&row) == expected, "found {:?} in {row:?}", Counters::of(&row));
+            Ok(())
+        };
+        until_ok(&format!("{expected:?}"), DEADLINE, check).await.map(drop)
     }
 
     /// Returns the number, counted from 1, of the node that runs a connector's first worker.

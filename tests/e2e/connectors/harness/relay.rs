@@ -3,10 +3,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Result;
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt as _, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use zwerm_harness::until;
+
+use super::CONNECTOR_DEADLINE;
 
 /// Forwards connections from a loopback port to one target. Dropping it closes them.
 #[derive(Debug)]
@@ -16,10 +19,21 @@ pub(crate) struct Relay {
     task: JoinHandle<()>,
 }
 
+/// One half of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Direction {
+    /// What is sent to the target.
+    Requests,
+    /// What the target sends.
+    Replies,
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 struct Link {
     is_cut: bool,
     is_frozen: bool,
+    discards: Option<Direction>,
+    has_discarded: bool,
     /// The number of cuts so far, by which a connection notices even one that is already over.
     cuts: u64,
     open_connections: usize,
@@ -45,6 +59,18 @@ impl Relay {
         self.link.send_modify(|link| link.is_frozen = true);
     }
 
+    /// Discards the data in one direction. The connections that this affects do not recover after [`Relay::restore`].
+    pub(crate) fn discard(&self, direction: Direction) {
+        self.link
+            .send_modify(|link| *link = Link { discards: Some(direction), has_discarded: false, ..*link });
+    }
+
+    /// Waits until data has been lost since [`Relay::discard`].
+    pub(crate) async fn wait_for_discarded_data(&self) -> Result<()> {
+        let has_discarded = async || self.link.borrow().has_discarded.then_some(());
+        until("data in flight", CONNECTOR_DEADLINE, has_discarded).await.map(drop)
+    }
+
     /// Closes all connections, and new ones too until [`Relay::restore`]. Returns how many were open.
     pub(crate) fn cut(&self) -> usize {
         let mut open = 0;
@@ -57,7 +83,8 @@ impl Relay {
 
     /// Forwards new connections again.
     pub(crate) fn restore(&self) {
-        self.link.send_modify(|link| *link = Link { is_cut: false, is_frozen: false, ..*link });
+        self.link
+            .send_modify(|link| *link = Link { is_cut: false, is_frozen: false, discards: None, ..*link });
     }
 }
 
@@ -90,12 +117,38 @@ async fn forward(
     link.send_modify(|link| link.open_connections += 1);
     let mut changes = link.subscribe();
     let is_interrupted = tokio::select! {
-        _ = copy_bidirectional(&mut near, &mut far) => false,
+        biased;
         _ = changes.wait_for(|link| link.is_frozen || link.cuts != cuts) => true,
+        () = transfer(&mut near, &mut far, &link) => false,
     };
     if is_interrupted {
         changes.wait_for(|link| !link.is_frozen || link.cuts != cuts).await?;
     }
     link.send_modify(|link| link.open_connections -= 1);
     Ok(())
+}
+
+/// Moves data until the connection ends.
+async fn transfer(near: &mut TcpStream, far: &mut TcpStream, link: &watch::Sender<Link>) {
+    let mut changes = link.subscribe();
+    let discards = tokio::select! {
+        biased;
+        Ok(link) = changes.wait_for(|link| link.discards.is_some()) => link.discards,
+        _ = copy_bidirectional(near, far) => None,
+    };
+    let (muted, other) = match discards {
+        Some(Direction::Requests) => (near, far),
+        Some(Direction::Replies) => (far, near),
+        None => return,
+    };
+    let (mut from_muted, mut to_muted) = muted.split();
+    let discard = async {
+        while let Ok(1..) = from_muted.read(&mut [0; 4_096]).await {
+            link.send_modify(|link| link.has_discarded = true);
+        }
+    };
+    tokio::select! {
+        () = discard => {}
+        _ = copy(other, &mut to_muted) => {}
+    }
 }

@@ -28,10 +28,10 @@ host sensors ingest 127.0.0.1/32 scram-sha-256
 ";
 
 /// A server with its own data directory. Dropping it stops it.
-pub(super) struct Postgres {
+pub(crate) struct Postgres {
     /// The directory of the programs.
     pub(super) bin: PathBuf,
-    pub(super) certificates: Certificates,
+    pub(crate) certificates: Certificates,
     ports: PortBlock,
     server: Option<Child>,
     directory: TempDir,
@@ -42,7 +42,7 @@ fn is_root() -> bool {
 }
 
 /// Returns a command that runs as a user whom PostgreSQL accepts.
-fn unprivileged(program: &Path, directory: &Path) -> std::process::Command {
+pub(super) fn unprivileged(program: &Path, directory: &Path) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     // GMT needs no time zone files, whose path is compiled in and may be unreadable.
     command.current_dir(directory).env_clear().env("TZ", "GMT").stdin(Stdio::null());
@@ -52,7 +52,7 @@ fn unprivileged(program: &Path, directory: &Path) -> std::process::Command {
     command
 }
 
-async fn output_of(command: &mut Command) -> Result<String> {
+pub(super) async fn output_of(command: &mut Command) -> Result<String> {
     let output =
         command.kill_on_drop(true).output().await.with_context(|| format!("starting {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
@@ -75,7 +75,7 @@ async fn programs(directory: &Path) -> Result<PathBuf> {
 }
 
 impl Postgres {
-    pub(super) async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         // TMPDIR, like the repository, may be closed to other users.
         let parent = if is_root() { PathBuf::from("/tmp") } else { std::env::temp_dir() };
         let directory = TempDir::with_prefix_in("zwerm-postgres-", parent)?;
@@ -99,7 +99,7 @@ impl Postgres {
     }
 
     /// Starts the server, and waits until it accepts queries.
-    pub(super) async fn run(&mut self) -> Result<()> {
+    pub(crate) async fn run(&mut self) -> Result<()> {
         let base = self.directory.path();
         let (certificate, key) = self.certificates.server();
         let mut command = unprivileged(&self.bin.join("postgres"), base);
@@ -118,7 +118,7 @@ impl Postgres {
     }
 
     /// Stops the server without a checkpoint, so that it has to recover as after a crash.
-    pub(super) fn crash(&mut self) -> Result<()> {
+    pub(crate) fn crash(&mut self) -> Result<()> {
         if let Some(mut server) = self.server.take() {
             send_signal(server.id(), Signal::QUIT)?;
             server.wait()?;
@@ -126,8 +126,13 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.ports.port(0)
+    }
+
+    /// Returns a directory that the server's user can read.
+    pub(super) fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Returns a `psql` command for the superuser.
@@ -153,7 +158,7 @@ impl Postgres {
     }
 
     /// Runs SQL as the superuser. Returns one line for each row, with `|` between the columns.
-    pub(super) async fn sql(&self, sql: &str) -> Result<String> {
+    pub(crate) async fn sql(&self, sql: &str) -> Result<String> {
         output_of(self.psql().args(["-c", sql])).await
     }
 
@@ -170,12 +175,18 @@ impl Postgres {
         until_ok(query, CONNECTOR_DEADLINE, is_true).await.map(drop)
     }
 
-    /// Writes the secret files, and returns the start of a definition that uses them.
-    pub(super) fn definition(&self, cluster: &ConnectorCluster, name: &str) -> Result<String> {
+    /// Writes the secret files `password` and `ca.pem`.
+    pub(crate) fn write_secrets(&self, cluster: &ConnectorCluster) -> Result<()> {
         if !cluster.secrets_dir().join("password").exists() {
             cluster.write_secret("password", format!("{PASSWORD}\n"))?;
             cluster.write_secret("ca.pem", fs::read(self.certificates.ca())?)?;
         }
+        Ok(())
+    }
+
+    /// Writes the secret files, and returns the start of a definition that uses them.
+    pub(super) fn definition(&self, cluster: &ConnectorCluster, name: &str) -> Result<String> {
+        self.write_secrets(cluster)?;
         Ok(format!(
             "[[connector]]\nname = '{name}'\ntype = 'postgres'\nfrom = ['{name}/#']\n\
              url = 'postgres://zwerm@127.0.0.1:{}/postgres'\npassword_file = 'password'\nca = 'ca.pem'\n",

@@ -19,6 +19,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::rules::Budget;
 use super::sas::decode;
@@ -56,6 +57,8 @@ pub(crate) struct State {
     pub(crate) tokens: Vec<Instant>,
     /// The number of requests with a token that had expired. A token can expire in transit, so this is no violation.
     pub(crate) expired_requests: usize,
+    /// Returns the status for a request with this message, if the topic's permissions or its schema do not allow it.
+    pub(crate) refuse: fn(&Message) -> Option<u16>,
     public_key: Vec<u8>,
     started: Instant,
     ordering_keys: HashMap<String, Budget>,
@@ -65,6 +68,7 @@ pub(crate) struct PubSub {
     server: HttpServer,
     state: Arc<Mutex<State>>,
     private_key: String,
+    holds_replies: watch::Sender<bool>,
 }
 
 /// A refused request: its status, and the rule that it violates, if any.
@@ -87,14 +91,28 @@ impl PubSub {
             token_lifetime_s: 3_600,
             tokens: Vec::new(),
             expired_requests: 0,
+            refuse: |_| None,
             public_key: parse_key(&private_key).public().as_ref().to_vec(),
             started: Instant::now(),
             ordering_keys: HashMap::new(),
         }));
         let shared = Arc::clone(&state);
-        let server =
-            HttpServer::start(0, tls, move |request| shared.lock().unwrap().respond(&request)).await?;
-        Ok(Self { server, state, private_key })
+        let (holds_replies, is_held) = watch::channel(false);
+        let respond = move |request: Request| {
+            let response = shared.lock().unwrap().respond(&request);
+            let mut is_held = is_held.clone();
+            async move {
+                drop(is_held.wait_for(|is_held| !is_held || request.target != PUBLISH_PATH).await);
+                response
+            }
+        };
+        let server = HttpServer::start_async(0, tls, respond).await?;
+        Ok(Self { server, state, private_key, holds_replies })
+    }
+
+    /// While this is set, messages are recorded, but their requests stay in flight.
+    pub(crate) fn hold_replies(&self, is_held: bool) {
+        self.holds_replies.send_replace(is_held);
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -194,6 +212,9 @@ impl State {
         messages.iter().try_for_each(check_message)?;
         let key = &messages[0].ordering_key;
         require(messages.iter().all(|message| message.ordering_key == *key), "one ordering key")?;
+        if let Some(status) = messages.iter().find_map(self.refuse) {
+            return Err((status, None));
+        }
         // Exceeding the throughput of a key is an error that clients are meant to retry.
         let budget = self.ordering_keys.entry(key.clone()).or_insert(Budget::new(1_000_000, self.started));
         if !key.is_empty() && !budget.spend(messages.iter().map(|message| message.data.len() / 4 * 3).sum()) {

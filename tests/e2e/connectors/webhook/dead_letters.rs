@@ -6,8 +6,8 @@ use zwerm_api_types::{ConnectorRow, ConnectorState};
 use zwerm_harness::ctl::ctl_json;
 use zwerm_harness::{DEADLINE, QoS, until};
 
-use super::{client, pipeline};
-use crate::connectors::harness::{ConnectorCluster, numbered_payload};
+use super::pipeline;
+use crate::connectors::harness::{ConnectorCluster, Counters};
 
 async fn ctl(nodes: &ConnectorCluster, node: usize, command: &str) -> Result<Value> {
     ctl_json(&nodes.cluster, node, &["connector"].into_iter().chain(command.split(' ')).collect::<Vec<_>>())
@@ -16,7 +16,7 @@ async fn ctl(nodes: &ConnectorCluster, node: usize, command: &str) -> Result<Val
 
 async fn publish(nodes: &ConnectorCluster, payloads: &[&str]) -> Result<()> {
     let payloads = payloads.iter().map(|payload| payload.as_bytes().to_vec());
-    client(nodes, "sensor").await?.publish_all("hook/a", payloads, QoS::One).await
+    nodes.client("sensor").await?.publish_all("hook/a", payloads, QoS::One).await
 }
 
 async fn wait_for_counts(nodes: &ConnectorCluster, lag: u64, dead_letters: u64) -> Result<ConnectorRow> {
@@ -116,11 +116,18 @@ async fn below_the_feature_level_a_rejected_message_stays_queued() -> Result<()>
 }
 
 #[tokio::test]
-async fn a_burst_of_qos0_messages_is_queued_completely() -> Result<()> {
-    let nodes = ConnectorCluster::start(1).await?;
-    let (receiver, _) = pipeline(&nodes, "hook", "").await?;
-    let mut gateway = client(&nodes, "gateway").await?;
-    gateway.publish_all("hook/a", (1..=20_000).map(numbered_payload), QoS::Zero).await?;
-    assert_eq!(receiver.assert_complete(20_000).await?.duplicates, 0);
+async fn an_explicit_skip_keeps_no_dead_letter_and_every_drop_is_shown() -> Result<()> {
+    let nodes =
+        ConnectorCluster::start_with(1, &["cluster.shards=2", "mqtt.session_queue_messages=3"]).await?;
+    let _pipeline = pipeline(&nodes, "hook", "on_rejected = 'skip'").await?;
+    nodes.pause_workers("hook").await?;
+    publish(&nodes, &["1", "2", "3", "poison", "5"]).await?;
+    nodes.set_paused("hook", false).await?;
+    nodes
+        .wait_for_counters("hook", Counters { delivered: 2, skipped: 1, dropped: 2, ..Counters::default() })
+        .await?;
+    let shown = zwerm_harness::ctl::ctl(&nodes.cluster, 1, &["connector", "show", "hook"]).await?;
+    let shown = String::from_utf8(shown.stdout)?;
+    ensure!(shown.lines().any(|line| line.split_whitespace().take(2).eq(["Dropped", "2"])), "{shown}");
     nodes.finish().await
 }
