@@ -114,8 +114,9 @@ impl Model {
         self.take(Step::Respond(200)).await?;
         self.drain().await?;
         self.take(Step::Retry).await?;
-        self.drain().await?;
         let check = async || {
+            // A replica that is behind can show an empty queue too early.
+            self.drain().await?;
             let found = self.find().await?;
             self.ledger.check_messages(&found)?;
             if disruptions.is_empty() {
