@@ -1,5 +1,7 @@
 //! The Kafka sink, against real brokers whose records are read back with Kafka's own consumer.
 
+mod faults;
+mod policies;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +24,26 @@ const SCRAM: &str = "ca = 'ca.pem'\nsasl = 'scram-sha-512'\nuser = 'zwerm'\npass
 #[tokio::test]
 #[ignore = "needs another broker: ./tests/run --peers"]
 async fn kafka_loses_nothing_across_a_change_of_partition_leader() -> Result<()> {
-    let kafka = Kafka::start().await?;
+    let kafka = Kafka::start(2).await?;
+    for command in [
+        &format!("password {PASSWORD}"),
+        // Broker 2 leads all five partitions.
+        "create numbered 5 2 1",
+        "create site.a 1 1",
+        "create site.b 1 1",
+        "create wide 100 1",
+        "configure site.a max.message.bytes 10000",
+    ] {
+        kafka.command(command).await?;
+    }
     let cluster = ConnectorCluster::start(1).await?;
     let (certificate, key) = kafka.certificates.client();
-    for (name, path) in
-        [("ca.pem", kafka.certificates.ca()), ("client.pem", certificate), ("client.key", key)]
-    {
+    for (name, path) in [
+        ("ca.pem", kafka.certificates.ca()),
+        ("client.pem", certificate),
+        ("client.key", key),
+        ("server.pem", kafka.certificates.server().0),
+    ] {
         cluster.write_secret(name, fs::read(path)?)?;
     }
     cluster.write_secret("password", PASSWORD)?;
@@ -36,9 +52,9 @@ async fn kafka_loses_nothing_across_a_change_of_partition_leader() -> Result<()>
     kill_the_leader_in_mid_stream(&kafka, &cluster).await?;
     each_way_to_authenticate_works(&kafka, &cluster).await?;
     rejected_messages_do_not_block_the_rest(&kafka, &cluster).await?;
-    connections_are_bounded(&kafka, &cluster).await?;
+    partitions_share_connections(&kafka, &cluster).await?;
 
-    let records = kafka.records().await?;
+    let records = kafka.records("").await?;
     check_numbered(&records)?;
     let values = |topic: &str| {
         Vec::from_iter(
@@ -48,7 +64,7 @@ async fn kafka_loses_nothing_across_a_change_of_partition_leader() -> Result<()>
     assert_eq!(values("wide").len(), 2_000);
     ensure!(records.iter().all(|record| record.partition == record.default_partition), "a partition differs");
     assert_eq!(values("site.a"), ["first", "last"]);
-    assert_eq!(values("site.b"), ["test", "test", "test", "test", "test", "second", "with properties"]);
+    assert_eq!(values("site.b"), [&["test"; 7][..], &["second", "with properties"]].concat());
     let last = records.iter().find(|record| record.value == "with properties");
     let mut headers = last.map(|record| record.headers.clone()).unwrap_or_default();
     assert_eq!(headers.remove("zwerm_id").map(|id| id.len()), Some(36));
@@ -85,7 +101,7 @@ async fn kill_the_leader_in_mid_stream(kafka: &Kafka, cluster: &ConnectorCluster
     kafka.signal_second_broker(Signal::KILL)?;
     publish_until(MESSAGES_PER_CLIENT).await?;
     let row = cluster.wait_for("plant", "an empty queue", |row| row.lag_messages == 0).await?;
-    ensure!(!row.workers[0].recent_errors.is_empty() && row.workers[0].skipped.is_empty(), "{row:?}");
+    ensure!(row.workers[0].skipped.is_empty(), "{row:?}");
     Ok(())
 }
 
@@ -101,12 +117,9 @@ fn check_numbered(records: &[Record]) -> Result<()> {
     }
     for client in CLIENTS {
         assert_eq!(sequences[client].highest, MESSAGES_PER_CLIENT);
+        assert_eq!(sequences[client].duplicates, 0);
     }
-    assert_eq!(
-        ids.len() as u64,
-        MESSAGES_PER_CLIENT * CLIENTS.len() as u64,
-        "a repeated record keeps its ID"
-    );
+    assert_eq!(ids.len() as u64, MESSAGES_PER_CLIENT * CLIENTS.len() as u64, "each record has its own ID");
     let has_two_leaders =
         |(partition, is_first): &(u32, bool)| leaderships.contains(&(*partition, !is_first));
     ensure!(leaderships.len() > 2 && leaderships.iter().all(has_two_leaders), "{leaderships:?}");
@@ -115,12 +128,22 @@ fn check_numbered(records: &[Record]) -> Result<()> {
 
 async fn each_way_to_authenticate_works(kafka: &Kafka, cluster: &ConnectorCluster) -> Result<()> {
     let plain = SCRAM.replace("scram-sha-512", "plain");
+    let pinned = format!("{plain}\ntls_mode = 'pin'");
     for (listener, topic, settings, problem) in [
         (Listener::Plain, "site.b", "tls = false", None),
         (Listener::Mutual, "site.b", "ca = 'ca.pem'\ncert = 'client.pem'\ncert_key = 'client.key'", None),
         (Listener::Sasl, "site.b", SCRAM, None),
         (Listener::Sasl, "site.b", &SCRAM.replace("512", "256"), None),
         (Listener::Sasl, "site.b", &plain, None),
+        (Listener::Sasl, "site.b", &format!("{plain}\ntls_mode = 'verify-ca'"), None),
+        (Listener::Sasl, "site.b", &pinned.replace("ca.pem", "server.pem"), None),
+        (Listener::Sasl, "site.b", &pinned, Some("invalid peer certificate")),
+        (
+            Listener::Plain,
+            "site.b",
+            &plain.replace("ca = 'ca.pem'", "tls = false"),
+            Some("does not use SASL"),
+        ),
         (
             Listener::Sasl,
             "site.b",
@@ -188,7 +211,7 @@ async fn rejected_messages_do_not_block_the_rest(kafka: &Kafka, cluster: &Connec
     Ok(())
 }
 
-async fn connections_are_bounded(kafka: &Kafka, cluster: &ConnectorCluster) -> Result<()> {
+async fn partitions_share_connections(kafka: &Kafka, cluster: &ConnectorCluster) -> Result<()> {
     cluster
         .apply(&definition(
             kafka,
@@ -204,8 +227,8 @@ async fn connections_are_bounded(kafka: &Kafka, cluster: &ConnectorCluster) -> R
     let mut client = Client::connect(Options::new(cluster.mqtt()[0], "many-keys", Version::V5)).await?;
     client.publish_all("wide/keys", (1..=2_000).map(numbered_payload), QoS::One).await?;
     cluster.wait_for("wide", "all deliveries", |row| row.workers[0].delivered == 2_000).await?;
-    // The keys cover about 320 partitions. The range leaves room for the node's other files and sockets.
+    // The limit leaves room for the node's other files and sockets.
     let opened = fs::read_dir(&descriptors)?.count().saturating_sub(before);
-    ensure!((230..290).contains(&opened), "the node has opened {opened} sockets");
+    ensure!(opened < 40, "the node has opened {opened} sockets");
     Ok(())
 }
