@@ -90,8 +90,8 @@ impl Bridge<'_> {
         if connection.unanswered.is_some() {
             self.queues.reports.push(Event::Counted("protocol_downgraded"));
         }
-        let changed = self.while_disconnected(self.queues.outbox.retained.find_changed()).await?;
-        self.queues.outbox.retained.start_connection(&connection, changed);
+        let comparison = self.while_disconnected(self.queues.outbox.retained.prepare()).await?;
+        self.queues.outbox.retained.start_connection(&connection, comparison);
         let mut subscriptions = self.subscriptions(&connection);
         let exchange =
             Exchange::new(self.settings, self.context, &mut self.queues, &mut connection, &mut subscriptions);

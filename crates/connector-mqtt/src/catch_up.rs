@@ -30,6 +30,8 @@ pub(crate) enum Stored {
 /// The wait for one kind of stored messages.
 pub(crate) struct CatchUp {
     pub(crate) awaited: Stored,
+    /// The number of messages with QoS 1 or 2 that have arrived.
+    pub(crate) messages: usize,
     check_at: Instant,
     deadline: Instant,
     round_trip: Option<RoundTrip>,
@@ -44,13 +46,18 @@ struct RoundTrip {
 
 impl CatchUp {
     pub(crate) fn new(awaited: Stored, now: Instant) -> Self {
-        Self { awaited, check_at: now + CHECK_DELAY, deadline: now + TIMEOUT, round_trip: None }
+        Self { awaited, messages: 0, check_at: now + CHECK_DELAY, deadline: now + TIMEOUT, round_trip: None }
+    }
+
+    pub(crate) fn has_timed_out(&self, now: Instant) -> bool {
+        now >= self.deadline
     }
 
     pub(crate) fn record(&mut self, publish: &Publish) {
+        self.messages += usize::from(publish.packet_id.is_some());
         if let Some(round_trip) = &mut self.round_trip {
             round_trip.messages += 1;
-            round_trip.has_retained |= publish.retain;
+            round_trip.has_retained |= publish.retain && self.awaited == Stored::Remainder;
         }
     }
 
@@ -67,7 +74,7 @@ impl CatchUp {
             }
             self.check_at = now + CHECK_DELAY;
         }
-        if now >= self.deadline {
+        if self.has_timed_out(now) {
             return Ok(None);
         }
         if now < self.check_at {

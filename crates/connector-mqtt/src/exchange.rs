@@ -124,14 +124,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
 
     fn start(&mut self) -> Result<(), ClientError> {
         self.queues.outbox.start_connection(self.connection, Instant::now())?;
-        // Otherwise the first SUBSCRIBE fetches the retained messages.
-        let resumes_subscriptions = self.connection.is_session_present
-            && (self.connection.version.protocol == Protocol::V5 || self.subscriptions.is_complete());
-        if resumes_subscriptions && self.settings.sync_retained && !self.settings.routes.inbound.is_empty() {
-            self.catch_up = Some(CatchUp::new(Stored::Backlog, Instant::now()));
-        } else {
-            self.await_remainder(Instant::now());
-        }
+        self.start_catch_up(Instant::now());
         if let Some(topic) = self.settings.state_topic_of(self.context) {
             let qos = self.connection.limits.max_qos.min(QoS::AtLeastOnce);
             self.publish_state(topic, b"1", qos)?;
@@ -140,9 +133,24 @@ impl<'a, 'q> Exchange<'a, 'q> {
         Ok(())
     }
 
-    fn await_remainder(&mut self, now: Instant) {
-        self.catch_up =
-            self.queues.outbox.retained.is_catching_up().then(|| CatchUp::new(Stored::Remainder, now));
+    fn start_catch_up(&mut self, now: Instant) {
+        let Queues { outbox: Outbox { retained, .. }, reports, .. } = &mut *self.queues;
+        let protocol = self.connection.version.protocol;
+        let is_resumed = self.connection.is_session_present;
+        let replays_anyway = !is_resumed || (protocol != Protocol::V5 && !self.subscriptions.is_complete());
+        let mut awaited = Stored::Remainder;
+        if is_resumed && self.settings.fetches_retained() {
+            if replays_anyway || !retained.is_too_large_to_fetch() {
+                self.subscriptions.is_deferred = replays_anyway;
+                awaited = Stored::Backlog;
+            } else {
+                reports.push(Event::Counted("retained_fetch_skipped"));
+            }
+        } else if replays_anyway {
+            // MQTT 3.1 does not say whether there is a session with a backlog.
+            retained.start_replay(!is_resumed && protocol != Protocol::V31);
+        }
+        self.catch_up = retained.is_catching_up().then(|| CatchUp::new(awaited, now));
     }
 
     /// Takes the next step when the broker has sent its stored messages, and returns when to look again.
@@ -150,15 +158,20 @@ impl<'a, 'q> Exchange<'a, 'q> {
         let catch_up = self.catch_up.as_mut().filter(|_| !self.subscriptions.is_waiting());
         let Some(catch_up) = catch_up.filter(|_| self.departure.is_none()) else { return Ok(None) };
         let until = catch_up.check(self.connection, self.queues.inbox.is_empty(), now)?;
+        let retained = &mut self.queues.outbox.retained;
+        if catch_up.awaited == Stored::Backlog {
+            retained.record_backlog(catch_up.messages);
+        }
         match (until, catch_up.awaited) {
             (Some(_), _) => {}
             (None, Stored::Backlog) => {
+                retained.start_replay(!catch_up.has_timed_out(now));
                 self.subscriptions.fetch_retained(&self.settings.routes, self.connection);
-                self.await_remainder(now);
+                *catch_up = CatchUp::new(Stored::Remainder, now);
             }
             (None, Stored::Remainder) => {
+                retained.end_catch_up(catch_up.messages);
                 self.catch_up = None;
-                self.queues.outbox.retained.end_catch_up();
             }
         }
         Ok(until)
@@ -277,7 +290,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
         let Queues { outbox, reports, .. } = &mut *self.queues;
         let problem = outbox.problem().or(self.subscriptions.problem());
         let is_known = self.reported.as_ref().is_some_and(|reported| reported.as_ref() == problem);
-        if is_known || (problem.is_none() && outbox.is_stuck()) {
+        if is_known || (problem.is_none() && (outbox.is_stuck() || self.subscriptions.is_deferred)) {
             return;
         }
         reports.push(match problem {

@@ -123,17 +123,19 @@ impl<'a> Inbox<'a> {
         let bytes = topic.len()
             + publish.payload.len()
             + user.map(|(name, value)| name.len() + value.len()).sum::<usize>();
-        let is_replayed = publish.retain && outbox.retained.is_catching_up();
+        let qos = publish.qos;
+        let stored = (publish.retain && outbox.retained.is_catching_up()).then(|| publish.payload.clone());
         match self.translator.inbound(self.routes, &topic, publish) {
             Ok(Some(mut message)) => {
-                if !message.retain || outbox.admit_retained(&mut message, reports) {
+                if !message.retain || outbox.admit_retained(&mut message, qos, reports) {
                     self.unsent.push_back(message);
                     self.forwarded += 1;
                 }
             }
-            // Some brokers ignore No Local for retained messages.
-            Ok(None) if is_replayed => {}
-            Ok(None) => reports.push(Event::Counted("loop_detected")),
+            Ok(None) => match stored {
+                Some(payload) => outbox.retained.record_echo(&topic, &payload, reports),
+                None => reports.push(Event::Counted("loop_detected")),
+            },
             Err(rejection) => reports.push(Event::Discarded(topic.to_string(), rejection)),
         }
         if self.pending.is_empty() {

@@ -166,10 +166,10 @@ impl<'a> Outbox<'a> {
     }
 
     /// See [`RetainedSync::admit`].
-    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, reports: &mut Reports) -> bool {
+    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, qos: QoS, reports: &mut Reports) -> bool {
         let unsent = self.waiting.iter().filter(|entry| !entry.is_copy());
         let unfinished = self.window.unanswered().chain(unsent).map(|entry| &*entry.message);
-        self.retained.admit(inbound, unfinished, reports)
+        self.retained.admit(inbound, qos, unfinished, reports)
     }
 
     /// Discards the waiting messages that would be sent with QoS 0. Retained ones are state, which is worth sending late.

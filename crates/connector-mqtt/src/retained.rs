@@ -1,14 +1,16 @@
 //! Makes the retained messages of both brokers converge on each new connection.
 //!
 //! 1. The bridge [catches up](crate::catch_up) with the remote broker. Meanwhile, it holds back the local changes of two-way
-//!    topics, and discards the remote values that these are going to replace.
+//!    topics, and discards the replayed values that the cluster has already or has replaced.
 //! 2. It delivers its backlog.
 //! 3. It sends a copy of each local value that the connection has not carried in either direction.
 //!
 //! Start at [`RetainedSync::start_connection`].
 
+mod comparison;
+
 use std::collections::{HashMap, HashSet};
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,16 +19,19 @@ use futures::stream::BoxStream;
 use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 use zwerm_connector::{Event, Inbound, Message, RetainedSource, RetainedValue, via};
+use zwerm_wire::{QoS, TopicName};
 
+use self::comparison::{Comparison, Verdict};
 use crate::connection::Connection;
 use crate::reports::Reports;
-use crate::routes::Routes;
 use crate::settings::Settings;
 use crate::translate::Translator;
 use crate::window::Entry;
 
 /// The most topics in each table.
 const MAX_TOPICS: usize = 1 << 20;
+/// A remote session with this many queued messages may have dropped others. It was mosquitto's limit before version 2.
+const LONG_BACKLOG: usize = 100;
 /// The most copies that are read at once.
 const MAX_BATCH: usize = 64;
 /// If a connection is lost this soon after a copy was sent, the copy may be the cause.
@@ -63,14 +68,18 @@ struct Resend {
 
 /// The state of the synchronization.
 pub(crate) struct RetainedSync<'a> {
-    routes: &'a Routes,
+    settings: &'a Settings,
     translator: Translator,
     source: Option<Arc<dyn RetainedSource>>,
-    is_enabled: bool,
+    can_retain: bool,
     missing: Missing,
     address: Option<usize>,
-    /// During step 1, the two-way topics that had a queued change when the connection began.
-    changed: Option<HashSet<TopicKey>>,
+    /// It exists during step 1.
+    comparison: Option<Comparison>,
+    /// Whether the remote session has passed on every change with QoS 1 or 2 since the last fetch.
+    is_session_complete: bool,
+    /// Whether the two-way values that step 1 has not shown are really missing at the remote broker.
+    may_fill_gaps: bool,
     resend: Option<Resend>,
     last_copy_at: Option<Instant>,
     delay: Duration,
@@ -87,13 +96,15 @@ impl<'a> RetainedSync<'a> {
         source: Option<Arc<dyn RetainedSource>>,
     ) -> Self {
         Self {
-            routes: &settings.routes,
+            settings,
             translator,
             source,
-            is_enabled: settings.sync_retained && !settings.routes.outbound.is_empty(),
+            can_retain: true,
             missing: Missing::Local,
             address: None,
-            changed: None,
+            comparison: None,
+            is_session_complete: true,
+            may_fill_gaps: false,
             resend: None,
             last_copy_at: None,
             delay: Duration::ZERO,
@@ -102,34 +113,23 @@ impl<'a> RetainedSync<'a> {
         }
     }
 
-    /// Finds the two-way topics with a queued change, or returns `None` if the bridge has no two-way topics.
-    pub(crate) fn find_changed(&self) -> impl Future<Output = Option<HashSet<TopicKey>>> + use<'a> {
-        let routes = self.routes;
-        let translator = self.translator.clone();
-        let source = self.source.clone();
-        async move {
-            if !routes.loop_through(routes) {
-                return None;
-            }
-            let Some(source) = source else { return Some(HashSet::new()) };
-            let keys = source.queued().filter_map(move |message| {
-                let is_change = routes.is_two_way(&message.topic) && !translator.is_looping(&message);
-                ready(is_change.then(|| key(&message.topic)))
-            });
-            Some(keys.take(MAX_TOPICS).collect().await)
-        }
+    /// Reads what step 1 needs, without borrowing the outbox.
+    pub(crate) fn prepare(&self) -> impl Future<Output = Option<Comparison>> + use<'a> {
+        Comparison::read(self.settings, self.translator.clone(), self.source.clone())
     }
 
-    /// Starts the steps with the result of [`find_changed`](Self::find_changed).
-    pub(crate) fn start_connection(&mut self, connection: &Connection, changed: Option<HashSet<TopicKey>>) {
+    /// Starts the steps with the result of [`prepare`](Self::prepare).
+    pub(crate) fn start_connection(&mut self, connection: &Connection, comparison: Option<Comparison>) {
         let has_moved =
             self.address.replace(connection.address).is_some_and(|last| last != connection.address);
         if has_moved || !connection.is_session_present {
             self.missing = Missing::Everything;
         }
-        let can_retain = connection.limits.allows_retain();
-        self.changed = changed.filter(|_| can_retain);
-        let is_due = self.is_enabled && can_retain && self.missing != Missing::Nothing;
+        self.can_retain = connection.limits.allows_retain();
+        self.comparison = comparison;
+        self.is_session_complete &= connection.is_session_present;
+        let is_enabled = self.settings.sync_retained && !self.settings.routes.outbound.is_empty();
+        let is_due = is_enabled && self.can_retain && self.missing != Missing::Nothing;
         self.resend = self.source.clone().filter(|_| is_due).map(|source| Resend {
             values: source.values().ready_chunks(MAX_BATCH).boxed(),
             start_at: Instant::now() + self.delay,
@@ -139,39 +139,88 @@ impl<'a> RetainedSync<'a> {
     }
 
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.changed.is_some()
+        self.comparison.is_some()
     }
 
-    pub(crate) fn end_catch_up(&mut self) {
-        self.changed = None;
+    /// Returns whether the retained messages could overflow the remote session, which would then drop new messages.
+    pub(crate) fn is_too_large_to_fetch(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|local| local.queued_values > self.settings.max_retained_fetch)
+    }
+
+    /// Records how many messages the remote session has delivered so far from its backlog.
+    pub(crate) fn record_backlog(&mut self, messages: usize) {
+        self.is_session_complete &= messages < LONG_BACKLOG;
+    }
+
+    /// Records that the broker is about to replay its retained messages, with `is_distinct` if no backlog precedes them.
+    pub(crate) fn start_replay(&mut self, is_distinct: bool) {
+        if let Some(comparison) = &mut self.comparison {
+            // Several systems that have a profile replay nothing for a filter with a wildcard.
+            comparison.start_replay(is_distinct && self.settings.profile.is_none());
+        }
+    }
+
+    /// Ends step 1, whose last part has brought this many messages with QoS 1 or 2.
+    pub(crate) fn end_catch_up(&mut self, messages: usize) {
+        let has_fetched = self.comparison.take().is_some_and(|comparison| comparison.is_replaying);
+        self.is_session_complete = has_fetched && messages <= self.settings.max_retained_fetch;
+        self.may_fill_gaps =
+            if has_fetched { self.is_session_complete } else { self.missing == Missing::Everything };
+    }
+
+    fn is_two_way(&self, topic: &TopicName) -> bool {
+        self.can_retain && self.settings.routes.is_two_way(topic)
     }
 
     /// Returns whether an outbound message must wait for the end of step 1.
     pub(crate) fn holds(&self, message: &Message) -> bool {
-        message.retain && self.is_catching_up() && self.routes.is_two_way(&message.topic)
+        message.retain && self.is_catching_up() && self.is_two_way(&message.topic)
     }
 
-    /// Returns whether to publish an inbound message with the RETAIN flag. `unfinished` are the outbound messages that the
-    /// remote broker has yet to store. After step 1, a message that crosses one of them only loses its flag.
+    /// Returns whether to publish an inbound message that arrived with the RETAIN flag and with `qos`. `unfinished` are the
+    /// outbound messages that the remote broker has yet to store. A new message that crosses one of them loses its flag.
     pub(crate) fn admit<'m>(
         &mut self,
         inbound: &mut Inbound,
+        qos: QoS,
         mut unfinished: impl Iterator<Item = &'m Message>,
         reports: &mut Reports,
     ) -> bool {
-        let topic = &inbound.topic;
-        if !self.routes.is_two_way(topic) {
-            return true;
+        let topic = key(&inbound.topic);
+        let verdict =
+            self.comparison.as_mut().map_or(Verdict::New, |local| local.judge(topic, &inbound.payload));
+        if !self.is_two_way(&inbound.topic) {
+            return verdict != Verdict::Equal;
         }
-        let is_superseded = self.changed.as_ref().is_some_and(|changed| changed.contains(&key(topic)))
-            || unfinished.any(|message| message.retain && message.topic == *topic);
-        if is_superseded {
-            reports.push(Event::Counted("retained_superseded"));
-            inbound.retain = false;
-        } else {
-            self.record(key(topic), u64::MAX, reports);
+        // The session would have delivered a newer remote value, so the broker has missed or lost the local one.
+        let is_stale = verdict == Verdict::Conflicting && qos != QoS::AtMostOnce && self.is_session_complete;
+        if is_stale {
+            self.record(topic, 0, reports);
         }
-        !(is_superseded && self.is_catching_up())
+        let is_superseded = is_stale
+            || self.comparison.as_ref().is_some_and(|local| local.has_queued_change(topic))
+            || unfinished.any(|message| message.retain && message.topic == inbound.topic);
+        if !is_superseded {
+            self.record(topic, u64::MAX, reports);
+            return verdict != Verdict::Equal;
+        }
+        reports.push(Event::Counted("retained_superseded"));
+        inbound.retain = false;
+        !self.comparison.as_ref().is_some_and(|comparison| comparison.is_replaying)
+    }
+
+    /// Handles a value that this cluster has sent, which some brokers replay in spite of No Local.
+    pub(crate) fn record_echo(&mut self, remote: &TopicName, payload: &[u8], reports: &mut Reports) {
+        let local = self.settings.routes.for_remote(remote).and_then(|route| route.local_topic(remote).ok());
+        let Some(topic) = local.filter(|topic| self.is_two_way(topic)).map(|topic| key(&topic)) else {
+            return;
+        };
+        let comparison = self.comparison.as_mut().filter(|comparison| comparison.is_replaying);
+        match comparison.map(|comparison| comparison.judge(topic, payload)) {
+            Some(Verdict::Equal) => self.record(topic, u64::MAX, reports),
+            Some(Verdict::Conflicting) => self.record(topic, 0, reports),
+            Some(Verdict::New) | None => {}
+        }
     }
 
     /// Records that a message from the queue is being sent.
@@ -192,7 +241,7 @@ impl<'a> RetainedSync<'a> {
 
     /// Waits for the next copies. Call it only when the previous ones have been sent. It is cancel-safe.
     pub(crate) async fn next_copies(&mut self) -> Vec<Entry<'a>> {
-        let resend = self.resend.as_mut().filter(|_| self.changed.is_none());
+        let resend = self.resend.as_mut().filter(|_| self.comparison.is_none());
         let Some(Resend { values, start_at, .. }) = resend else { return pending().await };
         if *start_at > Instant::now() {
             sleep_until(*start_at).await;
@@ -205,9 +254,9 @@ impl<'a> RetainedSync<'a> {
     }
 
     fn copy_of(&self, RetainedValue { message, is_own }: RetainedValue) -> Option<Entry<'a>> {
-        let route = self.routes.for_local(&message.topic)?;
+        let route = self.settings.routes.for_local(&message.topic)?;
         let is_mirrored =
-            if is_own { self.routes.is_two_way(&message.topic) } else { route.keeps_topics_apart(&message) };
+            if is_own { self.is_two_way(&message.topic) } else { route.keeps_topics_apart(&message) };
         (is_mirrored && !self.translator.is_looping(&message)).then(|| Entry::copy(message, route))
     }
 
@@ -216,7 +265,9 @@ impl<'a> RetainedSync<'a> {
         let Some(resend) = &self.resend else { return false };
         let topic = key(&copy.topic);
         let is_missing = match resend.known_ms.get(&topic) {
-            Some(known_ms) => copy.received_ms > *known_ms,
+            // An imported value has no time.
+Some(known_ms) => copy.received_ms.max(1) > *known_ms,
+            None if !self.may_fill_gaps && self.is_two_way(&copy.topic) => false,
             None => self.missing == Missing::Everything || !via::is_bridged(copy.properties.as_deref()),
         };
         let is_wanted =
@@ -235,7 +286,7 @@ impl<'a> RetainedSync<'a> {
         reports: &mut Reports,
     ) {
         let is_complete = self.resend.take().is_none();
-        self.changed = None;
+        self.comparison = None;
         let last_copy_at = self.last_copy_at.take();
         let is_in_doubt =
             open_copy.is_some() || (is_lost && last_copy_at.is_some_and(|at| at.elapsed() < SUSPICION));

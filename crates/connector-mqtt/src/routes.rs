@@ -223,8 +223,12 @@ impl Routes {
 
     /// Returns the filters to subscribe to in the cluster.
     pub(crate) fn local_filters(&self) -> Vec<Filter> {
-        let filters = widest(self.outbound.iter().map(|route| (&route.local.pattern, route.qos)));
-        filters.into_iter().map(|(filter, _)| Filter(filter)).collect()
+        local_patterns(&self.outbound)
+    }
+
+    /// Returns the filters of the local topics that `in` publishes to.
+    pub(crate) fn inbound_filters(&self) -> Vec<Filter> {
+        local_patterns(&self.inbound)
     }
 
     /// Returns the filters to subscribe to at the remote broker.
@@ -263,6 +267,11 @@ impl Routes {
         }
         Ok(())
     }
+}
+
+fn local_patterns(routes: &[Route]) -> Vec<Filter> {
+    let filters = widest(routes.iter().map(|route| (&route.local.pattern, route.qos)));
+    filters.into_iter().map(|(filter, _)| Filter(filter)).collect()
 }
 
 /// Merges each filter into another that covers it, because a broker may send one copy for each subscription.

@@ -21,6 +21,8 @@ pub(crate) struct Subscriptions {
     backoff: Backoff,
     problem: Option<Failure>,
     is_downgraded: bool,
+    /// Whether nothing is requested before [`fetch_retained`](Self::fetch_retained).
+    pub(crate) is_deferred: bool,
 }
 
 impl Subscriptions {
@@ -46,8 +48,9 @@ impl Subscriptions {
     pub(crate) fn fetch_retained(&mut self, routes: &Routes, connection: &Connection) {
         self.missing = Self::new(routes, connection).missing;
         for request in &mut self.missing {
-            request.options.retain_handling = RetainHandling::default();
+            request.options.retain_handling = RetainHandling::Send;
         }
+        self.is_deferred = false;
         self.retry_at = None;
     }
 
@@ -57,7 +60,7 @@ impl Subscriptions {
         connection: &mut Connection,
         now: Instant,
     ) -> Result<Option<Instant>, ClientError> {
-        if self.missing.is_empty() || self.is_waiting() {
+        if self.missing.is_empty() || self.is_waiting() || self.is_deferred {
             return Ok(None);
         }
         if self.retry_at.is_some_and(|at| at > now) {

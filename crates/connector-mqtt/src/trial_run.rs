@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use zwerm_connector::{Context, Failure, Message, TestReport};
 use zwerm_mqtt_client::ClientError;
-use zwerm_wire::{Packet, QoS};
+use zwerm_wire::{Packet, Protocol, QoS};
 
 use crate::connection::{Connection, Loss, QOS1_IDS, describe, packet_id};
 use crate::credentials::generated_client_id;
@@ -108,6 +108,11 @@ async fn publish(
         }
     }
     report.steps.push(format!("Published a message to {:?} with QoS {}.", &*remote_topic, qos as u8));
+    if connection.version.protocol != Protocol::V5 {
+        let warning = "Over MQTT 3.x, a broker may acknowledge a message that its access rules deny. Check with a subscriber \
+                       that the message has arrived.";
+        report.warnings.push(warning.to_owned());
+    }
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Reads the cluster's retained messages for a bridge.
 //!
 //! They bypass the queue, in which they could displace acknowledged messages. Below the feature level at which a queue can be
-//! listed, they cannot be ordered with its messages, and none are returned. Start at [`Retained`].
+//! listed, they cannot be ordered with its messages, and none are sent. Start at [`Retained`].
 
 use std::future::ready;
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 use zwerm_cluster::Found;
 use zwerm_connector::{Condition, Definition, Filter, Message, MessageId, RetainedSource, RetainedValue};
-use zwerm_state_machine::records;
 
 use crate::queue::{Page, Queue, QueueError};
 use crate::record::from_record;
@@ -40,8 +39,20 @@ impl RetainedSource for Retained {
         stream_of(|mut output| async move {
             let started_ms = self.queue.cluster.now_ms();
             self.wait_for_backlog().await?;
+            let is_wanted = |RetainedValue { message, is_own }: &RetainedValue| {
+                (*is_own || message.received_ms < started_ms) && self.meets_conditions(message)
+            };
             for filter in &self.filters {
-                self.send_values(filter, started_ms, &mut output).await?;
+                self.send_values(filter, &is_wanted, &mut output).await?;
+            }
+            Some(())
+        })
+    }
+
+    fn stored(self: Arc<Self>, filters: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
+        stream_of(|mut output| async move {
+            for filter in &filters {
+                self.send_values(filter, &|_| true, &mut output).await?;
             }
             Some(())
         })
@@ -57,12 +68,8 @@ impl Retained {
         }
     }
 
-    fn select(&self, id: MessageId, record: &records::Message) -> Option<Message> {
-        let message = from_record(id, record, self.queue.cluster.now_ms())?;
-        self.conditions
-            .iter()
-            .all(|condition| condition.matches(&message).unwrap_or(false))
-            .then_some(message)
+    fn meets_conditions(&self, message: &Message) -> bool {
+        self.conditions.iter().all(|condition| condition.matches(message).unwrap_or(false))
     }
 
     async fn send_queued(&self, mut output: Sender<Message>) -> Option<()> {
@@ -74,7 +81,8 @@ impl Retained {
             after = messages.last()?.1.position;
             for (id, queued) in messages {
                 if queued.message.retain
-                    && let Some(message) = self.select(id, &queued.message)
+                    && let Some(message) = from_record(id, &queued.message, self.queue.cluster.now_ms())
+                    && self.meets_conditions(&message)
                 {
                     output.feed(message).await.ok()?;
                 }
@@ -98,7 +106,7 @@ impl Retained {
     async fn send_values(
         &self,
         Filter(filter): &Filter,
-        started_ms: u64,
+        is_wanted: &(dyn Fn(&RetainedValue) -> bool + Sync),
         output: &mut Sender<RetainedValue>,
     ) -> Option<()> {
         let retained = &self.queue.cluster.retained;
@@ -111,10 +119,11 @@ impl Retained {
                 for record in batch {
                     let is_own = record.publisher == self.queue.client_id;
                     let id = MessageId(xxh3_128_with_seed(record.topic.as_bytes(), record.version));
-                    if (is_own || record.received_ms < started_ms)
-                        && let Some(message) = self.select(id, &record)
+                    let message = from_record(id, &record, self.queue.cluster.now_ms());
+                    if let Some(value) =
+                        message.map(|message| RetainedValue { message, is_own }).filter(is_wanted)
                     {
-                        output.feed(RetainedValue { message, is_own }).await.ok()?;
+                        output.feed(value).await.ok()?;
                     }
                 }
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 
 use crate::message::Message;
+use crate::settings::Filter;
 
 /// Reads the retained messages that match a connector's filters and conditions. They need no report.
 pub trait RetainedSource: Debug + Send + Sync {
@@ -15,6 +16,9 @@ pub trait RetainedSource: Debug + Send + Sync {
     /// Waits until the messages that are in the queue now are finished, and returns the current values. It omits those that
     /// have entered the queue since, so that no value precedes an older one.
     fn values(self: Arc<Self>) -> BoxStream<'static, RetainedValue>;
+
+    /// Returns the current values under other filters at once, regardless of the conditions.
+    fn stored(self: Arc<Self>, filters: Vec<Filter>) -> BoxStream<'static, RetainedValue>;
 }
 
 /// The retained message of a topic.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use serde_json::json;
-use zwerm_connector::{Event, Message, Metadata, RetainedSource, RetainedValue};
+use zwerm_connector::{Event, Filter, Message, Metadata, RetainedSource, RetainedValue};
 use zwerm_wire::{Packet, Publish, QoS, ReasonCode};
 
 use super::fixture::{Fixture, metadata, numbered, soon, via};
@@ -17,6 +17,10 @@ struct Values(Vec<Metadata>);
 impl RetainedSource for Values {
     fn queued(self: Arc<Self>) -> BoxStream<'static, Message> {
         stream::empty().boxed()
+    }
+
+    fn stored(self: Arc<Self>, _: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
+        self.values()
     }
 
     fn values(self: Arc<Self>) -> BoxStream<'static, RetainedValue> {
@@ -77,4 +81,36 @@ async fn values_that_the_broker_refuses_do_not_block_the_bridge() {
     remote.answer(3, ReasonCode::Success).await;
     assert_eq!(bridge.outcomes(1).await, ["delivered"]);
     assert!(bridge.events.contains(&Event::Counted("retained_refused")));
+}
+
+#[tokio::test]
+async fn a_replayed_value_is_published_only_if_the_session_can_have_missed_it() {
+    let both = json!([{ "filter": "#" }]);
+    let settings = json!({ "out": both, "in": both, "sync_retained": true, "protocol": "3.1.1" });
+    let values = Values(vec![retained(1, "equal"), retained(2, "changed"), retained(3, "stale")]);
+    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
+    let mut remote = bridge.accept(true).await;
+    remote.grant().await;
+    let replay =
+        [(1, "equal", QoS::AtMostOnce), (4, "stale", QoS::AtLeastOnce), (5, "changed", QoS::AtMostOnce)];
+    for (number, topic, qos) in replay {
+        remote.send(Packet::Publish(Publish { retain: true, ..numbered(number, topic, qos) })).await;
+    }
+    assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "5");
+    bridge.runtime.accepted.send_replace(1);
+    assert!(matches!(remote.receive().await, Some(Packet::PubAck(_))));
+    remote.expect(3).await;
+}
+
+#[tokio::test]
+async fn too_many_two_way_values_are_neither_fetched_nor_overwritten() {
+    let settings = json!({
+        "out": [{ "filter": "#" }], "in": [{ "filter": "both" }], "sync_retained": true, "max_retained_fetch": 0,
+    });
+    let values = Values(vec![retained(1, "both"), retained(2, "out")]);
+    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
+    let mut remote = bridge.accept(true).await;
+    remote.grant().await;
+    remote.expect(2).await;
+    bridge.event(|event| (*event == Event::Counted("retained_fetch_skipped")).then_some(())).await;
 }

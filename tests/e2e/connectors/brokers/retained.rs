@@ -71,7 +71,7 @@ async fn converge(protocol: &str) -> Result<()> {
     let mut lamp = connect(here, "lamp").await?;
     lamp.publish_all("out/filler", vec![Vec::new(); 5_000], QoS::One).await?;
     store(there, QoS::Zero, "both/fan=2 in/door=open").await?;
-    store(there, QoS::One, "both/lamp=bright").await?;
+    store(there, QoS::One, "both/old=2").await?;
     store(here, QoS::One, "both/lamp=off both/old=").await?;
     lamp.subscribe("both/lamp", QoS::One).await?;
     relay.restore();
