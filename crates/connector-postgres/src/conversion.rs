@@ -20,6 +20,7 @@ pub(crate) enum Conversion {
         has_date_style: bool,
     },
     Array,
+    IntegerArray,
     /// An array of dates, without a stated order of day and month.
     DateArray,
 }
@@ -32,6 +33,7 @@ impl Conversion {
             Some(Type::DATE_ARRAY | Type::TIMESTAMP_ARRAY | Type::TIMESTAMPTZ_ARRAY) if !has_date_style => {
                 Some(Self::DateArray)
             }
+            Some(Type::INT2_ARRAY | Type::INT4_ARRAY | Type::INT8_ARRAY) => Some(Self::IntegerArray),
             _ => is_array.then_some(Self::Array),
         }
     }
@@ -48,8 +50,15 @@ impl Conversion {
                  options=-c%20DateStyle%3DDMY or MDY to url",
                 ))
             }
-            Self::Date { .. } => Ok(unix_time(text).map(|time| time.to_string())),
-            Self::Array | Self::DateArray => Ok(array_literal(text, MAX_DIMENSIONS)),
+            // The server would read the seconds since a device has started as YYMMDD, or as a year and its day.
+            Self::Date { .. } if text.len() < 8 && is_digits(text) => Err(Rejection::new(
+                "ambiguous_date",
+                "a number is too small for a Unix time; the clock of the device may not be set",
+            )),
+            Self::Date { .. } => Ok(date(text)),
+            Self::Array => Ok(array_literal(text, MAX_DIMENSIONS, |_| None)),
+            Self::IntegerArray => Ok(array_literal(text, MAX_DIMENSIONS, whole_number)),
+            Self::DateArray => Ok(array_literal(text, MAX_DIMENSIONS, date)),
         }
     }
 }
@@ -58,9 +67,34 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Removes a fraction that is zero.
+/// Rewrites a number such as `1.77E9`, as Java prints it, with a decimal point and without its positive exponent.
+fn without_exponent(text: &str) -> Option<String> {
+    let (mantissa, exponent) = text.split_once(['e', 'E'])?;
+    let shift = usize::from(exponent.parse::<u8>().ok()?);
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    (is_digits(whole.strip_prefix('-').unwrap_or(whole)) && is_digits(fraction)).then(|| {
+        let padded = format!("{fraction:0<shift$}0");
+        format!("{whole}{}.{}", &padded[..shift], &padded[shift..])
+    })
+}
+
+fn date(text: &str) -> Option<String> {
+    let time = unix_time(without_exponent(text).as_deref().unwrap_or(text));
+    time.map(|time| time.to_string()).or_else(|| plain_offset(text))
+}
+
+/// Removes the name from an offset such as `GMT+0100`, which the server would read as 100 hours west of Greenwich.
+fn plain_offset(text: &str) -> Option<String> {
+    let (time, offset) = text.split_once("GMT").or_else(|| text.split_once("UTC"))?;
+    // JavaScript appends the name of the zone.
+    let offset = offset.split_once(" (").map_or(offset, |(offset, _)| offset);
+    (offset.starts_with(['+', '-']) && !time.ends_with("Etc/")).then(|| [time, offset].concat())
+}
+
+/// Removes an exponent, and a fraction that is zero.
 fn whole_number(text: &str) -> Option<String> {
-    let (whole, fraction) = text.split_once('.')?;
+    let expanded = without_exponent(text);
+    let (whole, fraction) = expanded.as_deref().unwrap_or(text).split_once('.')?;
     fraction.bytes().all(|digit| digit == b'0').then(|| whole.to_owned())
 }
 
@@ -84,12 +118,14 @@ fn has_day_and_month_first(text: &str) -> bool {
 }
 
 /// Converts a JSON array.
-fn array_literal(json: &str, dimensions: usize) -> Option<String> {
+fn array_literal(json: &str, dimensions: usize, convert: fn(&str) -> Option<String>) -> Option<String> {
     let inner = dimensions.checked_sub(1)?;
-    let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
+    let quoted = |text: &str| {
+        format!("\"{}\"", convert(text).as_deref().unwrap_or(text).replace('\\', "\\\\").replace('"', "\\\""))
+    };
     let element = |element: &RawValue| match element.get() {
         "null" => Some("NULL".to_owned()),
-        nested if nested.starts_with('[') => array_literal(nested, inner),
+        nested if nested.starts_with('[') => array_literal(nested, inner, convert),
         string if string.starts_with('"') => Some(quoted(&serde_json::from_str::<String>(string).ok()?)),
         other => Some(quoted(other)),
     };
@@ -99,7 +135,7 @@ fn array_literal(json: &str, dimensions: usize) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::Conversion::{Array, Date, DateArray, Integer};
+    use super::Conversion::{Array, Date, DateArray, Integer, IntegerArray};
 
     #[test]
     fn only_unambiguous_values_are_converted() {
@@ -110,6 +146,13 @@ mod tests {
             (date, "1736603810.49", Ok(Some("2025-01-11T13:56:50.49Z"))),
             (date, "1736603810490", Ok(Some("2025-01-11T13:56:50.49Z"))),
             (date, "1736603810490000000.5", Ok(Some("2025-01-11T13:56:50.49Z"))),
+            (Integer, "-1e3", Ok(Some("-1000"))),
+            (Integer, "1.25E+1", Ok(None)),
+            (IntegerArray, "[1, 2.0, null]", Ok(Some(r#"{"1","2",NULL}"#))),
+            (date, "1.73660381E9", Ok(Some("2025-01-11T13:56:50Z"))),
+            (date, "120315", Err("ambiguous_date")),
+            (date, "Tue Dec 29 2026 10:00:00 GMT+0100 (CET)", Ok(Some("Tue Dec 29 2026 10:00:00 +0100"))),
+            (date, "2026-12-29 10:00 UTC", Ok(None)),
             (date, "20260403", Ok(None)),
             (date, "2026-04-03 10:00", Ok(None)),
             (date, "3-Apr-2026", Ok(None)),

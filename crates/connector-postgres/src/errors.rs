@@ -91,7 +91,9 @@ fn remedy(code: &str) -> &'static str {
         "28P01" => "; check the user in url, and password_file",
         "28000" => "; check the user in url, and the server's pg_hba.conf",
         "3D000" => "; create the database, or correct url",
-        "42501" => "; the user needs INSERT on the table, and SELECT on the columns of idempotency_key",
+        "42501" => {
+            "; the user needs INSERT on the table, and SELECT on the columns of idempotency_key, and row-level security must allow the row"
+        }
         _ => "",
     }
 }
