@@ -266,7 +266,7 @@ impl<'a> RetainedSync<'a> {
         let topic = key(&copy.topic);
         let is_missing = match resend.known_ms.get(&topic) {
             // An imported value has no time.
-Some(known_ms) => copy.received_ms.max(1) > *known_ms,
+            Some(known_ms) => copy.received_ms.max(1) > *known_ms,
             None if !self.may_fill_gaps && self.is_two_way(&copy.topic) => false,
             None => self.missing == Missing::Everything || !via::is_bridged(copy.properties.as_deref()),
         };
