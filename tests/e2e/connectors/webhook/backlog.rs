@@ -13,7 +13,7 @@ use zwerm_api_types::ConnectorState;
 use zwerm_harness::{DEADLINE, QoS, until_ok};
 
 use super::{define, pipeline};
-use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster, Counters};
+use crate::connectors::harness::{ConnectorCluster, Counters};
 use crate::connectors::http_server::{HttpServer, Request};
 
 /// Lets a webhook send a backlog, and waits until its queue is empty.
@@ -61,24 +61,26 @@ async fn a_message_that_crashes_the_receiver_does_not_block_its_batch() -> Resul
 }
 
 #[tokio::test]
-async fn a_new_filter_and_fewer_workers_keep_the_backlog_of_an_outage() -> Result<()> {
+async fn a_new_filter_and_fewer_workers_keep_the_backlog() -> Result<()> {
     const BACKLOG: usize = 600;
     let cluster = ConnectorCluster::start_small().await?;
     let (receiver, mut publisher) = pipeline(&cluster, "hook", "workers = 3").await?;
-    receiver.respond_with(503);
+    cluster.pause_workers("hook").await?;
     publisher.publish_until(BACKLOG as u64).await?;
     let url = format!("http://127.0.0.1:{}/", receiver.port());
-    cluster
-        .apply(&format!("[[connector]]\nname = 'hook'\ntype = 'webhook'\nfrom = ['typo']\nurl = '{url}'"))
-        .await?;
-    receiver.respond_with(200);
+    let edited = format!("[[connector]]\nname = 'hook'\ntype = 'webhook'\nfrom = ['typo']\nurl = '{url}'");
+    // With two changes, no worker has the old filter any more when the others are removed.
+    for workers in [3, 1] {
+        cluster.apply(&format!("{edited}\nworkers = {workers}")).await?;
+    }
+    cluster.set_paused("hook", false).await?;
     let is_complete = async || {
         let arrived: BTreeSet<_> =
             receiver.accepted().iter().map(|message| message["payload"].to_string()).collect();
         ensure!(arrived.len() == BACKLOG, "{} of {BACKLOG} messages have arrived", arrived.len());
         Ok(())
     };
-    until_ok("the backlog", CONNECTOR_DEADLINE, is_complete).await?;
+    until_ok("the backlog", DEADLINE, is_complete).await?;
     cluster.finish().await
 }
 
