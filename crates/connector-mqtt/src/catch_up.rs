@@ -30,7 +30,7 @@ pub(crate) enum Stored {
 /// The wait for one kind of stored messages.
 pub(crate) struct CatchUp {
     pub(crate) awaited: Stored,
-    /// The number of messages with QoS 1 or 2 that have arrived.
+    /// The number of messages with QoS 1 or 2 that have arrived. After the backlog, only retained ones count.
     pub(crate) messages: usize,
     check_at: Instant,
     deadline: Instant,
@@ -54,7 +54,8 @@ impl CatchUp {
     }
 
     pub(crate) fn record(&mut self, publish: &Publish) {
-        self.messages += usize::from(publish.packet_id.is_some());
+        let may_be_awaited = self.awaited == Stored::Backlog || publish.retain;
+        self.messages += usize::from(may_be_awaited && publish.packet_id.is_some());
         if let Some(round_trip) = &mut self.round_trip {
             round_trip.messages += 1;
             round_trip.has_retained |= publish.retain && self.awaited == Stored::Remainder;

@@ -160,7 +160,7 @@ impl<'a> RetainedSync<'a> {
         }
     }
 
-    /// Ends step 1, whose last part has brought this many messages with QoS 1 or 2.
+    /// Ends step 1, whose last part has brought this many retained messages with QoS 1 or 2.
     pub(crate) fn end_catch_up(&mut self, messages: usize) {
         let has_fetched = self.comparison.take().is_some_and(|comparison| comparison.is_replaying);
         self.is_session_complete = has_fetched && messages <= self.settings.max_retained_fetch;
