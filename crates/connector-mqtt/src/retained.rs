@@ -209,7 +209,7 @@ impl<'a> RetainedSync<'a> {
         !self.comparison.as_ref().is_some_and(|comparison| comparison.is_replaying)
     }
 
-    /// Handles a value that this cluster has sent, which some brokers replay in spite of No Local.
+    /// Handles a replayed value that this cluster has sent.
     pub(crate) fn record_echo(&mut self, remote: &TopicName, payload: &[u8], reports: &mut Reports) {
         let local = self.settings.routes.for_remote(remote).and_then(|route| route.local_topic(remote).ok());
         let Some(topic) = local.filter(|topic| self.is_two_way(topic)).map(|topic| key(&topic)) else {

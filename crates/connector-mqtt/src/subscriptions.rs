@@ -17,6 +17,8 @@ pub(crate) struct Subscriptions {
     requested: Vec<(PacketId, Vec<SubscribeFilter>)>,
     /// The filters to request, at first or after a refusal.
     missing: Vec<SubscribeFilter>,
+    /// The requests that turn No Local on again after a fetch.
+    after_fetch: Vec<SubscribeFilter>,
     retry_at: Option<Instant>,
     backoff: Backoff,
     problem: Option<Failure>,
@@ -47,7 +49,12 @@ impl Subscriptions {
     /// Requests all filters again, so that the broker sends their retained messages.
     pub(crate) fn fetch_retained(&mut self, routes: &Routes, connection: &Connection) {
         self.missing = Self::new(routes, connection).missing;
+        // With No Local, a broker may omit the values that the bridge has sent, and a new message would pass for their replay.
+        if connection.version.protocol == Protocol::V5 && routes.loop_through(routes) {
+            self.after_fetch.clone_from(&self.missing);
+        }
         for request in &mut self.missing {
+            request.options.no_local &= self.after_fetch.is_empty();
             request.options.retain_handling = RetainHandling::Send;
         }
         self.is_deferred = false;
@@ -99,6 +106,10 @@ impl Subscriptions {
             } else {
                 self.is_downgraded |= *reason as u8 == 0 && request.options.qos as u8 > 0;
             }
+        }
+        if !self.is_waiting() && !self.after_fetch.is_empty() {
+            self.missing = std::mem::take(&mut self.after_fetch);
+            self.retry_at = None;
         }
         if self.is_complete() {
             self.problem = None;

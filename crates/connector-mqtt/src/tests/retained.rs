@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use serde_json::json;
 use zwerm_connector::{Event, Filter, Message, Metadata, RetainedSource, RetainedValue};
-use zwerm_wire::{Packet, Publish, QoS, ReasonCode};
+use zwerm_wire::{Packet, Publish, QoS, ReasonCode, RetainHandling};
 
 use super::fixture::{Fixture, metadata, numbered, soon, via};
 
@@ -113,4 +113,18 @@ async fn too_many_two_way_values_are_neither_fetched_nor_overwritten() {
     remote.grant().await;
     remote.expect(2).await;
     bridge.event(|event| (*event == Event::Counted("retained_fetch_skipped")).then_some(())).await;
+}
+
+#[tokio::test]
+async fn no_local_is_off_only_while_two_way_values_are_fetched() {
+    let both = json!([{ "filter": "#" }]);
+    let bridge = Fixture::start(json!({ "out": both, "in": both, "sync_retained": true })).await;
+    let mut remote = bridge.accept(true).await;
+    for is_fetch in [false, true, false] {
+        let options = remote.grant().await.filters[0].options;
+        assert_eq!(
+            (options.retain_handling == RetainHandling::Send, options.no_local),
+            (is_fetch, !is_fetch)
+        );
+    }
 }
