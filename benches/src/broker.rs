@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use zwerm_harness::Certificates;
 
 /// A broker that can be compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -31,7 +32,7 @@ pub struct Ports {
     pub mqtt: u16,
     /// The port for traffic between nodes.
     pub cluster: u16,
-    /// A second internal port, for brokers that need one.
+    /// A second internal port for brokers that need one, or Mosquitto's TLS listener.
     pub second: u16,
 }
 
@@ -112,11 +113,18 @@ impl Broker {
     }
 
     /// Writes the configuration of node `index` (zero-based) into its directory and returns its command-line arguments.
+    /// With `tls`, Mosquitto also gets a TLS listener.
     ///
     /// # Errors
     ///
     /// Fails if the directory is not writable.
-    pub(crate) fn configure(self, dir: &Path, ports: &[Ports], index: usize) -> Result<Vec<String>> {
+    pub(crate) fn configure(
+        self,
+        dir: &Path,
+        ports: &[Ports],
+        index: usize,
+        tls: Option<&Certificates>,
+    ) -> Result<Vec<String>> {
         let file = |name: &str, text: String| -> Result<String> {
             let path = dir.join(name);
             fs::write(&path, text)?;
@@ -125,7 +133,9 @@ impl Broker {
         Ok(match self {
             // The test harness configures zwerm.
             Self::Zwerm => Vec::new(),
-            Self::Mosquitto => vec!["-c".to_owned(), file("mosquitto.conf", mosquitto(dir, &ports[index]))?],
+            Self::Mosquitto => {
+                vec!["-c".to_owned(), file("mosquitto.conf", mosquitto(dir, &ports[index], tls))?]
+            }
             Self::Rumqttd => vec!["-c".to_owned(), file("rumqttd.toml", rumqttd(&ports[index]))?],
             Self::Nats => vec!["-c".to_owned(), file("nats.conf", nats(dir, ports, index))?],
             Self::Rmqttd => {
@@ -141,11 +151,19 @@ impl Broker {
     }
 }
 
-fn mosquitto(dir: &Path, ports: &Ports) -> String {
+fn mosquitto(dir: &Path, ports: &Ports, tls: Option<&Certificates>) -> String {
+    let tls_listener = tls.map(Certificates::server).map_or_else(String::new, |(cert, key)| {
+        format!(
+            "listener {} 127.0.0.1\ncertfile {}\nkeyfile {}\n",
+            ports.second,
+            cert.display(),
+            key.display()
+        )
+    });
     // Without `user root`, mosquitto started as root would switch to a user who cannot write to this directory.
     format!(
         "listener {} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\nmax_inflight_messages 256\n\
-         set_tcp_nodelay true\nlog_type error\nuser root\npersistence true\npersistence_location {}/\n",
+         set_tcp_nodelay true\nlog_type error\nuser root\npersistence true\npersistence_location {}/\n{tls_listener}",
         ports.mqtt,
         dir.display()
     )
@@ -224,7 +242,7 @@ mod tests {
             .to_vec();
         let dir = tempfile::tempdir().unwrap();
         for broker in Broker::ALL.into_iter().filter(|broker| *broker != Broker::Zwerm) {
-            let arguments = broker.configure(dir.path(), &ports, 1).unwrap();
+            let arguments = broker.configure(dir.path(), &ports, 1, None).unwrap();
             let text = fs::read_to_string(&arguments[1]).unwrap();
             assert!(text.contains("200"), "{}: {text}", broker.name());
             assert!(!text.contains("127.0.0.1:100"), "{}: {text}", broker.name());

@@ -3,7 +3,8 @@
 //!
 //! The `zwerm-bench` crate generates the load, and `zwerm-harness` starts the nodes. `broker` and `running_broker` run
 //! brokers with comparable settings, and `work` performs one measurement. The program's subcommands are in
-//! `src/commands/`, and the microbenchmarks in `benches/`. Start at [`compare`], [`growth`], [`fleet`] and [`disk`].
+//! `src/commands/`, and the microbenchmarks in `benches/`. Start at [`compare`], [`growth`], [`fleet`],
+//! [`steady`] and [`disk`].
 
 pub mod broker;
 pub mod compare;
@@ -15,6 +16,7 @@ mod heading;
 mod noop_machine;
 pub mod options;
 mod running_broker;
+pub mod steady;
 pub mod work;
 
 pub use noop_machine::NoopMachine;

@@ -5,7 +5,7 @@ mod commands;
 use anyhow::Result;
 use clap::Parser;
 
-use crate::commands::{cluster, compare, disk, events, fleet, growth, raft_cost};
+use crate::commands::{cluster, compare, disk, events, fleet, growth, raft_cost, steady};
 
 /// Benchmarks of zwerm that need several processes or a disk
 #[derive(Debug, Parser)]
@@ -17,6 +17,7 @@ enum Command {
     Fleet(fleet::Arguments),
     Growth(growth::Arguments),
     RaftCost(raft_cost::Arguments),
+    Steady(steady::Arguments),
 }
 
 fn main() -> Result<()> {
@@ -28,5 +29,6 @@ fn main() -> Result<()> {
         Command::Fleet(arguments) => fleet::run(arguments),
         Command::Growth(arguments) => growth::run(arguments),
         Command::RaftCost(arguments) => raft_cost::run(arguments),
+        Command::Steady(arguments) => steady::run(arguments),
     }
 }

@@ -9,12 +9,14 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use zwerm_harness::{
-    Client, Cluster, DEADLINE, Options, PortBlock, QoS, Signal, Version, send_signal, until,
+    Certificates, Client, Cluster, DEADLINE, Options, PortBlock, QoS, Signal, Transport, Version,
+    send_signal, until,
 };
 
 use crate::broker::{Broker, Ports};
@@ -30,6 +32,8 @@ pub(crate) struct RunningBroker {
     /// The process ID of each node.
     pub(crate) pids: Vec<u32>,
     running: Processes,
+    /// The certificates of the TLS listeners, if there are any.
+    tls: Option<Certificates>,
 }
 
 #[derive(Debug)]
@@ -46,11 +50,26 @@ impl RunningBroker {
     ///
     /// Fails if the broker does not become ready. The error includes its log.
     pub(crate) async fn start(broker: Broker, nodes: u16, settings: &[&str]) -> Result<Self> {
+        Self::start_with(broker, nodes, settings, false).await
+    }
+
+    /// Like `start`. With `has_tls`, zwerm and Mosquitto also get TLS listeners, which [`Self::bench`] uses.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the broker does not become ready.
+    pub(crate) async fn start_with(
+        broker: Broker,
+        nodes: u16,
+        settings: &[&str],
+        has_tls: bool,
+    ) -> Result<Self> {
         if broker == Broker::Zwerm {
-            return Self::zwerm(nodes, settings).await;
+            return Self::zwerm(nodes, settings, has_tls).await;
         }
         let block = PortBlock::reserve()?;
         let dir = TempDir::with_prefix("zwerm-compare-")?;
+        let tls = has_tls.then(|| Certificates::generate(dir.path())).transpose()?;
         let ports: Vec<Ports> = (0..nodes)
             .map(|node| Ports {
                 mqtt: block.port(3 * node),
@@ -58,19 +77,26 @@ impl RunningBroker {
                 second: block.port(3 * node + 2),
             })
             .collect();
-        let children = (0..ports.len()).map(|index| spawn(broker, &dir, &ports, index).map(Some));
+        let children =
+            (0..ports.len()).map(|index| spawn(broker, &dir, &ports, index, tls.as_ref()).map(Some));
         let children = children.collect::<Result<_>>()?;
         let running = Processes::Other { broker, children, ports, dir, _block: block };
-        let mut started = Self { endpoints: Vec::new(), pids: Vec::new(), running };
+        let mut started = Self { endpoints: Vec::new(), pids: Vec::new(), running, tls };
         started.wait_ready().await?;
         Ok(started)
     }
 
-    async fn zwerm(nodes: u16, settings: &[&str]) -> Result<Self> {
+    async fn zwerm(nodes: u16, settings: &[&str], has_tls: bool) -> Result<Self> {
         let unbounded = ["mqtt.session_queue_messages=0", "mqtt.session_queue_bytes=0"];
-        let cluster = Cluster::start_with(nodes, &[&unbounded, settings].concat()).await?;
+        let settings = [unbounded.as_slice(), settings].concat();
+        let (cluster, tls) = if has_tls {
+            let (cluster, certificates) = Cluster::start_with_transports(nodes, &settings).await?;
+            (cluster, Some(certificates))
+        } else {
+            (Cluster::start_with(nodes, &settings).await?, None)
+        };
         let running = Processes::Zwerm(Box::new(cluster));
-        let mut started = Self { endpoints: Vec::new(), pids: Vec::new(), running };
+        let mut started = Self { endpoints: Vec::new(), pids: Vec::new(), running, tls };
         started.wait_ready().await?;
         Ok(started)
     }
@@ -122,11 +148,46 @@ impl RunningBroker {
                     child.kill().await?;
                 }
                 if home == 0 {
-                    children[home] = Some(spawn(*broker, dir, ports, home)?);
+                    children[home] = Some(spawn(*broker, dir, ports, home, self.tls.as_ref())?);
                 }
             }
         }
         self.wait_ready().await
+    }
+
+    /// Runs a `zwerm bench fleet` or `zwerm bench steady` command against this broker, and returns its report.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command does, for example because a message was lost.
+    pub(crate) async fn bench(&self, mut command: Command) -> Result<Value> {
+        let endpoints = if let Some(certificates) = &self.tls {
+            command.arg("--cafile").arg(certificates.ca());
+            self.tls_addresses()
+        } else {
+            self.endpoints.clone()
+        };
+        command.args(["--keep", "--json", "--quiet"]);
+        command.args(endpoints.iter().map(|address| format!("--endpoint={address}")));
+        command.args(self.pids.iter().map(|pid| format!("--broker-pid={pid}")));
+        command.args(self.metrics_addresses().iter().map(|address| format!("--metrics={address}")));
+        let output = command.kill_on_drop(true).output().await;
+        let output =
+            output.with_context(|| format!("failed to run {}", command.as_std().get_program().display()))?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "zwerm bench exited with {}: {stderr}", output.status);
+        serde_json::from_slice(&output.stdout).context("zwerm bench wrote invalid JSON")
+    }
+
+    fn tls_addresses(&self) -> Vec<SocketAddr> {
+        match &self.running {
+            Processes::Zwerm(cluster) => {
+                cluster.nodes().iter().map(|node| node.address(Transport::Tls)).collect()
+            }
+            Processes::Other { ports, .. } => {
+                ports.iter().map(|ports| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.second))).collect()
+            }
+        }
     }
 
     /// Returns the addresses of the nodes' metrics. Only zwerm has them.
@@ -168,13 +229,19 @@ impl RunningBroker {
     }
 }
 
-fn spawn(broker: Broker, dir: &TempDir, ports: &[Ports], index: usize) -> Result<Child> {
+fn spawn(
+    broker: Broker,
+    dir: &TempDir,
+    ports: &[Ports],
+    index: usize,
+    tls: Option<&Certificates>,
+) -> Result<Child> {
     let home = dir.path().join(format!("node-{index}"));
     fs::create_dir_all(&home)?;
     let program = broker.binary().with_context(|| format!("{} is not installed", broker.name()))?;
     let log = File::create(home.join("log"))?;
     let mut command = Command::new(program);
-    command.args(broker.configure(&home, ports, index)?).current_dir(&home);
+    command.args(broker.configure(&home, ports, index, tls)?).current_dir(&home);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
     command.spawn().with_context(|| format!("starting {}", broker.name()))
 }

@@ -271,6 +271,10 @@ fn shrink(load: &mut Load) {
             load.devices = load.devices.min(50);
             return;
         }
+        Load::Steady(load) => {
+            load.devices = load.devices.min(50);
+            return;
+        }
         Load::Churn(load) => {
             load.messages = Some(3);
             return;

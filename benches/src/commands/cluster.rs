@@ -48,8 +48,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let endpoints: Vec<_> = cluster.nodes().iter().map(|node| node.mqtt()).collect();
     common.endpoint = endpoints.iter().map(ToString::to_string).collect();
     common.broker_pid = cluster.nodes().iter().filter_map(zwerm_harness::Node::pid).collect();
-    if let Scenario::Fleet(fleet) = &mut load.scenario {
-        fleet.metrics = cluster.nodes().iter().map(|node| node.http().to_string()).collect();
+    let metrics: Vec<String> = cluster.nodes().iter().map(|node| node.http().to_string()).collect();
+    match &mut load.scenario {
+        Scenario::Fleet(fleet) => fleet.metrics = metrics,
+        Scenario::Steady(steady) => steady.metrics = metrics,
+        _ => {}
     }
     if across {
         send_across(&mut load, &endpoints);

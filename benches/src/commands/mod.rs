@@ -7,3 +7,4 @@ pub(crate) mod events;
 pub(crate) mod fleet;
 pub(crate) mod growth;
 pub(crate) mod raft_cost;
+pub(crate) mod steady;

@@ -81,16 +81,10 @@ async fn measure(setup: &Setup, plan: &Plan) -> Result<Value> {
     let broker = RunningBroker::start(setup.broker, setup.nodes, &settings).await?;
     let devices = if plan.tiny { TINY_DEVICES } else { setup.devices };
     let mut command = Command::new(&plan.generator);
-    command.args(["bench", "fleet", "--keep", "--json", "--quiet"]).args(setup.arguments);
+    command.args(["bench", "fleet"]).args(setup.arguments);
     command.arg(format!("--devices={}", devices * u32::from(setup.nodes)));
     command.arg(format!("--at-once={}", setup.at_once * u32::from(setup.nodes)));
-    command.args(broker.endpoints.iter().map(|address| format!("--endpoint={address}")));
-    command.args(broker.pids.iter().map(|pid| format!("--broker-pid={pid}")));
-    command.args(broker.metrics_addresses().iter().map(|address| format!("--metrics={address}")));
-    let output = command.kill_on_drop(true).output().await;
-    let output = output.with_context(|| format!("failed to run {}", plan.generator.display()))?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "zwerm bench fleet exited with {}: {stderr}", output.status);
+    let report = broker.bench(command).await?;
     broker.stop().await?;
-    serde_json::from_slice(&output.stdout).context("zwerm bench fleet wrote invalid JSON")
+    Ok(report)
 }

@@ -4,3 +4,4 @@ mod compare;
 mod fleet;
 mod growth;
 mod quick_run;
+mod steady;

@@ -1,9 +1,10 @@
 //! The command-line arguments of `zwerm bench`. Start at [`Arguments`].
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use mqttbytes::QoS;
 
 const EXAMPLES: &str = "\
@@ -11,6 +12,7 @@ Examples:
   zwerm bench pub-sub                            one pair on localhost:1883, QoS 0, for five seconds
   zwerm bench pub-sub --pairs 50 -q 1            fifty pairs, QoS 1
   zwerm bench pub-sub --rate 20000 --seconds 30  latency at a fixed rate
+  zwerm bench steady commands --durable          4,000 devices, one message at a time
   zwerm bench fan-out --publish-to n1:1883 --subscribe-to n2:1883,n3:1883
   zwerm bench durable -e n1:1883,n2:1883 --messages 100000 --json
 
@@ -77,6 +79,13 @@ pub enum Scenario {
                             zwerm bench fleet -e n1:1883,n2:1883,n3:1883 --metrics n1:8080,n2:8080,n3:8080"
     )]
     Fleet(Fleet),
+    /// Let connected devices exchange single messages at a fixed rate, and report the cost of each
+    #[command(after_help = "Latency is measured from when a message was due. Costs are per delivery.\n\n\
+                            Examples:\n  zwerm bench steady telemetry --devices 10000 --rate 5000\n  \
+                            zwerm bench steady commands --durable -e n1,n2,n3 --metrics n1,n2,n3\n  \
+                            zwerm bench steady state -q 2 -e n1:8883 --cafile ca.pem\n  \
+                            zwerm bench steady commands --durable --churn 20 --seconds 3600")]
+    Steady(Steady),
 }
 
 /// The options for the broker's addresses and for the report.
@@ -92,6 +101,9 @@ pub struct Common {
     /// Nodes for subscribers only [default: --endpoint, offset by one node from the publishers]
     #[arg(long, global = true, value_name = "HOST:PORT", value_delimiter = ',')]
     pub subscribe_to: Vec<String>,
+    /// PEM file of the CAs to trust; enables TLS, and makes 8883 the default port
+    #[arg(long, global = true, value_name = "FILE")]
+    pub cafile: Option<PathBuf>,
     /// User name
     #[arg(short, long, global = true, value_name = "NAME")]
     pub username: Option<String>,
@@ -396,6 +408,75 @@ pub struct Fleet {
     /// Do not delete the retained messages and the sessions afterward
     #[arg(long)]
     pub keep: bool,
+}
+
+/// The arguments of `steady`.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Load")]
+pub struct Steady {
+    /// Who publishes to whom
+    #[arg(value_enum)]
+    pub workload: Workload,
+    /// Number of devices
+    #[arg(short, long, default_value_t = 4_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub devices: u32,
+    /// Number of back ends
+    #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub back_ends: u32,
+    /// Total deliveries per second
+    #[arg(short, long, default_value_t = 2_000.0, value_name = "N")]
+    pub rate: f64,
+    /// QoS of publishers and subscribers
+    #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+    pub qos: u8,
+    /// Payload size in bytes, at least 16
+    #[arg(short, long, default_value_t = 80, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(16..))]
+    pub size: u32,
+    /// Unacknowledged messages per back end; a device has at most one
+    #[arg(short, long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u64).range(1..65_535))]
+    pub inflight: u64,
+    /// Use persistent sessions
+    #[arg(long)]
+    pub durable: bool,
+    /// How long to publish after the warm-up
+    #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
+    pub seconds: f64,
+    /// How long to publish before measuring; these messages are verified too
+    #[arg(short, long, default_value_t = 2.0, value_name = "SECONDS")]
+    pub warm_up: f64,
+    /// Devices per second that disconnect cleanly and then reconnect to the next node; commands and broadcast need
+    /// --durable and QoS 1 or 2 for this
+    #[arg(long, value_name = "N")]
+    pub churn: Option<f64>,
+    /// How long such a device stays offline
+    #[arg(long, default_value_t = 1.0, value_name = "SECONDS", requires = "churn")]
+    pub away: f64,
+    /// Plain HTTP addresses of all zwerm nodes, whose metrics give the syncs and the replication work per message
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub metrics: Vec<String>,
+    /// Do not delete the retained messages and the sessions afterward
+    #[arg(long)]
+    pub keep: bool,
+}
+
+/// The workloads of `steady`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Workload {
+    /// Each device publishes to its own topic, and the back ends share a subscription
+    Telemetry,
+    /// Like telemetry, with retained messages
+    State,
+    /// The back ends publish to one device after another
+    Commands,
+    /// One back end publishes to all devices at once
+    Broadcast,
+}
+
+impl Workload {
+    /// Whether the devices publish. Otherwise they receive.
+    pub(crate) fn is_from_devices(self) -> bool {
+        matches!(self, Self::Telemetry | Self::State)
+    }
 }
 
 #[cfg(test)]

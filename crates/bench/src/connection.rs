@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -17,10 +18,10 @@ use mqttbytes::v4::{
 };
 use tokio::io::AsyncWriteExt as _;
 use tokio::io::Interest;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::packet::{Ack, Frame, encode};
+use crate::stream::{Stream, Tls};
 
 /// The initial size of the input buffer, kept small because thousands of connections may be idle. It doubles whenever a
 /// read fills it.
@@ -30,7 +31,11 @@ const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// The timeout for the broker to accept a connection, or to answer CONNECT, SUBSCRIBE or PINGREQ.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The parameters of a CONNECT.
+/// How often a client tries again after the broker has rejected it as unavailable, and the delay before that.
+const MAX_RETRIES: u64 = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The parameters of a connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
     /// The client ID.
@@ -41,11 +46,13 @@ pub(crate) struct Client {
     pub(crate) durable: bool,
     /// The will message.
     pub(crate) will: Option<LastWill>,
+    /// The TLS settings, or `None` for plain TCP.
+    pub(crate) tls: Option<Arc<Tls>>,
 }
 
 /// The error for a CONNACK that rejects the connection.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Rejected(pub(crate) ConnectReturnCode);
+struct Rejected(ConnectReturnCode);
 
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -100,7 +107,7 @@ impl Input {
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     /// The received bytes.
     pub(crate) input: Input,
     /// The bytes waiting to be written.
@@ -117,8 +124,7 @@ impl Connection {
     /// Fails if the broker does not respond or rejects the connection.
     pub(crate) async fn open(address: SocketAddr, client: &Client) -> Result<Self> {
         let opening = async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = Stream::connect(address, client.tls.as_deref()).await?;
             let mut connection = Self {
                 stream,
                 input: Input::default(),
@@ -144,6 +150,24 @@ impl Connection {
             }
         };
         with_timeout(opening).await.with_context(|| format!("failed to connect to {address}"))
+    }
+
+    /// Like `open`, but tries again while the broker is unavailable. Also returns the number of rejected attempts.
+    ///
+    /// # Errors
+    /// Fails like `open`, or if the broker remains unavailable.
+    pub(crate) async fn open_with_retries(address: SocketAddr, client: &Client) -> Result<(Self, u64)> {
+        let mut refused = 0;
+        let unavailable = Rejected(ConnectReturnCode::ServiceUnavailable);
+        loop {
+            match Self::open(address, client).await {
+                Err(error) if error.downcast_ref() == Some(&unavailable) && refused < MAX_RETRIES => {
+                    refused += 1
+                }
+                opened => return Ok((opened?, refused)),
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Subscribes and waits for SUBACK. No message may arrive in the meantime.
@@ -242,7 +266,7 @@ impl Connection {
         with_timeout(async {
             self.flush().await?;
             // Some brokers wait until the client has closed it (MQTT-3.14.4-1).
-            self.stream.shutdown().await?;
+            self.stream.socket.shutdown().await?;
             while self.read().await? {
                 self.input.from = self.input.to;
             }
@@ -265,7 +289,7 @@ impl Connection {
 
     /// Whether everything is written.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.output.is_empty()
+        self.output.is_empty() && self.stream.is_flushed()
     }
 
     /// Writes as much as possible without blocking.
@@ -282,7 +306,7 @@ impl Connection {
         }
         self.output.clear();
         self.written = 0;
-        Ok(())
+        self.stream.try_flush().context("writing")
     }
 
     /// Writes the whole output buffer.
@@ -295,7 +319,7 @@ impl Connection {
             if self.is_flushed() {
                 return Ok(());
             }
-            self.stream.writable().await?;
+            self.stream.socket.writable().await?;
         }
     }
 
@@ -308,7 +332,7 @@ impl Connection {
     pub(crate) async fn ready(&self) -> Result<()> {
         let interest =
             if self.is_flushed() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
-        self.stream.ready(interest).await?;
+        self.stream.socket.ready(interest).await?;
         Ok(())
     }
 
@@ -331,7 +355,7 @@ impl Connection {
     /// Waits for data and reads it. Returns `false` if the broker has closed the connection.
     async fn read(&mut self) -> Result<bool> {
         loop {
-            self.stream.readable().await?;
+            self.stream.socket.readable().await?;
             match self.stream.try_read(self.input.free()) {
                 Ok(bytes) => {
                     self.input.filled(bytes);

@@ -1,10 +1,12 @@
 //! Resolves the broker's addresses, and distributes the clients over them. Start at [`Endpoints::resolve`].
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 
 use crate::arguments::Common;
+use crate::stream::Tls;
 
 /// Where publishers and subscribers connect.
 #[derive(Debug, Clone)]
@@ -13,24 +15,35 @@ pub(crate) struct Endpoints {
     subscribe_to: Vec<SocketAddr>,
     /// The offset in the address list between a subscriber and the publisher with the same number.
     step: usize,
+    /// The TLS settings, or `None` for plain TCP.
+    pub(crate) tls: Option<Arc<Tls>>,
 }
 
 impl Endpoints {
     /// Resolves the host names.
     ///
     /// # Errors
-    /// Fails if a name cannot be resolved.
+    /// Fails if a name cannot be resolved, or if the CA file is unusable.
     pub(crate) async fn resolve(common: &Common) -> Result<Self> {
         let Common { endpoint, publish_to, subscribe_to, .. } = common;
         let named = |lists: [&Vec<String>; 3]| {
             let list = lists.into_iter().find(|list| !list.is_empty());
-            list.cloned().unwrap_or_else(|| vec!["127.0.0.1:1883".to_owned()])
+            list.cloned().unwrap_or_else(|| vec!["127.0.0.1".to_owned()])
         };
-        Ok(Self {
-            publish_to: addresses(&named([publish_to, endpoint, subscribe_to]), 1883).await?,
-            subscribe_to: addresses(&named([subscribe_to, endpoint, publish_to]), 1883).await?,
+        let port = if common.cafile.is_some() { 8883 } else { 1883 };
+        let publish_names = named([publish_to, endpoint, subscribe_to]);
+        let subscribe_names = named([subscribe_to, endpoint, publish_to]);
+        let mut endpoints = Self {
+            publish_to: addresses(&publish_names, port).await?,
+            subscribe_to: addresses(&subscribe_names, port).await?,
             step: usize::from(common.subscribe_to.is_empty()),
-        })
+            tls: None,
+        };
+        if let Some(cafile) = &common.cafile {
+            let names = publish_names.into_iter().chain(subscribe_names);
+            endpoints.tls = Some(Arc::new(Tls::new(cafile, endpoints.all().zip(names))?));
+        }
+        Ok(endpoints)
     }
 
     /// Returns the address for publisher `number`.

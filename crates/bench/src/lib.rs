@@ -9,7 +9,9 @@
 
 mod arguments;
 mod connection;
+mod costs;
 mod endpoints;
+mod metrics;
 mod pace;
 mod packet;
 mod peer_traffic;
@@ -19,6 +21,7 @@ mod report;
 mod run_state;
 mod scenarios;
 mod stamp;
+mod stream;
 mod subscriber;
 mod tally;
 
@@ -28,6 +31,7 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::runtime::{Builder, Runtime};
 
 pub use arguments::{Arguments, Common, Scenario};
+pub use costs::Costs;
 pub use peer_traffic::{PeerCalls, PeerTraffic};
 pub use process::{cpu_seconds, peak_resident_bytes, raise_open_files, resident_bytes};
 pub use report::{Joins, Latency, Messages, Phase, Report};

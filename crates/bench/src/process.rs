@@ -3,6 +3,7 @@
 //!
 //! Start at [`cpu_seconds`] and [`listening_at`].
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -62,6 +63,26 @@ pub fn cpu_seconds(pid: u32) -> Result<Duration> {
 #[cfg(not(target_os = "linux"))]
 pub fn cpu_seconds(_pid: u32) -> Result<Duration> {
     anyhow::bail!("the CPU time of another process can only be measured on Linux; omit --broker-pid")
+}
+
+/// Returns the bytes that a process has caused to be written to storage. Only its owner and root can read them.
+pub(crate) fn written_bytes(pid: u32) -> Option<u64> {
+    counter(&fs::read_to_string(format!("/proc/{pid}/io")).ok()?, "write_bytes:")
+}
+
+/// Returns the voluntary and involuntary context switches of each live thread of a process, by thread ID.
+pub(crate) fn context_switches(pid: u32) -> BTreeMap<u32, u64> {
+    let of_thread = |thread: fs::DirEntry| {
+        let status = fs::read_to_string(thread.path().join("status")).ok()?;
+        let switches =
+            counter(&status, "voluntary_ctxt_switches:")? + counter(&status, "nonvoluntary_ctxt_switches:")?;
+        Some((thread.file_name().to_str()?.parse().ok()?, switches))
+    };
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).collect()
+}
+
+fn counter(text: &str, field: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(field))?.trim().parse().ok()
 }
 
 /// Returns the command name of a process.
@@ -130,6 +151,8 @@ mod tests {
         let before = cpu_seconds(pid).unwrap();
         while cpu_seconds(pid).unwrap() == before {}
         assert!(cpu_seconds(u32::MAX).is_err());
+        assert!(context_switches(pid).contains_key(&pid));
+        assert!(context_switches(u32::MAX).is_empty() && written_bytes(u32::MAX).is_none());
         assert!(!name(pid).is_empty());
     }
 

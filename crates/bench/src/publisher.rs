@@ -156,7 +156,7 @@ impl Publisher {
 }
 
 /// Returns a packet identifier that is not in flight, because the window is smaller than the identifier range.
-fn packet_id(sequence: u32) -> u16 {
+pub(crate) fn packet_id(sequence: u32) -> u16 {
     u16::try_from(sequence % 65_535 + 1).unwrap_or(1)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use crate::costs::Costs;
 use crate::peer_traffic::PeerTraffic;
 
 /// The outcome of a scenario.
@@ -26,6 +27,9 @@ pub struct Report {
     /// The further results of the fleet scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joins: Option<Joins>,
+    /// The costs of one delivery in the steady scenario.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub per_message: Option<Costs>,
     /// Whether reordering violates a guarantee. It does not in a shared subscription.
     #[serde(skip)]
     pub ordered: bool,
@@ -225,6 +229,7 @@ impl fmt::Display for Report {
             writeln!(f, "refused    {refused} attempts, which were repeated")?;
             peer_traffic.iter().try_for_each(|traffic| write!(f, "{traffic}"))?;
         }
+        self.per_message.iter().try_for_each(|costs| write!(f, "{costs}"))?;
         for broker in &self.brokers {
             let Broker { pid, name, cpu_seconds, resident_before, resident, resident_peak } = broker;
             writeln!(
@@ -243,8 +248,9 @@ impl fmt::Display for Report {
     }
 }
 
+/// Converts bytes to MiB.
 #[expect(clippy::cast_precision_loss, reason = "printed with one decimal")]
-fn mib(bytes: u64) -> f64 {
+pub(crate) fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
@@ -261,6 +267,7 @@ mod tests {
             brokers: Vec::new(),
             bytes_per_connection: None,
             joins: None,
+            per_message: None,
             ordered,
         }
     }

@@ -131,6 +131,7 @@ impl CreditBatch {
     }
 }
 
-fn micros(time: Duration) -> u64 {
+/// Converts a latency to the unit of the histograms.
+pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -10,7 +10,9 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::net::TcpSocket;
 use tokio::process::Command;
-use zwerm_harness::{Client, Cluster, Options, QoS, Version, zwerm_binary};
+use zwerm_harness::{
+    Client, Cluster, DEADLINE, Options, QoS, Transport, Version, get, until_ok, zwerm_binary,
+};
 
 async fn run(line: &str, endpoints: &[SocketAddr]) -> Result<Output> {
     let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
@@ -120,7 +122,65 @@ async fn load_crosses_from_node_to_node() -> Result<()> {
     let brokers = flow.pointer("/brokers").and_then(Value::as_array).map_or(0, Vec::len);
     ensure!(brokers == 3, "{brokers} brokers were found: {flow}");
     check_counts(&report("churn --clients 3 -q 1 -m 4 --durable", &endpoints).await?, 12, 12)?;
+    a_steady_fleet_reports_its_costs(&cluster).await?;
     a_fleet_joins_and_cleans_up(&cluster).await?;
+    cluster.finish().await
+}
+
+/// A steady load of 100 deliveries.
+const STEADY: &str = "steady --devices 10 --rate 200 --seconds 0.5 --warm-up 0";
+
+async fn a_steady_fleet_reports_its_costs(cluster: &Cluster) -> Result<()> {
+    let endpoints = [1, 2, 3].map(|number| cluster.mqtt(number));
+    let metrics = [1, 2, 3].map(|number| cluster.node(number).http().to_string()).join(",");
+    let line = format!(
+        "steady commands -d 10 -r 50 --seconds 2 -w 0 --durable --churn 5 --away 0.3 --metrics {metrics}"
+    );
+    let steady = report(&line, &endpoints).await?;
+    check_counts(&steady, 100, 100)?;
+    ensure!(number(&steady, "/phases/0/latency/p99")? > 0, "{steady}");
+    ensure!(number(&steady, "/phases/1/count")? > 0, "no device reconnected: {steady}");
+    for figure in ["cpu_microseconds", "wake_ups", "syncs", "shard_batches", "raft_calls", "peer_writes"] {
+        let cost = steady["per_message"][figure].as_f64();
+        ensure!(cost.is_some_and(|cost| cost > 0.0), "no {figure} in {steady}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_steady_workload_delivers_its_messages_and_cleans_up() -> Result<()> {
+    let (cluster, certificates) = Cluster::start_with_transports(1, &[]).await?;
+    let node = cluster.node(1);
+    for (load, published) in [
+        ("telemetry -q 0", 100),
+        ("telemetry --churn 10 --away 0.1", 100),
+        ("state --durable -q 2", 100),
+        ("broadcast --durable -q 2 --churn 10 --away 0.1", 10),
+    ] {
+        check_counts(&report(&format!("{STEADY} {load}"), &[node.mqtt()]).await?, published, 100)?;
+    }
+
+    // Each of these messages spans several TLS records.
+    let tls = [node.address(Transport::Tls)];
+    let line = format!("{STEADY} commands -s 100000 --cafile {}", certificates.ca().display());
+    check_counts(&report(&line, &tls).await?, 100, 100)?;
+    let output =
+        run(&format!("{STEADY} commands --cafile {}", certificates.client().0.display()), &tls).await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(stderr.contains("invalid peer certificate"), "{}: {stderr}", output.status);
+
+    // Only this run leaves anything: the sessions of ten devices and four back ends, and ten retained messages.
+    report(&format!("{STEADY} state --durable --keep"), &[node.mqtt()]).await?;
+    until_ok("only the last run's data to remain", DEADLINE, async || {
+        let metrics = get(node.http(), "/metrics").await?.body;
+        let stored = ["zwerm_durable_sessions{", "zwerm_retained_led "].map(|name| {
+            let samples = metrics.lines().filter(|line| line.starts_with(name));
+            samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>()
+        });
+        ensure!(stored == [14, 10], "sessions and retained messages: {stored:?}");
+        Ok(())
+    })
+    .await?;
     cluster.finish().await
 }
 
@@ -181,6 +241,15 @@ async fn lost_messages_cause_a_nonzero_exit_code() -> Result<()> {
     let json: Value =
         serde_json::from_slice(&output.stdout).context("a failed run must still write its report")?;
     ensure!(number(&json, "/messages/lost")? == 49, "{json}");
+
+    let line = format!("{STEADY} commands --durable --churn 2 --patience 1");
+    let output = run(&line, &[cluster.mqtt(1)]).await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.code() == Some(1) && stderr.contains("messages lost"),
+        "{}: {stderr}",
+        output.status
+    );
     cluster.finish().await
 }
 

@@ -75,6 +75,7 @@ pub(super) async fn measure(arguments: &Churn, common: &Common) -> Result<Report
         brokers,
         bytes_per_connection: None,
         joins: None,
+        per_message: None,
         ordered: true,
     })
 }

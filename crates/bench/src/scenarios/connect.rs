@@ -70,6 +70,7 @@ pub(super) async fn measure(arguments: &Connect, common: &Common) -> Result<Repo
         brokers,
         bytes_per_connection: grown.map(|bytes| bytes / u64::from(connections)),
         joins: None,
+        per_message: None,
         ordered: true,
     })
 }

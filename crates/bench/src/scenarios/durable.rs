@@ -67,6 +67,7 @@ pub(super) async fn measure(arguments: &Durable, common: &Common) -> Result<Repo
         brokers,
         bytes_per_connection: None,
         joins: None,
+        per_message: None,
         ordered: true,
     })
 }

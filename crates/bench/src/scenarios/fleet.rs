@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use mqttbytes::QoS;
-use mqttbytes::v4::{ConnectReturnCode, LastWill};
-use tokio::time::{sleep, timeout};
+use mqttbytes::v4::LastWill;
+use tokio::time::timeout;
 
 use super::bystanders::Bystanders;
 use super::parallel::in_parallel;
 use super::progress::Progress;
 use super::run::CreditBatch;
 use crate::arguments::{Common, Fleet};
-use crate::connection::{Client, Connection, Rejected};
+use crate::connection::{Client, Connection};
 use crate::endpoints::addresses;
+use crate::metrics::METRICS_PORT;
 use crate::peer_traffic::PeerTraffic;
 use crate::report::{Joins, Messages, Phase, Report};
 use crate::run_state::histogram;
@@ -27,13 +28,6 @@ const SAMPLE_SIZE: u32 = 50;
 
 /// The payload of a command.
 const COMMAND: &[u8] = b"toggle";
-
-/// How often a device tries again after the broker has rejected it as unavailable, and the delay before that.
-const MAX_RETRIES: u64 = 100;
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// The default port of zwerm's metrics.
-const METRICS_PORT: u16 = 8080;
 
 /// Lets the devices join, verifies a sample of them, and removes what they have stored.
 ///
@@ -89,6 +83,7 @@ pub(super) async fn measure(arguments: &Fleet, common: &Common) -> Result<Report
         brokers,
         bytes_per_connection: None,
         joins: Some(joins),
+        per_message: None,
         ordered: true,
     })
 }
@@ -153,18 +148,7 @@ impl Device {
 
     /// Connects to the node that is `hops` after the device's own. Also returns the number of rejected attempts.
     async fn connect(&self, client: &Client, hops: u32) -> Result<(Connection, u64)> {
-        let address = self.run.endpoints.subscriber(self.number + hops);
-        let mut refused = 0;
-        let unavailable = Rejected(ConnectReturnCode::ServiceUnavailable);
-        loop {
-            match Connection::open(address, client).await {
-                Err(error) if error.downcast_ref() == Some(&unavailable) && refused < MAX_RETRIES => {
-                    refused += 1
-                }
-                opened => return Ok((opened?, refused)),
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        Connection::open_with_retries(self.run.endpoints.subscriber(self.number + hops), client).await
     }
 
     async fn join(self, offline: bool) -> Result<Joined> {

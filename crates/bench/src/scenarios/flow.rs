@@ -132,6 +132,7 @@ impl Flow<'_> {
             brokers,
             bytes_per_connection: None,
             joins: None,
+            per_message: None,
             ordered: self.topology != Topology::Shared,
         })
     }

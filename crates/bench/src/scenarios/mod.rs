@@ -15,6 +15,7 @@ mod parallel;
 mod progress;
 mod retained;
 mod run;
+mod steady;
 mod workers;
 
 use anyhow::Result;
@@ -39,5 +40,6 @@ pub(crate) async fn measure(scenario: &Scenario, common: &Common) -> Result<Repo
         Scenario::Durable(arguments) => durable::measure(arguments, common).await,
         Scenario::Churn(arguments) => churn::measure(arguments, common).await,
         Scenario::Fleet(arguments) => fleet::measure(arguments, common).await,
+        Scenario::Steady(arguments) => steady::measure(arguments, common).await,
     }
 }

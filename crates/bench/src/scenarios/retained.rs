@@ -76,6 +76,7 @@ pub(super) async fn measure(arguments: &Retained, common: &Common) -> Result<Rep
         brokers,
         bytes_per_connection: None,
         joins: None,
+        per_message: None,
         ordered: false,
     })
 }

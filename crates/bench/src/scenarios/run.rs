@@ -58,11 +58,21 @@ impl CreditBatch {
 
     /// Returns a client whose ID is unique to this run, `kind` and `number`.
     pub(super) fn client(&self, kind: &str, number: u32) -> Client {
-        Client { id: format!("{}-{kind}{number}", self.name), login: self.login.clone(), ..Client::default() }
+        Client {
+            id: format!("{}-{kind}{number}", self.name),
+            login: self.login.clone(),
+            tls: self.endpoints.tls.clone(),
+            ..Client::default()
+        }
     }
 
     pub(super) fn topic(&self, rest: impl std::fmt::Display) -> String {
         format!("{}/{rest}", self.name)
+    }
+
+    /// Returns the IDs of the broker processes that are known.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.brokers.iter().map(|broker| broker.pid).collect()
     }
 
     /// Returns the total CPU time of the broker processes, or `None` if they are unknown.

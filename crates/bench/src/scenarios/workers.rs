@@ -11,7 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::progress::Progress;
 use crate::connection::Connection;
+use crate::process::resident_bytes;
 use crate::publisher::Publisher;
+use crate::report::mib;
 use crate::run_state::{RunState, Stage};
 use crate::subscriber::Subscriber;
 use crate::tally::Tally;
@@ -26,13 +28,26 @@ pub(super) struct Workers {
     publishers: JoinSet<Result<()>>,
     subscribers: JoinSet<Result<(usize, Tally)>>,
     progress: Progress,
+    /// The processes whose resident memory the progress line shows.
+    pids: Vec<u32>,
 }
 
 impl Workers {
     pub(super) fn new(state: &Arc<RunState>, quiet: bool) -> Self {
         let publishers = JoinSet::new();
         let subscribers = JoinSet::new();
-        Self { state: Arc::clone(state), publishers, subscribers, progress: Progress::new(quiet) }
+        Self {
+            state: Arc::clone(state),
+            publishers,
+            subscribers,
+            progress: Progress::new(quiet),
+            pids: Vec::new(),
+        }
+    }
+
+    /// Adds the resident memory of each of these processes to the progress line.
+    pub(super) fn with_memory_of(self, pids: Vec<u32>) -> Self {
+        Self { pids, ..self }
     }
 
     /// Returns the state that the tasks share.
@@ -49,13 +64,18 @@ impl Workers {
     /// Starts a subscriber. With `credit`, QoS 0 publishers wait for deliveries to it.
     pub(super) fn subscribe(&mut self, connection: Connection, tally: Tally, credit: bool) {
         let state = Arc::clone(&self.state);
-        let number = self.subscribers.len();
         let subscriber = Subscriber::new(connection, tally, credit);
-        self.subscribers.spawn(async move {
+        self.spawn(async move {
             let (connection, tally) = subscriber.collect(&state).await?;
             connection.close().await?;
-            Ok((number, tally))
+            Ok(tally)
         });
+    }
+
+    /// Starts a task that, like a subscriber, runs until the end of the run and returns what it has received.
+    pub(super) fn spawn(&mut self, task: impl Future<Output = Result<Tally>> + Send + 'static) {
+        let number = self.subscribers.len();
+        self.subscribers.spawn(async move { Ok((number, task.await?)) });
     }
 
     /// Waits until a time, measured from the start of the run.
@@ -85,13 +105,21 @@ impl Workers {
     /// # Errors
     /// Fails if a task fails.
     pub(super) async fn wait_drained(&mut self, stall_timeout: Duration) -> Result<()> {
+        self.wait_delivered(0, stall_timeout).await
+    }
+
+    /// Like `wait_drained`, but waits for at least `deliveries`, including those of messages that are not sent yet.
+    ///
+    /// # Errors
+    /// Fails if a task fails.
+    pub(super) async fn wait_delivered(&mut self, deliveries: u64, stall_timeout: Duration) -> Result<()> {
         let mut last = (self.state.received(), Instant::now());
         self.watch(|state, _| {
             let received = state.received();
             if received != last.0 {
                 last = (received, Instant::now());
             }
-            received >= state.expected() || last.1.elapsed() > stall_timeout
+            (received >= deliveries && received >= state.expected()) || last.1.elapsed() > stall_timeout
         })
         .await
     }
@@ -125,8 +153,15 @@ impl Workers {
             }
             let state = &self.state;
             self.progress.update(|| {
+                let resident = self.pids.iter().filter_map(|pid| resident_bytes(*pid).ok());
+                let resident: Vec<String> = resident.map(|bytes| format!("{:.1}", mib(bytes))).collect();
+                let memory = if resident.is_empty() {
+                    String::new()
+                } else {
+                    format!(", broker resident {} MiB", resident.join(" + "))
+                };
                 format!(
-                    "{:.0} s: published {}, delivered {}",
+                    "{:.0} s: published {}, delivered {}{memory}",
                     state.now().as_secs_f64(),
                     state.published(),
                     state.received()
