@@ -196,10 +196,6 @@ impl Engine for ObservedEngine {
         self.written(self.engine.reclaim(slack, room))
     }
 
-    fn set_space_scarce(&self, is_scarce: bool) {
-        self.engine.set_space_scarce(is_scarce);
-    }
-
     fn compaction_damage(&self) -> Option<String> {
         self.engine.compaction_damage()
     }

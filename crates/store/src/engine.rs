@@ -74,10 +74,6 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// While this is set, the engine stores new data only where [`reclaim`](Self::reclaim) can return its space to the file
-    /// system, even if that takes more memory.
-    fn set_space_scarce(&self, _is_scarce: bool) {}
-
     /// Describes a value that compaction could not read. Commits still succeed, but the files grow until it is gone.
     fn compaction_damage(&self) -> Option<String> {
         None

@@ -66,8 +66,6 @@ pub struct JournalConfig {
     /// Whether megabytes are written between syncs. If so, writeback starts early, so that the sync at the end of a
     /// segment is short, and frames are not padded.
     pub is_rarely_synced: bool,
-    /// Messages and chunks of snapshots of at least this size go to the journals, and smaller ones to the database.
-    pub journaled_from: usize,
 }
 
 impl JournalConfig {
@@ -82,7 +80,6 @@ impl JournalConfig {
             writes_summaries: false,
             dedup_from: None,
             is_rarely_synced: false,
-            journaled_from: crate::split_engine::MIN_LARGE_BYTES,
         }
     }
 }

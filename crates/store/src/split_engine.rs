@@ -1,7 +1,7 @@
-//! Key-value separation: [`SplitEngine`] stores large values in journals instead of the database.
+//! Key-value separation: [`SplitEngine`] stores messages and snapshots in journals instead of the database.
 //!
-//! These values are written once and deleted once, and the database would rewrite them several times. There are three
-//! journals:
+//! These values are written once and deleted once, and the database would rewrite them several times and keep their
+//! space. There are three journals:
 //!
 //! * **The log journal** stores messages that were split around their payloads. It already has those payloads in the
 //!   Raft log, so the log and all queues share one copy (`chunking.rs`).
@@ -11,11 +11,11 @@
 //!
 //! A power loss can truncate each store by a different amount. Separation is therefore used only for key spaces in
 //! which any version of a value is acceptable: messages (`message_log`), and snapshot chunks, which nothing refers to
-//! before a sync. A key stays in its journal even if its value shrinks. Start at [`SplitEngine::commit`](Engine::commit).
+//! before a sync. Earlier releases stored values below 512 bytes in the database, so reads and deletions cover it too.
+//! Start at [`SplitEngine::commit`](Engine::commit).
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -25,9 +25,6 @@ use crate::keyspace::{KeySpace, RaftSnapshotChunk, ShardMessage};
 use crate::message_log::run::has_more_chunks;
 use crate::sync_counter::SyncCounter;
 use crate::{Batch, Engine, Journal, StoreError, SyncMode};
-
-/// The size in bytes from which a value counts as large. A journal needs about 70 bytes of memory per value.
-pub(crate) const MIN_LARGE_BYTES: usize = 512;
 
 /// One of the journals. If several have a key, the later variant takes precedence, and any journal takes precedence
 /// over the database.
@@ -55,12 +52,8 @@ impl JournalKind {
     }
 
     /// Returns the journal that a value belongs in, or `None` for the database.
-    fn for_value(key: &[u8], value: &[u8], large: usize) -> Option<Self> {
-        if is_chunk(key, value) {
-            Some(Self::Log)
-        } else {
-            Self::for_key(key).next().filter(|_| value.len() >= large)
-        }
+    fn for_value(key: &[u8], value: &[u8]) -> Option<Self> {
+        if is_chunk(key, value) { Some(Self::Log) } else { Self::for_key(key).next() }
     }
 }
 
@@ -69,7 +62,7 @@ fn is_chunk(key: &[u8], value: &[u8]) -> bool {
     ShardMessage::parse(key).is_some_and(|key| key.chunk > 0 || has_more_chunks(value))
 }
 
-/// A database and the journals that store its large values.
+/// A database and the journals that store its messages and snapshots.
 pub(crate) struct SplitEngine {
     pub(crate) database: Arc<dyn Engine>,
     pub(crate) chunks: Journal,
@@ -77,10 +70,6 @@ pub(crate) struct SplitEngine {
     pub(crate) log: Arc<Journal>,
     /// Syncs the database, if the node has a watermark.
     pub(crate) counter: Option<SyncCounter>,
-    /// The size from which a value goes to a journal.
-    pub(crate) journaled_from: usize,
-    /// Whether values of any size go to a journal. sled's file keeps tens of megabytes of deleted data for an unknown time.
-    pub(crate) is_space_scarce: AtomicBool,
 }
 
 impl SplitEngine {
@@ -94,10 +83,8 @@ impl SplitEngine {
 
     /// Splits a batch into one for the database and one for each journal.
     fn split(&self, batch: Batch) -> Result<(Batch, [Batch; 3]), StoreError> {
-        let mut small = Batch::new();
-        let mut large = JournalKind::ALL.map(|_| Batch::new());
-        let journaled_from =
-            if self.is_space_scarce.load(Ordering::Relaxed) { 1 } else { self.journaled_from };
+        let mut direct = Batch::new();
+        let mut journaled = JournalKind::ALL.map(|_| Batch::new());
         // The journals that earlier writes of this batch put each key in.
         let mut put: HashMap<Vec<u8>, [bool; 3]> = HashMap::new();
         for write in batch.into_writes() {
@@ -106,26 +93,26 @@ impl SplitEngine {
             let kinds = JournalKind::for_key(key)
                 .filter(|&kind| was_put[kind as usize] || self.journal(kind).contains(key));
             if let Write::Put { value, .. } = &write {
-                match kinds.chain(JournalKind::for_value(key, value, journaled_from)).max() {
+                match kinds.chain(JournalKind::for_value(key, value)).max() {
                     Some(kind) => {
                         put.entry(key.clone()).or_default()[kind as usize] = true;
-                        large[kind as usize].push(write);
+                        journaled[kind as usize].push(write);
                     }
-                    None => small.push(write),
+                    None => direct.push(write),
                 }
                 continue;
             }
             // After a restart or a transfer from another node, several stores may have the key.
-            let mut was_large = false;
+            let mut was_journaled = false;
             for kind in kinds {
-                large[kind as usize].push(write.clone());
-                was_large = true;
+                journaled[kind as usize].push(write.clone());
+                was_journaled = true;
             }
-            if !was_large || self.database.get(key)?.is_some() {
-                small.push(write);
+            if !was_journaled || self.database.get(key)?.is_some() {
+                direct.push(write);
             }
         }
-        Ok((small, large))
+        Ok((direct, journaled))
     }
 
     /// Locates the journaled values in a key range without reading them.
@@ -140,29 +127,29 @@ impl SplitEngine {
 
 /// Merges two sorted lists. If both have a key, the second list wins.
 fn merge<T>(
-    small: Vec<(Bytes, T)>,
-    large: Vec<(Bytes, T)>,
+    direct: Vec<(Bytes, T)>,
+    journaled: Vec<(Bytes, T)>,
     limit: usize,
     reverse: bool,
 ) -> impl Iterator<Item = (Bytes, T)> {
-    let mut small = small.into_iter().peekable();
-    let mut large = large.into_iter().peekable();
+    let mut direct = direct.into_iter().peekable();
+    let mut journaled = journaled.into_iter().peekable();
     let next = move || {
-        let is_large = match (small.peek(), large.peek()) {
-            (Some((small, _)), Some((large, _))) => {
+        let is_journaled = match (direct.peek(), journaled.peek()) {
+            (Some((direct, _)), Some((journaled, _))) => {
                 if reverse {
-                    large >= small
+                    journaled >= direct
                 } else {
-                    large <= small
+                    journaled <= direct
                 }
             }
-            (small, _) => small.is_none(),
+            (direct, _) => direct.is_none(),
         };
-        if !is_large {
-            return small.next();
+        if !is_journaled {
+            return direct.next();
         }
-        let next = large.next()?;
-        small.next_if(|(key, _)| *key == next.0);
+        let next = journaled.next()?;
+        direct.next_if(|(key, _)| *key == next.0);
         Some(next)
     };
     std::iter::from_fn(next).take(limit)
@@ -170,8 +157,9 @@ fn merge<T>(
 
 impl Engine for SplitEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let large = JournalKind::for_key(key).rev().find_map(|kind| self.journal(kind).get(key).transpose());
-        large.map_or_else(|| self.database.get(key), |value| value.map(Some))
+        let journaled =
+            JournalKind::for_key(key).rev().find_map(|kind| self.journal(kind).get(key).transpose());
+        journaled.map_or_else(|| self.database.get(key), |value| value.map(Some))
     }
 
     fn scan(
@@ -181,29 +169,29 @@ impl Engine for SplitEngine {
         limit: usize,
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let small = self.database.scan(from, to, limit, reverse)?;
-        let small = small.into_iter().map(|(key, value)| (key, Ok(value))).collect();
-        // Large values are read after the merge, so that none beyond the limit is read.
-        let large = self.find(from, to, limit, reverse).into_iter();
-        let large = large.map(|(key, value)| (key, Err(value))).collect();
+        let direct = self.database.scan(from, to, limit, reverse)?;
+        let direct = direct.into_iter().map(|(key, value)| (key, Ok(value))).collect();
+        // Journaled values are read after the merge, so that none beyond the limit is read.
+        let journaled = self.find(from, to, limit, reverse).into_iter();
+        let journaled = journaled.map(|(key, value)| (key, Err(value))).collect();
         let read =
             |(key, value): (Bytes, Result<Bytes, Value>)| Ok((key, value.or_else(|found| found.read())?));
-        merge(small, large, limit, reverse).map(read).collect()
+        merge(direct, journaled, limit, reverse).map(read).collect()
     }
 
     fn keys(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Bytes>, StoreError> {
-        let small = self.database.keys(from, to, limit)?.into_iter().map(|key| (key, ())).collect();
-        let large = self.find(from, to, limit, false).into_iter().map(|(key, _)| (key, ())).collect();
-        Ok(merge(small, large, limit, false).map(|(key, ())| key).collect())
+        let direct = self.database.keys(from, to, limit)?.into_iter().map(|key| (key, ())).collect();
+        let journaled = self.find(from, to, limit, false).into_iter().map(|(key, _)| (key, ())).collect();
+        Ok(merge(direct, journaled, limit, false).map(|(key, ())| key).collect())
     }
 
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
         batch.check()?;
-        let (small, large) = self.split(batch)?;
-        for (kind, large) in JournalKind::ALL.into_iter().zip(large) {
-            self.journal(kind).commit(large)?;
+        let (direct, journaled) = self.split(batch)?;
+        for (kind, journaled) in JournalKind::ALL.into_iter().zip(journaled) {
+            self.journal(kind).commit(journaled)?;
         }
-        if small.is_empty() { Ok(()) } else { self.database.commit(small) }
+        if direct.is_empty() { Ok(()) } else { self.database.commit(direct) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -227,10 +215,6 @@ impl Engine for SplitEngine {
     fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
         // The log journal is a separate engine, and is compacted on its own.
         Ok(self.chunks.reclaim(slack, room)? | self.queues.reclaim(slack, room)?)
-    }
-
-    fn set_space_scarce(&self, is_scarce: bool) {
-        self.is_space_scarce.store(is_scarce, Ordering::Relaxed);
     }
 
     fn compaction_damage(&self) -> Option<String> {
@@ -261,8 +245,6 @@ mod tests {
             queues: journal(),
             log: Arc::new(journal()),
             counter: None,
-            journaled_from: MIN_LARGE_BYTES,
-            is_space_scarce: AtomicBool::new(false),
         }
     }
 
@@ -278,15 +260,12 @@ mod tests {
     }
 
     #[test]
-    fn small_messages_bypass_the_database_while_space_is_scarce() {
+    fn small_messages_bypass_the_database() {
         let engine = engine();
-        let key = |number: u8| [ShardMessage::PREFIX, number];
-        for (number, is_scarce) in [(0, false), (1, true), (2, false)] {
-            engine.set_space_scarce(is_scarce);
-            put(&engine, &key(number), b"small");
-        }
-        assert_eq!(engine.database.keys(&[], &[0xff], 9).unwrap(), [key(0), key(2)].map(Vec::from));
-        assert_eq!(engine.keys(&[], &[0xff], 9).unwrap(), [key(0), key(1), key(2)].map(Vec::from));
+        let key = ShardMessage::key(MessageKey { group: 1, number: 7, chunk: 0 });
+        put(&engine, &key, b"small");
+        assert!(engine.database.keys(&[], &[0xff], 9).unwrap().is_empty());
+        assert_eq!(engine.queues.get(&key).unwrap().unwrap(), "small");
     }
 
     #[test]
@@ -295,7 +274,10 @@ mod tests {
         let key = |number: u8| [ShardMessage::PREFIX, number];
         let values: Vec<Vec<u8>> =
             (0..6).map(|number| vec![number; if number % 2 == 0 { 5_000 } else { 5 }]).collect();
-        values.iter().zip(0..).for_each(|(value, number)| put(&engine, &key(number), value));
+        for (value, number) in values.iter().zip(0..) {
+            // The small values are where an earlier release left them.
+            put(if number % 2 == 0 { &engine } else { engine.database.as_ref() }, &key(number), value);
+        }
         put(&engine, &[1], &[9; 5_000]);
         assert_eq!(
             (engine.database.keys(&[], &[0xff], 9).unwrap().len(), engine.find(&[], &[0xff], 9, false).len()),

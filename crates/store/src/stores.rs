@@ -133,17 +133,7 @@ impl Stores {
         let config = JournalConfig { is_rarely_synced: true, spare_files: 0, ..config };
         let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
         let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
-        let journaled_from = config.journaled_from;
-        let is_space_scarce = false.into();
-        let state = SplitEngine {
-            database: state,
-            chunks,
-            queues,
-            log: Arc::clone(&log),
-            counter,
-            journaled_from,
-            is_space_scarce,
-        };
+        let state = SplitEngine { database: state, chunks, queues, log: Arc::clone(&log), counter };
         Ok(Self { state: Arc::new(state), log })
     }
 

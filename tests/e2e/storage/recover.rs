@@ -291,12 +291,8 @@ async fn a_snapshot_is_found_without_the_database() -> Result<()> {
     let directories = kill(&mut cluster).await?;
     fs::write(directories[0].join("db/db"), b"")?;
     let recovered = Recovered::from(&directories).await?;
-    recovered.assert_report(true, Some("db/db"))?;
-    // The small messages that the snapshot includes were only in the database. They have the even numbers.
-    let lost = recovered.report["damaged_messages"]["queued"][0]["messages"].as_u64().context("no damage")?;
-    let lost = usize::try_from(lost)?;
-    ensure!(lost < MESSAGES / 2, "{:#}", recovered.report);
-    recovered.assert_restores((0..MESSAGES).filter(|number| number % 2 == 1 || number / 2 >= lost)).await?;
+    recovered.assert_report(false, Some("db/db"))?;
+    recovered.assert_restores(0..MESSAGES).await?;
     cluster.finish().await
 }
 

@@ -160,8 +160,8 @@ fn held(cluster: &Cluster) -> (usize, usize, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn disk_usage_is_proportional_to_live_data() {
-    // Test both the database and a journal, which reclaims space in segments of 64 KiB.
-    check_disk_usage(100, 20_000).await;
+    // The journal reclaims space in segments of 64 KiB.
+    check_disk_usage(100, 200_000).await;
     check_disk_usage(1_000, 200_000).await;
 }
 

@@ -13,9 +13,8 @@ const SLACK_DIVISOR: u64 = 16;
 /// A step of the journals moves at least this many bytes, unless it finishes a segment.
 const MIN_STEP_BYTES: u64 = 128 << 10;
 
-/// This much space above the limit is filled only with data that compaction can free again. It exceeds what the database grows by
-/// while its messages are deleted, so that draining the queues always ends the full state.
-const RECLAIMABLE_BYTES: u64 = 128 << 20;
+/// With less than this above the limit, Raft logs no longer wait to outgrow their snapshots.
+const SCARCE_BYTES: u64 = 128 << 20;
 
 /// The compaction of a node's stores.
 #[derive(Debug)]
@@ -35,8 +34,7 @@ impl Compaction {
 
     /// Performs one step if compaction is due, and returns whether it made progress. It blocks on disk I/O.
     pub(super) fn step(&mut self, levels: Levels, free: u64) -> bool {
-        let is_scarce = free < levels.resume().saturating_add(RECLAIMABLE_BYTES);
-        self.stores.state.set_space_scarce(is_scarce);
+        let is_scarce = free < levels.resume().saturating_add(SCARCE_BYTES);
         self.health.set_space_scarce(is_scarce);
         let is_due = free < levels.resume().saturating_add(levels.limit / 8);
         if !is_due && self.steps_left == 0 {

@@ -9,8 +9,6 @@ use super::volume::Volume;
 
 /// The smallest segment of a journal.
 const MIN_SEGMENT_BYTES: u64 = 256 << 10;
-/// Below this size, the database gets no messages. It frees space in segments of 8 MiB, and only at the end of its file.
-const SMALL_FOR_DATABASE: u64 = 512 << 20;
 /// The volume's bytes for each log entry between two snapshots of a group. An entry takes about 250 bytes, in each of 17 groups.
 const BYTES_PER_LOG_ENTRY: u64 = 48 << 10;
 /// The lower bound for the scaled number of entries between two snapshots.
@@ -31,8 +29,7 @@ impl Sizing {
     /// Scales the journals.
     pub(crate) fn journals(self, config: JournalConfig) -> JournalConfig {
         let segment_bytes = 1 << (self.total / 128).max(MIN_SEGMENT_BYTES).ilog2();
-        let journaled_from = if self.total < SMALL_FOR_DATABASE { 1 } else { config.journaled_from };
-        JournalConfig { segment_bytes: config.segment_bytes.min(segment_bytes), journaled_from, ..config }
+        JournalConfig { segment_bytes: config.segment_bytes.min(segment_bytes), ..config }
     }
 
     /// Scales the Raft logs, and the messages that are applied but not written yet.
@@ -67,12 +64,7 @@ mod tests {
     #[test]
     fn journals_shrink_on_small_volumes_only() {
         let usual = JournalConfig::new(1, SyncMode::Fsync);
-        let scaled = |total| {
-            let config = Sizing { total }.journals(usual);
-            (config.segment_bytes, config.journaled_from)
-        };
-        assert_eq!(scaled(96 << 20), (512 << 10, 1));
-        assert_eq!(scaled(1 << 30), (8 << 20, usual.journaled_from));
-        assert_eq!(scaled(u64::MAX), (usual.segment_bytes, usual.journaled_from));
+        let scaled = |total| Sizing { total }.journals(usual).segment_bytes;
+        assert_eq!([96 << 20, 1 << 30, u64::MAX].map(scaled), [512 << 10, 8 << 20, usual.segment_bytes]);
     }
 }

@@ -11,7 +11,7 @@ use zwerm_harness::{Client, Options, QoS, Version};
 use super::files::Rng;
 
 const TOPIC: &str = "damage/readings";
-/// Payload sizes that end up in sled, in the queues' journal and in the log's journal.
+/// Payload sizes that end up in the queues' journal and in the log's journal.
 const SIZES: [usize; 8] = [40, 40, 40, 700, 700, 1_500, 1_500, 9_000];
 
 fn payload(number: u64) -> Vec<u8> {
