@@ -39,6 +39,8 @@ pub struct Config {
     pub replicas: u32,
     /// The downtime after which a node's replicas are reassigned. Zero disables reassignment.
     pub replace_after: Duration,
+    /// The longest time for which a message waits to share its commit with others. Zero disables that.
+    pub commit_interval: Duration,
     /// The approximate bytes of queued messages that each shard may keep only in its Raft log and in memory. Messages
     /// that are consumed promptly are then never written twice.
     pub max_unwritten_bytes: usize,

@@ -572,6 +572,7 @@ impl BaseServices {
             shard_handles(),
             Arc::clone(takeovers),
             tasks.clone(),
+            config.commit_interval,
         );
         let group_opener = GroupOpener::new(own(), Arc::clone(groups), tasks.clone(), broken.clone());
         let leader_tasks = LeaderTasks::new(

@@ -115,6 +115,8 @@ pub struct ClusterConfig {
     pub snapshot_entries: u64,
     /// The name of this node's StatefulSet, if the node should query the Kubernetes API at shutdown.
     pub kubernetes_statefulset: Option<String>,
+    /// The longest time for which a message waits to share its commit with others, in milliseconds.
+    pub commit_interval_ms: u64,
     /// How long a node may be suspended before it is declared down, in seconds.
     pub failure_timeout: u64,
     /// How long a node may be down before its replicas move to other nodes, in seconds. 0 means never.
@@ -721,6 +723,7 @@ impl Default for Config {
                 allow_plaintext: PeerPlaintext::No,
                 snapshot_entries: 10_000,
                 kubernetes_statefulset: None,
+                commit_interval_ms: 4,
                 failure_timeout: 10,
                 replace_after: 1_800,
                 leave_grace: 240,

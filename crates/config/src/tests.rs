@@ -74,6 +74,7 @@ peer_names = ["*.zwerm.example"]
 allow_plaintext = "accept"
 snapshot_entries = 500
 kubernetes_statefulset = "zwerm"
+commit_interval_ms = 8
 failure_timeout = 20
 replace_after = 600
 leave_grace = 30
@@ -268,6 +269,7 @@ fn every_key_of_cluster() -> ClusterConfig {
         allow_plaintext: PeerPlaintext::Accept,
         snapshot_entries: 500,
         kubernetes_statefulset: Some("zwerm".into()),
+        commit_interval_ms: 8,
         failure_timeout: 20,
         replace_after: 600,
         leave_grace: 30,

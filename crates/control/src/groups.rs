@@ -244,8 +244,7 @@ impl Groups {
                 Ok(Stamped::Urgent(command)) => break group.propose_urgent(command).await,
                 Ok(Stamped::Other(command)) if pace_ms == 0 => break group.propose(command).await,
                 Ok(Stamped::Other(command)) => {
-                    let nodes = self.ctx.control.state().nodes().filter(|node| node.up).count();
-                    let pace = Pace::new(Duration::from_millis(pace_ms.into()), nodes);
+                    let pace = Pace::new(Duration::from_millis(pace_ms.into()));
                     break group.propose_paced(command, pace).await;
                 }
                 // A rejection is final, and the proposer may have applied a feature level increase before this node, so

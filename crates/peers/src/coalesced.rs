@@ -5,7 +5,7 @@
 //! pause until all other runnable tasks have run. The items that have arrived by then follow it into the same write. It
 //! uses no timer and never waits for a blocked task. Start at [`Coalesced`].
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use tokio_stream::Stream;
@@ -39,8 +39,11 @@ impl<S: Stream<Item: Unpin> + Unpin> Stream for Coalesced<S> {
         match next {
             Poll::Ready(Some(item)) if !self.in_burst => {
                 self.first = Some(item);
-                // Yield to all other runnable tasks.
-                cx.waker().wake_by_ref();
+                // Unlike waking this task directly, a yield also lets the tasks run that the runnable ones wake, and wakes
+                // no other thread.
+                if pin!(tokio::task::yield_now()).poll(cx).is_ready() {
+                    cx.waker().wake_by_ref();
+                }
                 Poll::Pending
             }
             Poll::Pending => {

@@ -37,12 +37,8 @@ pub struct Config {
     pub log_cache_bytes: usize,
     /// The approximate maximum size of a request in bytes. Appends and snapshots are split at this size.
     pub max_request_bytes: usize,
-    /// The number of back-to-back appends after which commit notifications are piggybacked on the next entries. If no
-    /// entries follow, a notification is delayed by a millisecond or two, which happens at most once in this many
-    /// appends.
-    pub busy_after: u32,
-    /// The group on which all others depend. Its appends are pipelined, and its entries are still accepted while those of
-    /// other groups wait for a stalled disk.
+    /// The group on which all others depend. Its appends are pipelined, its followers learn of every commit at once, and
+    /// its entries are still accepted while those of other groups wait for a stalled disk.
     pub control_group: GroupId,
     /// The timeout of an append or a vote, which the peer answers only after a sync.
     pub sync_call_timeout: Duration,
@@ -72,7 +68,6 @@ impl Default for Config {
             keep_bytes: 16 << 20,
             log_cache_bytes: 4 << 20,
             max_request_bytes: 1 << 20,
-            busy_after: 64,
             control_group: GroupId(0),
             sync_call_timeout: Duration::from_secs(5),
             snapshot_chunk_timeout: Duration::from_secs(10),

@@ -18,6 +18,7 @@ use openraft::{ChangeMembers, LinearizerOption, ReadPolicy, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::commit_notify::CommitNotifications;
 use crate::consensus::{Command, Types};
 use crate::log::admission::Priority;
 use crate::pacing::{Pace, Pacing};
@@ -68,7 +69,8 @@ struct Inner {
     role: watch::Receiver<Option<Role>>,
     timeout: Duration,
     priority: Priority,
-    pacing: Arc<Pacing>,
+    pacing: Pacing,
+    notifications: Arc<CommitNotifications>,
     writes: Rounds<Bytes, Written>,
     reads: Rounds<(), Result<u64, ProposeError>>,
     /// Each item says whether its reader can wait for an append.
@@ -93,7 +95,8 @@ impl Group {
         role: watch::Receiver<Option<Role>>,
         config: &Config,
         server: Server,
-        pacing: Arc<Pacing>,
+        pacing: Pacing,
+        notifications: Arc<CommitNotifications>,
     ) -> Self {
         let timeout = config.propose_timeout;
         let writes = Rounds::default();
@@ -109,6 +112,7 @@ impl Group {
             timeout,
             priority: config.priority(id),
             pacing,
+            notifications,
             writes,
             reads,
             local_reads,
@@ -147,14 +151,12 @@ impl Group {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
-        let proposed = if self.inner.writes.is_open() {
+        if self.inner.writes.is_open() {
             // The paced commands leave now, so that this one neither waits nor overtakes them.
-            self.propose_together(command, Instant::now(), 1).await?
+            self.propose_together(command, Instant::now(), 1).await
         } else {
-            self.write(command, self.inner.priority).await?
-        };
-        self.inner.pacing.announce(proposed.index);
-        Ok(proposed)
+            self.write(command, self.inner.priority).await
+        }
     }
 
     /// Like [`propose`](Self::propose), but overtakes the proposals that wait because this node's disk is stalled. The
@@ -163,9 +165,7 @@ impl Group {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose_urgent(&self, command: Bytes) -> Result<Proposed, ProposeError> {
-        let proposed = self.write(command, Priority::Urgent).await?;
-        self.inner.pacing.announce(proposed.index);
-        Ok(proposed)
+        self.write(command, Priority::Urgent).await
     }
 
     async fn write(&self, command: Bytes, priority: Priority) -> Result<Proposed, ProposeError> {
@@ -189,15 +189,12 @@ impl Group {
         Ok(())
     }
 
-    /// Like [`propose`](Self::propose), but first waits briefly for the commands of other proposers. Followers may
-    /// apply the command up to three intervals later than they otherwise would.
+    /// Like [`propose`](Self::propose), but first waits briefly for the commands of other proposers.
     ///
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose_paced(&self, command: Bytes, pace: Pace) -> Result<Proposed, ProposeError> {
-        self.inner.pacing.prolong(pace);
-        let (deadline, enough) = pace.limits();
-        self.propose_together(command, deadline, enough).await
+        self.propose_together(command, self.inner.pacing.gather(pace), usize::MAX).await
     }
 
     async fn propose_together(
@@ -244,7 +241,7 @@ impl Group {
             None => self.read_index(ReadPolicy::ReadIndex.into()).await?,
         };
         // The reader may be a follower, which now waits until it has applied the index.
-        self.inner.pacing.announce(index);
+        self.inner.notifications.announce(index, |_| true);
         Ok(index)
     }
 
@@ -353,7 +350,7 @@ impl Group {
         }
     }
 
-    /// Returns a watch of the status. Its indices may lag by a few milliseconds.
+    /// Returns a watch of the status. Its indices may lag by 50 ms.
     pub fn watch(&self) -> watch::Receiver<GroupStatus> {
         self.inner.status.clone()
     }

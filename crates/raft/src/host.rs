@@ -15,15 +15,17 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use zwerm_store::keyspace::{self, KeySpace, RaftLog, RaftSnapshot, RaftVote};
 use zwerm_store::{Engine, PartFinder, StoreError, Stores};
 
+use crate::commit_notify::CommitNotifications;
 use crate::disk::Disk;
 use crate::erase::erase;
 use crate::log::store::LogStore;
 use crate::log::writer::Writer;
 use crate::log_size::{HostBytes, LogSizeTracker};
-use crate::pacing::Pacing;
+use crate::pacing::{GatherDeadline, Pacing};
 use crate::peer::PeerFactory;
 use crate::records::{RecordReceiver, RecordSender};
 use crate::replica::{Raft, Replica};
@@ -49,6 +51,8 @@ struct Inner {
     network: Arc<dyn Network>,
     writer: Arc<Writer>,
     total: HostBytes,
+    gather_deadline: GatherDeadline,
+    started_at: Instant,
     groups: RwLock<Groups>,
     /// The task of the shared timer, taken at shutdown.
     ticker: Mutex<Option<JoinHandle<()>>>,
@@ -132,8 +136,20 @@ impl Host {
         let writer = Arc::new(writer);
         let ticker = Mutex::default();
         let total = HostBytes::default();
-        let inner =
-            Arc::new(Inner { node, config, openraft, disk, logs, network, writer, total, groups, ticker });
+        let inner = Arc::new(Inner {
+            node,
+            config,
+            openraft,
+            disk,
+            logs,
+            network,
+            writer,
+            total,
+            gather_deadline: GatherDeadline::default(),
+            started_at: Instant::now(),
+            groups,
+            ticker,
+        });
         let host = Arc::downgrade(&inner);
         let groups = move || Some(host.upgrade()?.open_groups());
         let running = ticker::run(inner.config.first_heartbeat, inner.config.heartbeat, groups);
@@ -210,10 +226,17 @@ impl Host {
         let incoming = records.map(|records| RecordReceiver::new(disk.clone(), records));
         let log_size = Arc::new(LogSizeTracker::new(config, total.clone()));
         let snapshots = Arc::new(snapshots);
-        let replica = Replica::new(machine, disk.clone(), Arc::clone(&snapshots), Arc::clone(&log_size));
+        let notifications = Arc::<CommitNotifications>::default();
+        let replica = Replica::new(
+            machine,
+            disk.clone(),
+            Arc::clone(&snapshots),
+            Arc::clone(&log_size),
+            Arc::clone(&notifications),
+        );
         let network = Arc::clone(network);
         let peers_config = Arc::clone(config);
-        let pacing = Arc::<Pacing>::default();
+        let pacing = Pacing::new(self.inner.gather_deadline.clone());
         let peers = PeerFactory {
             node: *node,
             group: id,
@@ -221,7 +244,7 @@ impl Host {
             config: peers_config,
             disk: disk.clone(),
             records: outgoing,
-            pacing: Arc::clone(&pacing),
+            notifications: Arc::clone(&notifications),
             log: log.clone(),
         };
         let raft = Raft::new(*node, openraft, peers, log.clone(), replica)
@@ -230,12 +253,19 @@ impl Host {
         let (sender, status) = watch::channel(status::from_metrics(id, &raft.metrics().borrow_watched()));
         let (role_sender, role) = watch::channel(Some(status.borrow().state));
         let release = Box::new(move |index| log.release(index));
-        let reporter =
-            StatusReporter { id, raft: raft.clone(), status: sender, role: role_sender, log_size, release };
+        let reporter = StatusReporter {
+            id,
+            raft: raft.clone(),
+            status: sender,
+            role: role_sender,
+            log_size,
+            release,
+            phase: self.inner.started_at,
+        };
         let reporter = tokio::spawn(config.watchdog.guard("Raft status reporter", reporter.run()));
         let receiver = SnapshotReceiver::new(disk.clone(), Arc::clone(&snapshots));
         let server = Server::new(raft.clone(), id, config, Arc::clone(writer), receiver, incoming);
-        let group = Group::new(id, *node, raft, status, role, config, server, pacing);
+        let group = Group::new(id, *node, raft, status, role, config, server, pacing, notifications);
         Ok(OpenGroup { group, reporter, snapshots })
     }
 

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use zwerm_store::{PartFinder, no_parts};
 
+use crate::NodeId;
+
 /// A deterministic state machine: the same commands in the same order produce the same state and replies on every node.
 /// One task owns it, and its methods may block only on computation and, for records, on the engine.
 ///
@@ -16,6 +18,13 @@ use zwerm_store::{PartFinder, no_parts};
 pub trait Machine: Send + Sync + 'static {
     /// Executes the command of log entry `index` and returns the reply for its proposer.
     fn apply(&mut self, index: u64, command: Bytes) -> Bytes;
+
+    /// Returns the nodes at which a reader waits for the commands since the last call of [`applied`](Self::applied), or
+    /// `None` if any node may. The other followers apply them with the next append, for a linearizable read, or after
+    /// 200 ms.
+    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+        None
+    }
 
     /// Called after each batch, when all entries up to `index` are applied, including those without a command. The
     /// machine must either commit the batch's records (no sync is needed) or keep them readable until

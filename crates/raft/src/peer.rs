@@ -20,11 +20,10 @@ use openraft::raft::{
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 
-use crate::commit_notify::{Appends, piggyback_commits};
+use crate::commit_notify::CommitNotifications;
 use crate::consensus::{SnapshotMeta, Types, Vote};
 use crate::disk::Disk;
 use crate::log::store::LogStore;
-use crate::pacing::Pacing;
 use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
@@ -41,7 +40,7 @@ pub(crate) struct PeerFactory {
     pub(crate) disk: Disk,
     /// The state machine's records, if it has any.
     pub(crate) records: Option<RecordSender>,
-    pub(crate) pacing: Arc<Pacing>,
+    pub(crate) notifications: Arc<CommitNotifications>,
     pub(crate) log: LogStore,
 }
 
@@ -54,7 +53,7 @@ pub(crate) struct Peer {
     config: Arc<Config>,
     disk: Disk,
     records: Option<RecordSender>,
-    pacing: Arc<Pacing>,
+    notifications: Arc<CommitNotifications>,
     log: LogStore,
     /// openraft suggests the heartbeat interval for every append. That is shorter than a sync on a slow disk, so the same
     /// entries would be resent forever.
@@ -67,6 +66,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, (): &()) -> Peer {
+        self.notifications.add(target);
         Peer {
             node: self.node,
             target,
@@ -75,7 +75,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             config: Arc::clone(&self.config),
             disk: self.disk.clone(),
             records: self.records.clone(),
-            pacing: Arc::clone(&self.pacing),
+            notifications: Arc::clone(&self.notifications),
             log: self.log.clone(),
             append_timeout: self.config.sync_call_timeout,
             _guard: self.config.watchdog.on_panic("Raft replication"),
@@ -124,7 +124,6 @@ impl Peer {
     async fn append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RPCError<Types>> {
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-        self.pacing.record_sent(self.target, last.min(rpc.leader_commit).map_or(0, |id| id.index));
         let reply = self.call(RPCTypes::AppendEntries, self.append_timeout, append_request(rpc)).await?;
         let reply::Reply::Append(proto::AppendReply { result: Some(result) }) = reply else {
             return Err(unexpected().into());
@@ -312,9 +311,9 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let appends = Appends::new(appends, self.config.busy_after, Arc::clone(&self.pacing), self.target);
         if self.group != self.config.control_group {
-            return stream_append_sequential(self, Box::pin(piggyback_commits(appends)), option);
+            let appends = Arc::clone(&self.notifications).filter(self.target, appends);
+            return stream_append_sequential(self, Box::pin(appends), option);
         }
         let peer = &*self;
         let results = pipeline(appends, peer.config.max_request_bytes, move |rpc| peer.append(rpc).boxed());

@@ -17,14 +17,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::FuturesOrdered;
+use futures::stream::{Fuse, FuturesOrdered};
 use futures::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendError, AppendResult};
 use tokio::time::{Instant, sleep_until};
 
-use crate::commit_notify::{Append, Appends};
+use crate::commit_notify::Append;
 use crate::consensus::{Entry, LogId, Types};
 
 /// The minimum time between two appends that overlap. The entries that arrive meanwhile share one request.
@@ -37,12 +37,12 @@ type Reply = Result<AppendResult<Types>, RPCError<Types>>;
 /// Sends `appends` with `send`, and returns their results. Nothing more is sent while `max_bytes` of commands are in
 /// flight.
 pub(crate) fn pipeline<'a, S: Stream<Item = Append> + Unpin>(
-    appends: Appends<S>,
+    appends: S,
     max_bytes: usize,
     send: impl Fn(Append) -> BoxFuture<'a, Reply>,
 ) -> impl Stream<Item = Reply> {
     let pipeline = Pipeline {
-        appends,
+        appends: appends.fuse(),
         send,
         max_bytes,
         sent: VecDeque::new(),
@@ -58,7 +58,7 @@ pub(crate) fn pipeline<'a, S: Stream<Item = Append> + Unpin>(
 }
 
 struct Pipeline<'a, S, F> {
-    appends: Appends<S>,
+    appends: Fuse<S>,
     send: F,
     max_bytes: usize,
     /// The requests in flight, in the order of `replies`.
@@ -106,7 +106,7 @@ impl<'a, S: Stream<Item = Append> + Unpin, F: Fn(Append) -> BoxFuture<'a, Reply>
             let has_room = !self.is_exhausted && self.sent.len() < MAX_IN_FLIGHT && bytes < self.max_bytes;
             let overlapping = async {
                 sleep_until(self.overlap_at).await;
-                self.appends.next_unfiltered().await
+                self.appends.next().await
             };
             // Both branches are cancel safe.
             let append = tokio::select! {
@@ -138,8 +138,6 @@ impl<'a, S: Stream<Item = Append> + Unpin, F: Fn(Append) -> BoxFuture<'a, Reply>
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::FutureExt as _;
     use parking_lot::Mutex;
 
@@ -177,7 +175,7 @@ mod tests {
                 outcome.unwrap().map_or("conflict".to_owned(), |last| last.unwrap().index.to_string());
             format!("{result}@{}", began.elapsed().as_millis())
         };
-        let appends = Appends::new(futures::stream::iter(appends), u32::MAX, Arc::default(), 2);
+        let appends = futures::stream::iter(appends);
         pipeline(appends, 1, send).map(describe).collect::<Vec<_>>().await.join(" ")
     }
 

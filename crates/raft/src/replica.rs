@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use zwerm_store::{Engine, StoreError};
 
+use crate::commit_notify::CommitNotifications;
 use crate::consensus::{Command, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 use crate::disk::Disk;
 use crate::log_size::LogSizeTracker;
@@ -37,6 +38,7 @@ pub(crate) struct Replica {
     /// The keys of the machine's records.
     records: Option<Range<Vec<u8>>>,
     log_size: Arc<LogSizeTracker>,
+    notifications: Arc<CommitNotifications>,
 }
 
 impl Replica {
@@ -46,11 +48,12 @@ impl Replica {
         disk: Disk,
         snapshots: Arc<SnapshotStore>,
         log_size: Arc<LogSizeTracker>,
+        notifications: Arc<CommitNotifications>,
     ) -> Self {
         let membership = StoredMembership::default();
         let records = machine.records().map(|records| records.keys);
         let machine = Arc::new(Mutex::new(machine));
-        Self { machine, applied: None, membership, disk, snapshots, records, log_size }
+        Self { machine, applied: None, membership, disk, snapshots, records, log_size, notifications }
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -90,6 +93,9 @@ impl Replica {
         self.applied = Some(id);
         self.log_size
             .add(id.index, if let EntryPayload::Normal(command) = &payload { command.0.len() } else { 0 });
+        if !matches!(payload, EntryPayload::Normal(_)) {
+            self.notifications.announce(id.index, |_| true);
+        }
         match payload {
             EntryPayload::Blank => Ok(Bytes::new()),
             EntryPayload::Normal(Command(command)) => {
@@ -124,10 +130,23 @@ impl Replica {
         self.disk.run(keep).await
     }
 
+    /// Releases the commit notifications that the current batch needs.
+    fn announce(&self, index: u64) {
+        let membership = self.membership.membership();
+        if membership.nodes().nth(1).is_none() {
+            return;
+        }
+        // A node that is not a voter may be reading from any replica.
+        let is_voter = |node: &u64| membership.voter_ids().any(|voter| voter == *node);
+        let waiting = self.machine.lock().waiting_nodes().filter(|nodes| nodes.iter().all(is_voter));
+        self.notifications.announce(index, |node| waiting.as_ref().is_none_or(|nodes| nodes.contains(&node)));
+    }
+
     /// Publishes the views, sends the replies, and then writes buffered records if there are many. It also deletes the
     /// snapshots that were kept only for a transfer.
     async fn finish_batch(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Bytes)>) -> io::Result<()> {
         if let Some(id) = self.applied {
+            self.announce(id.index);
             self.call(0, move |machine| machine.applied(id.index)).await?;
         }
         replies.drain(..).for_each(|(responder, reply)| responder.send(reply));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::consensus::{LogId, Types};
 use crate::log_size::LogSizeTracker;
@@ -15,7 +16,7 @@ use crate::{GroupId, NodeId};
 
 /// The maximum staleness of the indices in a status. They change several times per entry, and every task woken for that
 /// delays an acknowledgement. Changes of leader, term and members are published immediately.
-const MAX_STALENESS: Duration = Duration::from_millis(10);
+const MAX_STALENESS: Duration = Duration::from_millis(50);
 
 /// The number of entries that stay in memory although all known readers have them, for the followers of a new leader.
 const SPARE_ENTRIES: u64 = 8;
@@ -101,6 +102,8 @@ pub(crate) struct StatusReporter {
     pub(crate) log_size: Arc<LogSizeTracker>,
     /// Frees the cached log entries up to an index.
     pub(crate) release: Box<dyn Fn(u64) + Send + Sync>,
+    /// Busy groups refresh their status at multiples of [`MAX_STALENESS`] after this time, so that they share a wake-up.
+    pub(crate) phase: Instant,
 }
 
 impl StatusReporter {
@@ -144,7 +147,13 @@ impl StatusReporter {
                 self.purge(purge_index).await;
             }
             if has_grown {
-                let _ = tokio::time::timeout(MAX_STALENESS, server.changed()).await;
+                // All branches are cancel safe.
+                tokio::select! {
+                    biased;
+                    _ = server.changed() => {}
+                    Ok(()) = aged.changed() => continue,
+                    () = sleep_until(self.next_refresh()) => {}
+                }
             }
             // Both branches are cancel safe.
             tokio::select! {
@@ -155,6 +164,12 @@ impl StatusReporter {
         }
         self.role.send_replace(None);
         self.status.send_modify(|published| published.running = false);
+    }
+
+    fn next_refresh(&self) -> Instant {
+        let now = Instant::now();
+        let passed = (now - self.phase).as_nanos() % MAX_STALENESS.as_nanos();
+        now + MAX_STALENESS - Duration::from_nanos(u64::try_from(passed).unwrap_or_default())
     }
 
     async fn purge(&self, index: u64) {

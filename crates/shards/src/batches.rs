@@ -2,7 +2,7 @@
 //! committed.
 //!
 //! Only one batch per shard is in flight, which preserves the submission order. The sequence number makes a batch take
-//! effect once, however often it is proposed. `join_pacing.rs` decides when a batch waits to fill. Start at
+//! effect once, however often it is proposed. `cycle.rs` decides when a batch leaves. Start at
 //! [`Batches::start`].
 
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use zwerm_state_machine::records::{
 };
 
 use crate::commands::Shards;
-use crate::join_pacing::{JoinPacer, Tick};
+use crate::cycle::{Cycle, Urgency};
 use crate::proposal_queue::{Job, Responder, ShardClient, ShardQueue};
 use crate::takeover::Takeovers;
 
 /// The approximate limits of one batch, in commands and in bytes.
 const MAX_BATCH_COMMANDS: usize = 1_024;
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
-/// For this long after a command that could not wait, a queue's batches do not wait at the leader. The next such command
+/// For this long after an urgent command, a queue's batches wait at the leader no longer than it could. The next such command
 /// would be stuck behind them.
 const URGENT_PERIOD: Duration = Duration::from_millis(250);
 
@@ -41,11 +41,12 @@ pub struct Batches {
     shards: Arc<Shards>,
     takeovers: Arc<Takeovers>,
     tasks: Tasks,
-    pacer: Arc<JoinPacer>,
+    cycle: Arc<Cycle>,
 }
 
 impl Batches {
-    /// Creates the runner. `takeovers` closes the previous connection when an abandoned claim is released.
+    /// Creates the runner. `takeovers` closes the previous connection when an abandoned claim is released, and
+    /// `commit_interval` is the longest time for which a message waits for others.
     #[must_use]
     pub fn new(
         ctx: NodeContext,
@@ -53,15 +54,16 @@ impl Batches {
         shards: Arc<Shards>,
         takeovers: Arc<Takeovers>,
         tasks: Tasks,
+        commit_interval: Duration,
     ) -> Self {
-        Self { ctx, router, shards, takeovers, tasks, pacer: Arc::default() }
+        Self { ctx, router, shards, takeovers, tasks, cycle: Arc::new(Cycle::new(commit_interval)) }
     }
 
     /// Creates a proposal queue for each shard and serves them until shutdown. Called once.
     pub fn start(&self, shards: u32) {
         let start_queue = |shard| {
             let (client, queue) =
-                ShardClient::new(Arc::clone(&self.shards.counters), Arc::clone(&self.pacer));
+                ShardClient::new(Arc::clone(&self.shards.counters), Arc::clone(&self.cycle));
             let serving = self.clone();
             self.tasks.spawn_essential("proposal queue", async move { serving.serve(shard, &queue).await });
             client
@@ -76,10 +78,13 @@ impl Batches {
         let mut sequence = 0;
         // Releases of abandoned claims go ahead of the queue.
         let mut first: Vec<Job> = Vec::new();
-        let mut urgent_until = Instant::now();
+        // The shortest recent interval, and until when it counts.
+        let (mut shortest, mut shortest_until) = (Duration::ZERO, Instant::now());
         loop {
             let (mut jobs, tick) = if first.is_empty() {
-                self.next_batch(queue).await
+                let cluster = || (self.nodes_up(), self.ctx.now_ms());
+                let tick = queue.wait_due(|urgency| self.cycle.tick(urgency, cluster)).await;
+                (queue.take(MAX_BATCH_COMMANDS, MAX_BATCH_BYTES), tick)
             } else {
                 (std::mem::take(&mut first), None)
             };
@@ -87,38 +92,33 @@ impl Batches {
             if jobs.is_empty() {
                 continue;
             }
-            // The commands of joins count as pending until their replies have arrived.
-            let tickets: Vec<_> = jobs.iter_mut().filter_map(|job| job.ticket.take()).collect();
             let began = Instant::now();
-            if tickets.len() < jobs.len() {
-                urgent_until = began + URGENT_PERIOD;
+            let has_joins = jobs.iter().any(|job| job.urgency == Urgency::Join);
+            let mut pace = Duration::ZERO;
+            if jobs.iter().any(|job| job.urgency < Urgency::Deferred) {
+                let interval = tick.map_or(Duration::ZERO, |tick| tick.interval);
+                if began >= shortest_until || interval <= shortest {
+                    shortest = interval;
+                    let is_urgent = jobs.iter().any(|job| job.urgency < Urgency::Join);
+                    shortest_until = if is_urgent { began + URGENT_PERIOD } else { began };
+                }
+                pace = self.pace(shortest);
             }
-            let pace = tick.filter(|_| began >= urgent_until).map(|tick| self.pace(tick)).unwrap_or_default();
             sequence += 1;
             let counters = queue.counters();
             counters.commands.fetch_add(jobs.len() as u64, Ordering::Relaxed);
             first = self.propose(shard, jobs, sequence, pace).await;
             counters.batches.fetch_add(1, Ordering::Relaxed);
-            if !tickets.is_empty() {
-                self.pacer.record_latency(began.elapsed().saturating_sub(Pace::gather_time(pace)));
+            if has_joins {
+                self.cycle.record_latency(began.elapsed().saturating_sub(Pace::gather_time(pace)));
             }
         }
     }
 
-    /// Waits for the jobs of the next batch. Also returns the tick that applied to it, if any.
-    async fn next_batch(&self, queue: &ShardQueue) -> (Vec<Job>, Option<Tick>) {
-        let has_joins = queue.wait_for_jobs().await;
-        let tick = if has_joins { self.pacer.tick(|| (self.nodes_up(), self.ctx.now_ms())) } else { None };
-        if let Some(tick) = tick {
-            queue.fill(tick.at).await;
-        }
-        (queue.take(MAX_BATCH_COMMANDS, MAX_BATCH_BYTES), tick)
-    }
-
     /// Returns the interval to announce to the leader, or zero if it should not wait for other nodes.
-    fn pace(&self, tick: Tick) -> Duration {
-        let has_others = self.shards.level() >= STREAMED_CALLS && self.nodes_up() > 1;
-        if has_others { tick.interval } else { Duration::ZERO }
+    fn pace(&self, interval: Duration) -> Duration {
+        let is_paced = !interval.is_zero() && self.shards.level() >= STREAMED_CALLS && self.nodes_up() > 1;
+        if is_paced { interval } else { Duration::ZERO }
     }
 
     fn nodes_up(&self) -> usize {
@@ -129,7 +129,9 @@ impl Batches {
     async fn propose(&self, shard: u32, jobs: Vec<Job>, sequence: u64, pace: Duration) -> Vec<Job> {
         let mut commands = Vec::with_capacity(jobs.len());
         let mut answers = Vec::with_capacity(jobs.len());
-        for Job { command, responder, .. } in jobs {
+        let mut tickets = Vec::with_capacity(jobs.len());
+        for Job { command, responder, ticket, .. } in jobs {
+            tickets.extend(ticket);
             commands.push(ShardCommand { command: Some(command), at_ms: 0 });
             answers.push(responder);
         }
@@ -148,6 +150,7 @@ impl Batches {
         drop(batch);
         let reply =
             self.router.propose_paced(request, u32::try_from(pace.as_millis()).unwrap_or(u32::MAX)).await;
+        drop(tickets);
         let replies = ShardReplies::decode(reply).map(|replies| replies.replies).unwrap_or_default();
         if replies.len() != answers.len() {
             // The sequence number was not the producer's next one, so nothing was applied.

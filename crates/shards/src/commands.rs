@@ -13,7 +13,8 @@ use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
 use zwerm_state_machine::level::{
-    DISOWN, Level, RETAINED_OUT_OF_LINE, STORAGE_FAULTS, SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
+    DISOWN, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS, SUPERSEDED_RETAINED,
+    WILL_OVERRIDE, WORK_QUEUES,
 };
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
@@ -280,6 +281,26 @@ impl Shards {
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
         self.try_submit(shard, PRIORITY_LIMITS, || Command::Acknowledge(acknowledge()), guard)
+    }
+
+    /// Like [`acknowledge`](Self::acknowledge), but the command leaves with the next one for its shard, or after about 100 ms.
+    /// The client's release is such a command, so only the failure of this node can lose it.
+    ///
+    /// # Errors
+    /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
+    pub fn acknowledge_later(
+        &self,
+        shard: u32,
+        acknowledge: impl FnOnce() -> Acknowledge,
+        guard: impl FnOnce() -> Option<AckGuard>,
+    ) -> Result<(), ShardError> {
+        // Below this level, a takeover does not wait for the release.
+        if self.level() < ORDERED_TAKEOVER {
+            return self.acknowledge(shard, acknowledge, guard);
+        }
+        self.client(shard)
+            .ok_or(ShardError::Unavailable)?
+            .try_defer(|| Command::Acknowledge(acknowledge()), guard)
     }
 
     /// Stores the retained message of a topic, or deletes it if the payload is empty. The guard is dropped on commit.

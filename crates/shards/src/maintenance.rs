@@ -72,6 +72,8 @@ pub(crate) async fn run_leader_maintenance(
             view.set_leader_since(None);
         }
         let wait = until_due(context, heartbeat, &state);
+        // A follower waits indefinitely, and would keep this version of the shard in memory.
+        drop(state);
         // All branches are cancel safe. A closed watch means that the node is shutting down.
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },

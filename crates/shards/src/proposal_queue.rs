@@ -20,10 +20,12 @@ use zwerm_state_machine::records::{
     shard_command::Command, shard_reply::Reply,
 };
 
-use crate::join_pacing::{JoinPacer, JoinTicket};
+use crate::cycle::{Cycle, Tick, Ticket, Urgency};
 
 /// The number of commands at which a batch stops waiting, because its own cost is then small compared to theirs.
 const FULL_BATCH: usize = 32;
+/// The same in bytes.
+const FULL_BATCH_BYTES: usize = 32 << 10;
 /// How long QoS 0 messages wait for a full queue that does not move. Their other subscribers wait with them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -121,14 +123,18 @@ pub(crate) struct Job {
     /// The encoded size of the command.
     pub(crate) len: usize,
     pub(crate) responder: Responder,
-    /// Set if the command is part of a join, and so can wait for its batch to fill.
-    pub(crate) ticket: Option<JoinTicket>,
+    pub(crate) urgency: Urgency,
+    pub(crate) ticket: Option<Ticket>,
 }
 
 impl Job {
     pub(crate) fn new(command: Command, responder: Responder) -> Self {
         let len = command.encoded_len();
-        Self { command, len, responder, ticket: None }
+        Self { command, len, responder, urgency: Urgency::Immediate, ticket: None }
+    }
+
+    fn deferred(command: Command, responder: Responder) -> Self {
+        Self { urgency: Urgency::Deferred, ..Self::new(command, responder) }
     }
 
     /// Returns whether this is a claim whose connection closed before it was proposed.
@@ -141,10 +147,8 @@ impl Job {
 struct QueueState {
     jobs: VecDeque<Job>,
     bytes: usize,
-    /// The number of jobs that cannot wait.
-    urgent: usize,
-    /// Whether the consumer waits in [`ShardQueue::fill`], and so need not be woken for each job.
-    is_filling: bool,
+    /// The number of jobs of each urgency.
+    counts: [usize; Urgency::ALL.len()],
     closed: bool,
     /// A lower byte limit than that of [`MESSAGE_LIMITS`], used on small volumes.
     message_bytes: Option<usize>,
@@ -153,8 +157,8 @@ struct QueueState {
 }
 
 impl QueueState {
-    fn is_batch_ready(&self) -> bool {
-        self.urgent > 0 || self.jobs.len() >= FULL_BATCH
+    fn is_batch_full(&self) -> bool {
+        self.jobs.len() >= FULL_BATCH || self.bytes >= FULL_BATCH_BYTES
     }
 
     fn has_capacity(&self, room: ProposalLimits) -> bool {
@@ -164,13 +168,13 @@ impl QueueState {
     }
 }
 
-#[derive(Default)]
 struct ProposalQueue {
     state: Mutex<QueueState>,
-    not_empty: Notify,
+    /// Notified when the next batch may have become due earlier.
+    more_urgent: Notify,
     not_full: Notify,
     counters: Arc<ShardCounters>,
-    pacer: Arc<JoinPacer>,
+    cycle: Arc<Cycle>,
 }
 
 /// A handle for submitting commands to one shard. Cheap to clone.
@@ -197,8 +201,9 @@ enum PushError {
 }
 
 impl ShardClient {
-    pub(crate) fn new(counters: Arc<ShardCounters>, pacer: Arc<JoinPacer>) -> (Self, ShardQueue) {
-        let proposal_queue = Arc::new(ProposalQueue { counters, pacer, ..ProposalQueue::default() });
+    pub(crate) fn new(counters: Arc<ShardCounters>, cycle: Arc<Cycle>) -> (Self, ShardQueue) {
+        let (state, more_urgent, not_full) = Default::default();
+        let proposal_queue = Arc::new(ProposalQueue { state, more_urgent, not_full, counters, cycle });
         (Self(Arc::clone(&proposal_queue)), ShardQueue(proposal_queue))
     }
 
@@ -208,8 +213,9 @@ impl ShardClient {
     }
 
     fn job(&self, command: Command, responder: Responder) -> Job {
-        let ticket = self.0.pacer.admit(&command);
-        Job { ticket, ..Job::new(command, responder) }
+        let ticket = self.0.cycle.admit(&command);
+        let urgency = ticket.as_ref().map_or(Urgency::Immediate, |ticket| ticket.urgency);
+        Job { urgency, ticket, ..Job::new(command, responder) }
     }
 
     fn try_push(&self, job: Job, room: ProposalLimits) -> Result<(), PushError> {
@@ -221,12 +227,13 @@ impl ShardClient {
             return Err(PushError::Full(Box::new(job)));
         }
         state.bytes += job.len;
-        state.urgent += usize::from(job.ticket.is_none());
+        let urgency = job.urgency as usize;
+        state.counts[urgency] += 1;
         state.jobs.push_back(job);
-        let should_wake = !state.is_filling || state.is_batch_ready();
+        let should_wake = state.counts[urgency] == 1 || state.is_batch_full();
         drop(state);
         if should_wake {
-            self.0.not_empty.notify_one();
+            self.0.more_urgent.notify_one();
         }
         Ok(())
     }
@@ -298,7 +305,7 @@ impl ShardClient {
 
     /// Ends the replay that [`subscribe`](Self::subscribe) started with `replay`. Returns once it is queued.
     pub(crate) async fn end_replay(&self, end: EndReplay) -> Result<(), ShardError> {
-        self.push(Job::new(Command::EndReplay(end), Responder::Discard)).await
+        self.push(Job::deferred(Command::EndReplay(end), Responder::Discard)).await
     }
 
     /// Tries to acquire an exclusive filter, and returns the resulting holder.
@@ -354,6 +361,24 @@ impl ShardClient {
         command: impl FnOnce() -> Command,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
+        self.try_submit_job(room, |responder| self.job(command(), responder), guard)
+    }
+
+    /// Like [`try_submit`](Self::try_submit), for a command that nobody waits for.
+    pub(crate) fn try_defer(
+        &self,
+        command: impl FnOnce() -> Command,
+        guard: impl FnOnce() -> Option<AckGuard>,
+    ) -> Result<(), ShardError> {
+        self.try_submit_job(PRIORITY_LIMITS, |responder| Job::deferred(command(), responder), guard)
+    }
+
+    fn try_submit_job(
+        &self,
+        room: ProposalLimits,
+        job: impl FnOnce(Responder) -> Job,
+        guard: impl FnOnce() -> Option<AckGuard>,
+    ) -> Result<(), ShardError> {
         {
             let state = self.0.state.lock();
             if state.closed {
@@ -368,7 +393,7 @@ impl ShardClient {
         let responder =
             guard().map_or(Responder::Discard, |guard| Responder::Completion(Completion(Some(guard))));
         let unbounded = ProposalLimits { commands: usize::MAX, bytes: usize::MAX, is_for_messages: false };
-        self.try_push(self.job(command(), responder), unbounded).map_err(|_| ShardError::Unavailable)
+        self.try_push(job(responder), unbounded).map_err(|_| ShardError::Unavailable)
     }
 
     /// Returns whether the queue, which the caller has found full, has not moved for [`STALL_TIMEOUT`].
@@ -394,31 +419,27 @@ impl ShardClient {
 }
 
 impl ShardQueue {
-    /// Waits for at least one job, and returns whether any of the queued ones is part of a join. Cancel safe.
-    pub(crate) async fn wait_for_jobs(&self) -> bool {
+    /// Waits until the batch is full or one of its jobs is due, and returns the tick of the most urgent job, or `None` if
+    /// one could not wait. `tick` is asked once for each urgency in the batch.
+    pub(crate) async fn wait_due(&self, tick: impl Fn(Urgency) -> Option<Tick>) -> Option<Tick> {
+        let mut ticks = [None; Urgency::ALL.len()];
         loop {
-            {
+            let (counts, is_full) = {
                 let state = self.0.state.lock();
-                if !state.jobs.is_empty() {
-                    return state.jobs.len() > state.urgent;
+                (state.counts, state.is_batch_full())
+            };
+            for ((urgency, count), known) in Urgency::ALL.into_iter().zip(counts).zip(&mut ticks) {
+                if count > 0 && known.is_none() {
+                    *known = Some(tick(urgency)?);
                 }
             }
-            self.0.not_empty.notified().await;
-        }
-    }
-
-    /// Waits until the deadline, a full batch or a job that cannot wait. [`take`](Self::take) must follow.
-    pub(crate) async fn fill(&self, deadline: Instant) {
-        loop {
-            {
-                let mut state = self.0.state.lock();
-                if state.is_batch_ready() {
-                    return;
-                }
-                state.is_filling = true;
-            }
-            if timeout_at(deadline, self.0.not_empty.notified()).await.is_err() {
-                return;
+            let more_urgent = self.0.more_urgent.notified();
+            let Some(at) = ticks.iter().flatten().map(|tick| tick.at).min() else {
+                more_urgent.await;
+                continue;
+            };
+            if is_full || timeout_at(at, more_urgent).await.is_err() {
+                return ticks.into_iter().flatten().next();
             }
         }
     }
@@ -436,8 +457,7 @@ impl ShardQueue {
             jobs.extend(state.jobs.pop_front());
         }
         state.bytes -= taken;
-        state.urgent -= jobs.iter().filter(|job| job.ticket.is_none()).count();
-        state.is_filling = false;
+        jobs.iter().for_each(|job| state.counts[job.urgency as usize] -= 1);
         state.full_since = None;
         drop(state);
         if !jobs.is_empty() {
@@ -467,12 +487,12 @@ impl Drop for ShardQueue {
 #[cfg(test)]
 mod tests {
     use zwerm_lanes::ack::{AckWaiter, Notifier};
-    use zwerm_state_machine::records::{Applied, Enqueue, Ignored, Message};
+    use zwerm_state_machine::records::{Acknowledge, Applied, Enqueue, Ignored, Message};
 
     use super::*;
 
     fn proposal_queue() -> (ShardClient, ShardQueue) {
-        ShardClient::new(Arc::default(), Arc::default())
+        ShardClient::new(Arc::default(), Arc::new(Cycle::new(Duration::from_millis(4))))
     }
 
     fn enqueue(size: usize) -> Command {
@@ -545,30 +565,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_of_joins_fills_until_it_is_due_or_full_or_a_message_arrives() {
-        let (client, queue) = proposal_queue();
-        let wait = Duration::from_millis(10);
-        let submit = |command| client.try_submit(PRIORITY_LIMITS, || command, || None).unwrap();
+    async fn a_batch_leaves_in_order_when_it_is_full_or_its_most_urgent_command_is_due() {
         let claim = || Command::Claim(Claim::default());
-        for (more, waited) in [
-            (vec![claim()], wait),
-            (vec![claim(); FULL_BATCH - 1], wait / 2),
-            (vec![enqueue(1)], wait / 2),
-            (vec![], wait),
+        for (more, expected_ms) in [
+            (vec![], 100),
+            (vec![claim()], 16),
+            (vec![claim(), enqueue(1)], 4),
+            (vec![enqueue(1), Command::Trim(Trim::default())], 1),
+            (vec![claim(); FULL_BATCH - 1], 1),
+            (vec![enqueue(FULL_BATCH_BYTES)], 1),
         ] {
-            submit(claim());
-            assert!(queue.wait_for_jobs().await);
+            let (client, queue) = proposal_queue();
             let began = Instant::now();
-            let count = more.len() + 1;
-            let arrive = async {
-                tokio::time::sleep(wait / 2).await;
-                more.into_iter().for_each(submit);
+            let tick = |urgency| {
+                let interval = Duration::from_millis([None, Some(4), Some(16), Some(100)][urgency as usize]?);
+                Some(Tick { at: began + interval, interval })
             };
-            tokio::join!(queue.fill(began + wait), arrive);
-            assert_eq!((began.elapsed(), queue.take(100, 1 << 20).len()), (waited, count));
+            let acknowledge = Command::Acknowledge(Acknowledge::default());
+            client.try_defer(|| acknowledge.clone(), || None).unwrap();
+            let arrive = async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                for command in &more {
+                    client.try_submit(PRIORITY_LIMITS, || command.clone(), || None).unwrap();
+                }
+            };
+            tokio::join!(queue.wait_due(tick), arrive);
+            assert_eq!(began.elapsed(), Duration::from_millis(expected_ms));
+            let taken = queue.take(100, 1 << 20).into_iter().map(|job| job.command);
+            assert!(taken.eq([acknowledge].into_iter().chain(more)));
         }
-        submit(enqueue(1));
-        assert!(!queue.wait_for_jobs().await);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use smol_str::SmolStr;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{FeatureGate, Volume};
-use zwerm_raft::{CompletenessCheck, GroupId, Machine, RecordFilter, Records, SnapshotEncoder};
+use zwerm_raft::{CompletenessCheck, GroupId, Machine, NodeId, RecordFilter, Records, SnapshotEncoder};
 use zwerm_state_machine::records::ShardBatch;
 use zwerm_state_machine::{Effects, Shard, payloads};
 use zwerm_store::keyspace::{KeySpace, Pinned, ShardMessage, key_after};
@@ -327,6 +327,24 @@ impl Machine for ShardReplica {
         let replies = self.machine.apply_batch(&batch);
         self.take_effects(batch.commands.last().map_or(0, |command| command.at_ms));
         replies.encode_to_vec().into()
+    }
+
+    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+        // Only a leader sends notifications, so a follower saves the lookups.
+        if self.view.leader_since_ms.load(Ordering::Relaxed) == u64::MAX {
+            return None;
+        }
+        let mut nodes = Vec::new();
+        for client in &self.touched {
+            if let Some(owner) = self.machine.owner(client).map(|entry| entry.owner)
+                && owner.connected
+                && !nodes.contains(&owner.node)
+                && self.machine.session(client).is_some_and(|session| session.queued_messages() > 0)
+            {
+                nodes.push(owner.node);
+            }
+        }
+        Some(nodes)
     }
 
     fn applied(&mut self, index: u64) -> Result<(), String> {

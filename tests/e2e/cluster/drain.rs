@@ -112,6 +112,42 @@ async fn a_rolling_restart_under_load_loses_nothing_that_was_acknowledged() -> R
 }
 
 #[tokio::test]
+async fn an_orderly_end_of_a_connection_redelivers_nothing_that_was_acknowledged() -> Result<()> {
+    // A single node shuts down without a drain.
+    for (nodes, endings) in [(3, &["disconnect", "takeover", "shutdown"][..]), (1, &["shutdown"])] {
+        let mut cluster = Cluster::start(nodes).await?;
+        let [first, last] = [1, nodes.into()].map(|node| cluster.mqtt(node));
+        for &ending in endings {
+            let options = |address| Options::new(address, ending, Version::V311).durable().manual_acks();
+            let mut client = Client::connect(options(first)).await?;
+            client.subscribe(ending, QoS::One).await?;
+            client.publish(ending, b"acknowledged", QoS::One, false).await?;
+            let message = client.next().await?;
+            client.acknowledge(&message).await?;
+            // The reply shows that the node has read the acknowledgement, and needs no commit that could carry it.
+            client.publish("nobody", b"", QoS::One, false).await?;
+            match ending {
+                "disconnect" => client.close().await?,
+                "shutdown" => {
+                    terminate_all(&mut cluster, &[1]).await?;
+                    cluster.node_mut(1).start()?;
+                    cluster.all_ready().await?;
+                }
+                _ => {}
+            }
+            let mut resumed = Client::connect(options(last)).await?;
+            resumed.publish(ending, b"new", QoS::One, false).await?;
+            ensure!(
+                resumed.next().await?.payload == "new",
+                "redelivered after a {ending} with {nodes} nodes"
+            );
+        }
+        cluster.finish().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn all_nodes_that_stop_at_once_do_not_wait_for_each_other() -> Result<()> {
     let long_grace = ["node.shutdown_grace=600", "cluster.quorum_grace=600"];
     let mut cluster = Cluster::start_with(3, &long_grace).await?;

@@ -378,6 +378,8 @@ impl Node {
             raft: RaftConfig { disk_work: DiskWork::Inline(Arc::new(sync)), ..self.raft_config() },
             lease: LeaseConfig { failure_timeout: self.settings.failure_timeout, ..LeaseConfig::default() },
             lanes: LaneLimits::default(),
+            // Simulated clients are so slow that their messages would never share a cycle with the default.
+            commit_interval: Duration::from_millis(if self.settings.has_low_thresholds { 32 } else { 4 }),
             max_unwritten_bytes: MAX_UNWRITTEN_BYTES,
             session_expiry_maximum: u32::MAX,
             scrub: ScrubConfig::default(),
@@ -394,8 +396,6 @@ impl Node {
             keep_entries: SNAPSHOT_ENTRIES / 10,
             snapshot_after_bytes: SNAPSHOT_BYTES,
             keep_bytes: SNAPSHOT_BYTES / 4,
-            // Simulated clients are so slow that no group would ever count as busy with the default.
-            busy_after: 1,
             ..RaftConfig::default()
         }
     }

@@ -204,6 +204,7 @@ impl Claims {
                 user,
                 mailbox.notifier(),
                 &resumed,
+                self.session_queue,
             ))
         });
         let is_durable = durable.is_some();

@@ -1,8 +1,9 @@
 //! Sends a client's acknowledgements to its shard, batching them while the shard's proposal queue is full.
 //!
-//! PUBACK and PUBCOMP need no reply: if one is lost, the message is redelivered. To bound redeliveries, sending pauses
-//! when too many are uncommitted ([`MAX_UNCOMMITTED`]). PUBREL must wait until its PUBREC is committed, because the message must
-//! not be resent after a failover. Start at [`Acknowledgements::flush`].
+//! PUBACK and PUBCOMP need no reply: if one is lost, the message is redelivered. They are therefore deferred, and share the
+//! commit of a later command. To bound redeliveries, sending pauses when too many are uncommitted ([`MAX_UNCOMMITTED`]).
+//! PUBREL must wait until its PUBREC is committed, because the message must not be resent after a failover. Start at
+//! [`Acknowledgements::flush`].
 
 use std::collections::VecDeque;
 
@@ -12,6 +13,7 @@ use zwerm_wire::{PacketId, TopicName};
 
 use super::owner::Owner;
 use super::withheld::Withheld;
+use crate::config::SessionQueue;
 
 /// The maximum number of positions of each kind in one command.
 const MAX_POSITIONS: usize = 1_024;
@@ -22,6 +24,9 @@ const MAX_UNCOMMITTED: usize = 256;
 /// The same limit for a connector. It carries the messages of many clients, and would spend most of its time waiting for
 /// the disk with a limit as low as theirs.
 const MAX_UNCOMMITTED_FOR_CONNECTOR: usize = 4_096;
+/// A message counts toward the limits of its queue until its acknowledgement is committed. Deferred ones may take the
+/// inverse of this from each limit.
+const DEFERRED_DIVISOR: u64 = 32;
 
 /// The uncommitted acknowledgements of one session. They are bounded by the client's in-flight messages.
 #[derive(Debug, Default)]
@@ -36,6 +41,9 @@ pub(super) struct Acknowledgements {
     withheld: Withheld,
     blocked: bool,
     is_connector: bool,
+    /// The most uncommitted acknowledgements with which one is deferred, and the most bytes of their messages.
+    max_deferred: u64,
+    max_deferred_bytes: u64,
 }
 
 /// A command that is not committed yet.
@@ -47,8 +55,16 @@ struct PendingCommand {
 }
 
 impl Acknowledgements {
-    pub(super) fn new(is_connector: bool) -> Self {
-        Self { is_connector, ..Self::default() }
+    pub(super) fn new(is_connector: bool, limits: SessionQueue) -> Self {
+        let share = |limit: u64| if limit == 0 { u64::MAX } else { limit / DEFERRED_DIVISOR };
+        // A connector has limits of its own, and its queue is edited and counted while it runs.
+        let max_deferred = if is_connector { 0 } else { share(limits.messages) };
+        Self { is_connector, max_deferred, max_deferred_bytes: share(limits.bytes), ..Self::default() }
+    }
+
+    /// Records the size of a message that was taken from the queue. The largest one stands for all.
+    pub(super) fn record_size(&mut self, bytes: usize) {
+        self.max_deferred = self.max_deferred.min(self.max_deferred_bytes / bytes.max(1) as u64);
     }
 
     fn max_uncommitted(&self) -> usize {
@@ -104,7 +120,12 @@ impl Acknowledgements {
                 received: self.received.iter().take(received).map(|(_, position)| *position).collect(),
             };
             let ack_guard = || Some(ack_waiter.guard());
-            if owner.cluster.shards.acknowledge(owner.shard, command, ack_guard).is_err() {
+            let submitted = if is_awaited || (self.committing_done + done) as u64 > self.max_deferred {
+                owner.cluster.shards.acknowledge(owner.shard, command, ack_guard)
+            } else {
+                owner.cluster.shards.acknowledge_later(owner.shard, command, ack_guard)
+            };
+            if submitted.is_err() {
                 self.blocked = true;
                 return;
             }

@@ -30,6 +30,7 @@ pub(crate) use self::inflight::packet_id_of;
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};
+use crate::config::SessionQueue;
 use crate::delivery::{Delivery, LocalSessions, ReassignRequest};
 use crate::message::Message;
 use crate::publish::WhenFull;
@@ -76,6 +77,7 @@ impl Durable {
         user: Option<ByteString>,
         notifier: &Notifier,
         resumed: &Resumed,
+        limits: SessionQueue,
     ) -> Self {
         let mut inflight = InflightPositions::default();
         resumed.released.iter().for_each(|position| inflight.insert(*position));
@@ -96,7 +98,7 @@ impl Durable {
             taken: 0,
             maybe_sent: resumed.maybe_sent,
             inflight,
-            acknowledgements: Acknowledgements::new(is_connector(client_id)),
+            acknowledgements: Acknowledgements::new(is_connector(client_id), limits),
             inbound: Inbound::default(),
             space_wait: None,
             reassignments: None,
@@ -137,6 +139,7 @@ impl Durable {
                 break;
             }
             let position = queued.position;
+            self.acknowledgements.record_size(queued.message.topic.len() + queued.message.payload.len());
             let delivery = self.delivery(queued);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
             let Some(allowed) = topic.map_or(Some(false), &may_receive) else { break };

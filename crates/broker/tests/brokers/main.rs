@@ -27,5 +27,6 @@ mod presence;
 mod queued_qos0;
 mod retained;
 mod shared;
+mod steady;
 mod suspension;
 mod sys;

@@ -124,6 +124,18 @@ pub(super) const KEYS: &[Key<Config>] = &[
         ),
     ),
     within(
+        0,
+        64,
+        &key(
+            "commit_interval_ms",
+            |c| &mut c.cluster.commit_interval_ms,
+            "Milliseconds for which a retained message, or one for a persistent session, may wait to share its commit \
+             with others. A higher value saves CPU time and disk writes, and adds latency. Messages wait only on a busy \
+             node, and not if their publisher waits for each acknowledgment. With 0, none waits. An acknowledgment \
+             always follows the commit. Set the same value on all nodes.",
+        ),
+    ),
+    within(
         1,
         3_600,
         &key(

@@ -84,6 +84,7 @@ fn config(id: u64, size: u64) -> Config {
         },
         lease: LeaseConfig::default(),
         lanes: LaneLimits::default(),
+        commit_interval: Duration::from_millis(4),
         max_unwritten_bytes: 0,
         session_expiry_maximum: u32::MAX,
         scrub: ScrubConfig::default(),

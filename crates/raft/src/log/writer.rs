@@ -2,7 +2,8 @@
 //!
 //! One thread (or task, see [`DiskWork`]) collects all queued appends, votes and truncations, commits them to the
 //! engine as one batch, syncs once, and completes them. The requests for the next sync accumulate while one is running.
-//! The requests of each group take effect in submission order.
+//! The requests of each group take effect in submission order. An idle writer is woken only after the other runnable
+//! tasks have had their turn, so that the appends of one commit cycle share a sync.
 //!
 //! The queue holds at most [`QUEUE_CAPACITY`] requests, and a group that finds it full waits, which
 //! [`admission`](super::admission) makes rare. After a failed commit or sync, durability can no longer be guaranteed, so
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use zwerm_store::{Batch, Engine, StoreError};
 
@@ -88,14 +90,17 @@ struct Request {
 #[derive(Debug, Default)]
 struct CommittedIds {
     groups: Mutex<BTreeMap<u32, PendingCommit>>,
-    /// Notified when there is an ID to write while the worker sleeps.
-    wake: Notify,
+    /// Whether the worker sleeps without a timer, and must be woken to write an ID.
     sleeping: AtomicBool,
 }
 
 /// The handle of the writer, shared by all groups.
 pub(crate) struct Writer {
     requests: mpsc::Sender<Request>,
+    /// Makes `relay` wake the worker.
+    submitted: Arc<Notify>,
+    relay: tokio::task::JoinHandle<()>,
+    wake: Arc<Notify>,
     slots: Arc<Semaphore>,
     admission: Arc<Admission>,
     committed: Arc<CommittedIds>,
@@ -135,7 +140,9 @@ impl Writer {
         let counters = Arc::default();
         let slots = Arc::new(Semaphore::new(QUEUE_CAPACITY));
         let admission = Arc::new(Admission::new(Arc::clone(&slots)));
+        let [submitted, wake]: [Arc<Notify>; 2] = Default::default();
         let worker = Worker {
+            wake: Arc::clone(&wake),
             engine,
             queue,
             admission: Arc::clone(&admission),
@@ -153,7 +160,18 @@ impl Writer {
             DiskWork::Threads => Running::Thread(spawn_thread(worker)?),
             DiskWork::Inline(_) => Running::Task(tokio::spawn(worker.run())),
         };
-        Ok(Self { requests, slots, admission, committed, counters, running: Mutex::new(Some(running)) })
+        let relay = tokio::spawn(relay_wakes(Arc::clone(&submitted), Arc::clone(&wake)));
+        Ok(Self {
+            requests,
+            submitted,
+            relay,
+            wake,
+            slots,
+            admission,
+            committed,
+            counters,
+            running: Mutex::new(Some(running)),
+        })
     }
 
     /// Returns whether [`admit`](Self::admit) would return at once.
@@ -181,6 +199,7 @@ impl Writer {
             !matches!(sent, Err(mpsc::error::TrySendError::Full(_))),
             "the queue has room for every request that holds a permit, and for `Stop`"
         );
+        self.submitted.notify_one();
         sent.map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
@@ -199,7 +218,7 @@ impl Writer {
             committed.id = Some((id, committed.submitted));
         }
         if self.committed.sleeping.swap(false, Ordering::AcqRel) {
-            self.committed.wake.notify_one();
+            self.wake.notify_one();
         }
     }
 
@@ -245,6 +264,24 @@ impl Writer {
     }
 }
 
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.relay.abort();
+        if self.running.get_mut().is_some() && self.send(Request { work: Work::Stop, _slot: None }).is_ok() {
+            self.wake.notify_one();
+        }
+    }
+}
+
+/// Wakes the worker after each submission, once the tasks that were runnable then have run.
+async fn relay_wakes(submitted: Arc<Notify>, wake: Arc<Notify>) {
+    loop {
+        submitted.notified().await;
+        tokio::task::yield_now().await;
+        wake.notify_one();
+    }
+}
+
 /// Spawns a dedicated thread, which the worker is free to block.
 fn spawn_thread(worker: Worker) -> io::Result<std::thread::JoinHandle<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
@@ -255,6 +292,8 @@ fn spawn_thread(worker: Worker) -> io::Result<std::thread::JoinHandle<()>> {
 struct Worker {
     engine: Arc<dyn Engine>,
     queue: mpsc::Receiver<Request>,
+    /// Notified when there may be a request or a commit ID to write.
+    wake: Arc<Notify>,
     admission: Arc<Admission>,
     committed: Arc<CommittedIds>,
     /// The number of requests dequeued for each group.
@@ -281,29 +320,27 @@ impl Worker {
         let mut open = true;
         let mut was_idle = true;
         while open {
-            let first = if !self.purges.is_empty() {
+            let is_purging = !self.purges.is_empty();
+            if is_purging {
                 // A purge continues between requests.
                 tokio::task::yield_now().await;
-                self.queue.try_recv().ok().map(Some)
-            } else if was_idle && self.may_sleep() {
-                // Both branches are cancel safe.
-                tokio::select! {
-                    biased;
-                    request = self.queue.recv() => Some(request),
-                    () = self.committed.wake.notified() => continue,
+            }
+            match self.queue.try_recv() {
+                Ok(request) => {
+                    was_idle = false;
+                    open = self.round(request).await;
                 }
-            } else {
-                tokio::time::timeout(IDLE_TIMEOUT, self.queue.recv()).await.ok()
-            };
-            was_idle = first.is_none();
-            open = match first {
-                Some(Some(request)) => self.round(request).await,
-                Some(None) => false,
-                None => {
-                    self.flush(Batch::new(), Vec::new()).await;
-                    true
+                Err(TryRecvError::Disconnected) => open = false,
+                Err(TryRecvError::Empty) if !is_purging && was_idle && self.may_sleep() => {
+                    self.wake.notified().await
                 }
-            };
+                Err(TryRecvError::Empty) => {
+                    if is_purging || tokio::time::timeout(IDLE_TIMEOUT, self.wake.notified()).await.is_err() {
+                        was_idle = true;
+                        self.flush(Batch::new(), Vec::new()).await;
+                    }
+                }
+            }
         }
         // Write the last commit IDs, so that the state machines recover to the same point after a restart.
         self.flush(Batch::new(), Vec::new()).await;

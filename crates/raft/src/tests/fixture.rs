@@ -33,6 +33,13 @@ pub(super) struct View {
     pub(super) commands: Arc<Vec<Bytes>>,
 }
 
+const AWAITED_BY: &[u8] = b"awaited by ";
+
+/// Returns a command for which only these nodes wait.
+pub(super) fn awaited_by(nodes: &[NodeId]) -> Bytes {
+    AWAITED_BY.iter().copied().chain(nodes.iter().map(|node| *node as u8)).collect()
+}
+
 /// A state machine that records every command in order and replies with their count.
 pub(super) struct CommandLog {
     commands: Arc<Vec<Bytes>>,
@@ -49,6 +56,11 @@ impl Machine for CommandLog {
     fn apply(&mut self, _index: u64, command: Bytes) -> Bytes {
         Arc::make_mut(&mut self.commands).push(command);
         Bytes::copy_from_slice(&(self.commands.len() as u64).to_be_bytes())
+    }
+
+    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+        let nodes = self.commands.last()?.strip_prefix(AWAITED_BY)?;
+        Some(nodes.iter().copied().map(NodeId::from).collect())
     }
 
     fn applied(&mut self, index: u64) -> Result<(), String> {

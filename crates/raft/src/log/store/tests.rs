@@ -76,6 +76,7 @@ where
                 disk(&engine),
                 snapshots,
                 Arc::new(crate::log_size::LogSizeTracker::new(&crate::Config::default(), Default::default())),
+                Arc::default(),
             ),
         ))
     }
