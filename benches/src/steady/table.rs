@@ -19,7 +19,7 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Written, B", "/per_message/disk_bytes"),
     ("Wake-ups", "/per_message/wake_ups"),
     ("Syncs", "/per_message/syncs"),
-    ("Shard batches", "/per_message/shard_batches"),
+    ("Raft entries", "/per_message/raft_entries"),
     ("Raft calls", "/per_message/raft_calls"),
     ("Peer writes", "/per_message/peer_writes"),
     ("p50, µs", "/phases/0/latency/p50"),

@@ -22,8 +22,8 @@ pub struct Costs {
     pub wake_ups: Option<f64>,
     /// The disk syncs.
     pub syncs: Option<f64>,
-    /// The command batches that were proposed to the shards' Raft groups.
-    pub shard_batches: Option<f64>,
+    /// The entries that were proposed to the shards' Raft logs. Each is one batch of commands.
+    pub raft_entries: Option<f64>,
     /// The Raft requests between nodes, without their replies.
     pub raft_calls: Option<f64>,
     /// The writes to connections between nodes.
@@ -75,7 +75,7 @@ impl Usage {
                 .map(|(now, before)| each(now as f64 - before as f64)),
             wake_ups: (!self.switches.is_empty()).then(|| each(switches.sum::<u64>() as f64)),
             syncs: metric("zwerm_disk_sync_seconds_count", ""),
-            shard_batches: metric("zwerm_shard_batches_total", ""),
+            raft_entries: metric("zwerm_shard_batches_total", ""),
             raft_calls: metric("zwerm_peer_calls_total", "raft"),
             peer_writes: metric("zwerm_peer_writes_total", ""),
         }
@@ -115,7 +115,7 @@ impl fmt::Display for Costs {
             "metrics",
             &[
                 (self.syncs, 3, "syncs"),
-                (self.shard_batches, 3, "shard batches"),
+                (self.raft_entries, 3, "Raft entries"),
                 (self.raft_calls, 3, "Raft calls"),
                 (self.peer_writes, 3, "peer writes"),
             ],

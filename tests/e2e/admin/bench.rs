@@ -140,7 +140,7 @@ async fn a_steady_fleet_reports_its_costs(cluster: &Cluster) -> Result<()> {
     check_counts(&steady, 100, 100)?;
     ensure!(number(&steady, "/phases/0/latency/p99")? > 0, "{steady}");
     ensure!(number(&steady, "/phases/1/count")? > 0, "no device reconnected: {steady}");
-    for figure in ["cpu_microseconds", "wake_ups", "syncs", "shard_batches", "raft_calls", "peer_writes"] {
+    for figure in ["cpu_microseconds", "wake_ups", "syncs", "raft_entries", "raft_calls", "peer_writes"] {
         let cost = steady["per_message"][figure].as_f64();
         ensure!(cost.is_some_and(|cost| cost > 0.0), "no {figure} in {steady}");
     }

@@ -14,7 +14,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
-use super::run::CreditBatch;
+use super::run::Run;
 use crate::connection::{Connection, with_timeout};
 use crate::report::Phase;
 use crate::run_state::histogram;
@@ -50,7 +50,7 @@ impl Bystanders {
     ///
     /// # Errors
     /// Fails if the broker rejects a client.
-    pub(super) async fn start(run: &CreditBatch, pairs: u32) -> Result<Self> {
+    pub(super) async fn start(run: &Run, pairs: u32) -> Result<Self> {
         let (period, periods) = watch::channel(Period::Before);
         let (connected, is_connected) = oneshot::channel();
         let run = run.clone();
@@ -95,7 +95,7 @@ impl Bystanders {
 }
 
 async fn run_pairs(
-    run: &CreditBatch,
+    run: &Run,
     count: u32,
     connected: oneshot::Sender<()>,
     periods: &watch::Receiver<Period>,
@@ -122,7 +122,7 @@ struct Pair {
 }
 
 impl Pair {
-    async fn open(run: CreditBatch, number: u32) -> Result<Self> {
+    async fn open(run: Run, number: u32) -> Result<Self> {
         let topic = run.topic(number);
         let mut subscriber =
             Connection::open(run.endpoints.subscriber(number), &run.client("s", number)).await?;

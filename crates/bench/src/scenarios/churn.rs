@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
 use super::progress::Progress;
-use super::run::CreditBatch;
+use super::run::Run;
 use crate::arguments::{Churn, Common, time, to_qos};
 use crate::connection::{Client, Connection};
 use crate::packet::{Ack, Frame, Template};
@@ -28,7 +28,7 @@ const SIZE: u32 = Stamp::LENGTH as u32;
 /// Fails if the broker rejects a client.
 pub(super) async fn measure(arguments: &Churn, common: &Common) -> Result<Report> {
     let Churn { clients, qos, durable, messages: times, seconds, .. } = *arguments;
-    let run = CreditBatch::prepare(common).await?;
+    let run = Run::prepare(common).await?;
     let state = Arc::new(RunState::new(clients, 1)?);
     let cpu = run.cpu()?;
     let stall_timeout = common.stall_timeout(qos);
@@ -81,7 +81,7 @@ pub(super) async fn measure(arguments: &Churn, common: &Common) -> Result<Report
 }
 
 /// Prints progress, and ends the run once `after` has elapsed. It never returns.
-async fn report_progress(state: &RunState, run: &CreditBatch, after: Option<Duration>) -> Vec<Tally> {
+async fn report_progress(state: &RunState, run: &Run, after: Option<Duration>) -> Vec<Tally> {
     let mut progress = Progress::new(run.quiet);
     loop {
         if after.is_some_and(|after| state.now() >= after) {
@@ -93,7 +93,7 @@ async fn report_progress(state: &RunState, run: &CreditBatch, after: Option<Dura
 }
 
 struct ChurnClient {
-    run: CreditBatch,
+    run: Run,
     state: Arc<RunState>,
     number: u32,
     qos: u8,

@@ -9,7 +9,7 @@ use mqttbytes::QoS;
 
 use super::parallel::in_parallel;
 use super::progress::Progress;
-use super::run::CreditBatch;
+use super::run::Run;
 use crate::arguments::{Common, Connect};
 use crate::connection::{Connection, with_timeout};
 use crate::packet::{Frame, Template};
@@ -30,7 +30,7 @@ const SIZE: usize = 256;
 pub(super) async fn measure(arguments: &Connect, common: &Common) -> Result<Report> {
     let Connect { connections, at_once, receive, .. } = *arguments;
     let subscribe = arguments.subscribe || receive;
-    let run = CreditBatch::prepare(common).await?;
+    let run = Run::prepare(common).await?;
     let mut warm = open(&run, "w", WARM_UP, at_once, subscribe).await?;
     if receive {
         deliver_to_each(&run, "w", warm.iter_mut().map(|(connection, _)| connection)).await?;
@@ -77,7 +77,7 @@ pub(super) async fn measure(arguments: &Connect, common: &Common) -> Result<Repo
 
 /// Opens connections, and returns each with its latency in microseconds.
 pub(super) async fn open(
-    run: &CreditBatch,
+    run: &Run,
     kind: &str,
     count: u32,
     at_once: u32,
@@ -115,7 +115,7 @@ pub(super) async fn close(mut connections: Vec<Connection>, at_once: u32) -> Res
 
 /// Publishes a message to each connection and waits for it.
 async fn deliver_to_each(
-    run: &CreditBatch,
+    run: &Run,
     kind: &str,
     connections: impl Iterator<Item = &mut Connection>,
 ) -> Result<()> {

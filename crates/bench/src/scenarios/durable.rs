@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
-use super::run::CreditBatch;
+use super::run::Run;
 use super::workers::Workers;
 use crate::arguments::{Common, Durable, to_qos};
 use crate::connection::{Client, Connection};
@@ -27,7 +27,7 @@ use crate::tally::{Tally, messages};
 /// Fails if the broker closes a connection, or loses a session that this run created.
 pub(super) async fn measure(arguments: &Durable, common: &Common) -> Result<Report> {
     let Durable { publishers, sessions, messages: each, qos, size, inflight, online, .. } = *arguments;
-    let mut run = CreditBatch::prepare(common).await?;
+    let mut run = Run::prepare(common).await?;
     if let Some(name) = arguments.leave.as_ref().or(arguments.take.as_ref()) {
         run.name = format!("bench-{name}");
     }
@@ -74,7 +74,7 @@ pub(super) async fn measure(arguments: &Durable, common: &Common) -> Result<Repo
 
 /// Publishes and consumes concurrently.
 async fn online_phases(
-    run: &CreditBatch,
+    run: &Run,
     arguments: &Durable,
     stall_timeout: Duration,
     workers: &mut Workers,
@@ -98,7 +98,7 @@ async fn online_phases(
 }
 
 /// Publishes while the sessions are offline.
-async fn queue(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -> Result<Phase> {
+async fn queue(run: &Run, arguments: &Durable, workers: &mut Workers) -> Result<Phase> {
     let state = Arc::clone(workers.state());
     let resident = run.settled_resident().await?;
     let cpu = run.cpu()?;
@@ -113,7 +113,7 @@ async fn queue(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) ->
 
 /// Reconnects the sessions and consumes their queues.
 async fn take(
-    run: &CreditBatch,
+    run: &Run,
     arguments: &Durable,
     stall_timeout: Duration,
     workers: &mut Workers,
@@ -127,12 +127,12 @@ async fn take(
     Ok(Phase::new("take", "deliveries", state.received(), time, run.cpu_since(cpu)?, &histogram()?))
 }
 
-fn client(run: &CreditBatch, number: u32) -> Client {
+fn client(run: &Run, number: u32) -> Client {
     Client { durable: true, ..run.client("d", number) }
 }
 
 /// Creates the sessions and disconnects them.
-async fn subscribe(run: &CreditBatch, sessions: u32, qos: u8) -> Result<()> {
+async fn subscribe(run: &Run, sessions: u32, qos: u8) -> Result<()> {
     in_parallel(sessions, CONNECT_CONCURRENCY, |number| {
         let address = run.endpoints.subscriber(number);
         let client = client(run, number);
@@ -149,7 +149,7 @@ async fn subscribe(run: &CreditBatch, sessions: u32, qos: u8) -> Result<()> {
 
 /// Reconnects the sessions and starts consuming. With `--take` a missing session is not an error, and its messages
 /// count as lost.
-async fn resume(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -> Result<()> {
+async fn resume(run: &Run, arguments: &Durable, workers: &mut Workers) -> Result<()> {
     let sessions = arguments.sessions;
     let publishers = arguments.publishers;
     let is_take_only = arguments.take.is_some();
@@ -168,7 +168,7 @@ async fn resume(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -
     Ok(())
 }
 
-async fn publish(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) -> Result<()> {
+async fn publish(run: &Run, arguments: &Durable, workers: &mut Workers) -> Result<()> {
     let Durable { publishers, messages, qos, size, inflight, .. } = *arguments;
     for number in 0..publishers {
         let connection = Connection::open(run.endpoints.publisher(number), &run.client("p", number)).await?;
@@ -186,7 +186,7 @@ async fn publish(run: &CreditBatch, arguments: &Durable, workers: &mut Workers) 
 }
 
 /// Deletes the persistent sessions by connecting with a clean session.
-async fn delete_sessions(run: &CreditBatch, sessions: u32) -> Result<()> {
+async fn delete_sessions(run: &Run, sessions: u32) -> Result<()> {
     in_parallel(sessions, CONNECT_CONCURRENCY, |number| {
         let address = run.endpoints.subscriber(number);
         let client = run.client("d", number);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::bystanders::Bystanders;
 use super::parallel::in_parallel;
 use super::progress::Progress;
-use super::run::CreditBatch;
+use super::run::Run;
 use crate::arguments::{Common, Fleet};
 use crate::connection::{Client, Connection};
 use crate::endpoints::addresses;
@@ -36,7 +36,7 @@ const COMMAND: &[u8] = b"toggle";
 pub(super) async fn measure(arguments: &Fleet, common: &Common) -> Result<Report> {
     let Fleet { devices, at_once, durable, offline, pairs, keep, .. } = *arguments;
     let metrics = addresses(&arguments.metrics, METRICS_PORT).await?;
-    let run = Arc::new(CreditBatch::prepare(common).await?);
+    let run = Arc::new(Run::prepare(common).await?);
     let device = |number| Device { run: Arc::clone(&run), number, durable };
     let mut bystanders = if pairs > 0 { Some(Bystanders::start(&run, pairs).await?) } else { None };
 
@@ -132,7 +132,7 @@ struct Joined {
 
 /// One device of the fleet.
 struct Device {
-    run: Arc<CreditBatch>,
+    run: Arc<Run>,
     number: u32,
     durable: bool,
 }

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 
 use super::idle::Idle;
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
-use super::run::CreditBatch;
+use super::run::Run;
 use super::workers::Workers;
 use crate::arguments::{Common, FanIn, FanOut, PubSub, Shared, Traffic};
 use crate::connection::Connection;
@@ -81,7 +81,7 @@ impl Flow<'_> {
         let time = self.traffic.time()?;
         let window =
             self.traffic.window(if self.topology == Topology::Paired { 1 } else { self.publishers })?;
-        let run = CreditBatch::prepare(self.common).await?;
+        let run = Run::prepare(self.common).await?;
         let mut idle = Idle::open(&run, self.traffic).await?;
         let state = Arc::new(RunState::new(self.publishers, self.copies())?);
         let mut workers = Workers::new(&state, run.quiet);
@@ -140,7 +140,7 @@ impl Flow<'_> {
     /// Subscribes, connects the publishers, and starts them.
     async fn start(
         &self,
-        run: &CreditBatch,
+        run: &Run,
         state: &Arc<RunState>,
         workers: &mut Workers,
         window: u64,
@@ -181,7 +181,7 @@ impl Flow<'_> {
         Ok(())
     }
 
-    fn filter(&self, run: &CreditBatch, subscriber: u32) -> String {
+    fn filter(&self, run: &Run, subscriber: u32) -> String {
         match self.topology {
             Topology::Paired => run.topic(subscriber),
             Topology::All => run.topic('+'),

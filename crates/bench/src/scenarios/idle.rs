@@ -9,7 +9,7 @@ use mqttbytes::QoS;
 
 use super::connect::{WARM_UP, close, open};
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
-use super::run::CreditBatch;
+use super::run::Run;
 use crate::arguments::Traffic;
 use crate::connection::Connection;
 use crate::report::Phase;
@@ -35,7 +35,7 @@ impl Idle {
     ///
     /// # Errors
     /// Fails if the broker rejects a connection or a filter.
-    pub(super) async fn open(run: &CreditBatch, traffic: &Traffic) -> Result<Self> {
+    pub(super) async fn open(run: &Run, traffic: &Traffic) -> Result<Self> {
         let mut idle = Self { connections: Vec::new(), phases: Vec::new() };
         if traffic.idle_connections > 0 {
             idle.connect(run, traffic.idle_connections).await?;
@@ -54,7 +54,7 @@ impl Idle {
         close(self.connections, CONNECT_CONCURRENCY).await
     }
 
-    async fn connect(&mut self, run: &CreditBatch, count: u32) -> Result<()> {
+    async fn connect(&mut self, run: &Run, count: u32) -> Result<()> {
         let opened = |count, kind| async move {
             let opened = open(run, kind, count, CONNECT_CONCURRENCY, false).await?;
             anyhow::Ok(opened.into_iter().map(|(connection, _)| connection).collect::<Vec<Connection>>())
@@ -71,7 +71,7 @@ impl Idle {
         Ok(())
     }
 
-    async fn subscribe(&mut self, run: &CreditBatch, count: u32, qos: QoS) -> Result<()> {
+    async fn subscribe(&mut self, run: &Run, count: u32, qos: QoS) -> Result<()> {
         let holders = FILTER_CONNECTIONS.min(count);
         let connections = open(run, "f", holders, CONNECT_CONCURRENCY, false).await?;
         let mut connections = connections.into_iter().map(|(connection, _)| connection);

@@ -9,7 +9,7 @@ use anyhow::Result;
 use mqttbytes::QoS;
 
 use super::parallel::{CONNECT_CONCURRENCY, in_parallel};
-use super::run::CreditBatch;
+use super::run::Run;
 use super::workers::Workers;
 use crate::arguments::{Common, Retained, to_qos};
 use crate::connection::Connection;
@@ -26,7 +26,7 @@ use crate::tally::{Tally, messages};
 /// Fails if the broker closes a connection.
 pub(super) async fn measure(arguments: &Retained, common: &Common) -> Result<Report> {
     let Retained { topics, publishers, subscribers, qos, size, keep, .. } = *arguments;
-    let run = CreditBatch::prepare(common).await?;
+    let run = Run::prepare(common).await?;
     let state = Arc::new(RunState::new(publishers, subscribers)?);
     let none = histogram()?;
 
@@ -83,7 +83,7 @@ pub(super) async fn measure(arguments: &Retained, common: &Common) -> Result<Rep
 
 /// Publishes a retained message to each topic.
 async fn store(
-    run: &CreditBatch,
+    run: &Run,
     arguments: &Retained,
     state: &Arc<RunState>,
     template: impl Fn(&str, QoS, usize) -> Result<Template>,

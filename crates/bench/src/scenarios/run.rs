@@ -1,4 +1,4 @@
-//! [`CreditBatch`]: names the clients and topics of one benchmark run, and measures the broker's processes.
+//! [`Run`]: names the clients and topics of one benchmark run, and measures the broker's processes.
 
 use std::net::SocketAddr;
 use std::process;
@@ -18,7 +18,7 @@ const MEMORY_SETTLE_DELAY: Duration = Duration::from_millis(500);
 
 /// The context of one benchmark run: the broker's addresses and processes, and a unique name prefix.
 #[derive(Debug, Clone)]
-pub(super) struct CreditBatch {
+pub(super) struct Run {
     pub(super) endpoints: Endpoints,
     login: Option<(String, String)>,
     pub(super) name: String,
@@ -34,7 +34,7 @@ struct MonitorState {
     resident: u64,
 }
 
-impl CreditBatch {
+impl Run {
     pub(super) async fn prepare(common: &Common) -> Result<Self> {
         let endpoints = Endpoints::resolve(common).await?;
         let mut pids = common.broker_pid.clone();

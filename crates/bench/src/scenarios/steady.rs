@@ -21,7 +21,7 @@ use self::member::{Fleet, Member};
 use self::schedule::Schedule;
 use super::parallel::in_parallel;
 use super::progress::Progress;
-use super::run::CreditBatch;
+use super::run::Run;
 use super::workers::Workers;
 use crate::arguments::{Common, Steady, Workload};
 use crate::costs::Usage;
@@ -43,7 +43,7 @@ pub(super) async fn measure(arguments: &Steady, common: &Common) -> Result<Repor
     let metrics = addresses(&arguments.metrics, METRICS_PORT).await?;
     // Report a wrong address before thousands of devices have connected.
     Usage::read(&[], &metrics).await?;
-    let fleet = Arc::new(Fleet { run: CreditBatch::prepare(common).await?, arguments: arguments.clone() });
+    let fleet = Arc::new(Fleet { run: Run::prepare(common).await?, arguments: arguments.clone() });
     let report =
         interruptible(run_load(&fleet, schedule, &metrics, common.stall_timeout(arguments.qos))).await;
     let cleaned = if arguments.keep { Ok(()) } else { interruptible(clean_up(&fleet)).await };

@@ -8,11 +8,11 @@ use anyhow::{Result, ensure};
 use crate::arguments::{Steady, Workload, to_qos};
 use crate::connection::{Client, Connection};
 use crate::packet::Template;
-use crate::scenarios::run::CreditBatch;
+use crate::scenarios::run::Run;
 
 /// The settings of all clients.
 pub(super) struct Fleet {
-    pub(super) run: CreditBatch,
+    pub(super) run: Run,
     pub(super) arguments: Steady,
 }
 
