@@ -5,7 +5,8 @@
 //!
 //! * One that sends so rarely that a cycle is a small part of its pauses, as most devices do.
 //! * One that sends on its own schedule. It shows this by sending again after a pause in which it got no reply. A client
-//!   that is limited by a window sends in bursts that follow the replies instead.
+//!   that is limited by a window sends in bursts that follow the replies instead. Prompt replies hide the difference, so a
+//!   command waits now and then as a probe.
 //!
 //! Clients share a fixed number of slots by the hash of their ID. A wrong guess costs at most one interval of latency, or a
 //! commit that could have been shared. Start at [`Sender::send`].
@@ -28,6 +29,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 const SCHEDULE_CREDIT: u8 = 12;
 /// The credit that a command uses up if it continues a burst.
 const BURST_COST: u8 = 3;
+/// The number of intervals between probes. A client that waits for each reply loses about the inverse of this from its rate.
+const PROBE_INTERVALS: u32 = 64;
 /// The number of subscribe commands and retained messages after a claim that are part of the join, and for how long.
 const COMMANDS_PER_JOIN: u8 = 3;
 const JOIN_TIME: Duration = Duration::from_secs(2);
@@ -63,6 +66,8 @@ pub(crate) struct Sender {
     last_sent: Instant,
     /// When a client that sends rarely would have sent as much (the generic cell rate algorithm).
     rare_at: Instant,
+    /// When a command could last wait.
+    last_waited: Instant,
     /// Whether no reply has arrived since `last_sent`.
     is_unanswered: bool,
     credit: u8,
@@ -75,6 +80,7 @@ impl Sender {
         Self {
             last_sent: now,
             rare_at: now,
+            last_waited: now,
             is_unanswered: false,
             credit: 0,
             join_commands: 0,
@@ -99,7 +105,12 @@ impl Sender {
         let spacing = interval * RARE_INTERVALS;
         let rare_at = self.rare_at.max(now) + spacing;
         self.rare_at = rare_at.min(now + spacing * RARE_BURST);
-        rare_at == self.rare_at || self.credit > 0
+        let is_probe = !is_burst && now >= self.last_waited + interval * PROBE_INTERVALS;
+        let can_wait = rare_at == self.rare_at || self.credit > 0 || is_probe;
+        if can_wait {
+            self.last_waited = now;
+        }
+        can_wait
     }
 
     /// Records a reply. Call it before the client can react to it.
@@ -162,6 +173,12 @@ mod tests {
                 assert_eq!(waiting(prelude, script), expected, "{client} after {prelude:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_client_that_gets_prompt_replies_is_probed_rarely() {
+        // The script takes 1,024 ms.
+        assert_eq!(waiting("", &"sa..".repeat(512)), 4);
     }
 
     #[test]
