@@ -27,6 +27,8 @@ const MAX_UNCOMMITTED_FOR_CONNECTOR: usize = 4_096;
 /// A message counts toward the limits of its queue until its acknowledgement is committed. Deferred ones may take the
 /// inverse of this from each limit.
 const DEFERRED_DIVISOR: u64 = 32;
+/// A client that acknowledges more messages than this at once is draining a backlog, and will soon need the commit.
+const MAX_DEFERRED_AT_ONCE: usize = 16;
 
 /// The uncommitted acknowledgements of one session. They are bounded by the client's in-flight messages.
 #[derive(Debug, Default)]
@@ -120,7 +122,9 @@ impl Acknowledgements {
                 received: self.received.iter().take(received).map(|(_, position)| *position).collect(),
             };
             let ack_guard = || Some(ack_waiter.guard());
-            let submitted = if is_awaited || (self.committing_done + done) as u64 > self.max_deferred {
+            let are_many =
+                done > MAX_DEFERRED_AT_ONCE || (self.committing_done + done) as u64 > self.max_deferred;
+            let submitted = if is_awaited || are_many {
                 owner.cluster.shards.acknowledge(owner.shard, command, ack_guard)
             } else {
                 owner.cluster.shards.acknowledge_later(owner.shard, command, ack_guard)
