@@ -25,8 +25,8 @@ const MAX_UNCOMMITTED: usize = 256;
 /// the disk with a limit as low as theirs.
 const MAX_UNCOMMITTED_FOR_CONNECTOR: usize = 4_096;
 /// A message counts toward the limits of its queue until its acknowledgement is committed. Deferred ones may take the
-/// inverse of this from each limit.
-const DEFERRED_DIVISOR: u64 = 32;
+/// inverse of this from each limit, so a queue that one burst could fill defers none.
+const DEFERRED_DIVISOR: u64 = 4_096;
 /// A client that acknowledges more messages than this at once is draining a backlog, and will soon need the commit.
 const MAX_DEFERRED_AT_ONCE: usize = 16;
 

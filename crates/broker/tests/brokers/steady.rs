@@ -99,6 +99,22 @@ async fn deferred_acknowledgements_do_not_fill_a_small_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_burst_as_large_as_the_queue_fits_after_an_acknowledgement() {
+    let session_queue = SessionQueue { messages: 100, bytes: 0, full: QueueFull::DropNewest };
+    let (world, _) = start(&Config { session_queue, ..Config::default() }).await;
+    let mut subscriber = subscribed(&world, 1, "lamp").await;
+    let connect = async |number| world.client(2, &format!("switch-{number}")).await;
+    let mut publishers = join_all((0..100).map(connect)).await;
+    exchange(&mut publishers[0], &mut subscriber, "lamp").await;
+    sleep(10 * SYNC).await;
+    let message = || publish("lamp", "off", QoS::AtLeastOnce, 1);
+    join_all(publishers.iter_mut().map(|publisher| publisher.publish_accepted(message()))).await;
+    assert_eq!(world.cluster(2).shards.counters.dropped_full.load(Ordering::Relaxed), 0);
+    assert_eq!(subscriber.payloads(100).await.len(), 100);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fleet_shares_syncs_and_does_not_delay_a_publisher_that_waits_for_each_acknowledgement() {
     const DEVICES: u64 = 600;
     let (world, syncs) = start(&Config::default()).await;
