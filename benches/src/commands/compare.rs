@@ -16,7 +16,7 @@ use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches -- compare --document docs/internals/performance.md
+  cargo run --release -p zwerm-benches -- compare --document benches/results/compare.md
   cargo run --release -p zwerm-benches -- compare --rounds 1 --only '50 pairs' --broker zwerm --broker mosquitto
   cargo run -p zwerm-benches -- compare --quick
 

@@ -12,7 +12,7 @@ use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches -- disk --document docs/internals/performance.md
+  cargo run --release -p zwerm-benches -- disk --document benches/results/disk.md
   TMPDIR=/mnt/data cargo run --release -p zwerm-benches -- disk --only '50 kB'
 
 The disk is that of TMPDIR. ZWERM_BIN selects the binary to measure.";

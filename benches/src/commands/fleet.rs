@@ -16,7 +16,7 @@ use zwerm_harness::{BenchEnvironment, zwerm_binary};
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches -- fleet --document docs/internals/performance.md
+  cargo run --release -p zwerm-benches -- fleet --document benches/results/fleet.md
   ZWERM_BIN=target/release/zwerm cargo run -p zwerm-benches -- fleet --only admission
 
 ZWERM_BIN selects the binary to measure. mosquitto is taken from the PATH.";

@@ -13,7 +13,7 @@ use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run --release -p zwerm-benches -- growth --document docs/internals/performance.md
+  cargo run --release -p zwerm-benches -- growth --document benches/results/growth.md
   cargo run --release -p zwerm-benches -- growth --rounds 1 --only filters --json /tmp/filters.json
   cargo run -p zwerm-benches -- growth --quick
 

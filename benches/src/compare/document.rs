@@ -1,4 +1,4 @@
-//! Renders the comparison section of `docs/internals/performance.md`.
+//! Renders the comparison section of `benches/results/compare.md`.
 //!
 //! The entry point is [`text`].
 
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_document_of_this_repository_has_the_marks() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/performance.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/results/compare.md");
         let document = std::fs::read_to_string(path).unwrap();
         assert!(MARKS.replace(&document, "").is_some());
     }

@@ -1,6 +1,6 @@
 //! Measures whether more nodes take more devices, with `zwerm bench fleet` in alternating rounds.
 //!
-//! `setups` defines what runs and the targets, `rounds` runs it, and `table` reports the results. Start at
+//! `setups` defines what runs and what is compared, `rounds` runs it, and `table` reports the results. Start at
 //! [`rounds::run`].
 
 pub mod rounds;

@@ -1,4 +1,4 @@
-//! The brokers and loads that are measured, and the targets for the results. Start at [`SETUPS`] and [`TARGETS`].
+//! The brokers and loads that are measured, and which results are compared. Start at [`SETUPS`] and [`RATIOS`].
 
 use crate::broker::Broker;
 
@@ -61,69 +61,45 @@ pub(super) struct Figure {
     pub(super) pointer: &'static str,
 }
 
-/// The limit for a figure or a ratio.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Bound {
-    AtMost(f64),
-    AtLeast(f64),
-}
-
-/// A target for a figure, or for the ratio of two figures from the same round.
+/// The ratio of two figures from the same round.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct Ratio {
     pub(super) name: &'static str,
     pub(super) figure: Figure,
-    pub(super) divisor: Option<Figure>,
-    pub(super) bound: Bound,
+    pub(super) divisor: Figure,
 }
 
-const fn ratio(name: &'static str, figure: Figure, divisor: Figure, bound: Bound) -> Target {
-    Target { name, figure, divisor: Some(divisor), bound }
-}
-
-pub(super) const TARGETS: [Target; 7] = [
-    ratio(
-        "CPU per clean join, 9 nodes against 3",
-        Figure { setup: "9 nodes, clean", pointer: CPU },
-        Figure { setup: "3 nodes, clean", pointer: CPU },
-        Bound::AtMost(1.5),
-    ),
-    ratio(
-        "CPU per persistent join, 9 nodes against 3",
-        Figure { setup: "9 nodes, persistent", pointer: CPU },
-        Figure { setup: "3 nodes, persistent", pointer: CPU },
-        Bound::AtMost(1.5),
-    ),
-    ratio(
-        "CPU per clean join, against mosquitto",
-        Figure { setup: "1 node, clean", pointer: CPU },
-        Figure { setup: "mosquitto, clean", pointer: CPU },
-        Bound::AtMost(1.5),
-    ),
-    ratio(
-        "CPU per persistent join, against mosquitto",
-        Figure { setup: "1 node, persistent", pointer: CPU },
-        Figure { setup: "mosquitto, persistent", pointer: CPU },
-        Bound::AtMost(2.5),
-    ),
-    Target {
-        name: "Resident bytes per persistent device on one node",
-        figure: Figure { setup: "1 node, persistent", pointer: MEMORY },
-        divisor: None,
-        bound: Bound::AtMost(1_500.0),
+pub(super) const RATIOS: [Ratio; 6] = [
+    Ratio {
+        name: "CPU per clean join, 9 nodes against 3",
+        figure: Figure { setup: "9 nodes, clean", pointer: CPU },
+        divisor: Figure { setup: "3 nodes, clean", pointer: CPU },
     },
-    ratio(
-        "Joins per second, default against unlimited admission",
-        Figure { setup: "default admission", pointer: RATE },
-        Figure { setup: "unlimited admission", pointer: RATE },
-        Bound::AtLeast(0.8),
-    ),
-    ratio(
-        "p99 latency of connected clients, during against before",
-        Figure { setup: "default admission", pointer: P99_DURING },
-        Figure { setup: "default admission", pointer: P99_BEFORE },
-        Bound::AtMost(5.0),
-    ),
+    Ratio {
+        name: "CPU per persistent join, 9 nodes against 3",
+        figure: Figure { setup: "9 nodes, persistent", pointer: CPU },
+        divisor: Figure { setup: "3 nodes, persistent", pointer: CPU },
+    },
+    Ratio {
+        name: "CPU per clean join, against mosquitto",
+        figure: Figure { setup: "1 node, clean", pointer: CPU },
+        divisor: Figure { setup: "mosquitto, clean", pointer: CPU },
+    },
+    Ratio {
+        name: "CPU per persistent join, against mosquitto",
+        figure: Figure { setup: "1 node, persistent", pointer: CPU },
+        divisor: Figure { setup: "mosquitto, persistent", pointer: CPU },
+    },
+    Ratio {
+        name: "Joins per second, default against unlimited admission",
+        figure: Figure { setup: "default admission", pointer: RATE },
+        divisor: Figure { setup: "unlimited admission", pointer: RATE },
+    },
+    Ratio {
+        name: "p99 latency of connected clients, during against before",
+        figure: Figure { setup: "default admission", pointer: P99_DURING },
+        divisor: Figure { setup: "default admission", pointer: P99_BEFORE },
+    },
 ];
 
 #[cfg(test)]
@@ -131,8 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_target_refers_to_setups() {
-        for figure in TARGETS.iter().flat_map(|target| target.divisor.into_iter().chain([target.figure])) {
+    fn every_ratio_refers_to_setups() {
+        for figure in RATIOS.iter().flat_map(|ratio| [ratio.figure, ratio.divisor]) {
             assert!(SETUPS.iter().any(|setup| setup.name == figure.setup), "{figure:?}");
         }
     }

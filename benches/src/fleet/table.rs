@@ -1,9 +1,9 @@
-//! Renders the results as two Markdown tables: the figures of each setup, and the targets. Start at [`text`].
+//! Renders the results as two Markdown tables: the figures of each setup, and the ratios. Start at [`text`].
 
 use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Round;
-use super::setups::{Bound, CPU, Figure, MEMORY, P99_BEFORE, P99_DURING, RATE, SETUPS, TARGETS, Target};
+use super::setups::{CPU, Figure, MEMORY, P99_BEFORE, P99_DURING, RATE, RATIOS, Ratio, SETUPS};
 use crate::figures::{median, short};
 use crate::heading::heading;
 
@@ -42,8 +42,8 @@ pub fn text(environment: &BenchEnvironment, rounds: &[Round]) -> String {
         });
         lines.push(format!("| {} | {} |", setup.name, cells.join(" | ")));
     }
-    lines.push("\n| Target | Limit | Median | Each round | Met |\n|---|---|---|---|---|".to_owned());
-    lines.extend(TARGETS.iter().filter_map(|target| target_row(target, rounds)));
+    lines.push("\n| Ratio | Median | Each round |\n|---|---|---|".to_owned());
+    lines.extend(RATIOS.iter().filter_map(|ratio| ratio_row(ratio, rounds)));
     lines.push("\n".to_owned());
     lines.join("\n")
 }
@@ -52,21 +52,13 @@ fn value(round: &Round, figure: Figure) -> Option<f64> {
     round.get(figure.setup)?.pointer(figure.pointer)?.as_f64()
 }
 
-/// Returns the row of a target, or `None` if its setups did not run.
-fn target_row(target: &Target, rounds: &[Round]) -> Option<String> {
-    let of_round = |round| {
-        let divisor = target.divisor.map_or(Some(1.0), |divisor| value(round, divisor))?;
-        Some(value(round, target.figure)? / divisor)
-    };
+/// Returns the row of a ratio, or `None` if its setups did not run.
+fn ratio_row(ratio: &Ratio, rounds: &[Round]) -> Option<String> {
+    let of_round = |round| Some(value(round, ratio.figure)? / value(round, ratio.divisor)?);
     let values: Vec<f64> = rounds.iter().filter_map(of_round).collect();
     let median = median(&values)?;
-    let (limit, is_met) = match target.bound {
-        Bound::AtMost(limit) => (format!("at most {limit}"), median <= limit),
-        Bound::AtLeast(limit) => (format!("at least {limit}"), median >= limit),
-    };
     let each: Vec<String> = values.into_iter().map(short).collect();
-    let met = if is_met { "yes" } else { "no" };
-    Some(format!("| {} | {limit} | {} | {} | {met} |", target.name, short(median), each.join("; ")))
+    Some(format!("| {} | {} | {} |", ratio.name, short(median), each.join("; ")))
 }
 
 #[cfg(test)]
@@ -83,10 +75,9 @@ mod tests {
         };
         let rounds = [(100, 120), (200, 400), (400, 560)].map(round);
         assert_eq!(
-            target_row(&TARGETS[0], &rounds).unwrap(),
-            "| CPU per clean join, 9 nodes against 3 | at most 1.5 | 1.400 | 1.200; 2.000; 1.400 | yes |"
+            ratio_row(&RATIOS[0], &rounds).unwrap(),
+            "| CPU per clean join, 9 nodes against 3 | 1.400 | 1.200; 2.000; 1.400 |"
         );
-        assert!(target_row(&TARGETS[0], &rounds[..2]).unwrap().ends_with("| no |"));
-        assert_eq!(target_row(&TARGETS[1], &rounds), None);
+        assert_eq!(ratio_row(&RATIOS[1], &rounds), None);
     }
 }

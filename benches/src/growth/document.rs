@@ -1,4 +1,4 @@
-//! Renders the scaling section of `docs/internals/performance.md`. The entry point is [`text`].
+//! Renders the scaling section of `benches/results/growth.md`. The entry point is [`text`].
 
 use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn the_document_of_this_repository_has_the_marks() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/performance.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/results/growth.md");
         let document = std::fs::read_to_string(path).unwrap();
         assert!(MARKS.replace(&document, "").is_some());
     }

@@ -1,4 +1,4 @@
-//! The fleet benchmark measures its targets.
+//! The fleet benchmark measures its figures and ratios.
 
 use anyhow::{Result, ensure};
 
@@ -6,10 +6,10 @@ use crate::quick_run::QuickRun;
 
 #[test]
 #[ignore = "slow: ./tests/run --full"]
-fn the_fleet_targets_of_one_node_are_measured() -> Result<()> {
+fn the_fleet_costs_of_one_node_are_measured() -> Result<()> {
     let run = QuickRun::of(&["fleet", "--only", "admission", "--only", "1 node, persistent"])?;
-    for target in ["| Resident bytes per persistent device", "| Joins per second, default against"] {
-        ensure!(run.tables.contains(target), "no line for {target}");
+    for row in ["| 1 node, persistent |", "| Joins per second, default against"] {
+        ensure!(run.tables.contains(row), "no line for {row}");
     }
     Ok(())
 }
