@@ -19,6 +19,9 @@ const SNAPSHOTS: &[&str] = &["cluster.shards=1", "cluster.snapshot_entries=100"]
 const MESSAGES: usize = 250;
 /// A message that is older than the last snapshot and that is stored in the queue journal.
 const OLD: usize = 21;
+/// The number of messages after [`start_with_log_tail`], and one of them that is only in the log.
+const WITH_TAIL: usize = 300;
+const IN_TAIL: usize = 290;
 /// A client ID with a character that reverses the direction of text in a terminal.
 const READER: &str = "reader-\"\u{202e}";
 
@@ -59,11 +62,22 @@ async fn start_with_data(nodes: u16, settings: &[&str]) -> Result<Cluster> {
             until("a snapshot of the shard", DEADLINE, async || {
                 let status = node.status().await.ok()?;
                 let shard = status["groups"].as_array()?.iter().find(|group| group["group"] != "control")?;
-                (shard["snapshot"].as_u64()? >= 190).then_some(())
+                // A snapshot may begin any time after it is due, so only the last 100 entries can stay outside one.
+                (shard["snapshot"].as_u64()? >= MESSAGES as u64 - 100).then_some(())
             })
             .await?;
         }
     }
+    Ok(cluster)
+}
+
+/// Starts a node whose first messages are in a snapshot, and whose last messages cannot be in one.
+async fn start_with_log_tail() -> Result<Cluster> {
+    let mut cluster = start_with_data(1, SNAPSHOTS).await?;
+    kill(&mut cluster).await?;
+    cluster.node_mut(1).set_settings(&["cluster.shards=1", "cluster.snapshot_entries=10000"]);
+    cluster.run().await?;
+    publish(&cluster, MESSAGES..WITH_TAIL).await?;
     Ok(cluster)
 }
 
@@ -232,25 +246,25 @@ async fn a_damaged_message_is_reported_and_the_client_gets_the_rest() -> Result<
 
 #[tokio::test]
 async fn a_truncated_log_keeps_everything_before_the_cut() -> Result<()> {
-    let mut cluster = start_with_data(1, SNAPSHOTS).await?;
+    let mut cluster = start_with_log_tail().await?;
     let directories = kill(&mut cluster).await?;
-    damage_message(&directories[0].join("db/log"), 240, Vec::truncate)?;
+    damage_message(&directories[0].join("db/log"), IN_TAIL, Vec::truncate)?;
     let recovered = Recovered::from(&directories).await?;
     recovered.assert_report(true, Some("db/log"))?;
-    recovered.assert_restores(0..240).await?;
+    recovered.assert_restores(0..IN_TAIL).await?;
     cluster.finish().await
 }
 
 #[tokio::test]
 async fn the_log_is_replayed_past_a_gap() -> Result<()> {
-    let mut cluster = start_with_data(1, SNAPSHOTS).await?;
+    let mut cluster = start_with_log_tail().await?;
     let directories = kill(&mut cluster).await?;
-    flip_message(&directories[0].join("db/log"), 240)?;
+    flip_message(&directories[0].join("db/log"), IN_TAIL)?;
     let recovered = Recovered::from(&directories).await?;
     recovered.assert_report(true, Some("db/log"))?;
     let gaps = recovered.report["shards"][0]["gaps"].as_array().context("no gaps")?;
     ensure!(gaps.len() == 1 && gaps[0]["first_index"] == gaps[0]["last_index"], "{gaps:?}");
-    recovered.assert_restores((0..MESSAGES).filter(|number| *number != 240)).await?;
+    recovered.assert_restores((0..WITH_TAIL).filter(|number| *number != IN_TAIL)).await?;
     cluster.finish().await
 }
 
