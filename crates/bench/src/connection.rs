@@ -140,7 +140,8 @@ impl Connection {
             connect.last_will.clone_from(&client.will);
             connection.queue(&Packet::Connect(connect))?;
             connection.flush().await?;
-            match connection.response().await? {
+            let hint = if client.tls.is_some() { "" } else { " (a TLS port needs --cafile)" };
+            match connection.response().await.with_context(|| format!("no CONNACK{hint}"))? {
                 Packet::ConnAck(ack) if ack.code == ConnectReturnCode::Success => {
                     connection.session_present = ack.session_present;
                     Ok(connection)

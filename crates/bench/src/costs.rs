@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use crate::metrics::{sample, scrape};
@@ -53,6 +53,18 @@ impl Usage {
             metrics += &scrape(*node).await?;
         }
         Ok(Self { disk_bytes, switches, metrics })
+    }
+
+    /// Checks that the metrics of `scraped` nodes cover their cluster.
+    ///
+    /// # Errors
+    /// Fails if more nodes are up, whose work would be missing from the costs.
+    pub(crate) fn check_nodes(&self, scraped: usize) -> Result<()> {
+        let up =
+            self.metrics.lines().find_map(|line| line.strip_prefix("zwerm_cluster_nodes_up ")?.parse().ok());
+        let up = up.unwrap_or(scraped);
+        ensure!(up <= scraped, "--metrics names {scraped} of the {up} nodes that are up; list all of them");
+        Ok(())
     }
 
     /// Divides `cpu`, and the increase of each counter since `before`, by the number of deliveries.
@@ -149,6 +161,14 @@ mod tests {
              metrics    4.000 syncs, 2.000 Raft calls per message\n"
         );
         assert_eq!(after.costs_since(&before, None, 0), Costs::default());
+    }
+
+    #[test]
+    fn the_metrics_of_part_of_a_cluster_are_rejected() {
+        let usage = Usage { metrics: "zwerm_cluster_nodes_up 3\n".to_owned(), ..Usage::default() };
+        assert!(usage.check_nodes(2).unwrap_err().to_string().contains("2 of the 3 nodes"));
+        usage.check_nodes(3).unwrap();
+        Usage::default().check_nodes(0).unwrap();
     }
 
     #[tokio::test]

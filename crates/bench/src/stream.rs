@@ -13,6 +13,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use tokio::net::TcpStream;
 
+const HANDSHAKE_FAILED: &str = "the TLS handshake failed (the port must serve TLS, with a certificate that is not itself \
+                                a CA and is signed by one in --cafile)";
+
 /// The TLS settings of a run.
 #[derive(Debug)]
 pub(crate) struct Tls {
@@ -86,9 +89,7 @@ impl Stream {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let tls = match tls {
-            Some(tls) => {
-                Some(Box::new(tls.handshake(&socket, address).await.context("the TLS handshake failed")?))
-            }
+            Some(tls) => Some(Box::new(tls.handshake(&socket, address).await.context(HANDSHAKE_FAILED)?)),
             None => None,
         };
         Ok(Self { socket, tls })

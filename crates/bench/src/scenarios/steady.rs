@@ -42,7 +42,7 @@ pub(super) async fn measure(arguments: &Steady, common: &Common) -> Result<Repor
     let schedule = Schedule::new(arguments)?;
     let metrics = addresses(&arguments.metrics, METRICS_PORT).await?;
     // Report a wrong address before thousands of devices have connected.
-    Usage::read(&[], &metrics).await?;
+    Usage::read(&[], &metrics).await?.check_nodes(metrics.len())?;
     let fleet = Arc::new(Fleet { run: Run::prepare(common).await?, arguments: arguments.clone() });
     let report =
         interruptible(run_load(&fleet, schedule, &metrics, common.stall_timeout(arguments.qos))).await;
