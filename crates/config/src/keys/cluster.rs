@@ -131,7 +131,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
             |c| &mut c.cluster.commit_interval_ms,
             "Milliseconds for which a retained message, or one for a persistent session, may wait to share its commit \
              with others. A higher value saves CPU time and disk writes, and adds latency. Messages wait only on a busy \
-             node, and not if their publisher waits for each acknowledgment. With 0, none waits. An acknowledgment \
+             node, and seldom if their publisher waits for each acknowledgment. With 0, none waits. An acknowledgment \
              always follows the commit. Set the same value on all nodes.",
         ),
     ),
