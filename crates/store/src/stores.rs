@@ -32,7 +32,7 @@ pub struct Files {
     pub log: Arc<dyn SegmentDisk>,
     /// The journal for snapshot chunks.
     pub chunks: Arc<dyn SegmentDisk>,
-    /// The journal for other queued messages, except the smallest.
+    /// The journal for other queued messages.
     pub queues: Arc<dyn SegmentDisk>,
     /// Records how far each store is known to be synced. Without it, losing the end of a store looks like a power loss.
     pub watermark: Option<WatermarkFile>,

@@ -18,8 +18,8 @@ pub(super) const KEYS: &[Key<Config>] = &[
         &key(
             "cache_size",
             |c| &mut c.storage.cache_size,
-            "The size of the database's page cache. The queues of persistent sessions are stored on disk and read \
-             through this cache, except for messages of 4 KiB or more, which use the operating system's cache.",
+            "The size of the database's page cache. Queued messages are stored in journals, which do not use it \
+             and are read through the operating system's cache.",
         ),
     ),
     within(
