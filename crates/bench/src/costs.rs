@@ -59,11 +59,13 @@ impl Usage {
     ///
     /// # Errors
     /// Fails if more nodes are up, whose work would be missing from the costs.
+    #[expect(clippy::cast_precision_loss, reason = "a number of nodes is small")]
     pub(crate) fn check_nodes(&self, scraped: usize) -> Result<()> {
-        let up =
-            self.metrics.lines().find_map(|line| line.strip_prefix("zwerm_cluster_nodes_up ")?.parse().ok());
-        let up = up.unwrap_or(scraped);
-        ensure!(up <= scraped, "--metrics names {scraped} of the {up} nodes that are up; list all of them");
+        let up = self.values("zwerm_cluster_nodes_up", "").next().unwrap_or(0.0);
+        ensure!(
+            up <= scraped as f64,
+            "--metrics names {scraped} of the {up} nodes that are up; list all of them"
+        );
         Ok(())
     }
 
@@ -95,10 +97,12 @@ impl Usage {
 
     /// Sums the samples of a metric that have this label `kind`, or returns `None` if there are none.
     fn sum(&self, metric: &str, of_kind: &str) -> Option<f64> {
+        self.values(metric, of_kind).reduce(|sum, value| sum + value)
+    }
+
+    fn values(&self, metric: &str, of_kind: &str) -> impl Iterator<Item = f64> {
         let samples = self.metrics.lines().filter_map(sample);
-        let values =
-            samples.filter_map(|(name, kind, value)| (name == metric && kind == of_kind).then_some(value));
-        values.reduce(|sum, value| sum + value)
+        samples.filter_map(move |(name, kind, value)| (name == metric && kind == of_kind).then_some(value))
     }
 }
 
