@@ -213,7 +213,7 @@ impl Groups {
     /// # Errors
     /// Fails if the command cannot be proposed now, or if its outcome is unknown.
     pub async fn propose(&self, request: ProposeRequest) -> Result<ProposeReply, ProposalError> {
-        self.propose_paced(request, 0).await
+        self.submit(request, 0, false).await
     }
 
     /// Like [`propose`](Self::propose). If `pace_ms` is not 0, every node may be proposing at this interval, and the
@@ -221,10 +221,20 @@ impl Groups {
     ///
     /// # Errors
     /// The same as `propose`.
-    pub async fn propose_paced(
+    pub fn propose_paced(
         &self,
         request: ProposeRequest,
         pace_ms: u32,
+    ) -> impl Future<Output = Result<ProposeReply, ProposalError>> {
+        self.submit(request, pace_ms, false)
+    }
+
+    /// Proposes a command, which is stamped first unless it has just passed [`stamp_batch`](Self::stamp_batch).
+    pub(crate) async fn submit(
+        &self,
+        request: ProposeRequest,
+        pace_ms: u32,
+        is_stamped: bool,
     ) -> Result<ProposeReply, ProposalError> {
         let id = GroupId(request.group);
         let not_leader = |leader: Option<NodeId>| ProposeReply {
@@ -239,7 +249,9 @@ impl Groups {
             if request.command.is_empty() {
                 break group.linearize().await.map(|index| Proposed { index, reply: Bytes::new() });
             }
-            match self.stamp(id, request.command.clone())? {
+            let command = request.command.clone();
+            let stamped = if is_stamped { Ok(Stamped::Other(command)) } else { self.stamp(id, command)? };
+            match stamped {
                 Ok(Stamped::RouteChange(command)) => break self.rounds.propose(command).await,
                 Ok(Stamped::Urgent(command)) => break group.propose_urgent(command).await,
                 Ok(Stamped::Other(command)) if pace_ms == 0 => break group.propose(command).await,
@@ -281,26 +293,24 @@ impl Groups {
         self.heartbeats.wait_applied(&group, index, self.poll_interval).await
     }
 
-    /// Stamps a command with the current time and its required feature level. This is the only place where time enters
-    /// the replicated state.
+    /// Stamps a command with the current time and its required feature level. Time enters the replicated state only
+    /// here and in [`stamp_batch`](Self::stamp_batch).
     ///
     /// No command passes that this binary or any other node does not support. For a control command above the feature
     /// level, the inner error is the encoded rejection.
     fn stamp(&self, group: GroupId, command: Bytes) -> Result<Result<Stamped, Bytes>, ProposalError> {
         let malformed = |error: prost::DecodeError| ProposalError(format!("malformed command: {error}"));
-        let unknown = || ProposalError("this version of zwerm does not support the command".to_owned());
-        let now_ms = self.ctx.now_ms();
-        let known = self.ctx.control.level();
         if group == CONTROL {
+            let known = self.ctx.control.level();
             let command = ControlCommand::decode(command).map_err(malformed)?;
-            let needs = command.required_level().ok_or_else(unknown)?;
+            let needs = command.required_level().ok_or_else(unknown_command)?;
             // These two commands set the feature level themselves.
             let sets_level = matches!(command.command, Some(Command::Bootstrap(_) | Command::RaiseLevel(_)));
             if needs > (if sets_level { self.newest } else { known }) {
                 let reply = Reply::Ignored(Ignored { reason: Refusal::Level.into() });
                 return Ok(Err(ControlReply { reply: Some(reply) }.encode_to_vec().into()));
             }
-            let command = ControlCommand { at_ms: now_ms, level: level_to_wire(needs), ..command };
+            let command = ControlCommand { at_ms: self.ctx.now_ms(), level: level_to_wire(needs), ..command };
             let kind = match command.command {
                 Some(Command::Suspend(_) | Command::Resume(_) | Command::NodeDown(_)) => Stamped::Urgent,
                 _ if command.is_route_change() => Stamped::RouteChange,
@@ -308,16 +318,27 @@ impl Groups {
             };
             return Ok(Ok(kind(command.encode_to_vec().into())));
         }
-        let mut batch = ShardBatch::decode(command).map_err(malformed)?;
-        batch.set_time(now_ms, known);
-        let needs = batch.required_level().ok_or_else(unknown)?;
+        let mut batch = ShardBatch::decode_presized(command).map_err(malformed)?;
+        self.stamp_batch(&mut batch)?;
+        Ok(Ok(Stamped::Other(batch.encode_to_vec().into())))
+    }
+
+    /// Stamps a decoded batch, replacing any earlier stamp.
+    pub(crate) fn stamp_batch(&self, batch: &mut ShardBatch) -> Result<(), ProposalError> {
+        let known = self.ctx.control.level();
+        batch.set_time(self.ctx.now_ms(), known);
+        let needs = batch.required_level().ok_or_else(unknown_command)?;
         if needs > known {
             // The proposer has already seen the cluster reach that feature level, and this node soon will.
             return Err(ProposalError(format!("this node has not applied feature level {needs} yet")));
         }
         batch.level = level_to_wire(needs);
-        Ok(Ok(Stamped::Other(batch.encode_to_vec().into())))
+        Ok(())
     }
+}
+
+fn unknown_command() -> ProposalError {
+    ProposalError("this version of zwerm does not support the command".to_owned())
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
 use zwerm_state_machine::level::{BATCHES, SUSPENSION};
-use zwerm_state_machine::records::ControlReply;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
+use zwerm_state_machine::records::{ControlReply, ShardBatch};
 
 use crate::context::NodeContext;
 use crate::groups::{CONTROL, Groups, ProposalError, control_request};
@@ -112,22 +112,30 @@ impl ProposalRouter {
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
     pub async fn propose(&self, request: ProposeRequest) -> Bytes {
-        self.propose_paced(request, 0).await
+        self.route(request, 0, false).await.reply
     }
 
     /// Like [`propose`](Self::propose), for a shard batch that can wait at the leader ([`Groups::propose_paced`]). A
     /// `pace_ms` other than 0 requires feature level 4.
-    pub async fn propose_paced(&self, request: ProposeRequest, pace_ms: u32) -> Bytes {
-        self.route(request, pace_ms).await.reply
+    pub async fn propose_batch(&self, group: GroupId, mut batch: ShardBatch, pace_ms: u32) -> Bytes {
+        // A local leader would otherwise decode and encode the batch again, only to stamp it.
+        let is_stamped =
+            self.leader_of(group) == Some(self.ctx.own.id) && self.groups.stamp_batch(&mut batch).is_ok();
+        let request =
+            ProposeRequest { group: group.0, command: batch.encode_to_vec().into(), barrier: false };
+        drop(batch);
+        self.route(request, pace_ms, is_stamped).await.reply
     }
 
     /// Searches until a node confirms with a quorum that it leads the group, and returns that node. It writes nothing.
     pub async fn find_leader(&self, group: GroupId) -> NodeId {
-        self.route(ProposeRequest { group: group.0, command: Bytes::new(), barrier: false }, 0).await.leader
+        self.route(ProposeRequest { group: group.0, command: Bytes::new(), barrier: false }, 0, false)
+            .await
+            .leader
     }
 
-    /// Returns the reply of the leader that committed or rejected the proposal.
-    async fn route(&self, request: ProposeRequest, pace_ms: u32) -> ProposeReply {
+    /// Returns the reply of the leader that committed or rejected the proposal. A stamp counts only for the first attempt.
+    async fn route(&self, request: ProposeRequest, pace_ms: u32, mut is_stamped: bool) -> ProposeReply {
         let group = GroupId(request.group);
         let mut search = LeaderSearch { group, hint: None, tried: 0 };
         let mut backoff = MIN_BACKOFF;
@@ -135,7 +143,7 @@ impl ProposalRouter {
             let outcome = match search.next(self) {
                 Some(node) => tokio::select! {
                     biased;
-                    outcome = self.attempt(node, &request, pace_ms) => outcome,
+                    outcome = self.attempt(node, &request, pace_ms, is_stamped) => outcome,
                     () = self.until_superseded(group, node) => Err(ProposalError("another node may lead by now".to_owned())),
                 },
                 None => Err(ProposalError("no member of the group is known yet".to_owned())),
@@ -153,6 +161,7 @@ impl ProposalRouter {
                     tracing::debug!(group = request.group, %error, "proposal failed; retrying")
                 }
             }
+            is_stamped = false;
             self.last_leaders.lock().remove(&group);
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
@@ -183,6 +192,7 @@ impl ProposalRouter {
         node: NodeId,
         request: &ProposeRequest,
         pace_ms: u32,
+        is_stamped: bool,
     ) -> Result<ProposeReply, ProposalError> {
         let is_short = !request.barrier && self.ctx.control.level() < SUSPENSION;
         #[cfg(feature = "sabotage")]
@@ -191,7 +201,7 @@ impl ProposalRouter {
         let time_limit = time_limit + transfer_time(request.command.len());
         if node == self.ctx.own.id {
             let attempt =
-                tokio::time::timeout(time_limit, self.groups.propose_paced(request.clone(), pace_ms));
+                tokio::time::timeout(time_limit, self.groups.submit(request.clone(), pace_ms, is_stamped));
             return attempt.await.unwrap_or_else(|_| Err(ProposalError("timed out".to_owned())));
         }
         let reply = if request.group != CONTROL.0 && self.ctx.control.level() >= BATCHES {

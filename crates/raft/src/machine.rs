@@ -22,7 +22,7 @@ pub trait Machine: Send + Sync + 'static {
     /// Returns the nodes at which a reader waits for the commands since the last call of [`applied`](Self::applied), or
     /// `None` if any node may. The other followers apply them with the next append, for a linearizable read, or after
     /// 200 ms.
-    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+    fn waiting_nodes(&mut self) -> Option<Vec<NodeId>> {
         None
     }
 

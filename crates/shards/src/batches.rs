@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 use zwerm_control::{NodeContext, ProposalRouter, Tasks, group_of};
 use zwerm_lanes::ack::WakeBatch;
-use zwerm_peers::proto::{KickRequest, ProposeRequest};
+use zwerm_peers::proto::KickRequest;
 use zwerm_raft::Pace;
 use zwerm_state_machine::level::STREAMED_CALLS;
 use zwerm_state_machine::records::{
@@ -142,14 +142,8 @@ impl Batches {
             sequence,
             level: 0,
         };
-        let request = ProposeRequest {
-            group: group_of(shard).0,
-            command: batch.encode_to_vec().into(),
-            barrier: false,
-        };
-        drop(batch);
-        let reply =
-            self.router.propose_paced(request, u32::try_from(pace.as_millis()).unwrap_or(u32::MAX)).await;
+        let pace_ms = u32::try_from(pace.as_millis()).unwrap_or(u32::MAX);
+        let reply = self.router.propose_batch(group_of(shard), batch, pace_ms).await;
         drop(tickets);
         let replies = ShardReplies::decode(reply).map(|replies| replies.replies).unwrap_or_default();
         if replies.len() != answers.len() {

@@ -447,7 +447,7 @@ impl ShardQueue {
     /// Returns the queued jobs up to the limits `commands` and `bytes`, but at least one if there is one.
     pub(crate) fn take(&self, commands: usize, bytes: usize) -> Vec<Job> {
         let mut state = self.0.state.lock();
-        let mut jobs = Vec::<Job>::new();
+        let mut jobs = Vec::<Job>::with_capacity(state.jobs.len().min(commands));
         let mut taken = 0;
         while let Some(job) = state.jobs.front() {
             if !jobs.is_empty() && (jobs.len() >= commands || taken + job.len > bytes) {

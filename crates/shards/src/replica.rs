@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{FeatureGate, Volume};
 use zwerm_raft::{CompletenessCheck, GroupId, Machine, NodeId, RecordFilter, Records, SnapshotEncoder};
 use zwerm_state_machine::records::ShardBatch;
+use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::{Effects, Shard, payloads};
 use zwerm_store::keyspace::{KeySpace, Pinned, ShardMessage, key_after};
 use zwerm_store::{Batch, Engine, MIN_PART_BYTES, MessageLog, PartFinder, StoreError};
@@ -159,6 +160,9 @@ impl ShardView {
 /// readers of a deleted message wait for the next state (`queue/local.rs`).
 const MAX_UNWRITTEN_BYTES: usize = 1 << 20;
 
+/// The bytes of acknowledged messages whose space may stay allocated while a backlog is consumed. Freeing it after every
+/// batch would put a blocking thread between each acknowledgement and its reply.
+const MAX_UNFREED_BYTES: u64 = 512 << 10;
 /// The page size, in records, for deleting messages that a backup left pinned.
 const SWEEP_PAGE_SIZE: usize = 64;
 
@@ -174,6 +178,8 @@ pub(crate) struct ShardReplica {
     /// acknowledged.
     unwritten: usize,
     may_wait: usize,
+    /// The bytes that were acknowledged since space was last freed, or the maximum after any other command.
+    unfreed: u64,
     /// The backup pin, sampled once after the last commit so that all entries of a batch see the same value. A backup
     /// that starts meanwhile reads the state after the whole batch, so it does not refer to messages that the batch
     /// deleted.
@@ -209,6 +215,7 @@ impl ShardReplica {
             log: MessageLog::new(group.0, Arc::clone(&volume.engine)).with_parts(payloads::in_message),
             engine: Arc::clone(&volume.engine),
             unwritten: 0,
+            unfreed: 0,
             may_wait: volume.max_unwritten_bytes.min(MAX_UNWRITTEN_BYTES),
             pinned_below: None,
             is_batch_start: true,
@@ -286,12 +293,27 @@ impl ShardReplica {
         self.check(written);
     }
 
-    /// Reclaims space immediately, because the next commit may be far off.
+    /// Returns the approximate size of all queued messages.
+    fn queued_size(&self) -> u64 {
+        self.machine.queued_bytes() + self.machine.queued_messages() * MESSAGE_OVERHEAD as u64
+    }
+
+    fn should_free(&self) -> bool {
+        self.unfreed >= MAX_UNFREED_BYTES.min(self.queued_size())
+    }
+
+    /// Reclaims space without waiting for the next commit, which may be far off.
     fn free(&mut self) {
+        self.unfreed = 0;
         let machine = &self.machine;
         let pinned_below = self.pinned_below.unwrap_or_default();
         let freed = self.log.free(|number| number < pinned_below || machine.references_message(number));
         self.check(freed);
+    }
+
+    fn dedup_touched(&mut self) {
+        self.touched.sort_unstable();
+        self.touched.dedup();
     }
 
     fn check(&mut self, written: Result<(), StoreError>) {
@@ -317,23 +339,29 @@ impl Machine for ShardReplica {
         }
         self.unwritten += command.len();
         // An undecodable command is treated as unknown. A leader of this version lets neither into the log.
-        let batch = ShardBatch::decode(command);
+        let batch = ShardBatch::decode_presized(command);
         let (stamped, needs) =
             batch.as_ref().map_or((0, None), |batch| (batch.level, batch.required_level()));
         if let Err(error) = self.feature_gate.admit(stamped, needs) {
             self.failed.get_or_insert(error.to_string());
         }
         let Some(batch) = batch.ok().filter(|_| self.failed.is_none()) else { return Bytes::new() };
+        let queued = self.queued_size();
         let replies = self.machine.apply_batch(&batch);
+        let only_acknowledges =
+            batch.commands.iter().all(|command| matches!(command.command, Some(Command::Acknowledge(_))));
+        let released = if only_acknowledges { queued.saturating_sub(self.queued_size()) } else { u64::MAX };
+        self.unfreed = self.unfreed.saturating_add(released);
         self.take_effects(batch.commands.last().map_or(0, |command| command.at_ms));
         replies.encode_to_vec().into()
     }
 
-    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+    fn waiting_nodes(&mut self) -> Option<Vec<NodeId>> {
         // Only a leader sends notifications, so a follower saves the lookups.
         if self.view.leader_since_ms.load(Ordering::Relaxed) == u64::MAX {
             return None;
         }
+        self.dedup_touched();
         let mut nodes = Vec::new();
         for client in &self.touched {
             if let Some(owner) = self.machine.owner(client).map(|entry| entry.owner)
@@ -349,15 +377,18 @@ impl Machine for ShardReplica {
 
     fn applied(&mut self, index: u64) -> Result<(), String> {
         if self.failed.is_none() {
-            if self.may_wait() { self.free() } else { self.commit() }
+            if !self.may_wait() {
+                self.commit();
+            } else if self.should_free() {
+                self.free();
+            }
         }
         self.is_batch_start = true;
         if let Some(reason) = &self.failed {
             return Err(reason.clone());
         }
         self.view.publish(self.machine.clone(), index);
-        self.touched.sort_unstable();
-        self.touched.dedup();
+        self.dedup_touched();
         self.view.wakeups.wake(self.touched.iter().map(SmolStr::as_str));
         self.touched.clear();
         Ok(())
@@ -369,7 +400,7 @@ impl Machine for ShardReplica {
 
     fn may_write(&self, command_bytes: usize) -> bool {
         if command_bytes == 0 {
-            return !self.may_wait() || self.log.has_forgotten();
+            return !self.may_wait() || (self.log.has_forgotten() && self.should_free());
         }
         // The overhead of the command's messages is not known before it is applied.
         self.unwritten + command_bytes >= MAX_UNWRITTEN_BYTES * 3 / 4

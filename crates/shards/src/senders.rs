@@ -11,11 +11,11 @@
 //! Clients share a fixed number of slots by the hash of their ID. A wrong guess costs at most one interval of latency, or a
 //! commit that could have been shared. Start at [`Sender::send`].
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
+use zwerm_routing::stable_id;
 
 const SLOTS: usize = 4_096;
 /// A client sends rarely if its commands are this many intervals apart on average. If it does wait for each reply, it
@@ -45,7 +45,7 @@ pub(crate) struct Slot(usize);
 
 impl Slot {
     pub(crate) fn of(client_id: &str) -> Self {
-        Self((BuildHasherDefault::<DefaultHasher>::default().hash_one(client_id) % SLOTS as u64) as usize)
+        Self((stable_id(client_id) % SLOTS as u64) as usize)
     }
 }
 

@@ -73,7 +73,28 @@ pub fn will_record(will: &zwerm_wire::Will, publisher: &str) -> Will {
     }
 }
 
+/// The most commands for which [`ShardBatch::decode_presized`] reserves memory in advance.
+const MAX_RESERVED_COMMANDS: usize = 1_024;
+
+/// A `ShardBatch` whose commands are skipped.
+#[derive(prost::Message)]
+struct CommandCount {
+    #[prost(message, repeated, tag = "1")]
+    commands: Vec<()>,
+}
+
 impl ShardBatch {
+    /// Like `decode`, but counts the commands first. They are large, so a growing vector would copy a lot of memory.
+    ///
+    /// # Errors
+    /// Fails if the batch is malformed.
+    pub fn decode_presized(encoded: Bytes) -> Result<Self, prost::DecodeError> {
+        let count = CommandCount::decode(&encoded[..])?.commands.len().min(MAX_RESERVED_COMMANDS);
+        let mut batch = Self { commands: Vec::with_capacity(count), ..Self::default() };
+        batch.merge(encoded)?;
+        Ok(batch)
+    }
+
     /// Sets the time of every command and, if the cluster's `level` allows it, of every message to be queued or retained.
     pub fn set_time(&mut self, now_ms: u64, level: Level) {
         for command in &mut self.commands {

@@ -58,7 +58,7 @@ impl Machine for CommandLog {
         Bytes::copy_from_slice(&(self.commands.len() as u64).to_be_bytes())
     }
 
-    fn waiting_nodes(&self) -> Option<Vec<NodeId>> {
+    fn waiting_nodes(&mut self) -> Option<Vec<NodeId>> {
         let nodes = self.commands.last()?.strip_prefix(AWAITED_BY)?;
         Some(nodes.iter().copied().map(NodeId::from).collect())
     }
