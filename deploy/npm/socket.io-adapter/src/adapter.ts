@@ -1,17 +1,17 @@
-/** The adapter of one namespace: `ClusterAdapterWithHeartbeat`, with the changes that a replacement for Redis needs. */
+/** The adapter of one namespace: `ClusterAdapter`, with the changes that a replacement for Redis needs. */
 import {
   Adapter,
   type BroadcastOptions,
-  ClusterAdapterWithHeartbeat,
+  ClusterAdapter,
   type ClusterMessage,
   type ClusterResponse,
   MessageType,
   type Room,
 } from "socket.io-adapter";
 
-import { AdapterError } from "./error";
-import type { Envelope } from "./message";
+import { EMITTER_UID } from "./message";
 import type { Settings } from "./options";
+import type { Request } from "./requests";
 import type { Endpoint, Router } from "./router";
 
 /** The part of a Socket.IO namespace that the adapter reads. */
@@ -22,16 +22,6 @@ export interface Namespace {
 
 type Callback = (error: Error | null, responses: unknown[]) => void;
 
-/** The private state of the base class for a pending `serverSideEmit`. */
-interface PendingRequest {
-  timeout: NodeJS.Timeout;
-  resolve: Callback;
-  responses: unknown[];
-  missingUids: Set<string>;
-}
-
-/** The sender ID that the base class does not count as a server. */
-const EMITTER_UID = "emitter";
 const DONE = Promise.resolve();
 const NO_OFFSET = Promise.resolve("");
 
@@ -39,9 +29,8 @@ const NO_OFFSET = Promise.resolve("");
  * The base class applies an operation locally only after an `await`, so `io.to(room).emit()` followed by
  * `socket.leave(room)` would lose the event. This class queues the message and applies the operation synchronously.
  */
-export class ZwermAdapter extends ClusterAdapterWithHeartbeat implements Endpoint {
+export class ZwermAdapter extends ClusterAdapter implements Endpoint {
   private readonly namespace: string;
-  private heartbeats: NodeJS.Timeout | undefined;
   private closed = false;
 
   constructor(
@@ -49,48 +38,37 @@ export class ZwermAdapter extends ClusterAdapterWithHeartbeat implements Endpoin
     private readonly router: Router,
     private readonly settings: Settings,
   ) {
-    super(nsp, { heartbeatInterval: settings.heartbeatInterval, heartbeatTimeout: settings.heartbeatTimeout });
+    super(nsp);
     this.namespace = nsp.name;
-    for (const uid of router.attach(nsp.name, this)) this.markAlive(uid);
-    this.announce();
-  }
-
-  /** The constructor does this work, because older versions of Socket.IO do not call `init`. */
-  override init(): void {
-    return;
-  }
-
-  announce(): void {
+    router.attach(nsp.name, this);
     this.publish({ type: MessageType.INITIAL_HEARTBEAT });
-    // The base class omits heartbeats while other messages flow, but the rosters of other servers need them.
-    this.heartbeats ??= setInterval(() => this.publish({ type: MessageType.HEARTBEAT }), this.settings.heartbeatInterval);
   }
 
-  // eslint-disable-next-line @typescript-eslint/no-misused-promises -- `Adapter.close` may return a promise, and Socket.IO awaits it.
+  heartbeat(): void {
+    this.publish({ type: MessageType.HEARTBEAT });
+  }
+
   override close(): Promise<void> {
-    if (!this.closed) super.close();
+    if (!this.closed) this.publish({ type: MessageType.ADAPTER_CLOSE });
     this.closed = true;
-    clearInterval(this.heartbeats);
     return this.router.detach(this.namespace, this);
   }
 
-  /** Unlike the base class, this starts no heartbeat timer. */
-  override publish(message: Parameters<ClusterAdapterWithHeartbeat["publish"]>[0]): void {
-    void this.publishAndReturnOffset(message);
+  override serverCount(): Promise<number> {
+    return Promise.resolve(1 + this.otherServers());
   }
 
-  receive({ message, recipient }: Envelope): void {
-    if (recipient !== null && recipient !== this.uid) return;
-    if (message.type !== MessageType.BROADCAST || message.data.requestId !== undefined) {
-      this.onMessage(message as ClusterMessage);
-      return;
+  receive(message: ClusterMessage): void {
+    if (message.type === MessageType.BROADCAST && message.data.requestId === undefined) {
+      // With connection state recovery, the base class would append an offset, which this adapter cannot resume from.
+      const { packet, opts } = message.data;
+      this.broadcastLocally(packet, { rooms: new Set(opts.rooms), except: new Set(opts.except), flags: opts.flags });
+    } else if (message.type === MessageType.FETCH_SOCKETS && "roomsOnly" in message.data) {
+      const data = { requestId: message.data.requestId, sockets: [{ id: "", rooms: [...this.rooms.keys()] }] };
+      this.publishResponse(message.uid, { type: MessageType.FETCH_SOCKETS_RESPONSE, data });
+    } else {
+      this.onMessage(message);
     }
-    // Heartbeats may be far behind in a backlog.
-    this.markAlive(message.uid);
-    // With connection state recovery, the base class would append an offset, which this adapter cannot resume from.
-    const { packet, opts } = message.data;
-    const selection = { rooms: new Set(opts.rooms), except: new Set(opts.except), flags: opts.flags };
-    this.broadcastLocally(packet, selection);
   }
 
   override broadcast(packet: unknown, opts: BroadcastOptions): Promise<void> {
@@ -117,39 +95,83 @@ export class ZwermAdapter extends ClusterAdapterWithHeartbeat implements Endpoin
     return DONE;
   }
 
+  /**
+   * Socket.IO reads `serverCount()` right after this call, and waits for exactly that many counts of clients. Servers
+   * may appear or exit meanwhile, so the counts are reported together once all are known.
+   */
+  override broadcastWithAck(
+    packet: unknown,
+    opts: BroadcastOptions,
+    reportClients: (count: number) => void,
+    ack: (...args: unknown[]) => void,
+  ): void {
+    const otherServers = this.otherServers();
+    let clients = 0;
+    const broadcastHere = () => Adapter.prototype.broadcastWithAck.call(this, packet, opts, (count) => (clients += count), ack);
+    const report = () => {
+      reportClients(clients);
+      for (let server = 0; server < otherServers; server++) reportClients(0);
+    };
+    if (opts.flags?.local) {
+      broadcastHere();
+      report();
+      return;
+    }
+    const request: Request = {
+      namespace: this.namespace,
+      timeoutMs: opts.flags?.timeout ?? 0,
+      onResponse: (response) => {
+        if (response.type === MessageType.BROADCAST_CLIENT_COUNT) clients += response.data.clientCount;
+        else if (response.type === MessageType.BROADCAST_ACK) ack(response.data.packet);
+      },
+      // Socket.IO reports a timeout by itself.
+      onEnd: (error) => {
+        if (!error) this.router.guard(this.namespace, report);
+      },
+    };
+    this.router.presence.requests.open(request, (requestId) => {
+      this.publish({ type: MessageType.BROADCAST, data: { packet, requestId, opts: toLists(opts) } });
+      broadcastHere();
+    });
+  }
+
   override async fetchSockets(opts: BroadcastOptions): Promise<unknown[]> {
-    if (opts.flags?.local) return Adapter.prototype.fetchSockets.call(this, opts) as Promise<unknown[]>;
-    const timeout = opts.flags?.timeout ?? this.settings.requestsTimeout;
-    if (!this.router.discovered) await this.awaitServers(timeout);
-    const sockets: unknown[] = await super.fetchSockets({ ...opts, flags: { ...opts.flags, timeout } });
-    if (await this.isIsolated()) throw notConnected("fetchSockets");
-    return sockets;
+    const local = Adapter.prototype.fetchSockets.call(this, opts) as Promise<unknown[]>;
+    if (opts.flags?.local) return local;
+    const remote = await this.fetchRemoteSockets(opts, {});
+    return [...(await local), ...remote];
+  }
+
+  /** Returns the rooms of all servers, including the room of each socket's ID. */
+  async allRooms(): Promise<Set<Room>> {
+    // A server answers with one entry that has all of its rooms. Version 0.3.0 lists its sockets, with the same result.
+    const sockets = (await this.fetchRemoteSockets({ rooms: new Set() }, { roomsOnly: true })) as { rooms: Room[] }[];
+    return new Set([...this.rooms.keys(), ...sockets.flatMap(({ rooms }) => rooms)]);
   }
 
   override async serverSideEmit(packet: unknown[]): Promise<void> {
-    if (typeof packet.at(-1) === "function") {
-      const callback = packet.pop() as Callback;
-      if (!this.router.discovered) await this.awaitServers(this.settings.requestsTimeout);
-      packet.push((error: Error | null, responses: unknown[]) => {
-        void this.isIsolated().then((isolated) => callback(isolated ? notConnected("serverSideEmit") : error, responses));
-      });
+    if (typeof packet.at(-1) !== "function") {
+      this.publish({ type: MessageType.SERVER_SIDE_EMIT, data: { packet } });
+      return;
     }
-    await super.serverSideEmit(packet);
+    const callback = packet.pop() as Callback;
+    const { error, responses } = await this.ask(this.settings.requestsTimeout, (requestId) => {
+      this.publish({ type: MessageType.SERVER_SIDE_EMIT, data: { requestId, packet } });
+    });
+    const answers = responses.map(({ data }) => ("packet" in data ? data.packet : undefined));
+    this.router.guard(this.namespace, () => callback(error, answers));
   }
 
   protected override doPublish(message: ClusterMessage): Promise<string> {
-    // `disconnect` handlers still emit in a child namespace that was closed, which must not count as a server again.
+    // `disconnect` handlers still emit in a child namespace that was closed, which version 0.3.0 would count again.
     if (this.closed) message.uid = EMITTER_UID;
-    if (message.type === MessageType.SERVER_SIDE_EMIT && message.data.requestId) {
-      this.applyRequestsTimeout(message.data.requestId);
-    }
-    this.router.send(message, null);
+    this.router.link.send(message, null);
     return NO_OFFSET;
   }
 
   protected override doPublishResponse(requesterUid: string, response: ClusterResponse): Promise<void> {
     if (this.closed) response.uid = EMITTER_UID;
-    this.router.send(response, requesterUid);
+    this.router.link.send(response, requesterUid);
     return DONE;
   }
 
@@ -159,37 +181,31 @@ export class ZwermAdapter extends ClusterAdapterWithHeartbeat implements Endpoin
     if (hasMembers) Adapter.prototype.broadcast.call(this, packet, opts);
   }
 
-  private markAlive(uid: string): void {
-    this.onMessage({ type: MessageType.HEARTBEAT, uid, nsp: this.namespace });
+  private otherServers(): number {
+    return this.router.presence.roster.members(this.namespace).length;
   }
 
-  /** Keeps a request from seeing only this server because it has just started or reconnected. */
-  private async awaitServers(timeoutMs: number): Promise<void> {
-    if ((await this.serverCount()) === 1) await this.router.discover(timeoutMs);
+  private async fetchRemoteSockets(opts: BroadcastOptions, extra: { roomsOnly?: true }): Promise<unknown[]> {
+    const { error, responses } = await this.ask(opts.flags?.timeout ?? this.settings.requestsTimeout, (requestId) => {
+      this.publish({ type: MessageType.FETCH_SOCKETS, data: { requestId, opts: toLists(opts), ...extra } });
+    });
+    if (error) throw error;
+    return responses.flatMap(({ data }) => ("sockets" in data ? data.sockets : []));
   }
 
-  /** Without a connection the other servers seem to be gone, and a request would succeed with a partial result. */
-  private async isIsolated(): Promise<boolean> {
-    return !this.router.connected && (await this.serverCount()) === 1;
-  }
-
-  /** Replaces the base class's fixed timeout of five seconds, which a failover can exceed. It has no option for this. */
-  private applyRequestsTimeout(requestId: string): void {
-    const { customRequests } = this as unknown as { customRequests?: Map<string, PendingRequest> };
-    const request = customRequests?.get(requestId);
-    if (!request) return;
-    clearTimeout(request.timeout);
-    request.timeout = setTimeout(() => {
-      customRequests?.delete(requestId);
-      request.resolve(new Error(`timeout reached: missing ${request.missingUids.size} responses`), request.responses);
-    }, this.settings.requestsTimeout);
+  /** Collects one response from each other server. After an error, the responses are those that arrived in time. */
+  private async ask(timeoutMs: number, send: (requestId: string) => void) {
+    const { namespace } = this;
+    const { requests } = this.router.presence;
+    const responses: ClusterResponse[] = [];
+    if (requests.isAlone(namespace)) return { error: null, responses };
+    const error = await new Promise<Error | null>((onEnd) => {
+      requests.open({ namespace, timeoutMs, onResponse: (response) => responses.push(response), onEnd }, send);
+    });
+    return { error, responses };
   }
 }
 
 function toLists({ rooms, except, flags }: BroadcastOptions) {
   return { rooms: [...rooms], except: [...(except ?? [])], flags: flags ?? {} };
-}
-
-function notConnected(request: string): AdapterError {
-  return new AdapterError("REQUEST_FAILED", `${request} failed to reach the other servers: not connected to zwerm`);
 }

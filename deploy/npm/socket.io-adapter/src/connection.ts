@@ -23,6 +23,9 @@ export interface ConnectionOptions {
   settings: Settings;
   clientId: string;
   password: string | undefined;
+  /** Whether the session outlasts the connection. */
+  persistent: boolean;
+  will: Buffer | undefined;
   onMessage: (topic: string, payload: Buffer) => void;
 }
 
@@ -41,7 +44,7 @@ export class Connection {
     this.timeoutMs = options.settings.failoverTimeout;
     this.topic = `${options.settings.prefix}/${options.clientId}`;
     this.ended = new Promise((resolve) => this.onEnd.add(resolve));
-    this.client = connect(options.address.url, clientOptions(options));
+    this.client = connect(options.address.url, clientOptions(options, this.topic));
     // Nagle's algorithm would hold a frame back behind an unconfirmed PUBACK.
     if (this.client.stream instanceof Socket) this.client.stream.setNoDelay(true);
     this.client.on("message", options.onMessage);
@@ -121,9 +124,11 @@ export class Connection {
   }
 }
 
-function clientOptions({ settings, clientId, password }: ConnectionOptions): IClientOptions {
+function clientOptions({ settings, clientId, password, persistent, will }: ConnectionOptions, topic: string): IClientOptions {
   // MQTT.js gives up after one and a half times the keep alive.
   const keepalive = Math.min(MAX_KEEP_ALIVE_SECONDS, Math.ceil(settings.failoverTimeout / 1500));
+  const sessionExpiryInterval = persistent ? Math.ceil(settings.sessionExpiry / 1000) : 0;
+  const willDelayInterval = Math.ceil(settings.exitTimeout / 1000);
   return {
     // MQTT.js passes these on to `tls.connect`, but declares narrower types.
     ...(settings.tls as IClientOptions),
@@ -132,11 +137,12 @@ function clientOptions({ settings, clientId, password }: ConnectionOptions): ICl
     clientId,
     username: settings.username,
     password,
-    clean: false,
+    clean: !persistent,
+    will: will && { topic, payload: will, qos: 1, retain: false, properties: { willDelayInterval } },
     keepalive,
     connectTimeout: 2 ** 31 - 1,
     reconnectPeriod: 0,
     resubscribe: false,
-    properties: { sessionExpiryInterval: Math.ceil(settings.sessionExpiry / 1000), receiveMaximum: RECEIVE_MAXIMUM },
+    properties: { sessionExpiryInterval, receiveMaximum: RECEIVE_MAXIMUM },
   };
 }

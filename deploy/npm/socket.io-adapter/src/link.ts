@@ -1,12 +1,16 @@
-/** Keeps one persistent session connected to some node, and sends the outbox through it. Start at `run`. */
+/** Keeps one session connected to some node, and sends the outbox through it. Start at `run`. */
 import { randomBytes } from "node:crypto";
 import { setImmediate as endOfTick, setTimeout as sleep } from "node:timers/promises";
 
+import { ErrorWithReasonCode } from "mqtt";
+
 import { Connection, Rejection } from "./connection";
 import { AdapterError } from "./error";
-import type { Monitor } from "./monitor";
+import { encodeMessage, type Message } from "./message";
+import type { AdapterStats, Monitor } from "./monitor";
 import type { Address, Settings } from "./options";
 import { Outbox } from "./outbox";
+import { encodeWill } from "./will";
 
 const MIN_RETRY_MS = 100;
 const MAX_RETRY_MS = 5_000;
@@ -15,10 +19,15 @@ const REJECTED_RETRY_MS = 1_000;
 const BUSY_MESSAGES = 32;
 /** How long a busy server lets the next frame fill. A replicated write costs far more than the messages in it. */
 const LINGER_MS = 10;
+const NOT_AUTHORIZED = 0x87;
 
+/** A link without a listener only publishes: it has no subscription, no will and no persistent session. */
 export interface LinkListener {
   onFrame(sender: string, payload: Buffer): void;
-  onSessionLost(): void;
+  /** zwerm has accepted a frame, for the first time or after an interruption. */
+  onResumed(): void;
+  /** The connection has ended, or zwerm has rejected a frame. */
+  onInterrupted(): void;
 }
 
 /**
@@ -28,9 +37,12 @@ export interface LinkListener {
  */
 export class Link {
   readonly clientId = `socketio-${randomBytes(10).toString("hex")}`;
-  readonly outbox: Outbox;
-  /** The current node and the time of connecting, or undefined unless the session is connected and subscribed. */
-  current: { url: string; since: number } | undefined;
+  /** The number of connections that were lost. It tells the will of an earlier connection from that of the current one. */
+  epoch = 0;
+  private readonly outbox: Outbox;
+  /** The address of the current node, or undefined unless the session is connected and subscribed. */
+  private url: string | undefined;
+  private flowing = false;
   private connection: Connection | undefined;
   private running: Promise<void> | undefined;
   private subscribed = false;
@@ -45,18 +57,34 @@ export class Link {
   constructor(
     private readonly settings: Settings,
     private readonly monitor: Monitor,
-    private readonly listener: LinkListener,
+    private readonly listener?: LinkListener,
   ) {
     this.outbox = new Outbox(settings.maxQueueBytes);
   }
 
-  /** Queues a message. The first one starts the link. Throws if the message is too large or the link is closed. */
-  send(message: Buffer): void {
-    if (this.stopped()) throw new Error("the adapter is closed");
-    const dropped = this.outbox.push(message);
-    if (dropped > 0) this.reportOverflow(dropped);
+  /** Encodes a message immediately, because the application may change its arguments afterward, and queues it. */
+  send(message: Message, recipient: string | null): void {
+    try {
+      if (this.stopped()) throw new Error("the adapter is closed");
+      const dropped = this.outbox.push(encodeMessage(message, recipient));
+      if (dropped > 0) this.reportOverflow(dropped);
+      this.start();
+      this.resume();
+    } catch (error) {
+      this.monitor.counters.dropped++;
+      const text = `failed to send a message in namespace ${JSON.stringify(message.nsp)} to the other servers`;
+      this.monitor.report(new AdapterError("MESSAGE_NOT_SENT", text, error));
+    }
+  }
+
+  /** Begins to connect, unless that is done. */
+  start(): void {
     this.running ??= this.run();
-    this.resume();
+  }
+
+  stats(): AdapterStats {
+    const { clientId, url, outbox } = this;
+    return { clientId, url, queuedMessages: outbox.length, queuedBytes: outbox.bytes, ...this.monitor.counters };
   }
 
   /** Sends what is queued, for at most `closeTimeout`, and removes the session. */
@@ -95,7 +123,7 @@ export class Link {
   private async useNode(address: Address): Promise<void> {
     try {
       const connection = await this.connect(address);
-      this.current = { url: address.label, since: performance.now() };
+      this.url = address.label;
       this.monitor.connected(address.label);
       await this.transmit(connection);
       this.stop.abort();
@@ -103,26 +131,42 @@ export class Link {
     } catch (error) {
       const reason = error instanceof Error ? error : new Error(String(error));
       this.connection?.abort(reason);
-      if (this.current) this.monitor.disconnected(address.label, reason);
-      else this.monitor.report(new AdapterError("CONNECTION_FAILED", `failed to connect to ${address.label}`, reason));
+      if (this.url === undefined) {
+        this.monitor.report(new AdapterError("CONNECTION_FAILED", `failed to connect to ${address.label}`, reason));
+        return;
+      }
+      this.epoch++;
+      this.monitor.disconnected(address.label, reason);
+      this.setFlowing(false);
     } finally {
-      this.current = this.connection = undefined;
+      this.url = this.connection = undefined;
     }
   }
 
   private async connect(address: Address): Promise<Connection> {
-    const { settings, clientId } = this;
+    if (!this.listener) return this.open(address, undefined);
+    const connection = await this.open(address, encodeWill(this.clientId, this.epoch)).catch((error: unknown) => {
+      // A server that may not publish is denied its will, but can still receive events.
+      if (error instanceof ErrorWithReasonCode && error.code === NOT_AUTHORIZED) return this.open(address, undefined);
+      throw error;
+    });
+    // Subscribing before the first frame is sent ensures that the replies to it arrive.
+    if (!this.subscribed) await connection.subscribe(`${this.settings.prefix}/+`);
+    this.subscribed = true;
+    return connection;
+  }
+
+  private async open(address: Address, will: Buffer | undefined): Promise<Connection> {
+    const { settings, clientId, listener } = this;
     const onMessage = (topic: string, payload: Buffer) => {
-      this.listener.onFrame(topic.slice(settings.prefix.length + 1), payload);
+      listener?.onFrame(topic.slice(settings.prefix.length + 1), payload);
     };
-    const connection = new Connection({ address, settings, clientId, password: await this.password(), onMessage });
+    const session = { clientId, persistent: listener !== undefined, will };
+    const connection = new Connection({ address, settings, ...session, password: await this.password(), onMessage });
     this.connection = connection;
     if (this.stopped()) throw new Error("closing timed out");
     const resumed = await connection.open();
     if (this.subscribed && !resumed) this.reportLostSession();
-    // Subscribing before the first frame is sent ensures that the replies to it arrive.
-    if (!this.subscribed) await connection.subscribe(`${settings.prefix}/+`);
-    this.subscribed = true;
     return connection;
   }
 
@@ -151,6 +195,7 @@ export class Link {
         this.monitor.counters.sent += sent;
         this.monitor.counters.batches++;
         this.failures = 0;
+        this.setFlowing(true);
         if (this.outbox.bytes <= this.settings.maxQueueBytes / 2) this.overflowing = false;
         if (sent >= BUSY_MESSAGES && this.outbox.bytes < connection.maxFrameBytes) await this.pause(LINGER_MS);
       } else if (this.closing) {
@@ -170,9 +215,17 @@ export class Link {
     } catch (error) {
       if (!(error instanceof Rejection)) throw error;
       this.monitor.report(new AdapterError("PUBLISH_REJECTED", "zwerm rejected messages, which stay queued", error));
+      this.setFlowing(false);
       await this.pause(REJECTED_RETRY_MS);
       return false;
     }
+  }
+
+  private setFlowing(flowing: boolean): void {
+    if (this.flowing === flowing) return;
+    this.flowing = flowing;
+    if (flowing) this.listener?.onResumed();
+    else this.listener?.onInterrupted();
   }
 
   private resume(): void {
@@ -201,6 +254,5 @@ export class Link {
     this.monitor.counters.sessionsLost++;
     const message = "the session expired or was deleted, so events may be missing: raise sessionExpiry for longer outages";
     this.monitor.report(new AdapterError("SESSION_LOST", message));
-    this.listener.onSessionLost();
   }
 }

@@ -8,19 +8,57 @@ import { type ClusterMessage, type ClusterResponse, MessageType } from "socket.i
 
 export type Message = ClusterMessage | ClusterResponse;
 
-/** A message, and for a response the adapter that awaits it. */
+/** A message, and for an answer the adapter or server that awaits it. */
 export interface Envelope {
   message: Message;
   recipient: string | null;
 }
 
+/** The content of a message about a whole server. */
+export interface Announcement {
+  /** The number of connections that the server has lost. */
+  epoch: number;
+  /** All namespaces of the server. */
+  namespaces?: string[];
+  /** Whether the answer should list the namespaces. */
+  wantsNamespaces?: boolean;
+}
+
 type Fields = Record<string, unknown>;
 
-const EVENT_PACKET = 2;
+export const EVENT_PACKET = 2;
+/** The sender ID that does not count as a server. */
+export const EMITTER_UID = "emitter";
+/** The namespace of an announcement. Version 0.3.0 ignores it, because real names start with a slash. */
+const WHOLE_SERVER = "";
+
+export function serverMessage(type: MessageType, clientId: string, data: Announcement): Message {
+  return { type, uid: clientId, nsp: WHOLE_SERVER, data } as Message;
+}
+
+/** Returns the content of a decoded message if it is about a whole server. */
+export function announcementOf(message: Message): Announcement | undefined {
+  return message.nsp === WHOLE_SERVER ? (message as unknown as { data: Announcement }).data : undefined;
+}
 
 /** Throws if the message contains a value that cannot be encoded, such as a cycle. */
 export function encodeMessage(message: Message, recipient: string | null): Buffer {
-  return encode([message.type, message.uid, message.nsp, recipient, "data" in message ? message.data : null]) as Buffer;
+  const fields = [message.type, message.uid, message.nsp, recipient, "data" in message ? message.data : null];
+  try {
+    return encode(fields) as Buffer;
+  } catch {
+    return encode(withoutCode(fields)) as Buffer;
+  }
+}
+
+/** Leaves out functions and symbols as JSON does, but keeps binary data and dates. */
+function withoutCode(value: unknown): unknown {
+  if (typeof value === "function" || typeof value === "symbol") return undefined;
+  if (!isObject(value) || value instanceof Date || value instanceof ArrayBuffer || ArrayBuffer.isView(value)) return value;
+  if (Array.isArray(value)) return value.map((item) => withoutCode(item) ?? null);
+  if (typeof value.toJSON === "function") return withoutCode(value.toJSON.call(value));
+  const entries = Object.entries(value).map(([name, item]) => [name, withoutCode(item)] as const);
+  return Object.fromEntries(entries.filter(([, item]) => item !== undefined));
 }
 
 /** Throws if the bytes are not a message that the adapter can handle. */
@@ -31,7 +69,10 @@ export function decodeMessage(bytes: Buffer): Envelope {
   if (typeof uid !== "string" || typeof nsp !== "string" || (recipient !== null && typeof recipient !== "string")) {
     throw new Error("invalid sender, namespace or recipient");
   }
-  if (!isValid(type, isObject(data) ? data : {})) throw new Error("invalid type or content");
+  const content = isObject(data) ? data : {};
+  if (!isValid(type, content) || (nsp === WHOLE_SERVER && !isAnnouncement(content))) {
+    throw new Error("invalid type or content");
+  }
   return { message: { type, uid, nsp, data } as Message, recipient };
 }
 
@@ -64,6 +105,10 @@ function isValid(type: unknown, data: Fields): boolean {
     default:
       return false;
   }
+}
+
+function isAnnouncement({ epoch, namespaces = [] }: Fields): boolean {
+  return Number.isInteger(epoch) && Array.isArray(namespaces) && namespaces.every((name) => typeof name === "string");
 }
 
 function isObject(value: unknown): value is Fields {

@@ -19,11 +19,13 @@ export interface AdapterOptions {
   tls?: TlsOptions | undefined;
   /** How long a node may take to respond before the adapter tries the next one. Default: 5,000. */
   failoverTimeout?: number | undefined;
-  /** How often each namespace announces itself to the other servers. Default: 5,000. */
+  /** How often this server announces itself to the others. Default: 5,000. */
   heartbeatInterval?: number | undefined;
   /** How long a server may be silent before requests stop waiting for it. Default: 20,000. */
   heartbeatTimeout?: number | undefined;
-  /** How long `fetchSockets` and `serverSideEmit` wait for responses. Default: 25,000. */
+  /** How long this server may be disconnected before the others stop waiting for it. Default: 2,000. */
+  exitTimeout?: number | undefined;
+  /** How long `fetchSockets`, `allRooms` and `serverSideEmit` wait for responses. Default: 25,000. */
   requestsTimeout?: number | undefined;
   /** How long zwerm keeps messages for this server while it is disconnected. Default: 120,000. */
   sessionExpiry?: number | undefined;
@@ -37,7 +39,8 @@ const NUMBER_DEFAULTS = {
   failoverTimeout: 5_000,
   heartbeatInterval: 5_000,
   heartbeatTimeout: 20_000,
-  // This exceeds `heartbeatTimeout`, so that a request still succeeds when another server has crashed.
+  exitTimeout: 2_000,
+  // This exceeds `heartbeatTimeout`, so that a request still succeeds when another server falls silent without a will.
   requestsTimeout: 25_000,
   sessionExpiry: 120_000,
   closeTimeout: 10_000,

@@ -1,43 +1,89 @@
-/** Remembers which namespaces the other servers have, including those that this server has not created yet. */
+/** Remembers the other servers and their namespaces. It performs no I/O and reads no clock. */
+import type { Announcement } from "./message";
 
-const MAX_ENTRIES = 100_000;
+interface Server {
+  namespaces: Set<string>;
+  /** Whether `namespaces` started from a whole list, and has missed no change since. */
+  complete: boolean;
+  /** The highest epoch in its announcements. Version 0.3.0 sends none. */
+  epoch: number | undefined;
+  /** Whether its will has arrived, and nothing since. It keeps its namespaces in case it was only disconnected. */
+  exited: boolean;
+  silentMs: number;
+}
 
 /**
- * A dynamic namespace is often created and queried in the same tick, before any heartbeat can reach it. The roster
- * tells it which adapters to wait for. Beyond `MAX_ENTRIES`, the adapter that was silent for the longest is forgotten.
+ * Servers are identified by their MQTT client ID. The roster also has the namespaces that this server lacks, because a
+ * dynamic namespace is often created and queried in the same tick.
  */
 export class Roster {
-  /** The remote adapters by ID, with the most recently heard one last. */
-  private readonly entries = new Map<string, { namespace: string; heardAt: number }>();
-  private readonly byNamespace = new Map<string, Set<string>>();
+  private readonly servers = new Map<string, Server>();
 
   constructor(private readonly timeoutMs: number) {}
 
-  add(uid: string, namespace: string, now: number): void {
-    this.remove(uid);
-    this.entries.set(uid, { namespace, heardAt: now });
-    this.byNamespace.set(namespace, (this.byNamespace.get(namespace) ?? new Set<string>()).add(uid));
+  /** Whether some server needs a heartbeat from each namespace, as version 0.3.0 does. */
+  get hasLegacyServer(): boolean {
+    return [...this.servers.keys()].some((id) => this.isLegacy(id));
   }
 
-  remove(uid: string): void {
-    const entry = this.entries.get(uid);
-    if (!entry) return;
-    this.entries.delete(uid);
-    const members = this.byNamespace.get(entry.namespace);
-    members?.delete(uid);
-    if (members?.size === 0) this.byNamespace.delete(entry.namespace);
+  isLegacy(id: string): boolean {
+    return this.servers.get(id)?.epoch === undefined;
   }
 
-  /** Forgets silent adapters, and those beyond the limit. */
-  prune(now: number): void {
-    for (const [uid, { heardAt }] of this.entries) {
-      if (this.entries.size <= MAX_ENTRIES && now - heardAt <= this.timeoutMs) break;
-      this.remove(uid);
+  /** Records that a frame has arrived, and whether messages before it were lost. */
+  hear(id: string, afterLoss: boolean): void {
+    const server = this.servers.get(id);
+    if (!server) return;
+    server.silentMs = 0;
+    server.exited = false;
+    server.complete &&= !afterLoss;
+  }
+
+  /** Records an announcement, and returns whether all namespaces of that server are known. */
+  update(id: string, { epoch, namespaces }: Announcement): boolean {
+    const server = this.entry(id);
+    server.epoch = epoch;
+    if (namespaces) server.namespaces = new Set(namespaces);
+    return (server.complete ||= namespaces !== undefined);
+  }
+
+  add(id: string, namespace: string): void {
+    this.entry(id).namespaces.add(namespace);
+  }
+
+  remove(id: string, namespace: string): void {
+    this.servers.get(id)?.namespaces.delete(namespace);
+  }
+
+  /** Records a will, unless the server's next connection has overtaken it. */
+  exit(id: string, epoch: number): void {
+    const server = this.servers.get(id);
+    if (server && epoch >= (server.epoch ?? 0)) server.exited = true;
+  }
+
+  /** Lets time pass, and forgets the servers that were silent for too long. */
+  age(milliseconds: number): void {
+    for (const [id, server] of this.servers) {
+      if (server.silentMs >= this.timeoutMs) this.servers.delete(id);
+      server.silentMs += milliseconds;
     }
   }
 
-  members(namespace: string, now: number): string[] {
-    this.prune(now);
-    return [...(this.byNamespace.get(namespace) ?? [])];
+  has(id: string, namespace: string): boolean {
+    const server = this.servers.get(id);
+    return server !== undefined && !server.exited && server.namespaces.has(namespace);
+  }
+
+  members(namespace: string): string[] {
+    return [...this.servers.keys()].filter((id) => this.has(id, namespace));
+  }
+
+  private entry(id: string): Server {
+    let server = this.servers.get(id);
+    if (!server) {
+      server = { namespaces: new Set(), complete: false, epoch: undefined, exited: false, silentMs: 0 };
+      this.servers.set(id, server);
+    }
+    return server;
   }
 }

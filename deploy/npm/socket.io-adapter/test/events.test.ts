@@ -8,11 +8,11 @@ import { connectAsync } from "mqtt";
 import * as notepack from "notepack.io";
 import type { ServerOptions } from "socket.io";
 
-import type { AdapterOptions } from "../src";
+import type { AdapterOptions, NamespaceAdapter } from "../src";
 import { encodeBatch } from "../src/frame";
 import { Cluster } from "./cluster";
-import { Member } from "./member";
-import { until } from "./until";
+import { Member, NO_HEARTBEATS } from "./member";
+import { DEADLINE_MS, until } from "./until";
 
 const encode = (value: unknown) => notepack.encode(value) as Buffer;
 const cluster = new Cluster();
@@ -91,7 +91,7 @@ test("an event above the maximum packet size arrives in order", async (t) => {
 });
 
 test("the events of one tick share an MQTT message", async (t) => {
-  const { a, b } = await pair(t, { heartbeatInterval: 600_000, heartbeatTimeout: 900_000 });
+  const { a, b } = await pair(t, NO_HEARTBEATS);
   await until("the queue is empty", () => a.adapter.stats().queuedMessages === 0);
   const { batches } = a.adapter.stats();
   for (let count = 0; count < 50; count++) a.io.serverSideEmit("note", count);
@@ -151,11 +151,12 @@ test("a value that cannot be encoded and a listener that throws affect no other 
   assert.match(await b.error("HANDLER_FAILED"), /broken listener/);
 });
 
-test("requestsTimeout replaces the five seconds of the base class", async (t) => {
+test("a request may take as long as requestsTimeout allows", async (t) => {
   const { a, b } = await pair(t, { requestsTimeout: 120_000 });
   b.io.on("slow", (reply: (value: string) => void) => void sleep(5_100).then(() => reply("answer")));
   assert.deepEqual(await a.io.serverSideEmitWithAck("slow"), ["answer"]);
   const impatient = await pair(t, { requestsTimeout: 1 });
+  await impatient.a.io.timeout(DEADLINE_MS).fetchSockets();
   await assert.rejects(impatient.a.io.serverSideEmitWithAck("unanswered"), /timeout reached: missing 1 responses/);
 });
 
@@ -169,4 +170,40 @@ test("with connection state recovery, events are unchanged and clients reconnect
   client.io.reconnectionDelay(1).engine.close();
   await until("the client has a new ID", () => client.connected && client.id !== id);
   assert.equal(client.recovered, false);
+});
+
+test("allRooms lists the rooms of all servers", async (t) => {
+  const { a, b } = await pair(t);
+  const [near, far] = [await a.connect(), await b.connect()];
+  a.io.local.socketsJoin(["near", "both"]);
+  b.io.local.socketsJoin(["far", "both"]);
+  const rooms = await (a.io.of("/").adapter as NamespaceAdapter).allRooms();
+  assert.deepEqual(rooms, new Set(["near", "far", "both", near.client.id, far.client.id]));
+});
+
+test("functions and symbols are left out, as in JSON", async (t) => {
+  const { a, b } = await pair(t);
+  const kept = { since: new Date(0), key: Buffer.from("a") };
+  b.io.on("connection", (socket) => (socket.data = { ...kept, tag: Symbol(), cleanups: [() => 1] }));
+  await b.connect();
+  const sockets = await a.io.fetchSockets();
+  assert.deepEqual(sockets[0]?.data, { ...kept, cleanups: [null] });
+});
+
+test("a local broadcast with acknowledgments does not wait for other servers", async (t) => {
+  const { a, b } = await pair(t);
+  await Promise.all([a.connectResponder("near"), b.connectResponder("far")]);
+  assert.deepEqual(await a.io.local.timeout(DEADLINE_MS).emitWithAck("ask"), ["near"]);
+});
+
+test("servers that share an adapter exchange events, and close separately", async (t) => {
+  const { a, b } = await pair(t);
+  const second = new Member(t, cluster.urls(0), {}, { adapter: a.adapter });
+  await until("both are connected", () => a.adapter.stats().url !== undefined);
+  second.io.serverSideEmit("note", "second");
+  await until("the event arrives", () => a.notes.length > 0 && b.notes.length > 0);
+  await a.io.close();
+  b.io.serverSideEmit("note", "still there");
+  await until("the next event arrives", () => second.notes.length > 0);
+  assert.deepEqual([second.notes, a.adapter.stats().url], [["still there"], cluster.node().url]);
 });

@@ -10,6 +10,9 @@ import { io, type Socket } from "socket.io-client";
 import { type AdapterError, type AdapterErrorCode, type AdapterFactory, type AdapterOptions, createAdapter } from "../src";
 import { DEADLINE_MS, until } from "./until";
 
+/** With these options, a test cannot pass because of a heartbeat or its absence. */
+export const NO_HEARTBEATS = { heartbeatInterval: 600_000, heartbeatTimeout: 900_000 };
+
 export class Member {
   readonly io: Server;
   readonly adapter: AdapterFactory;
@@ -22,7 +25,7 @@ export class Member {
   constructor(t: TestContext, urls: string | string[], options: AdapterOptions, server: Partial<ServerOptions> = {}) {
     this.adapter = createAdapter(urls, { failoverTimeout: DEADLINE_MS, closeTimeout: 500, ...options });
     this.adapter.events.on("error", (error) => this.errors.push(error));
-    this.io = new Server(this.http, { ...server, adapter: this.adapter });
+    this.io = new Server(this.http, { adapter: this.adapter, ...server });
     this.io.on("note", (value: unknown) => this.notes.push(value));
     t.after(async () => {
       for (const client of this.clients) client.close();
@@ -42,6 +45,16 @@ export class Member {
     const find = () => this.errors.find((error) => error.code === code);
     await until(`${code} is reported`, () => find() !== undefined);
     return String(find()?.message);
+  }
+
+  /** Connects a client that gives this answer to `poll`. */
+  async connectResponder(answer: string): Promise<void> {
+    (await this.connect()).client.on("ask", (reply: (answer: string) => void) => reply(answer));
+  }
+
+  /** Returns the sorted answers of all clients. */
+  async poll(): Promise<unknown[]> {
+    return ((await this.io.timeout(DEADLINE_MS).emitWithAck("ask")) as unknown[]).toSorted();
   }
 
   /** Connects a client, which records the arguments of its events. */

@@ -5,9 +5,9 @@ import { after, before, test, type TestContext } from "node:test";
 
 import type { AdapterOptions } from "../src";
 import { Cluster } from "./cluster";
-import { Member } from "./member";
+import { Member, NO_HEARTBEATS } from "./member";
 import { FaultProxy } from "./proxy";
-import { until } from "./until";
+import { DEADLINE_MS, until } from "./until";
 
 const cluster = new Cluster();
 before(() => cluster.start(1));
@@ -18,7 +18,7 @@ async function setUp(t: TestContext, options: AdapterOptions = {}, fallbacks: st
   const prefix = randomUUID();
   const proxy = new FaultProxy(cluster.node().ports.mqtt);
   const proxied = new Member(t, [await proxy.listen(), ...fallbacks], { prefix, ...options });
-  const direct = new Member(t, cluster.urls(0), { prefix });
+  const direct = new Member(t, cluster.urls(0), { prefix, ...NO_HEARTBEATS, heartbeatInterval: options.heartbeatInterval });
   t.after(() => proxy.close());
   await proxied.meet(direct);
   const cut = async () => {
@@ -84,6 +84,51 @@ test("a lost session and its messages are reported, and the adapter subscribes a
   assert.deepEqual([proxied.notes, proxied.adapter.stats().sessionsLost], [["next"], 1]);
 });
 
+test("requests stop waiting for a server that is gone, and include it again when it returns", async (t) => {
+  const { proxy, proxied, direct, cut } = await setUp(t, NO_HEARTBEATS);
+  await Promise.all([proxied.connectResponder("far"), direct.connectResponder("near")]);
+  assert.deepEqual(await direct.poll(), ["far", "near"]);
+  await cut();
+  // These begin while the server still counts. Only its will can end them.
+  const [answers, sockets] = await Promise.all([direct.poll(), direct.io.timeout(DEADLINE_MS).fetchSockets()]);
+  assert.deepEqual([answers, sockets.length], [["near"], 1]);
+  proxy.set("forward");
+  await direct.meet(proxied);
+  assert.deepEqual(await direct.poll(), ["far", "near"]);
+});
+
+test("requests in both directions outlast a reconnect within exitTimeout", async (t) => {
+  const { proxy, proxied, direct, cut } = await setUp(t, { exitTimeout: DEADLINE_MS });
+  await Promise.all([proxied.connectResponder("far"), direct.connectResponder("near")]);
+  await cut();
+  const polls = [direct.poll(), proxied.poll()];
+  await proxied.error("CONNECTION_FAILED");
+  proxy.set("forward");
+  for (const answers of await Promise.all(polls)) assert.deepEqual(answers, ["far", "near"]);
+});
+
+test("a server does not take its own outage for the silence of the others", async (t) => {
+  const { proxied, cut } = await setUp(t, { heartbeatInterval: 100, heartbeatTimeout: 101 });
+  await cut();
+  await assert.rejects(proxied.io.timeout(1_500).fetchSockets(), { code: "REQUEST_FAILED" });
+  await assert.rejects(proxied.io.timeout(100).emitWithAck("ask"), /timed out/);
+});
+
+test("the namespaces that changed during a lost session are learned afterward", async (t) => {
+  const { proxy, proxied, direct, cut } = await setUp(t, NO_HEARTBEATS);
+  const count = (name: string) => proxied.io.of(name).adapter.serverCount();
+  const old = direct.io.of("/old");
+  await until("the namespace is known", async () => (await count("/old")) === 2);
+  await cut();
+  direct.io.of("/new");
+  await old.adapter.close();
+  await until("zwerm has stored the changes", () => direct.adapter.stats().queuedMessages === 0);
+  cluster.node().ctl(["client", "delete", proxied.adapter.stats().clientId]);
+  proxy.set("forward");
+  await until("the new namespace is known", async () => (await count("/new")) === 2);
+  assert.equal(await count("/old"), 1);
+});
+
 test("without a node, requests fail, local events work, closing ends, and errors become warnings", async (t) => {
   const proxy = new FaultProxy(cluster.node().ports.mqtt);
   t.after(() => proxy.close());
@@ -94,6 +139,7 @@ test("without a node, requests fail, local events work, closing ends, and errors
   await until("the local event arrives", () => events.length > 0);
   await assert.rejects(member.io.fetchSockets(), { code: "REQUEST_FAILED" });
   await assert.rejects(member.io.serverSideEmitWithAck("note"), { code: "REQUEST_FAILED" });
+  await assert.rejects(member.io.timeout(100).to("nobody").emitWithAck("ask"), /timed out/);
   assert.doesNotMatch(await member.error("CONNECTION_FAILED"), /secret/);
 
   const warnings: string[] = [];
