@@ -11,8 +11,8 @@ from commands import ReleaseError, progress, run
 from project import ROOT, Project
 from runtime import Runtime
 
-# The version in Debian 12. docs/getting-started/installation.md promises it.
-MAX_GLIBC = (2, 36)
+# The version in RHEL 9. docs/getting-started/installation.md promises it.
+MAX_GLIBC = (2, 34)
 
 
 @dataclass(frozen=True)
