@@ -2,7 +2,7 @@
 #   docker build -f deploy/Dockerfile -t zwerm:0.4.0 .
 # For a multi-platform image:
 #   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/zwerm:0.4.0 --push .
-# Both stages use the same Debian release, so that the C library versions match.
+# The runtime image's C library must be at least as new as that of the build stage.
 
 # The compiler runs natively on the build platform, and cross-compiles if the target differs.
 FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build
@@ -22,7 +22,8 @@ ENV CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=x86_64-linux-gnu-gcc \
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 WORKDIR /src
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
+# Cargo's own lock is outside the registry's directory, so the builds for several platforms must take turns.
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target \
     read -r rust gcc </processor \
     && cargo build --release --locked --package zwerm --bin zwerm --target "$rust-unknown-linux-gnu" \
@@ -30,7 +31,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && install -d /out/data
 
 # The runtime image has the C library, but no shell or package manager.
-FROM gcr.io/distroless/cc-debian12
+FROM gcr.io/distroless/cc-debian13
 COPY --from=build /out/zwerm /usr/local/bin/zwerm
 COPY --from=build --chown=10001:10001 /out/data /data
 COPY LICENSE /usr/share/doc/zwerm/LICENSE

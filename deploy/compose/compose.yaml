@@ -1,13 +1,13 @@
 # A three-node cluster on one host, reachable only from localhost:
 #   head -c 32 /dev/urandom | base64 > deploy/compose/cluster.secret
+#   chmod 644 deploy/compose/cluster.secret
 #   docker compose -f deploy/compose/compose.yaml up --build
 # The nodes serve MQTT on ports 1883 to 1885, and health, metrics and status on ports 8080 to 8082.
 
 x-node: &node
   image: zwerm:0.4.0
-  build:
-    context: ../..
-    dockerfile: deploy/Dockerfile
+  # The image is built or loaded locally.
+  pull_policy: never
   command: ["serve", "--config", "/etc/zwerm/zwerm.toml"]
   restart: unless-stopped
   stop_grace_period: 90s
@@ -26,6 +26,10 @@ x-node: &node
 services:
   node-1:
     <<: *node
+    # Only one service builds, because parallel builds of one tag conflict.
+    build:
+      context: ../..
+      dockerfile: deploy/Dockerfile
     environment:
       ZWERM_NODE__NAME: node-1
       ZWERM_CLUSTER__ADVERTISE: node-1:7100

@@ -161,6 +161,8 @@ service:
   type: ClusterIP
   # Annotations, for example for a cloud load balancer.
   annotations: {}
+  # The implementation of the load balancer. Kubernetes does not allow changing it later.
+  loadBalancerClass: ""
   # If empty, the load balancer accepts connections from any address.
   loadBalancerSourceRanges: []
   # Local preserves the source IP addresses of clients.
@@ -175,6 +177,20 @@ ingress:
   host: ""
   # A Secret with the certificate of the host. If empty, the Ingress does not use TLS.
   tlsSecretName: ""
+
+# Routes of the Gateway API. A listener gets one if it has `parentRefs`, such as [{name: public, sectionName: https}].
+gateway:
+  # An HTTPRoute for MQTT over WebSocket and Socket.IO.
+  ws:
+    parentRefs: []
+    hostnames: []
+    # The default timeout of some Gateways ends long-polling and WebSockets. 0s disables it, if the Gateway supports that.
+    requestTimeout: ""
+  # TCPRoutes. Their version is v1 if the Kubernetes cluster offers it, and otherwise v1alpha2.
+  mqtt:
+    parentRefs: []
+  mqtts:
+    parentRefs: []
 
 persistence:
   # The storage class of each pod's volume. null selects the default class. The disk must honor fsync.
@@ -262,6 +278,22 @@ test:
   # A Secret with the `username` and `password` of a user that may publish and subscribe to all topics. If empty, the
   # test connects anonymously.
   userSecret: ""
+
+# The security context of all pods, which also has runAsNonRoot and the runtime's seccomp profile by default. On a platform
+# that assigns the IDs, such as OpenShift, set each of the three to null. Secrets are readable only through an fsGroup.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+# More environment variables, volumes and mounts for the nodes, in the format of a pod. For example:
+#   extraVolumes: [{name: jwt, secret: {secretName: jwt}}]
+#   extraVolumeMounts: [{name: jwt, mountPath: /etc/zwerm/jwt, readOnly: true}]
+#   config: {authJwt: {audience: mqtt, secret_file: /etc/zwerm/jwt/secret}}
+# Connectors can read and send whatever is mounted below /etc/zwerm/secrets.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 
 podAnnotations: {}
 podLabels: {}

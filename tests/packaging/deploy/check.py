@@ -86,6 +86,49 @@ class Checks:
         self.report.check("the configuration that tests/chaos uses is the rendered one", self._snapshot)
         self.report.check("zwerm ctl in a pod needs no flags, and the hook applies the connectors", self._ctl)
         self.report.check("the Ingress routes MQTT and Socket.IO", self._ingress)
+        self.report.check("the Gateway routes lead to the listeners", self._gateway)
+        self.report.check("the user ID can be chosen, or left to the platform", self._user_ids)
+        self.report.check("extra settings reach the pods and the Service", self._extras)
+
+    def _gateway(self):
+        parents = [{"name": "public"}]
+        routes = {"ws": {"parentRefs": parents, "hostnames": ["*.example.com"]}, "mqtt": {"parentRefs": parents}}
+        values = ["-f", CHART / "ci/default-values.yaml", "--set", "listeners.ws.enabled=true,listeners.mqtt.port=1999",
+                  "--set-json", f"gateway={json.dumps(routes)}"]
+        paths = [{"path": {"type": "Exact", "value": "/mqtt"}}, {"path": {"type": "PathPrefix", "value": "/socket.io/"}}]
+        expected = [routes["ws"] | {"rules": [{"backendRefs": [{"name": "zwerm", "port": 8083}], "matches": paths}]},
+                    routes["mqtt"] | {"rules": [{"backendRefs": [{"name": "zwerm", "port": 1999}]}]}]
+        for version in ("gateway.networking.k8s.io/v1", "gateway.networking.k8s.io/v1alpha2"):
+            rendered = render(*values, "--api-versions", f"{version}/TCPRoute")
+            web, tcp = rendered.one("HTTPRoute"), rendered.one("TCPRoute")
+            if [web["spec"], tcp["spec"]] != expected or tcp["apiVersion"] != version:
+                refuse(f"with {version}, the routes are {web} and {tcp}")
+        rendered = render(*values, "--set", "gateway.ws.requestTimeout=0s")
+        protocols = [port.get("appProtocol") for port in rendered.all("Service")[0]["spec"]["ports"]]
+        timeouts = rendered.one("HTTPRoute")["spec"]["rules"][0].get("timeouts")
+        if protocols != [None, "kubernetes.io/ws"] or timeouts != {"request": "0s"}:
+            refuse(f"the protocols are {protocols}, and the timeouts {timeouts}")
+
+    def _user_ids(self):
+        names = ("runAsUser", "runAsGroup", "fsGroup")
+        for context, expected in [
+            (None, dict.fromkeys(names, 10001)),  # as after `helm upgrade --reuse-values`
+            (dict.fromkeys(names, 1000680000), dict.fromkeys(names, 1000680000)),
+            (dict.fromkeys(names), {}),
+        ]:
+            rendered = render("-f", CHART / "ci/default-values.yaml", "--set-json", f"podSecurityContext={json.dumps(context)}",
+                              "--set", "http.tokenSecret.name=x,connectors.definitions=x")
+            for pod in (rendered.pod, rendered.one("Job")["spec"]["template"], rendered.one("Pod")):
+                found = pod["spec"]["securityContext"]
+                if {name: found[name] for name in names if name in found} != expected or not found["runAsNonRoot"]:
+                    refuse(f"with {context}, a pod has {found}")
+
+    def _extras(self):
+        rendered = render("-f", CHART / "ci/platform-values.yaml")
+        found = (rendered.environment(0).get("SSL_CERT_FILE"), rendered.container["volumeMounts"][-1]["name"],
+                 rendered.all("Service")[0]["spec"].get("loadBalancerClass"))
+        if found != ("/etc/zwerm/login/ca.crt", "login", "example.com/internal"):
+            refuse(f"the variable, the mount and the class are {found}")
 
     def _ingress(self):
         for settings, expected in [
@@ -121,6 +164,7 @@ class Checks:
             refuse("the environment had no effect")
         said = yaml.safe_load(path.read_text()).get("config", {})
         parsed = tomllib.loads(rendered.config)
+        parsed |= {f"auth{name.title()}": parsed.get("auth", {}).get(name) for name in ("jwt", "http")}
         for section, keys in said.items():
             for key, value in keys.items():
                 if parsed[section][key] != value:
@@ -143,7 +187,7 @@ class Checks:
         token = ("--set", "http.tokenSecret.name=x")
         if template(*token) != template(*token, "--set", "connectors.definitions=x"):
             refuse("changing the connectors would restart the pods")
-        template("--set", "connectors=null")  # as after `helm upgrade --reuse-values`
+        template("--set", "connectors=null,gateway=null")  # as after `helm upgrade --reuse-values`
         if three == template("--set", "config.mqtt.max_qos=1"):
             refuse("a changed configuration would not reach the pods")
 
@@ -316,6 +360,8 @@ class Checks:
         published = [port for service in services.values() for port in service["ports"]]
         if len(published) != len(set(published)) or len(services) != 3:
             refuse(f"ports: {published}")
+        if sum("build" in service for service in services.values()) != 1:
+            refuse("exactly one service must build the image, because parallel builds of one tag conflict")
         for name, service in services.items():
             environment = service["environment"]
             if environment != {"ZWERM_NODE__NAME": name, "ZWERM_CLUSTER__ADVERTISE": f"{name}:7100"}:
@@ -437,8 +483,7 @@ ELSEWHERE = {
     "cluster.shards", "http.bind", "http.token_file", "node.shutdown_grace", "mqtt.allow_anonymous", "auth.users_file",
     "auth.policy_file", "http.cert", "http.key", "http.ui_dir",
     "cluster.kubernetes_statefulset", "cluster.leave_grace", "cluster.quorum_grace", "cluster.secret_file", "cluster.cert",
-    "cluster.key", "cluster.ca", "cluster.peer_names", "cluster.allow_plaintext", "authJwt.secret_file", "authJwt.ca",
-    "authHttp.token_file", "authHttp.ca", "socketio.client_bundle",
+    "cluster.key", "cluster.ca", "cluster.peer_names", "cluster.allow_plaintext",
 }
 
 # Values that are refused, and words of the reason.
@@ -470,6 +515,9 @@ WRONG = [
     ("--set tls.clients.asUsername=true", "tls.clients.caSecretName"),
     ("--set ingress.enabled=true", "enable listeners.ws"),
     ("--set ingress.enabled=true,listeners.ws.enabled=true", "ingress.host"),
+    ("--set gateway.ws.parentRefs[0].name=x", "enable listeners.ws"),
+    ("--set gateway.ws.hostnames[0]=x", "set gateway.ws.parentRefs"),
+    ("--set service.loadBalancerClass=x", "requires service.type=LoadBalancer"),
     ("--set httpPort=1883", "both use port 1883"),
     ("--set clusterPort=8080", "both use port 8080"),
     ("--set shutdown.terminationGraceSeconds=279", "must be at least 280"),

@@ -21,6 +21,17 @@
 {{- if and .Values.ingress.enabled (not .Values.ingress.host) -}}
 {{- fail "ingress.host is required when ingress is enabled" -}}
 {{- end -}}
+{{- range $kind, $route := .Values.gateway -}}
+{{- if and $route.parentRefs (not (has $kind $on)) -}}
+{{- fail (printf "gateway.%s requires its listener: enable listeners.%s" $kind $kind) -}}
+{{- end -}}
+{{- if and $route.hostnames (not $route.parentRefs) -}}
+{{- fail (printf "gateway.%s.hostnames has no effect without a Gateway: set gateway.%s.parentRefs" $kind $kind) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.service.loadBalancerClass (ne .Values.service.type "LoadBalancer") -}}
+{{- fail "service.loadBalancerClass requires service.type=LoadBalancer" -}}
+{{- end -}}
 {{- with .Values.shutdown -}}
 {{- $leave := ternary (int .leaveSeconds) 0 $.Values.serviceAccount.readsStatefulSet -}}
 {{- $before := max $leave (add (div $leave 2) (int (include "zwerm.quorumSeconds" $))) -}}

@@ -18,6 +18,9 @@ spec:
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
   {{- if eq .Values.service.type "LoadBalancer" }}
+  {{- with .Values.service.loadBalancerClass }}
+  loadBalancerClass: {{ . | quote }}
+  {{- end }}
   {{- with .Values.service.loadBalancerSourceRanges }}
   loadBalancerSourceRanges:
     {{- toYaml . | nindent 4 }}
@@ -30,6 +33,10 @@ spec:
     - name: {{ $kind }}
       port: {{ int (index $.Values.listeners $kind).port }}
       targetPort: {{ $kind }}
+      {{- if and (eq $kind "ws") (($.Values.gateway).ws).parentRefs }}
+      # Some Gateways reject WebSocket upgrades without this.
+      appProtocol: kubernetes.io/ws
+      {{- end }}
     {{- end }}
 ---
 # The headless Service gives each pod a stable DNS name for peer discovery. Names are published before readiness,

@@ -43,13 +43,7 @@ spec:
       # Service links would add unneeded ZWERM_* variables next to those that configure the node.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "zwerm.podSecurityContext" . | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -130,6 +124,9 @@ spec:
             {{- if .Values.http.tokenSecret.name }}
             - name: ZWERM_TOKEN_FILE
               value: /etc/zwerm/token/token
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
             {{- range $kind := $listening }}
@@ -237,6 +234,9 @@ spec:
               mountPath: /etc/zwerm/secrets
               readOnly: true
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: config
           configMap:
@@ -317,6 +317,9 @@ spec:
             defaultMode: 0440
             # Without the Secret, only the connectors that need it wait. They report the missing files.
             optional: true
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
