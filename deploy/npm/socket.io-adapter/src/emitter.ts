@@ -19,7 +19,7 @@ interface Selection {
 export class EmitterTarget<Events = AnyEvents> {
   constructor(
     private readonly send: (message: Message) => void,
-    private readonly namespace = "/",
+    readonly nsp = "/",
     private readonly selection: Selection = { rooms: [], except: [], flags: {} },
   ) {}
 
@@ -51,7 +51,7 @@ export class EmitterTarget<Events = AnyEvents> {
 
   /** @throws TypeError if the name is reserved, or the last argument is a callback. */
   emit<Name extends keyof Events & string>(event: Name, ...args: ArgumentsOf<Events[Name]>): true {
-    const packet = { type: EVENT_PACKET, data: checkEvent(event, args), nsp: this.namespace };
+    const packet = { type: EVENT_PACKET, data: checkEvent(event, args), nsp: this.nsp };
     this.publish(MessageType.BROADCAST, { packet, opts: this.selection });
     return true;
   }
@@ -75,11 +75,11 @@ export class EmitterTarget<Events = AnyEvents> {
   }
 
   private with(changes: Partial<Selection>): EmitterTarget<Events> {
-    return new EmitterTarget(this.send, this.namespace, { ...this.selection, ...changes });
+    return new EmitterTarget(this.send, this.nsp, { ...this.selection, ...changes });
   }
 
   private publish(type: MessageType, data: object): void {
-    this.send({ type, uid: EMITTER_UID, nsp: this.namespace, data } as Message);
+    this.send({ type, uid: EMITTER_UID, nsp: this.nsp, data } as Message);
   }
 }
 

@@ -40,7 +40,7 @@ export interface AdapterFactory extends ConnectionControl {
   (namespace: object): NamespaceAdapter;
 }
 
-/** The result of `createEmitter`. It selects all sockets of the main namespace. */
+/** The result of `createEmitter`. It selects all sockets of its namespace. */
 export type Emitter<Events = AnyEvents> = EmitterTarget<Events> & ConnectionControl;
 
 /**
@@ -86,7 +86,7 @@ export function createAdapter(urls: string | readonly string[], options: Adapter
 
 /**
  * Connects a process that only sends events, such as a job worker. It receives nothing, and no request waits for it.
- * The arguments are those of `createAdapter`. `close()` rejects if any message may have been lost.
+ * The first two arguments are those of `createAdapter`. `close()` rejects if any message may have been lost.
  *
  * @throws TypeError if an address or an option is invalid.
  * @example
@@ -97,6 +97,7 @@ export function createAdapter(urls: string | readonly string[], options: Adapter
 export function createEmitter<Events = AnyEvents>(
   urls: string | readonly string[],
   options: AdapterOptions = {},
+  namespace = "/",
 ): Emitter<Events> {
   const monitor = new Monitor();
   const link = new Link(resolveOptions(urls, options), monitor);
@@ -107,6 +108,6 @@ export function createEmitter<Events = AnyEvents>(
     const { dropped } = monitor.counters;
     if (dropped > 0) throw new AdapterError("MESSAGE_NOT_SENT", `zwerm did not acknowledge ${dropped} of the emitter's messages`);
   }
-  const target = new EmitterTarget<Events>((message) => link.send(message, null));
+  const target = new EmitterTarget<Events>((message) => link.send(message, null)).of(namespace);
   return Object.assign(target, { events: monitor.events, stats: () => link.stats(), close });
 }

@@ -29,7 +29,7 @@ export interface AdapterOptions {
   requestsTimeout?: number | undefined;
   /** How long zwerm keeps messages for this server while it is disconnected. Default: 120,000. */
   sessionExpiry?: number | undefined;
-  /** How long closing waits for queued messages to be sent. Default: 10,000. */
+  /** How long closing waits for pending requests, and then again for queued messages to be sent. Default: 10,000. */
   closeTimeout?: number | undefined;
   /** The size of the outgoing queue. When it is full, the oldest messages are dropped. Default: 64 MiB. */
   maxQueueBytes?: number | undefined;

@@ -36,6 +36,10 @@ export class Requests {
 
   constructor(private readonly roster: Roster) {}
 
+  get isIdle(): boolean {
+    return this.pending.size === 0;
+  }
+
   /** Whether it is known that no other server has a namespace. */
   isAlone(namespace: string): boolean {
     return !this.discovering && this.roster.members(namespace).length === 0;

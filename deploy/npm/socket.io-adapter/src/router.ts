@@ -2,6 +2,8 @@
  * Connects the adapters of a server's namespaces to its one link. The namespace is a field of each message and not a
  * part of the topic, so any name works, a new namespace needs no subscription, and all namespaces share one order.
  */
+import { setTimeout as sleep } from "node:timers/promises";
+
 import { type ClusterMessage, MessageType } from "socket.io-adapter";
 
 import { AdapterError } from "./error";
@@ -13,6 +15,8 @@ import type { Monitor } from "./monitor";
 import type { Settings } from "./options";
 import { Presence } from "./presence";
 import { decodeWill } from "./will";
+
+const CLOSE_POLL_MS = 10;
 
 /** The adapter of one namespace. */
 export interface Endpoint {
@@ -29,7 +33,7 @@ export class Router {
   private closed: Promise<void> | undefined;
 
   constructor(
-    settings: Settings,
+    private readonly settings: Settings,
     private readonly monitor: Monitor,
   ) {
     this.link = new Link(settings, monitor, {
@@ -55,12 +59,12 @@ export class Router {
   /** Unregisters an adapter, and closes the link after the last one. */
   async detach(namespace: string, endpoint: Endpoint): Promise<void> {
     if (this.endpoints.get(namespace) === endpoint) this.endpoints.delete(namespace);
-    if (this.endpoints.size === 0) await this.closeLink();
+    if (this.endpoints.size === 0) await (this.closed ??= this.closeLink());
   }
 
   async close(): Promise<void> {
     await Promise.all([...this.endpoints.values()].map((endpoint) => endpoint.close()));
-    await this.closeLink();
+    await (this.closed ??= this.closeLink());
   }
 
   /** Runs code of the application. If it throws, other messages and requests must still be handled. */
@@ -73,9 +77,13 @@ export class Router {
     }
   }
 
-  private closeLink(): Promise<void> {
+  /** `io.close()` has just run the `disconnect` handlers, which often make a request and then emit its result. */
+  private async closeLink(): Promise<void> {
+    const deadline = performance.now() + this.settings.closeTimeout;
+    do await sleep(CLOSE_POLL_MS);
+    while (!this.presence.requests.isIdle && performance.now() < deadline);
     this.presence.stop();
-    return (this.closed ??= this.link.close());
+    await this.link.close();
   }
 
   private receiveFrame(sender: string, payload: Buffer): void {

@@ -41,7 +41,8 @@ test("invalid events throw, and closing fails if a message was not sent", async 
   const proxy = new FaultProxy(cluster.node().ports.mqtt);
   t.after(() => proxy.close());
   proxy.set("refuse");
-  const emitter = createEmitter(await proxy.listen(), { closeTimeout: 1 });
+  const emitter = createEmitter(await proxy.listen(), { closeTimeout: 1 }, "/chat");
+  assert.equal(emitter.to("room").nsp, "/chat");
   emitter.events.on("error", () => undefined);
   assert.throws(() => emitter.emit("disconnect"), /reserved/);
   assert.throws(() => emitter.serverSideEmit("ask", () => 1), /cannot receive acknowledgments/);

@@ -207,3 +207,14 @@ test("servers that share an adapter exchange events, and close separately", asyn
   await until("the next event arrives", () => second.notes.length > 0);
   assert.deepEqual([second.notes, a.adapter.stats().url], [["still there"], cluster.node().url]);
 });
+
+test("a disconnect handler can make a request and emit its result while the server closes", async (t) => {
+  const { a, b } = await pair(t, { closeTimeout: DEADLINE_MS });
+  a.io.on("connection", (socket) => {
+    socket.on("disconnect", () => void a.io.fetchSockets().then(({ length }) => a.io.emit("online", length)));
+  });
+  const [, far] = [await a.connect(), await b.connect()];
+  await a.io.close();
+  await until("the event arrives", () => far.events.length > 0);
+  assert.deepEqual([far.events, a.errors], [[["online", 1]], []]);
+});
