@@ -134,11 +134,13 @@ struct Liveness {
 }
 
 impl LivenessLog {
-    /// Logs the nodes whose state has changed since the last call, except for the orderly stop of this node.
+    /// Logs the nodes whose state has changed since the last call, except for the earlier processes of this node and
+    /// its orderly stop.
     pub fn follow(&self, control: &Control, own: &LocalNode) {
         let mut known = self.0.lock();
         known.retain(|node, _| control.node(*node).is_some());
-        for node in control.nodes().filter(|node| node.incarnation > 0) {
+        let is_predecessor = |node: &Node| node.id == own.id && node.incarnation < own.boot_incarnation;
+        for node in control.nodes().filter(|node| node.incarnation > 0 && !is_predecessor(node)) {
             let suspension = control.suspension(node.id);
             let now =
                 Liveness { incarnation: node.incarnation, up: node.up, is_suspended: suspension.is_some() };
