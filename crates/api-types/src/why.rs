@@ -70,7 +70,7 @@ pub enum Cause {
     NoSession,
     /// The persistent session has expired.
     SessionExpired,
-    /// The client is offline, and its persistent session does not queue QoS 0 messages. For a connector, it is paused or
+    /// The client is or was offline, and its persistent session does not queue QoS 0 messages. For a connector, it is paused or
     /// does not reach its remote system.
     Offline,
     /// The client is banned.
@@ -85,7 +85,7 @@ pub enum Cause {
     SharedSubscription,
     /// The ACL does not let the client receive the topic, or the publisher publish it.
     AclDenied,
-    /// A node is down, and its publishers are disconnected.
+    /// A node is down or suspended, or has restarted.
     NodeDown,
     /// The message is still queued.
     Queued,
@@ -99,4 +99,29 @@ pub enum Cause {
     MessageExpired,
     /// The message exceeds the maximum packet size of the client.
     MessageTooLarge,
+    /// A connection with Clean Session or Clean Start discarded the persistent session.
+    SessionDiscarded,
+    /// An operator deleted the previous session.
+    SessionDeleted,
+    /// An operator purged the persistent queue.
+    QueuePurged,
+    /// The user of the client or of the publisher is disabled or deleted, or may not use its client ID.
+    UserDisabled,
+    /// The subscription was rejected for another reason than the ACL.
+    SubscriptionRejected,
+    /// The subscription is shared or has Retain Handling 2, so it did not get the retained message.
+    RetainedNotSent,
+    /// The publish was rejected for another reason than the ACL.
+    PublishRejected,
+    /// A connection of the publisher ended abnormally.
+    PublisherDisconnected,
+    /// The message was published with a delay, and is not due yet.
+    Delayed,
+    /// Messages were sent, and the client does not acknowledge them.
+    Unacknowledged,
+    /// The cluster or some of its shards have lost their quorum.
+    QuorumLost,
+    /// A cause that a later version has added. The answer describes it.
+    #[serde(other)]
+    Other,
 }

@@ -10,7 +10,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 use zwerm_access::Change;
 use zwerm_cluster::level::RESUME_ONLY;
-use zwerm_cluster::{AccessError, BrokerCallbacks, ChangeAccess, Cluster, OutboxMessage, Tasks};
+use zwerm_cluster::{
+    AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, OutboxMessage, ShardError, Tasks,
+};
 use zwerm_wire::{Connect, ReasonCode};
 
 use crate::access::{AclDenial, Identity, PolicyGate, release_client_ids};
@@ -24,6 +26,7 @@ use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
 use crate::delivery::{LocalSessions, Mailbox};
 use crate::error::AttachError;
+use crate::history::QueueLoss;
 use crate::presence::SubscriptionEvents;
 use crate::publish::publish_outboxes;
 use crate::rebalance::rebalance;
@@ -227,6 +230,19 @@ impl Broker {
     pub fn disconnect(&self, client_id: &str) -> bool {
         let mailbox = self.context.clients.get(client_id);
         mailbox.is_some_and(|mailbox| mailbox.kick(ReasonCode::AdministrativeAction))
+    }
+
+    /// Deletes a session for an operator like [`Cluster::delete_session`], and records that in the client's history.
+    ///
+    /// # Errors
+    /// See [`ShardError`].
+    pub async fn delete_session(&self, client_id: &str) -> Result<Option<DeletedSession>, ShardError> {
+        let deleted = self.context.cluster.delete_session(client_id).await?;
+        if deleted.is_some() {
+            let description = "an operator deleted the session, with its subscriptions and its queue";
+            self.context.local.history.record_loss(client_id, QueueLoss::Deleted, description);
+        }
+        Ok(deleted)
     }
 
     /// Waits for the lease, as [`attach`](Self::attach) does. A caller can then check whether its client is still there.

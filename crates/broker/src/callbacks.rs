@@ -112,7 +112,7 @@ impl LaneReceiver {
             self.leased_at = local.has_lease().then_some(now);
             self.resolver.defer_rules(self.leased_at.is_none());
         }
-        self.resolver.resolve(message.topic(), &local.subscriptions)
+        self.resolver.resolve(message, &local.subscriptions)
     }
 
     /// Adds a message for non-shared subscribers to the batch.

@@ -23,8 +23,40 @@ pub enum ClientEventKind {
     Disconnected,
     /// A connection was replaced by another one with the same client ID.
     TakenOver,
-    /// The first message of a connection was dropped for some reason.
+    /// The first message of a connection was dropped for some reason, or a whole queue was lost.
     Dropped,
+}
+
+/// Why a client lost its whole queue. Its event has the kind `Dropped`, because older nodes cannot decode a new kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueueLoss {
+    /// A new connection replaced the persistent session.
+    Discarded,
+    /// An operator deleted the session.
+    Deleted,
+    /// An operator purged the queue.
+    Purged,
+}
+
+impl QueueLoss {
+    /// Returns the text with which the detail of its event starts.
+    #[must_use]
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Discarded => "session_discarded: ",
+            Self::Deleted => "session_deleted: ",
+            Self::Purged => "purged: ",
+        }
+    }
+}
+
+/// The user of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoginUser {
+    /// The user name, truncated if it is long.
+    pub name: Box<str>,
+    /// Whether the client logged in with a password that the cluster stores.
+    pub is_cluster_user: bool,
 }
 
 /// One event of a client.
@@ -42,12 +74,19 @@ pub struct ClientEvent {
     pub topic: Option<Box<str>>,
     /// How long the session outlives a connection that has ended, in seconds.
     pub session_expiry: Option<u32>,
+    /// The user of a connection that has ended.
+    pub user: Option<Box<LoginUser>>,
 }
 
 impl ClientEvent {
+    /// The detail of an MQTT connection that the client ended normally. Other nodes compare it, so it must not change.
+    pub const ORDERLY_END: &str = "the client sent DISCONNECT";
+    /// The end of the detail of a connection that resumed a session. It must not change either.
+    pub const RESUMED: &str = "resumed its session";
+
     pub(crate) fn new(kind: ClientEventKind, address: Option<IpAddr>, detail: &str) -> Self {
         let detail = AclDenial::truncate(detail).into();
-        Self { at: Instant::now(), kind, detail, address, topic: None, session_expiry: None }
+        Self { at: Instant::now(), kind, detail, address, topic: None, session_expiry: None, user: None }
     }
 }
 
@@ -63,6 +102,11 @@ impl ClientHistory {
             events.pop_front();
         }
         events.push_back(entry);
+    }
+
+    pub(crate) fn record_loss(&self, client_id: &str, loss: QueueLoss, description: &str) {
+        let detail = [loss.prefix(), description].concat();
+        self.record(client_id, ClientEvent::new(ClientEventKind::Dropped, None, &detail));
     }
 
     /// Returns the latest `max` events of a client, oldest first.

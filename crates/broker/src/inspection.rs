@@ -7,14 +7,16 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tokio::time::Instant;
 use zwerm_routing::Matches;
-use zwerm_wire::{SubscribeOptions, TopicFilter, TopicName};
+use zwerm_wire::{Protocol, SubscribeOptions, TopicFilter, TopicName};
 
 use crate::access::Identity;
 use crate::broker::Broker;
 use crate::delivery::{
-    ConnectionInfo, Delivery, Drops, Mailbox, MessageRates, Subscriber, Subscriptions, Turn,
+    ClientProtocol, ConnectionInfo, Delivery, Drops, FilterNote, Mailbox, MessageRates, Subscriber,
+    Subscriptions, Turn,
 };
-use crate::history::{ClientEvent, ClientEventKind};
+use crate::history::{ClientEvent, ClientEventKind, QueueLoss};
+use crate::rejections::RejectedPublish;
 use crate::trace::{Observation, Step, Tracer};
 
 /// The number of subscriptions that are read while the table is locked.
@@ -84,9 +86,21 @@ impl LiveConnection {
     }
 
     /// Returns the protocol and its settings, or `None` if the connection is not fully established.
+    ///
+    /// The window is the one that applies now: an MQTT 3.x client can reach its limit for QoS 2 messages first.
     #[must_use]
     pub fn info(&self) -> Option<ConnectionInfo> {
-        self.mailbox.activity().info()
+        let info = self.mailbox.activity().info()?;
+        let Turn { in_flight, is_write_blocked, .. } = self.totals();
+        let is_v3 = matches!(info.protocol, ClientProtocol::Mqtt(Protocol::V31 | Protocol::V311));
+        let is_full = is_v3 && in_flight > 0 && self.mailbox.is_saturated() && !is_write_blocked;
+        Some(if is_full { ConnectionInfo { window: in_flight, ..info } } else { info })
+    }
+
+    /// Returns the latest subscriptions that were rejected or got no retained messages, oldest first.
+    #[must_use]
+    pub fn filter_notes(&self) -> Vec<FilterNote> {
+        self.mailbox.activity().filter_notes()
     }
 
     /// Returns the numbers of messages since the client connected, and the current state.
@@ -199,6 +213,27 @@ impl Broker {
         if !client_id.is_empty() {
             local.history.record(client_id, event);
         }
+    }
+
+    /// Records that an operator has purged the persistent queue of a client, unless it was empty.
+    pub fn record_queue_purged(&self, client_id: &str, messages: u64) {
+        if messages > 0 {
+            let plural = if messages == 1 { "" } else { "s" };
+            let description = format!("an operator removed {messages} queued message{plural}");
+            self.context.local.history.record_loss(client_id, QueueLoss::Purged, &description);
+        }
+    }
+
+    /// Returns the latest publishes that this node rejected for another reason than the ACL, oldest first.
+    #[must_use]
+    pub fn rejected_publishes(&self) -> Vec<RejectedPublish> {
+        self.context.local.rejections.all()
+    }
+
+    /// Returns whether this node remembers routing a QoS 0 message with a topic that a persistent session subscribed to.
+    #[must_use]
+    pub fn has_routed_qos0(&self, topic: &str) -> bool {
+        self.context.local.subscriptions.qos0_topics.contains(topic)
     }
 
     /// Returns the tracer of this node.

@@ -20,6 +20,7 @@ mod message;
 mod presence;
 mod publish;
 mod rebalance;
+mod rejections;
 mod subscribe;
 mod sys;
 mod trace;
@@ -34,18 +35,19 @@ pub use config::{Config, Overlapping, QueueFull, QueueLimits, SessionQueue, Shar
 pub use connector_drops::{ConnectorDrops, QueuedFilters};
 pub use counters::{Counter, Counters};
 pub use delivery::{
-    ClientProtocol, ConnectionInfo, ConnectionMonitor, Delivery, DropReason, Drops, MessageRates, Transport,
-    Turn,
+    ClientProtocol, ConnectionInfo, ConnectionMonitor, Delivery, DropReason, Drops, FilterNote,
+    FilterOutcome, MessageRates, Transport, Turn,
 };
 pub use durable::Stage;
 pub use error::AttachError;
-pub use history::{ClientEvent, ClientEventKind};
+pub use history::{ClientEvent, ClientEventKind, LoginUser, QueueLoss};
 pub use inspection::{Backlog, LiveConnection, LiveSubscription};
 pub use message::{
     Expiry, Message, is_recoverable_socket, is_socket, recoverable_socket, reserved, transient_socket,
 };
 pub use presence::kick_reason;
 pub use publish::BarrierGuard;
+pub use rejections::RejectedPublish;
 pub use sys::{SysPublisher, SysScope};
 pub use trace::{Excess, Record, Selection, Step, Trace, TraceParent, Tracer};
 pub use zwerm_routing::EventKind;

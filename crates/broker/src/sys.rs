@@ -90,7 +90,7 @@ impl SysPublisher {
 
     fn deliver(&mut self, message: &Arc<Message>) {
         let local = &self.local;
-        let targets = self.resolver.resolve(message.topic(), &local.subscriptions);
+        let targets = self.resolver.resolve(message, &local.subscriptions);
         let mut acks = AckCollector::new(&self.notifier);
         local.deliver(&targets.local, message, &mut acks);
         for group in &targets.groups {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
-use zwerm_broker::AclDenial;
+use zwerm_broker::{AclDenial, ClientEvent};
 use zwerm_session::{Cause, Deadline};
 use zwerm_transport::Peer;
 use zwerm_wire::ReasonCode;
@@ -142,7 +142,7 @@ pub(crate) fn describe_orderly_close(cause: Cause) -> &'static str {
         Cause::Kicked(_) => {
             "the node was draining or cut off from the cluster, and sent the client to another node"
         }
-        _ => "the client sent DISCONNECT",
+        _ => ClientEvent::ORDERLY_END,
     }
 }
 

@@ -11,7 +11,7 @@ use crate::local::Local;
 use crate::query::{Query, ask_all};
 
 /// The number of events that are returned, by each node and in all.
-const MAX_EVENTS: usize = 200;
+pub(crate) const MAX_EVENTS: usize = 200;
 
 /// Returns the recent events of a client from all nodes, oldest first.
 pub(crate) async fn events(local: &Arc<Local>, id: String) -> Result<Page<ClientEvent>, ControlError> {

@@ -289,7 +289,7 @@ impl NodeControl for Drainer {
                     "invalid client ID: it must have 1 to {MAX_CLIENT_ID} bytes"
                 )));
             }
-            match timeout(DELETE_TIMEOUT, self.broker.cluster().delete_session(&client_id)).await {
+            match timeout(DELETE_TIMEOUT, self.broker.delete_session(&client_id)).await {
                 Ok(Ok(Some(deleted))) => Ok(DeletedClient { client_id, was_connected: deleted.was_connected }),
                 Ok(Ok(None)) => Err(ControlError::Refused(format!(
                     "unknown client {client_id:?}: it is not connected and has no session; check the ID, which is case-sensitive"

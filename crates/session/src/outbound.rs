@@ -136,6 +136,11 @@ impl Outbound {
         }
     }
 
+    /// Returns the size of the window.
+    pub(crate) fn limit(&self) -> u16 {
+        self.limit
+    }
+
     /// Returns the number of packet IDs in flight.
     pub(crate) fn inflight(&self) -> usize {
         self.sent.len()

@@ -261,6 +261,12 @@ impl Session {
         if self.phase == Phase::Open { self.outbound.window() } else { 0 }
     }
 
+    /// Returns the size of the in-flight window. A 3.x client has a lower limit for the QoS 2 messages in it.
+    #[must_use]
+    pub fn inflight_limit(&self) -> u16 {
+        self.outbound.limit()
+    }
+
     /// Returns the keep alive that is in effect, in seconds. 0 means none.
     #[must_use]
     pub fn keep_alive(&self) -> u16 {

@@ -12,6 +12,12 @@ use crate::reason_codes::closest_allowed;
 use crate::{Limits, Output, Session};
 
 impl Session {
+    /// Returns the reason for which the session rejects a filter without consulting the broker, if any.
+    #[must_use]
+    pub fn filter_rejection(&self, filter: &TopicFilter) -> Option<ReasonCode> {
+        refused(filter, &self.limits)
+    }
+
     pub(crate) fn subscribe(&mut self, mut subscribe: Subscribe) {
         if let Some(reason) = self.forbidden(&subscribe) {
             return self.violate(reason);

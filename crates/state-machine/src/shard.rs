@@ -261,6 +261,11 @@ impl Shard {
         self.delayed.len()
     }
 
+    /// Returns the due time and the message number of each delayed message, the earliest first.
+    pub fn delayed_schedule(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.delayed.records().map(|record| (record.due_ms, record.number))
+    }
+
     /// Returns the exclusive filters that sort after `after`, in order, with their holders. Some holders may be gone.
     pub fn exclusives(&self, after: &str) -> impl Iterator<Item = (&str, &Holder)> {
         self.exclusives.after(after)

@@ -3,6 +3,9 @@
 //! Subscribers connect to node 2, and all questions go to node 1. To show that a message did not arrive, a subscriber
 //! waits for a later one from the same publisher.
 
+mod losses;
+mod obstacles;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use zwerm_harness::ctl::{ctl, ctl_json};
@@ -11,8 +14,14 @@ use zwerm_harness::{
 };
 
 const WINDOW: usize = 4;
-const SETTINGS: [&str; 3] =
-    ["mqtt.max_inflight=4", "mqtt.max_queued_messages=10", "mqtt.session_queue_messages=10"];
+const SETTINGS: [&str; 6] = [
+    "mqtt.max_inflight=4",
+    "mqtt.max_queued_messages=10",
+    "mqtt.session_queue_messages=10",
+    "mqtt.max_inflight_qos2_v3=2",
+    "mqtt.max_packet_size=64KiB",
+    "mqtt.validate_payload_format=true",
+];
 
 #[tokio::test]
 async fn why_names_each_cause_of_a_missing_message() -> Result<()> {
@@ -30,7 +39,15 @@ async fn why_names_each_cause_of_a_missing_message() -> Result<()> {
     full_window_and_mailbox(&mut scenario).await.context("a full window and mailbox")?;
     expired_message(&mut scenario).await.context("an expired message")?;
     too_large_and_banned(&mut scenario).await.context("a large message and a ban")?;
+    losses::lost_sessions(&mut scenario).await.context("lost sessions")?;
+    losses::qos0_while_away(&mut scenario).await.context("QoS 0 while away")?;
+    losses::failed_publishes(&mut scenario).await.context("failed publishes")?;
+    obstacles::subscriptions(&mut scenario).await.context("special subscriptions")?;
+    obstacles::unacknowledged(&mut scenario).await.context("unacknowledged messages")?;
+    obstacles::locked_out(&mut scenario).await.context("a user who is locked out")?;
     publisher_node_down(&mut scenario).await.context("the publisher's node is down")?;
+    losses::restarted_node(&mut scenario).await.context("a restarted node")?;
+    obstacles::no_quorum(&mut scenario).await.context("no quorum")?;
     scenario.cluster.finish().await
 }
 

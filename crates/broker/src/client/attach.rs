@@ -31,6 +31,7 @@ use crate::config::{Config, QueueFull, SessionQueue};
 use crate::delivery::Mailbox;
 use crate::durable::{Durable, packet_id_of};
 use crate::error::AttachError;
+use crate::history::QueueLoss;
 use crate::message::{Stamp, is_socket, is_socket_event_topic, reserved};
 use crate::presence::add_claim_details;
 use crate::publish::WhenFull;
@@ -147,6 +148,12 @@ impl Claims {
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
             })?;
+        // Only a persistent session keeps its entry after its connection has been released.
+        if !claimed.session_present && claimed.previous.is_some_and(|previous| !previous.connected) {
+            let description =
+                "a new session replaced the persistent one, with its subscriptions and its queue";
+            context.local.history.record_loss(&client_id, QueueLoss::Discarded, description);
+        }
         // Do this even if this connection is already superseded, because no other node has been informed of its
         // predecessor.
         let taken_over = close_previous(context, &client_id, &claimed);

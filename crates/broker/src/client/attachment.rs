@@ -301,8 +301,13 @@ impl Attachment {
         self.admission()
     }
 
+    #[cold]
     fn record_rejection(&self, message: &Message, reason: ReasonCode) {
-        self.ownership.context.local.counters.rejected.add(1);
+        let local = &self.ownership.context.local;
+        local.counters.rejected.add(1);
+        if reason != ReasonCode::NotAuthorized {
+            local.rejections.record(self.client_id(), message.topic(), reason);
+        }
         if self.monitor().is_tracing() {
             self.monitor().trace(Step::Rejected, message, Some(&format_args!("{reason:?}")));
         }

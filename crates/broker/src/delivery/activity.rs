@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use zwerm_wire::Protocol;
+use zwerm_wire::{Protocol, ReasonCode};
 
 use crate::access::AclDenial;
 
@@ -18,6 +18,8 @@ use crate::access::AclDenial;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// The ages of a checkpoint that give a meaningful and recent rate.
 const RATE_INTERVALS: RangeInclusive<Duration> = Duration::from_millis(400)..=Duration::from_secs(60);
+/// The number of filter notes that a connection keeps. The oldest is dropped for a new one.
+const MAX_FILTER_NOTES: usize = 16;
 
 /// The protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +155,26 @@ pub struct Drops {
     pub last_topic: String,
 }
 
+/// How a subscription gave the client less than it may expect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FilterOutcome {
+    /// It was rejected for another reason than the ACL.
+    Rejected(ReasonCode),
+    /// It got no retained messages, because it is shared or has Retain Handling 2.
+    NoRetained,
+}
+
+/// The outcome of the latest SUBSCRIBE with one filter.
+#[derive(Debug, Clone)]
+pub struct FilterNote {
+    /// When the client subscribed.
+    pub at: Instant,
+    /// The filter, truncated if it is long.
+    pub filter: String,
+    /// The outcome.
+    pub outcome: FilterOutcome,
+}
+
 /// Messages per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct MessageRates {
@@ -167,10 +189,11 @@ pub struct MessageRates {
 /// The counts of received and sent messages at some time.
 type Checkpoint = (Instant, u64, u64);
 
-/// The state that only connections with drops, or ones that were inspected, need.
+/// The state that only connections with drops or filter notes, or ones that were inspected, need.
 #[derive(Debug, Default)]
 struct Details {
     drops: Vec<Drops>,
+    filter_notes: Vec<FilterNote>,
     /// The last two checkpoints, the older one first.
     checkpoints: [Option<Checkpoint>; 2],
 }
@@ -236,6 +259,27 @@ impl Activity {
         (drops.count, drops.last_at) = (drops.count + count, last_at);
         last_topic.clone_into(&mut drops.last_topic);
         false
+    }
+
+    /// Replaces the note about a filter. `None` stands for an ordinary subscription, which needs none.
+    pub(crate) fn note_filter(&self, filter: &str, outcome: Option<FilterOutcome>) {
+        let mut details = self.details.lock();
+        if details.is_none() && outcome.is_none() {
+            return;
+        }
+        let filter = AclDenial::truncate(filter);
+        let notes = &mut details.get_or_insert_default().filter_notes;
+        notes.retain(|note| note.filter != filter);
+        if let Some(outcome) = outcome {
+            if notes.len() == MAX_FILTER_NOTES {
+                notes.remove(0);
+            }
+            notes.push(FilterNote { at: Instant::now(), filter: filter.to_owned(), outcome });
+        }
+    }
+
+    pub(crate) fn filter_notes(&self) -> Vec<FilterNote> {
+        self.details.lock().as_ref().map(|details| details.filter_notes.clone()).unwrap_or_default()
     }
 
     pub(crate) fn drops(&self) -> Vec<Drops> {

@@ -175,7 +175,9 @@ mod tests {
             mailbox
         };
         let mailboxes = (1..).zip(filters).map(subscribe).collect();
-        let targets = local.resolver(None).resolve(&TopicName::new("t").unwrap(), &local.subscriptions);
+        let message =
+            Message::plain("p".into(), TopicName::new("t").unwrap(), QoS::AtMostOnce, false, "".into());
+        let targets = local.resolver(None).resolve(&message, &local.subscriptions);
         (local, mailboxes, targets)
     }
 

@@ -31,6 +31,7 @@ use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
 use crate::history::ClientHistory;
 use crate::message::Message;
+use crate::rejections::Rejections;
 use crate::trace::{Observation, Step, Tracer};
 
 /// The shared state for delivering to the clients of this node.
@@ -42,6 +43,7 @@ pub(crate) struct LocalSessions {
     pub(crate) tracer: Arc<Tracer>,
     /// Boxed, so that its lock does not share a cache line with what every message reads.
     pub(crate) history: Box<ClientHistory>,
+    pub(crate) rejections: Box<Rejections>,
     pub(crate) connector_drops: Box<ConnectorDrops>,
     /// Empty until the cluster has started. No client is connected before then.
     lease: OnceLock<Arc<Lease>>,
@@ -66,6 +68,7 @@ impl LocalSessions {
             counters,
             tracer: Arc::default(),
             history: Box::default(),
+            rejections: Box::default(),
             connector_drops: Box::default(),
             lease: OnceLock::new(),
             overlapping: config.overlapping,

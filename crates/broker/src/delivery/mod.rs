@@ -12,13 +12,17 @@ mod implied;
 mod local;
 mod mailbox;
 mod monitor;
+mod qos0_topics;
 mod redispatch;
 mod shared;
 mod subscriptions;
 mod targets;
 
 pub(crate) use self::acceptance::AckCollector;
-pub use self::activity::{ClientProtocol, ConnectionInfo, DropReason, Drops, MessageRates, Transport, Turn};
+pub use self::activity::{
+    ClientProtocol, ConnectionInfo, DropReason, Drops, FilterNote, FilterOutcome, MessageRates, Transport,
+    Turn,
+};
 pub(crate) use self::batch::{LocalBatch, Receivers};
 pub(crate) use self::group::{Group, Location};
 pub(crate) use self::implied::is_implied;

@@ -4,12 +4,12 @@
 
 use std::fmt::Display;
 
-use zwerm_wire::{PacketId, ReasonCode};
+use zwerm_wire::{PacketId, ReasonCode, TopicFilter};
 
-use super::activity::{ConnectionInfo, DropReason, Turn};
+use super::activity::{ConnectionInfo, DropReason, FilterOutcome, Turn};
 use super::mailbox::Mailbox;
-use crate::access::AclDenial;
-use crate::history::{ClientEvent, ClientEventKind, ClientHistory};
+use crate::access::{AclDenial, Proof};
+use crate::history::{ClientEvent, ClientEventKind, ClientHistory, LoginUser};
 use crate::message::Message;
 use crate::trace::{Observation, Step, TracedClient, Tracer};
 
@@ -26,7 +26,7 @@ impl ConnectionMonitor<'_> {
     pub fn connected(&self, info: ConnectionInfo, is_resumed: bool) {
         self.mailbox.activity().describe(info);
         let session = match info.session_expiry {
-            _ if is_resumed => "resumed its session",
+            _ if is_resumed => ClientEvent::RESUMED,
             0 => "new clean session",
             _ => "new persistent session",
         };
@@ -47,8 +47,17 @@ impl ConnectionMonitor<'_> {
         };
         let session_expiry =
             session_expiry.or(self.mailbox.activity().info().map(|info| info.session_expiry));
-        let event = ClientEvent { session_expiry, ..ClientEvent::new(kind, self.client().1, reason) };
+        let identity = self.mailbox.permissions().identity();
+        let is_cluster_user = matches!(identity.proof, Proof::Password(_)) && identity.users_file.is_none();
+        let name = identity.user.as_deref().map(AclDenial::truncate);
+        let user = name.map(|name| Box::new(LoginUser { name: name.into(), is_cluster_user }));
+        let event = ClientEvent { session_expiry, user, ..ClientEvent::new(kind, self.client().1, reason) };
         self.record(Step::Disconnected, event);
+    }
+
+    /// Records that a filter of a SUBSCRIBE was rejected.
+    pub fn rejected_filter(&self, filter: &TopicFilter, reason: ReasonCode) {
+        self.mailbox.activity().note_filter(filter.as_str(), Some(FilterOutcome::Rejected(reason)));
     }
 
     fn record(&self, step: Step, event: ClientEvent) {

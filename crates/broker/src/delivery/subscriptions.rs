@@ -18,6 +18,7 @@ use zwerm_wire::{QoS, ReasonCode, SubscribeOptions, TopicFilter, TopicName};
 
 use super::change_stamps::ChangeStamps;
 use super::mailbox::Mailbox;
+use super::qos0_topics::Qos0Topics;
 use crate::access::Rules;
 
 /// Identifies a connection of this node. It is never reused within a process.
@@ -158,6 +159,8 @@ pub(crate) struct Subscriptions {
     generation: AtomicU64,
     /// Where the snapshot has changed. Every change is recorded before it is published.
     pub(super) changes: ChangeStamps,
+    /// The topics whose messages an offline subscriber may have missed.
+    pub(crate) qos0_topics: Qos0Topics,
 }
 
 impl Subscriptions {

@@ -20,6 +20,7 @@ use super::implied::implied;
 use super::subscriptions::{SessionKey, Subscriber, Subscriptions};
 use crate::access::Rules;
 use crate::config::Overlapping;
+use crate::message::Message;
 
 /// The maximum number of topics in one publisher's cache. A full cache is cleared.
 const MAX_CACHED_TOPICS: usize = 512;
@@ -116,6 +117,11 @@ impl Targets {
         }
     }
 
+    /// Returns whether a receiver may be an offline session.
+    fn may_miss_qos0(&self) -> bool {
+        !self.shards.is_empty() || self.groups.iter().any(|group| !group.offline.is_empty())
+    }
+
     /// Whether both have the same receivers.
     fn is_same(&self, other: &Self) -> bool {
         let has_same_groups = self.groups.iter().map(Arc::as_ptr).eq(other.groups.iter().map(Arc::as_ptr));
@@ -191,16 +197,16 @@ impl Resolver {
         }
     }
 
-    /// Returns the targets of a topic.
-    pub(crate) fn resolve(&mut self, topic: &TopicName, subscriptions: &Subscriptions) -> Arc<Targets> {
+    /// Returns the targets of a message's topic.
+    pub(crate) fn resolve(&mut self, message: &Message, subscriptions: &Subscriptions) -> Arc<Targets> {
         let routes = self.cluster.as_ref().map_or(0, |cluster| cluster.control.generation());
         let now =
             Generations { subscriptions: subscriptions.generation(), routes, rules: self.rules.version() };
-        match self.cache.get(topic) {
+        match self.cache.get(message.topic()) {
             Some((targets, valid_for)) if *valid_for == now => Arc::clone(targets),
             cached => {
                 let cached = cached.cloned();
-                self.refresh(topic, subscriptions, cached, now)
+                self.refresh(message, subscriptions, cached, now)
             }
         }
     }
@@ -209,11 +215,12 @@ impl Resolver {
     #[inline(never)]
     fn refresh(
         &mut self,
-        topic: &TopicName,
+        message: &Message,
         subscriptions: &Subscriptions,
         cached: Option<(Arc<Targets>, Generations)>,
         now: Generations,
     ) -> Arc<Targets> {
+        let topic = message.topic();
         if now != self.generations {
             self.groups.clear();
             self.generations = now;
@@ -226,6 +233,9 @@ impl Resolver {
                 self.last.take().filter(|last| last.is_same(&found)).unwrap_or_else(|| Arc::new(found))
             }
         };
+        if message.qos() == QoS::AtMostOnce && targets.may_miss_qos0() {
+            subscriptions.qos0_topics.insert(topic);
+        }
         self.last = Some(Arc::clone(&targets));
         if was_cached && let Some(entry) = self.cache.get_mut(topic) {
             *entry = (Arc::clone(&targets), now);
@@ -422,7 +432,9 @@ mod tests {
         };
         let mut resolver = Resolver::new(Overlapping::Merged, None, Arc::default());
         let topics = ["fleet/a/state", "fleet/b/state"].map(|topic| TopicName::new(topic).unwrap());
-        let mut resolve = || topics.each_ref().map(|topic| resolver.resolve(topic, &subscriptions));
+        let messages =
+            topics.map(|topic| Message::plain("p".into(), topic, QoS::AtMostOnce, false, "".into()));
+        let mut resolve = || messages.each_ref().map(|message| resolver.resolve(message, &subscriptions));
         subscribe(1, "fleet/a/#");
         subscribe(2, "fleet/b/#");
         // A topic is cached when it is used for the second time.

@@ -63,8 +63,9 @@ impl SpaceWait {
             }
             self.bytes -= size(&arrival);
             match arrival {
-                Ok(_) if verdict == SpaceVerdict::Reject => {
+                Ok(message) if verdict == SpaceVerdict::Reject => {
                     local.counters.rejected_no_space.add(1);
+                    local.rejections.record(message.publisher(), message.topic(), ReasonCode::QuotaExceeded);
                     inbound.reject(packet_id, ReasonCode::QuotaExceeded);
                 }
                 Ok(message) => inbound.receive(packet_id, message),

@@ -282,6 +282,7 @@ impl<T> Pipeline<T> {
             None => {}
             Some(SpaceDenial::Rejected) => {
                 local.counters.rejected_no_space.add(1);
+                local.rejections.record(message.publisher(), message.topic(), ReasonCode::QuotaExceeded);
                 local.trace(Step::Rejected, message, "QuotaExceeded: a shard is out of disk space");
                 pending.stage = Stage::done(ReasonCode::QuotaExceeded);
             }
@@ -704,7 +705,7 @@ impl<T> Pipeline<T> {
         let Some(origin) = origin_of(&message) else {
             return self.route(message, only, &NO_PICKS, acknowledged);
         };
-        let targets = self.resolver.resolve(message.topic(), &self.local.subscriptions);
+        let targets = self.resolver.resolve(&message, &self.local.subscriptions);
         let missing =
             picks.pick_missing(&self.cluster, self.incarnation, &mut self.picker, &message, &targets, only);
         if missing.is_empty() || message.has_expired(Instant::now) {
@@ -753,7 +754,7 @@ impl<T> Pipeline<T> {
             self.local.trace(Step::Dropped, message, DropReason::Expired.description());
             return Err(ReasonCode::Success);
         }
-        let targets = self.resolver.resolve(message.topic(), &self.local.subscriptions);
+        let targets = self.resolver.resolve(message, &self.local.subscriptions);
         if targets.is_empty() && picks.recorded.is_empty() {
             self.local.counters.unmatched.add(1);
             if !message.retain() {

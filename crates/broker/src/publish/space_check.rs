@@ -88,7 +88,7 @@ pub(crate) fn full_destination(
     if message.qos() == QoS::AtMostOnce {
         return None;
     }
-    let targets = resolver.resolve(message.topic(), subscriptions);
+    let targets = resolver.resolve(message, subscriptions);
     let shared = targets.groups.iter().flat_map(|group| group.shards());
     targets.shards.iter().copied().chain(shared).find(is_full)
 }

@@ -12,6 +12,7 @@ use zwerm_state_machine::records::{Holder, Refusal};
 use zwerm_wire::{ReasonCode, Subscribe, SubscribeFilter, TopicFilter, Unsubscribe};
 
 use super::subscribing::Subscribing;
+use crate::delivery::FilterOutcome;
 use crate::publish::BarrierGuard;
 
 /// Returns the record that identifies a connection to the shards.
@@ -77,6 +78,12 @@ impl Subscribing {
             requests.push(self.acquire(&entry.filter));
         }
         let rejections = join_all(requests).await;
+        for (entry, rejection) in subscribe.filters.iter().zip(&rejections).filter(|(_, code)| code.is_some())
+        {
+            self.mailbox
+                .activity()
+                .note_filter(entry.filter.as_str(), rejection.map(FilterOutcome::Rejected));
+        }
         let is_acquired: Vec<bool> = rejections.iter().map(Option::is_none).collect();
         let mut acquired = is_acquired.iter();
         subscribe.filters.retain(|_| acquired.next() == Some(&true));

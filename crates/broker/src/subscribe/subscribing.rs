@@ -25,7 +25,7 @@ use super::exclusive::holder;
 use super::replay::{Budget, Head, Replay, ReplayGuard, Retained, WantedReplay, wants_replay};
 use super::revoked::{remove_revoked, revoked};
 use crate::access::Rules;
-use crate::delivery::{Mailbox, SessionKey, Subscriber, Subscriptions, is_implied};
+use crate::delivery::{FilterOutcome, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied};
 use crate::message::{is_socket, is_sys};
 use crate::publish::{BarrierGuard, BarrierSlot};
 
@@ -107,6 +107,13 @@ impl Subscribing {
             // Start tracking before live messages of the subscription can arrive.
             let replay_guard = wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox));
             let is_new = self.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
+            // A socket joins its rooms without retained messages, and expects none.
+            if (is_new || filter.options.retain_handling == RetainHandling::Send)
+                && !is_socket(self.client_id())
+            {
+                let outcome = replay_guard.is_none().then_some(FilterOutcome::NoRetained);
+                self.mailbox.activity().note_filter(filter.filter.as_str(), outcome);
+            }
             // A policy change reviews only existing subscriptions, so check again in case it changed just before.
             subscriber.update_coverage(&filter.filter, &self.rules);
             requests.push(FilterRequest { subscriber, filter, is_new, queues_qos0, replay_guard });

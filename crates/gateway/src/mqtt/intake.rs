@@ -67,7 +67,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             Packet::Disconnect(_) => return self.begin_close(Input::Packet(packet), now),
             _ if self.session.handle_ack(&packet, now.into_std()) => {}
             _ => {
-                self.remember_client_id(&packet);
+                self.note_request(&packet);
                 return self.feed(Input::Packet(packet), now);
             }
         }

@@ -27,7 +27,7 @@ pub(super) fn describe(
         transport,
         port: peer.address().map_or(0, |address| address.port()),
         keep_alive: session.keep_alive(),
-        window: u16::try_from(session.window() + session.inflight()).unwrap_or(u16::MAX),
+        window: session.inflight_limit(),
         session_expiry,
     }
 }

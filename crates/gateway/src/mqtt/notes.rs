@@ -22,10 +22,22 @@ pub(super) struct LogState {
 }
 
 impl<L: Link, E: Extension> Driver<L, E> {
-    /// Remembers the client ID for logging until the client is attached.
-    pub(super) fn remember_client_id(&mut self, packet: &Packet) {
-        if let Packet::Connect(connect) = packet {
-            self.log_state = Some(Box::new(LogState { id: connect.client_id.clone(), problem: None }));
+    /// Remembers the client ID for logging until the client is attached, and the filters that the broker never sees
+    /// because the session rejects them.
+    #[inline(never)]
+    pub(super) fn note_request(&mut self, packet: &Packet) {
+        match (packet, &self.attachment) {
+            (Packet::Connect(connect), _) => {
+                self.log_state = Some(Box::new(LogState { id: connect.client_id.clone(), problem: None }));
+            }
+            (Packet::Subscribe(subscribe), Some(attachment)) => {
+                for entry in &subscribe.filters {
+                    if let Some(reason) = self.session.filter_rejection(&entry.filter) {
+                        attachment.monitor().rejected_filter(&entry.filter, reason);
+                    }
+                }
+            }
+            _ => {}
         }
     }
 

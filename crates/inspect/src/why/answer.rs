@@ -8,7 +8,9 @@ use zwerm_api_types::{Check, CheckResult, Explanation, connector_of};
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::argument;
-use super::{authorization, backlog, connector, drops, publishers, session, subscription};
+use super::{
+    absence, authorization, availability, backlog, connector, drops, publishers, session, subscription,
+};
 
 /// Turns the facts into an explanation.
 pub(super) fn explain(facts: &Facts) -> Explanation {
@@ -50,9 +52,14 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let detail = facts.subscriber.detail();
     vec![
         ("session", session::check(facts)),
+        ("session", detail.map(|detail| absence::check(facts, detail)).unwrap_or_default()),
         ("subscription", Vec::from_iter(detail.map(|detail| subscription::check(facts, detail)))),
+        (
+            "subscription",
+            Vec::from_iter(detail.and_then(|detail| subscription::without_retained(facts, detail))),
+        ),
         ("authorization", Vec::from_iter(detail.map(|detail| authorization::check(facts, &detail.client)))),
-        ("nodes", publishers::check_nodes(facts)),
+        ("nodes", availability::check(facts)),
         ("publisher", publishers::check(facts)),
         ("queue", Vec::from_iter(detail.map(|detail| backlog::check(facts, &detail.client)))),
         ("drops", detail.map(|detail| drops::check(facts, detail)).unwrap_or_default()),
@@ -74,7 +81,7 @@ fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
             "subscription",
             Vec::from_iter(known.map(|(row, detail)| connector::subscription(facts, row, detail))),
         ),
-        ("nodes", publishers::check_nodes(facts)),
+        ("nodes", availability::check(facts)),
         ("publisher", publishers::check(facts)),
         ("queue", Vec::from_iter(known.map(|(row, detail)| connector::queue(facts, row, detail)))),
         ("drops", losses.unwrap_or_default()),

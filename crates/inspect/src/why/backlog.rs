@@ -63,8 +63,18 @@ fn connected(facts: &Facts, client: &ClientRow, connection: &Connection) -> Find
     {
         return finding;
     }
-    let Some((ahead, message)) = first else { return not_found(facts, client) };
+    let Some((ahead, message)) = first else {
+        if facts.is_not_acknowledging && !client.persistent {
+            let messages = count(connection.in_flight.into(), "message");
+            return unacknowledged(facts, Weight::Possible, &format!("{messages}, possibly with this topic"));
+        }
+        return not_found(facts, client);
+    };
     if is_sent && (unsent == 0 || keeps_up) {
+        let sent_ms = waited_ms.min(facts.now_ms.saturating_sub(connection.connected_ms));
+        if facts.is_not_acknowledging || Duration::from_millis(sent_ms) > NORMAL_WAIT {
+            return unacknowledged(facts, Weight::Delayed, &format!("a message to {}", facts.quoted_topic()));
+        }
         return Finding::fine(
             "A message with this topic was sent, and the client has not acknowledged it yet.",
         );
@@ -88,6 +98,14 @@ fn connected(facts: &Facts, client: &ClientRow, connection: &Connection) -> Find
         .remedy(SPEED_UP)
 }
 
+fn unacknowledged(facts: &Facts, weight: Weight, messages: &str) -> Finding {
+    let summary = format!("{} was sent but has not acknowledged {messages}.", facts.quoted_client());
+    Finding::new(weight, Cause::Unacknowledged, summary).remedy(
+        "Check that the client acknowledges every message, that its message handler does not block, and that its \
+         network works. A message is resent only when a persistent session reconnects.",
+    )
+}
+
 /// Reports a full in-flight window or a full socket, behind which `unsent` messages wait.
 fn obstacle(facts: &Facts, connection: &Connection, unsent: u64) -> Option<Finding> {
     let name = facts.quoted_client();
@@ -103,11 +121,12 @@ fn obstacle(facts: &Facts, connection: &Connection, unsent: u64) -> Option<Findi
             Cause::WindowFull,
             format!(
                 "The in-flight window of {name} is full: it has not acknowledged {}",
-                count(limit, "message")
+                count(connection.in_flight.into(), "message")
             ),
             "Check that the client acknowledges every message, and that its message handler does not block. If it \
              is only \
-             slow or far away, raise its Receive Maximum and `mqtt.max_inflight`.",
+             slow or far away, raise its Receive Maximum and `mqtt.max_inflight`, or \
+             `mqtt.max_inflight_qos2_v3` for QoS 2 with MQTT 3.x.",
         )
     } else {
         return None;

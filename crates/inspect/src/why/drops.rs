@@ -4,7 +4,7 @@
 //! first one, and the shard knows only that a persistent queue has overflowed.
 
 use zwerm_api_types::{Cause, ClientDetail, ClientEvent, ClientEventKind, ClientRow};
-use zwerm_broker::AclDenial;
+use zwerm_broker::{AclDenial, QueueLoss};
 
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
@@ -56,6 +56,7 @@ pub(super) fn check(facts: &Facts, detail: &ClientDetail) -> Vec<Finding> {
     let mut findings = Vec::from_iter(expired_in_queue(facts, &detail.client));
     findings.extend(REASONS.iter().filter_map(|reason| dropped(facts, reason)));
     findings.extend(full_queue(facts, detail));
+    findings.extend(purged(facts));
     if findings.is_empty() {
         let unknown =
             facts.missing_names().map(|names| format!(" Drops on {names} are unknown.")).unwrap_or_default();
@@ -186,4 +187,22 @@ fn full_queue(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
         "Let the client catch up, or raise `mqtt.session_queue_messages` and `mqtt.session_queue_bytes`. \
          `mqtt.session_queue_full` decides whether the oldest or the newest message is dropped.",
     ))
+}
+
+fn purged(facts: &Facts) -> Option<Finding> {
+    let event = facts.subscriber.last_loss(QueueLoss::Purged)?;
+    let summary = format!(
+        "The persistent queue of {} was purged {}: {}.",
+        facts.quoted_client(),
+        facts.ago(event.at_ms),
+        event.detail.trim_start_matches(QueueLoss::Purged.prefix())
+    );
+    if !facts.is_recent(event.at_ms) {
+        return Some(Finding::fine(summary));
+    }
+    Some(
+        Finding::new(Weight::Lost, Cause::QueuePurged, summary).remedy(
+            "Publish the messages again if they are needed. `zwerm ctl audit --all` names the operator.",
+        ),
+    )
 }

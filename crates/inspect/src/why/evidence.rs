@@ -1,11 +1,12 @@
-//! The query for what only single nodes know about a missing message: ACL decisions, denials and queue overflows.
+//! The query for what only single nodes know about a missing message: ACL decisions, rejections and queue overflows.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use zwerm_broker::{AclDecision, AclDenial, DeniedOperation};
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_broker::{AclDecision, AclDenial, DeniedOperation, FilterOutcome};
+use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
 
+use crate::events::MAX_EVENTS;
 use crate::local::Local;
 use crate::query::Query;
 
@@ -19,6 +20,7 @@ pub(crate) struct FindEvidence {
 
 /// What one node knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Evidence {
     /// Whether the subscriber may receive the topic, if it is connected to the node.
     pub(super) receive: Option<Decision>,
@@ -29,6 +31,13 @@ pub(crate) struct Evidence {
     /// The hash of the subscriber's user name or 0 for none, if the node has a replica of its shard.
     pub(super) user_hash: Option<u64>,
     pub(super) overflow: Option<QueueOverflow>,
+    pub(super) subscriber_login: Option<Login>,
+    pub(super) publisher_login: Option<Login>,
+    pub(super) rejected_publish: Option<Denial>,
+    pub(super) filter_notes: Vec<FilterNote>,
+    pub(super) is_published_with_qos0: bool,
+    /// Whether a matching subscription of the subscriber queues QoS 0 messages.
+    pub(super) queues_qos0: bool,
 }
 
 impl Evidence {
@@ -41,6 +50,12 @@ impl Evidence {
             denied_publish: self.denied_publish.max(other.denied_publish),
             user_hash: self.user_hash.or(other.user_hash),
             overflow: self.overflow.max(other.overflow),
+            subscriber_login: self.subscriber_login.max(other.subscriber_login),
+            publisher_login: self.publisher_login.max(other.publisher_login),
+            rejected_publish: self.rejected_publish.max(other.rejected_publish),
+            filter_notes: [self.filter_notes, other.filter_notes].concat(),
+            is_published_with_qos0: self.is_published_with_qos0 || other.is_published_with_qos0,
+            queues_qos0: self.queues_qos0 || other.queues_qos0,
         }
     }
 }
@@ -59,7 +74,24 @@ impl From<AclDecision> for Decision {
     }
 }
 
-/// An operation that the ACL denied. Later ones are greater.
+/// The user of a connection that has ended. Later ones are greater.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Login {
+    pub(super) at_ms: u64,
+    pub(super) user: Option<String>,
+    pub(super) is_cluster_user: bool,
+}
+
+/// A SUBSCRIBE of the current connection whose filter matches the topic, and which got no retained messages.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct FilterNote {
+    pub(super) at_ms: u64,
+    pub(super) filter: String,
+    /// Why the filter was rejected, if it was.
+    pub(super) rejection: Option<String>,
+}
+
+/// An operation that the ACL denied or the node rejected. Later ones are greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Denial {
     pub(super) at_ms: u64,
@@ -93,11 +125,16 @@ impl Query for FindEvidence {
                 && TopicFilter::new(denial.topic.as_str()).is_ok_and(|filter| filter.matches(&topic))
         });
         let denied_publish = latest(&denials, DeniedOperation::Publish, |denial| {
-            denial.topic == AclDenial::truncate(&topic) && publisher.is_none_or(|id| is_by(denial, id))
+            is_addressed_to(&denial.topic, &topic) && publisher.is_none_or(|id| is_by(denial, id))
         });
         let replica = local.cluster().shard_of(id).and_then(|shard| local.cluster().replicas.get(shard));
         let overflow =
             replica.as_ref().and_then(|view| view.overflows().get(view.state().session(id)?.number()));
+        let state = replica.as_ref().map(|view| view.state());
+        let session = state.as_ref().and_then(|state| state.session(id));
+        let queues_qos0 = session.is_some_and(|session| {
+            session.subscriptions().any(|(filter, options)| options.queues_qos0 && filter.matches(&topic))
+        });
         Evidence {
             receive: broker.explain_receive(id, &topic).map(Decision::from),
             publish: publisher.and_then(|id| broker.explain_publish(id, &topic)).map(Decision::from),
@@ -105,6 +142,12 @@ impl Query for FindEvidence {
             denied_publish,
             user_hash: replica.and_then(|view| view.state().owner(id).map(|entry| entry.user().unwrap_or(0))),
             overflow: overflow.map(|found| QueueOverflow { last_ms: found.last_ms, count: found.count }),
+            subscriber_login: last_login(local, id),
+            publisher_login: publisher.and_then(|id| last_login(local, id)),
+            rejected_publish: rejected_publish(local, &topic, publisher),
+            filter_notes: filter_notes(local, id, &topic),
+            is_published_with_qos0: broker.has_routed_qos0(&topic),
+            queues_qos0,
         }
     }
 }
@@ -117,4 +160,55 @@ fn latest(
     let found = denials.iter().rfind(|denial| denial.operation == operation && is_relevant(denial))?;
     let AclDenial { at_ms, client_id, topic, reason, .. } = found.clone();
     Some(Denial { at_ms, client_id, topic, reason })
+}
+
+/// Returns whether the recorded topic of a publish is this topic, with or without a delay.
+fn is_addressed_to(recorded: &str, topic: &str) -> bool {
+    let delayed = recorded.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/'));
+    recorded == AclDenial::truncate(topic) || delayed.is_some_and(|(_, target)| target == topic)
+}
+
+fn last_login(local: &Local, id: &str) -> Option<Login> {
+    use zwerm_broker::ClientEventKind::{Disconnected, TakenOver};
+    let events = local.broker.client_events(id, MAX_EVENTS);
+    let end = events.into_iter().rfind(|event| matches!(event.kind, Disconnected | TakenOver))?;
+    let is_cluster_user = end.user.as_ref().is_some_and(|user| user.is_cluster_user);
+    Some(Login { at_ms: local.time_of(end.at), user: end.user.map(|user| user.name.into()), is_cluster_user })
+}
+
+fn rejected_publish(local: &Local, topic: &str, publisher: Option<&str>) -> Option<Denial> {
+    let found = local.broker.rejected_publishes().into_iter().rfind(|entry| {
+        is_addressed_to(&entry.topic, topic)
+            && publisher.is_none_or(|id| entry.client_id == AclDenial::truncate(id))
+    })?;
+    let reason = match found.reason {
+        ReasonCode::PayloadFormatInvalid => "its payload was declared as UTF-8 but was not",
+        ReasonCode::TopicNameInvalid => "its topic was not a valid `$delayed/SECONDS/TOPIC`",
+        ReasonCode::QuotaExceeded => "a shard was out of disk space",
+        _ => "it was invalid",
+    };
+    let reason = format!("{reason} (reason code 0x{:02X})", found.reason as u8);
+    Some(Denial { at_ms: local.time_of(found.at), client_id: found.client_id, topic: found.topic, reason })
+}
+
+fn filter_notes(local: &Local, id: &str, topic: &TopicName) -> Vec<FilterNote> {
+    let mut notes =
+        local.broker.connection(id).map(|connection| connection.filter_notes()).unwrap_or_default();
+    notes.retain(|note| TopicFilter::new(note.filter.as_str()).is_ok_and(|filter| filter.matches(topic)));
+    let describe = |note: zwerm_broker::FilterNote| {
+        let rejection = match note.outcome {
+            FilterOutcome::NoRetained => None,
+            FilterOutcome::Rejected(ReasonCode::QuotaExceeded) => {
+                Some("another client held the exclusive subscription, or there were too many of them")
+            }
+            FilterOutcome::Rejected(ReasonCode::UnspecifiedError) => Some("its shard did not respond"),
+            FilterOutcome::Rejected(_) => Some("the configuration disables this kind of subscription"),
+        };
+        FilterNote {
+            at_ms: local.time_of(note.at),
+            filter: note.filter,
+            rejection: rejection.map(Into::into),
+        }
+    };
+    notes.into_iter().map(describe).collect()
 }

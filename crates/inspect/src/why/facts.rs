@@ -3,9 +3,10 @@
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientEventKind, Connection, ConnectorRow, Missing, QueuedMessage, RetainedRow,
 };
+use zwerm_broker::QueueLoss;
 use zwerm_wire::TopicName;
 
-use super::evidence::{Decision, Denial, QueueOverflow};
+use super::evidence::{Decision, Denial, FilterNote, QueueOverflow};
 use super::wording;
 
 /// For how long a past event, such as a drop, can be the answer. Older ones are only mentioned.
@@ -23,6 +24,18 @@ pub(super) struct Facts {
     pub(super) denied_subscription: Option<Denial>,
     /// The latest denied publish to the topic: by the publisher if one is named, and otherwise by any client.
     pub(super) denied_publish: Option<Denial>,
+    /// The same for a publish that was rejected for another reason.
+    pub(super) rejected_publish: Option<Denial>,
+    pub(super) filter_notes: Vec<FilterNote>,
+    /// Whether a node has routed a QoS 0 message with the topic, at an unknown time.
+    pub(super) is_published_with_qos0: bool,
+    /// Whether a matching subscription queues QoS 0 messages.
+    pub(super) queues_qos0: bool,
+    /// When the next delayed message with the topic is due.
+    pub(super) delayed_until_ms: Option<u64>,
+    /// Whether the subscriber had messages in flight, and acknowledged none while it was watched.
+    pub(super) is_not_acknowledging: bool,
+    pub(super) cluster: ClusterState,
     /// The other members of each shared subscription that matches, by filter.
     pub(super) groups: Vec<(String, Vec<String>)>,
     pub(super) backlog: Backlog,
@@ -53,11 +66,27 @@ impl Facts {
         self.now_ms.saturating_sub(at_ms) <= RECENT_MS
     }
 
+    /// Returns the entries of `missing` that name a node or a shard. The entry about the quorum has its own check.
+    pub(super) fn missing_sources(&self) -> impl Iterator<Item = &Missing> {
+        self.missing.iter().filter(|missing| missing.node.is_some() || missing.name != "quorum")
+    }
+
     /// Lists the nodes and shards whose data is missing, if there are any.
     pub(super) fn missing_names(&self) -> Option<String> {
-        let names: Vec<String> = self.missing.iter().map(|missing| missing.name.clone()).collect();
+        let names: Vec<String> = self.missing_sources().map(|missing| missing.name.clone()).collect();
         (!names.is_empty()).then(|| wording::list(&names))
     }
+}
+
+/// The faults of the cluster, other than nodes that are down.
+#[derive(Debug, Default)]
+pub(super) struct ClusterState {
+    pub(super) is_quorum_lost: bool,
+    pub(super) unavailable_shards: u32,
+    /// The names of the suspended nodes.
+    pub(super) suspended: Vec<String>,
+    /// The name of each node that has restarted or rejoined, and since when it is up.
+    pub(super) returned: Vec<(String, u64)>,
 }
 
 /// What is known about the subscriber or the publisher.
@@ -68,6 +97,7 @@ pub(super) struct Party {
     /// Its events, oldest first.
     pub(super) events: Vec<ClientEvent>,
     pub(super) ban: Option<ActiveBan>,
+    pub(super) blocked_user: Option<BlockedUser>,
     /// Whether it may receive or publish the topic. For an offline client, this is an estimate.
     pub(super) decision: Option<Decision>,
     /// The connector that its client ID is reserved for, if that exists.
@@ -92,6 +122,13 @@ impl Party {
         self.events.iter().rfind(|event| matches!(event.kind, Disconnected | TakenOver))
     }
 
+    /// Returns the latest event in which it lost its queue in this way.
+    pub(super) fn last_loss(&self, loss: QueueLoss) -> Option<&ClientEvent> {
+        self.events
+            .iter()
+            .rfind(|event| event.kind == ClientEventKind::Dropped && event.detail.starts_with(loss.prefix()))
+    }
+
     /// Returns the rejection of its latest attempt to connect, if that attempt failed.
     pub(super) fn rejection(&self) -> Option<&ClientEvent> {
         use ClientEventKind::{Connected, Rejected};
@@ -107,6 +144,14 @@ pub(super) enum Session {
     Absent,
     /// Its shard did not respond.
     Unknown,
+}
+
+/// The last user of a client, if the policy no longer admits the client with that user.
+#[derive(Debug, Clone)]
+pub(super) enum BlockedUser {
+    Disabled(String),
+    Deleted(String),
+    WrongClientId(String),
 }
 
 /// A ban that applies to a client.

@@ -23,6 +23,8 @@ pub(super) enum Weight {
     Lost,
     /// No message with the topic can reach the client.
     Blocking,
+    /// The cluster serves no client, so the other findings may be mere consequences.
+    Outage,
 }
 
 /// One result of a check.
@@ -58,7 +60,7 @@ impl Finding {
     pub(super) fn into_check(self, name: &str) -> Check {
         let result = match self.weight {
             Weight::Fine => CheckResult::Ok,
-            Weight::Stalled | Weight::Blocking => CheckResult::Failed,
+            Weight::Stalled | Weight::Blocking | Weight::Outage => CheckResult::Failed,
             _ => CheckResult::Warning,
         };
         Check { name: name.to_owned(), result, cause: self.cause, message: self.message, remedy: self.remedy }

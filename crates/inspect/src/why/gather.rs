@@ -4,20 +4,29 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{ClientDetail, ClientRow, Missing, connector_of};
 use zwerm_wire::{TopicFilter, TopicName};
 
-use super::evidence::{Decision, Evidence, FindEvidence};
-use super::facts::{ActiveBan, Backlog, Facts, Party, Session};
+use super::delayed::SearchDelayed;
+use super::evidence::{Decision, Evidence, FindEvidence, Login};
+use super::facts::{ActiveBan, Backlog, BlockedUser, ClusterState, Facts, Party, Session};
+use crate::alarms::kinds::QUORUM_LOST;
+use crate::connections::Connections;
 use crate::local::Local;
-use crate::query::ask_all;
-use crate::{clients, connectors, events, queue, retained, subscriptions};
+use crate::query::{ask, ask_all};
+use crate::replicas::{Coverage, read_one};
+use crate::{clients, connectors, events, nodes, queue, retained, subscriptions};
 
 /// The number of matching shared subscriptions whose members are looked up.
 const MAX_GROUPS: usize = 4;
+/// How long a client with messages in flight is watched for an acknowledgement.
+const ACK_WATCH: Duration = Duration::from_secs(1);
+/// The incarnation of a node that has never restarted or rejoined.
+const FIRST_INCARNATION: u64 = 1 << 20;
 
 /// Collects the facts about a subscriber, a topic and optionally a publisher.
 pub(super) async fn gather(
@@ -28,11 +37,15 @@ pub(super) async fn gather(
 ) -> Result<Facts, ControlError> {
     let query =
         FindEvidence { client_id: client_id.clone(), topic: topic.to_string(), publisher: publisher.clone() };
-    let (subscriber, publisher, found, retained) = tokio::join!(
+    let delayed = SearchDelayed { topic: topic.to_string(), publisher: publisher.clone() };
+    let mut coverage = Coverage::default();
+    let (subscriber, publisher, found, retained, delayed, cluster) = tokio::join!(
         party(local, client_id),
         OptionFuture::from(publisher.map(|id| party(local, id))),
         ask_all(local, query),
         retained::retained_message(local, topic.to_string()),
+        read_one(local, &topic, delayed, &mut coverage),
+        cluster_state(local),
     );
     let (mut subscriber, mut missing) = subscriber?;
     let evidence =
@@ -40,21 +53,25 @@ pub(super) async fn gather(
     missing.extend(found.missing);
     let publisher = publisher.transpose()?.map(|(publisher, more)| {
         missing.extend(more);
-        with_access(local, publisher, evidence.publish)
+        with_access(local, publisher, evidence.publish, evidence.publisher_login.as_ref())
     });
     let mut decision = evidence.receive;
     let mut backlog = Backlog::default();
     let mut groups = Vec::new();
+    let mut is_not_acknowledging = false;
     if let Some(detail) = subscriber.detail() {
         let more;
-        (backlog, (groups, more)) =
-            tokio::join!(search(local, &detail.client, &topic), members(local, detail, &topic));
+        (backlog, (groups, more), is_not_acknowledging) = tokio::join!(
+            search(local, &detail.client, &topic),
+            members(local, detail, &topic),
+            withholds_acks(local, &detail.client)
+        );
         missing.extend(more);
         if let Some(user_hash) = evidence.user_hash.filter(|_| !detail.client.connected) {
             decision = estimate(local, &subscriber, user_hash, topic.clone()).await;
         }
     }
-    subscriber = with_access(local, subscriber, decision);
+    subscriber = with_access(local, subscriber, decision, evidence.subscriber_login.as_ref());
     missing.sort_by(|one, other| (&one.name, one.reason).cmp(&(&other.name, other.reason)));
     missing.dedup_by(|one, other| one.name == other.name);
     let control = local.cluster().control.state();
@@ -68,12 +85,48 @@ pub(super) async fn gather(
         publisher,
         denied_subscription: evidence.denied_subscription,
         denied_publish: evidence.denied_publish,
+        rejected_publish: evidence.rejected_publish,
+        filter_notes: evidence.filter_notes,
+        is_published_with_qos0: evidence.is_published_with_qos0,
+        queues_qos0: evidence.queues_qos0,
+        delayed_until_ms: delayed.ok().flatten(),
+        is_not_acknowledging,
+        cluster: cluster?,
         groups,
         backlog,
         overflow: evidence.overflow,
         retained: retained.ok().map(|message| message.summary),
         down_nodes,
         missing,
+    })
+}
+
+/// Judges the quorum as `zwerm status` does. Without one, the control group cannot record that nodes are down.
+async fn cluster_state(local: &Arc<Local>) -> Result<ClusterState, ControlError> {
+    let report = nodes::cluster(local).await?;
+    let control = local.cluster().control.state();
+    let suspended = control.nodes().filter(|node| control.suspension(node.id).is_some());
+    let returned = control.nodes().filter(|node| node.up && node.incarnation > FIRST_INCARNATION);
+    Ok(ClusterState {
+        is_quorum_lost: report
+            .alarms
+            .iter()
+            .any(|alarm| alarm.name == QUORUM_LOST.name && alarm.node.is_none()),
+        unavailable_shards: report.quorum.unavailable,
+        suspended: suspended.map(|node| node.name.clone()).collect(),
+        returned: returned.map(|node| (node.name.clone(), node.since_ms)).collect(),
+    })
+}
+
+/// Watches a client with messages in flight, because a connection does not record when it sent them.
+async fn withholds_acks(local: &Arc<Local>, client: &ClientRow) -> bool {
+    let connection = client.connection.as_ref().filter(|connection| connection.in_flight > 0);
+    let Some((before, node)) = connection.zip(client.node.as_ref()) else { return false };
+    tokio::time::sleep(ACK_WATCH).await;
+    let query = Connections { client_ids: vec![client.id.clone()], with_subscriptions: false };
+    ask(local, node.id, query).await.unwrap_or_default().iter().any(|live| {
+        let sent = live.connection.messages_out.saturating_sub(before.messages_out);
+        u64::from(live.connection.in_flight) == u64::from(before.in_flight) + sent
     })
 }
 
@@ -95,25 +148,36 @@ async fn party(local: &Arc<Local>, id: String) -> Result<(Party, Vec<Missing>), 
         Some(name) => connectors::find(local, name).await,
         None => None,
     };
-    Ok((Party { id, session, events, ban: None, decision: None, connector }, missing))
+    Ok((Party { id, session, events, ban: None, blocked_user: None, decision: None, connector }, missing))
 }
 
-/// Adds the ACL decision, and any ban on the client ID, on its user or on the address that it last used. Neither
-/// applies to a connector.
-fn with_access(local: &Local, party: Party, decision: Option<Decision>) -> Party {
+/// Adds the ACL decision, the state of its last user, and any ban on the client ID, that user or its last address. None
+/// of these applies to a connector.
+fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: Option<&Login>) -> Party {
     if connector_of(&party.id).is_some() {
         return party;
     }
+    // A client that is connected is not locked out, whatever another client with its ID has attempted.
+    if party.connection().is_some() {
+        return Party { decision, ..party };
+    }
     let access = local.cluster().control.access();
     let user = decision.as_ref().and_then(|decision| decision.user.as_deref());
+    let user = user.or_else(|| login?.user.as_deref());
+    let blocked_user = user.and_then(|name| match access.policy.users.get(name) {
+        Some(user) if user.disabled => Some(BlockedUser::Disabled(name.to_owned())),
+        Some(user) => {
+            (!user.allows_client_id(&party.id)).then(|| BlockedUser::WrongClientId(name.to_owned()))
+        }
+        None => login?.is_cluster_user.then(|| BlockedUser::Deleted(name.to_owned())),
+    });
     let found = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster().now_ms());
     let ban = found.map(|(target, ban)| ActiveBan {
         target: target.to_string(),
         until_ms: ban.until_ms,
         reason: ban.reason.clone(),
     });
-    // A client that is connected is not banned, whatever another client with its ID has attempted.
-    Party { ban: ban.filter(|_| party.connection().is_none()), decision, ..party }
+    Party { ban, blocked_user, decision, ..party }
 }
 
 fn last_address(party: &Party) -> Option<IpAddr> {

@@ -1,17 +1,22 @@
 //! Explains why a client does or does not receive a topic.
 //!
-//! `gather.rs` collects the facts from the cluster, with the query in `evidence.rs`. Everything else is pure: each check
-//! turns the facts into findings, and `answer.rs` chooses the finding that explains the most. Start at [`why`].
+//! `gather.rs` collects the facts from the cluster, with the queries in `evidence.rs` and `delayed.rs`. Everything else is
+//! pure: each check turns the facts into findings, and `answer.rs` chooses the finding that explains the most.
+//! Start at [`why`].
 
+mod absence;
 mod answer;
 mod authorization;
+mod availability;
 mod backlog;
 mod connector;
+mod delayed;
 mod drops;
 mod evidence;
 mod facts;
 mod finding;
 mod gather;
+mod lockout;
 mod near_miss;
 mod publishers;
 mod session;
@@ -25,6 +30,7 @@ use std::sync::Arc;
 use zwerm_admin::ControlError;
 use zwerm_api_types::{Explanation, WhyQuery};
 
+pub(crate) use self::delayed::SearchDelayed;
 pub(crate) use self::evidence::FindEvidence;
 use crate::local::Local;
 use crate::topics::parse_topic;

@@ -1,52 +1,20 @@
-//! The checks `nodes` and `publisher`: whether the message may never have been published.
+//! The check `publisher`: whether the message may never have been published.
 
-use zwerm_api_types::{Cause, ClientRow, MissingReason, connector_of};
-use zwerm_broker::reserved;
+use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, connector_of};
+use zwerm_broker::{is_socket, reserved};
 
+use super::availability::{RESTORE_THE_NODE, outage};
 use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
-use super::wording::{list, quote};
-use super::{authorization, connector, session};
-
-const RESTORE_THE_NODE: &str = "Start the node, or repair its network; `zwerm status` shows its state. Give publishers \
-    the addresses of several nodes, or of a load balancer, so that they reconnect to another one.";
-
-pub(super) fn check_nodes(facts: &Facts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if let Some(outage) = outage(facts) {
-        let summary = format!(
-            "{outage}, and publishers that were connected there publish nothing until they reconnect."
-        );
-        // If the publisher is named, its own check decides whether the outage is the cause.
-        let cause = facts.publisher.is_none().then_some(Cause::NodeDown);
-        findings.push(Finding::new(Weight::Background, cause, summary).remedy(RESTORE_THE_NODE));
-    }
-    let silent = facts.missing.iter().filter(|missing| missing.reason != MissingReason::Down);
-    let (names, messages): (Vec<String>, Vec<&str>) =
-        silent.map(|missing| (missing.name.clone(), missing.message.as_str())).unzip();
-    if !names.is_empty() {
-        let summary = format!("{} did not provide data, so a cause may have been missed.", list(&names));
-        let finding = Finding::new(Weight::Background, None, summary).detail(messages.join(" "));
-        findings.push(finding.remedy("Ask again in a few seconds. If nothing changes, run `zwerm status`."));
-    }
-    if findings.is_empty() {
-        findings.push(Finding::fine("All nodes are up."));
-    }
-    findings
-}
-
-/// Returns a clause such as `node-3 went down 2 minutes ago`, if any node is down.
-fn outage(facts: &Facts) -> Option<String> {
-    let describe = |(name, since_ms): &(String, u64)| format!("{name} went down {}", facts.ago(*since_ms));
-    let nodes: Vec<String> = facts.down_nodes.iter().map(describe).collect();
-    (!nodes.is_empty()).then(|| list(&nodes))
-}
+use super::wording::{argument, duration, quote};
+use super::{authorization, connector, lockout, session};
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(publisher) = &facts.publisher {
         let who = format!("The publisher {}", quote(&publisher.id));
-        findings.extend(publisher.ban.as_ref().map(|ban| session::banned(facts, &who, ban)));
+        findings.extend(lockout::check(facts, &who, publisher));
+        findings.extend(interrupted(facts, &who, publisher));
         findings.push(match &publisher.session {
             _ if connector_of(&publisher.id).is_some() => connector::state(publisher, Weight::Likely),
             Session::Present(detail) if detail.client.connected => {
@@ -61,6 +29,8 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         });
     }
     findings.extend(denied(facts));
+    findings.extend(rejected(facts));
+    findings.extend(delayed(facts));
     if let Some(retained) = &facts.retained {
         let by = if retained.publisher.is_empty() {
             String::new()
@@ -180,4 +150,61 @@ fn denied(facts: &Facts) -> Option<Finding> {
         "publish",
         &denial.reason,
     )))
+}
+
+/// Reports a publish to the topic that was rejected for another reason than the ACL.
+fn rejected(facts: &Facts) -> Option<Finding> {
+    let rejection = facts.rejected_publish.as_ref()?;
+    let summary = format!(
+        "A message from {} to {} was rejected {}, because {}.",
+        quote(&rejection.client_id),
+        quote(&rejection.topic),
+        facts.ago(rejection.at_ms),
+        rejection.reason
+    );
+    if !facts.is_recent(rejection.at_ms) {
+        return Some(Finding::fine(summary));
+    }
+    let weight = if facts.publisher.is_some() { Weight::Lost } else { Weight::Likely };
+    Some(
+        Finding::new(weight, Cause::PublishRejected, summary).remedy(
+            "Correct the cause, and make the publisher check the reason code of each acknowledgement.",
+        ),
+    )
+}
+
+fn delayed(facts: &Facts) -> Option<Finding> {
+    let summary = format!(
+        "A message to {} was published with a delay, and is due in {}.",
+        facts.quoted_topic(),
+        duration(facts.delayed_until_ms?.saturating_sub(facts.now_ms).div_ceil(1_000))
+    );
+    Some(
+        Finding::new(Weight::Delayed, Cause::Delayed, summary)
+            .remedy("Wait until it is due, or publish without the prefix `$delayed/`."),
+    )
+}
+
+/// Reports that a connection of an MQTT publisher recently ended without its DISCONNECT, even if it is back.
+fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
+    let is_abnormal = |event: &&ClientEvent| {
+        matches!(event.kind, ClientEventKind::Disconnected | ClientEventKind::TakenOver)
+            && event.detail != zwerm_broker::ClientEvent::ORDERLY_END
+            && facts.is_recent(event.at_ms)
+    };
+    let is_oversized = |event: &ClientEvent| event.detail.contains("mqtt.max_packet_size");
+    let ends = publisher.events.iter().filter(is_abnormal);
+    let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !is_socket(&publisher.id))?;
+    let ended = format!("{who} was disconnected {}.", session::circumstances(facts, end));
+    let finding =
+        |weight, outcome| Finding::new(weight, Cause::PublisherDisconnected, format!("{ended} {outcome}"));
+    Some(if is_oversized(end) {
+        finding(Weight::Likely, "That packet was discarded.")
+            .remedy("Publish smaller messages, or raise `mqtt.max_packet_size`.")
+    } else {
+        finding(Weight::Possible, "Its unacknowledged messages may be lost, unless it sent them again.").remedy(format!(
+            "Publish with QoS 1 or 2 from a persistent session. `zwerm ctl client events {}` lists the disconnections.",
+            argument(&publisher.id, "ID")
+        ))
+    })
 }

@@ -1,32 +1,34 @@
 //! The check `session`: whether the client is connected, is offline, has lost its session or is kept out.
 
-use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientProtocol, ClientRow};
-use zwerm_broker::is_socket;
+use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow};
+use zwerm_broker::{QueueLoss, is_socket};
 
-use super::facts::{ActiveBan, Facts, Party, Session};
+use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
-use super::wording::{argument, count, duration, quote};
+use super::lockout;
+use super::wording::{argument, count, duration};
 
 /// From this number of recent takeovers, two clients probably share the client ID.
 const MIN_FLAPPING_TAKEOVERS: usize = 3;
 /// The tolerance when the time of an event is compared with a time that the shard recorded.
-const CLOCK_TOLERANCE_MS: u64 = 500;
+pub(super) const CLOCK_TOLERANCE_MS: u64 = 500;
 
-const USE_A_PERSISTENT_SESSION: &str = "To keep messages while the client is offline, connect it with a persistent \
+pub(super) const USE_A_PERSISTENT_SESSION: &str = "To keep messages while the client is offline, connect it with a persistent \
     session (Clean Session 0, or a Session Expiry Interval in MQTT 5), and use QoS 1 or 2.";
-const RAISE_THE_EXPIRY: &str = "The client must subscribe again after it connects. To survive longer outages, raise \
+pub(super) const RAISE_THE_EXPIRY: &str = "The client must subscribe again after it connects. To survive longer outages, raise \
     its Session Expiry Interval, which `mqtt.session_expiry_maximum` limits.";
+pub(super) const FIND_THE_DELETION: &str =
+    "Look for a deletion with `zwerm ctl audit --all`. The client must subscribe again after it connects.";
 const NEW_SOCKET_ID: &str = "A Socket.IO client gets a new socket ID when it reconnects without recovering its session. \
     Look it up with `zwerm ctl client list --protocol socketio`.";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let party = &facts.subscriber;
-    let mut findings =
-        Vec::from_iter(party.ban.as_ref().map(|ban| banned(facts, &facts.quoted_client(), ban)));
+    let mut findings = lockout::check(facts, &facts.quoted_client(), party);
     match &party.session {
         Session::Present(detail) if detail.client.connected => {
             findings.push(connected(facts, &detail.client));
-            findings.extend(flapping(facts).or_else(|| gap(facts, &detail.client)));
+            findings.extend(flapping(facts));
         }
         Session::Present(detail) => findings.push(offline(facts, &detail.client)),
         Session::Absent => findings.push(absent(facts)),
@@ -43,19 +45,6 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         ),
     }
     findings
-}
-
-/// Describes a ban. `who` is the subject of the sentence.
-pub(super) fn banned(facts: &Facts, who: &str, ban: &ActiveBan) -> Finding {
-    let end = ban.until_ms.map_or_else(
-        || "is permanent".to_owned(),
-        |until_ms| format!("ends in {}", duration(until_ms.saturating_sub(facts.now_ms).div_ceil(1_000))),
-    );
-    let reason =
-        if ban.reason.is_empty() { String::new() } else { format!(" Its reason is {}.", quote(&ban.reason)) };
-    Finding::new(Weight::Blocking, Cause::Banned, format!("{who} cannot connect, because it is banned."))
-        .detail(format!("The ban on {} {end}.{reason}", quote(&ban.target)))
-        .remedy("If the ban is no longer needed, remove it with `zwerm ctl ban remove`.")
 }
 
 /// Describes when, where and why an event happened, such as `3 minutes ago on node-2 (keep alive timeout)`.
@@ -106,47 +95,8 @@ fn flapping(facts: &Facts) -> Option<Finding> {
     })
 }
 
-/// Reports that the client has recently reconnected, and had no session for a while before that.
-fn gap(facts: &Facts, client: &ClientRow) -> Option<Finding> {
-    let connected_ms = client.connection.as_ref()?.connected_ms;
-    let end = facts.subscriber.last_end().filter(|_| facts.is_recent(connected_ms))?;
-    let name = facts.quoted_client();
-    let since = facts.ago(connected_ms);
-    let expiry_s = end.session_expiry_s?;
-    if expiry_s == 0 {
-        let summary = format!(
-            "{name} reconnected {since}. Its previous session was clean, so messages that were published while it was \
-             away were not kept."
-        );
-        let detail = format!(
-            "Its previous connection ended {}. The session ended with it, so messages that were published while the \
-             client was away were not kept.",
-            circumstances(facts, end)
-        );
-        let finding = Finding::new(Weight::Possible, None, summary).detail(detail);
-        return Some(if client.protocol == ClientProtocol::Mqtt {
-            finding.remedy(USE_A_PERSISTENT_SESSION)
-        } else {
-            finding
-        });
-    }
-    let expired_ms =
-        expiry_ms(end, expiry_s).filter(|expired_ms| expired_ms + CLOCK_TOLERANCE_MS < connected_ms)?;
-    let summary = format!(
-        "The previous session of {name} expired {}, and its subscriptions and queued messages were deleted. The client \
-         got a new session when it reconnected {since}.",
-        facts.ago(expired_ms)
-    );
-    let detail = format!(
-        "Its previous connection ended {}, and it stayed offline for longer than its session expiry of {}.",
-        circumstances(facts, end),
-        duration(expiry_s.into())
-    );
-    Some(Finding::new(Weight::Likely, Cause::SessionExpired, summary).detail(detail).remedy(RAISE_THE_EXPIRY))
-}
-
 /// Returns when a session expires whose connection ended with this event, or `None` if it never does.
-fn expiry_ms(end: &ClientEvent, expiry_s: u32) -> Option<u64> {
+pub(super) fn expiry_ms(end: &ClientEvent, expiry_s: u32) -> Option<u64> {
     (expiry_s != u32::MAX).then(|| end.at_ms.saturating_add(u64::from(expiry_s) * 1_000))
 }
 
@@ -191,6 +141,19 @@ fn absent(facts: &Facts) -> Finding {
     };
     let unknown =
         facts.missing_names().map(|names| format!(" Events on {names} are unknown.")).unwrap_or_default();
+    let is_latest = |deletion: &&ClientEvent| {
+        !party
+            .events
+            .iter()
+            .any(|event| event.kind == ClientEventKind::Connected && event.at_ms > deletion.at_ms)
+    };
+    if let Some(deletion) = party.last_loss(QueueLoss::Deleted).filter(is_latest) {
+        return no_session(&format!(
+            " An operator deleted its session {}.{rejected}",
+            facts.ago(deletion.at_ms)
+        ))
+        .remedy(FIND_THE_DELETION);
+    }
     let Some((end, expiry_s)) = party.last_end().and_then(|end| Some((end, end.session_expiry_s?))) else {
         if !rejected.is_empty() {
             return no_session(&rejected)
@@ -235,9 +198,6 @@ fn absent(facts: &Facts) -> Finding {
                 "{ended} Its persistent session is gone, although it was not due to \
                 expire.{rejected}{unknown}"
             ))
-            .remedy(
-                "Look for a deletion with `zwerm ctl audit --all`. The client must subscribe again after it \
-                connects.",
-            ),
+            .remedy(FIND_THE_DELETION),
     }
 }

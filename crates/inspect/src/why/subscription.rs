@@ -6,7 +6,7 @@ use zwerm_wire::TopicFilter;
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::near_miss::{Miss, closest};
-use super::wording::{count, list, number, quote};
+use super::wording::{argument, count, list, number, quote};
 
 pub(super) fn check(facts: &Facts, detail: &ClientDetail) -> Finding {
     let parse = |subscription: &Subscription| TopicFilter::new(subscription.filter.as_str()).ok();
@@ -23,6 +23,7 @@ pub(super) fn check(facts: &Facts, detail: &ClientDetail) -> Finding {
         let filters: Vec<TopicFilter> = others.into_iter().map(|(_, filter)| filter).collect();
         return unchecked(facts, detail)
             .or_else(|| denied(facts, &detail.client))
+            .or_else(|| rejected(facts))
             .unwrap_or_else(|| unmatched(facts, &detail.client, &filters));
     };
     let matches =
@@ -157,6 +158,48 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
     let detail =
         format!("No subscription matches. The ACL {verb} the filter {filter} {when} ({}).", denial.reason);
     Some(Finding::new(Weight::Blocking, Cause::AclDenied, summary).detail(detail).remedy(remedy))
+}
+
+/// Reports a matching filter that was rejected for another reason than the ACL.
+fn rejected(facts: &Facts) -> Option<Finding> {
+    let note = facts.filter_notes.iter().rfind(|note| note.rejection.is_some())?;
+    let summary = format!(
+        "The subscription of {} to {} was rejected {}, because {}.",
+        facts.quoted_client(),
+        quote(&note.filter),
+        facts.ago(note.at_ms),
+        note.rejection.as_ref()?
+    );
+    Some(Finding::new(Weight::Blocking, Cause::SubscriptionRejected, summary).remedy(format!(
+        "Make the client check the SUBACK, and subscribe again later or with another filter. `zwerm ctl subscriptions \
+         --topic {}` lists the current subscribers.",
+        argument(&facts.topic, "TOPIC")
+    )))
+}
+
+/// Reports a retained message that is older than all matching subscriptions, if none of them was sent it.
+pub(super) fn without_retained(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
+    let published_ms = facts.retained.as_ref()?.received_ms.unwrap_or_default();
+    let filters =
+        detail.subscriptions.iter().filter_map(|entry| TopicFilter::new(entry.filter.as_str()).ok());
+    let matching: Vec<_> = filters.filter(|filter| filter.matches(&facts.topic)).collect();
+    let has_missed = |filter: &TopicFilter| {
+        facts.filter_notes.iter().any(|note| note.filter == filter.as_str() && note.at_ms >= published_ms)
+    };
+    let filter = matching.first().filter(|_| matching.iter().all(has_missed))?;
+    let (reason, remedy) = if filter.is_shared() {
+        ("is shared", "To get retained messages, subscribe without `$share/`.")
+    } else {
+        ("has Retain Handling 2", "To get retained messages, subscribe with Retain Handling 0.")
+    };
+    let summary = format!(
+        "{} was not sent the retained message of {}, because its subscription to {} {reason}. New messages are not \
+         affected.",
+        facts.quoted_client(),
+        facts.quoted_topic(),
+        quote(filter.as_str())
+    );
+    Some(Finding::new(Weight::Possible, Cause::RetainedNotSent, summary).remedy(remedy))
 }
 
 fn unmatched(facts: &Facts, client: &ClientRow, filters: &[TopicFilter]) -> Finding {

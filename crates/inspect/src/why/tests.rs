@@ -9,8 +9,8 @@ use zwerm_api_types::{
 use zwerm_wire::TopicName;
 
 use super::answer::explain;
-use super::evidence::{Decision, Denial, QueueOverflow};
-use super::facts::{ActiveBan, Backlog, Facts, Party, Session};
+use super::evidence::{Decision, Denial, FilterNote, QueueOverflow};
+use super::facts::{ActiveBan, Backlog, BlockedUser, ClusterState, Facts, Party, Session};
 
 const NOW_MS: u64 = 1_000_000_000;
 const TOPIC: &str = "plant/4/line";
@@ -56,6 +56,7 @@ fn party(id: &str, node: &str) -> Party {
         session: Session::Present(Box::new(detail)),
         events: Vec::new(),
         ban: None,
+        blocked_user: None,
         decision,
         connector: None,
     }
@@ -89,6 +90,13 @@ fn healthy() -> Case {
         publisher: None,
         denied_subscription: None,
         denied_publish: None,
+        rejected_publish: None,
+        filter_notes: Vec::new(),
+        is_published_with_qos0: false,
+        queues_qos0: false,
+        delayed_until_ms: None,
+        is_not_acknowledging: false,
+        cluster: ClusterState::default(),
         groups: Vec::new(),
         backlog: Backlog::default(),
         overflow: None,
@@ -148,6 +156,15 @@ impl Case {
 
     fn event(self, kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> Self {
         self.facts(|facts| facts.subscriber.events.push(event(kind, minutes, session_expiry_s)))
+    }
+
+    fn described(self, kind: ClientEventKind, minutes: u64, detail: &str) -> Self {
+        let event = ClientEvent { detail: detail.into(), ..event(kind, minutes, None) };
+        self.facts(|facts| facts.subscriber.events.push(event))
+    }
+
+    fn resumed(self, minutes: u64) -> Self {
+        self.described(Connected, minutes, "MQTT 5.0 over tcp, resumed its session")
     }
 
     fn denied(self) -> Self {
@@ -285,7 +302,12 @@ fn offline_and_reconnected_clients_are_told_what_they_missed() {
     returned(0).gives(Warning, None, "while it was away were not kept");
     returned(0).filters(&[]).gives(Failed, NoMatchingFilter, "may not have subscribed again");
     returned(300).gives(Warning, SessionExpired, "expired 15 minutes ago");
-    returned(3_600).gives(Ok, None, "Nothing prevents");
+    returned(3_600).gives(Warning, Cause::SessionDiscarded, "discarded or deleted");
+    returned(300).event(Disconnected, 4, Some(300)).resumed(3).gives(
+        Warning,
+        SessionExpired,
+        "expired 15 minutes ago",
+    );
     let flapping = (0..3).fold(healthy(), |case, _| case.event(TakenOver, 6, Some(0)));
     flapping.gives(Warning, None, "taken over 3 times");
 }
@@ -376,7 +398,7 @@ fn a_down_node_is_the_answer_only_if_nothing_explains_more() {
     down().publisher("sensor", gone(Vec::new())).gives(Warning, NodeDown, "may have lost its connection");
     down().publisher("sensor", gone(vec![event(Disconnected, 1, Some(0))])).gives(
         Warning,
-        None,
+        Cause::PublisherDisconnected,
         "ended 60 seconds ago",
     );
 }
@@ -407,7 +429,9 @@ fn a_waiting_message_is_explained_by_what_it_waits_for() {
     healthy().queued(12, 9_000).window_full().gives(Failed, WindowFull, "3 more messages are waiting");
     healthy().queued(5_000, 9_000).window_full().rate(10.0).gives(Warning, WindowFull, "about 8 minutes");
     healthy().queued(12, 20).window_full().rate(900.0).gives(Ok, None, "about to be sent");
-    healthy().queued(9, 9_000).window_full().gives(Ok, None, "has not acknowledged it yet");
+    healthy().queued(9, 20).window_full().gives(Ok, None, "has not acknowledged it yet");
+    healthy().queued(9, 9_000).window_full().gives(Warning, Cause::Unacknowledged, "a message to");
+    healthy().window_full().gives(Ok, None, "Nothing prevents");
     let blocked = healthy().queued(12, 9_000).connection(|connection| connection.write_blocked = true);
     blocked.gives(Failed, Queued, "does not read from its connection");
 }
@@ -466,4 +490,87 @@ fn a_connector_is_explained_by_its_state_and_definition() {
     connector("running", serde_json::json!({ "where": [{}] })).gives(Warning, None, "`where` conditions");
     let deleted = plain("running").absent().facts(|facts| facts.subscriber.connector = None);
     deleted.gives(Failed, Cause::NoSession, "a connector that does not exist");
+}
+
+#[test]
+fn a_lost_queue_is_the_answer_for_an_hour() {
+    for (detail, cause, words) in [
+        ("session_discarded: x", Cause::SessionDiscarded, "Clean Start discarded"),
+        ("session_deleted: x", Cause::SessionDeleted, "An operator deleted"),
+        ("purged: an operator removed 3 queued messages", Cause::QueuePurged, "ago: an operator removed 3"),
+    ] {
+        healthy().described(Dropped, 9, detail).gives(Warning, cause, words);
+        healthy().described(Dropped, 90, detail).gives(Ok, None, "Nothing prevents");
+    }
+}
+
+#[test]
+fn a_resumed_session_is_fine_unless_qos_0_is_involved() {
+    let resumed = || healthy().event(Connected, 30, None).event(Disconnected, 20, Some(3_600)).resumed(5);
+    let qos0 = |facts: &mut Facts| facts.is_published_with_qos0 = true;
+    resumed().gives(Ok, None, "queued only QoS 1 and 2");
+    resumed().facts(qos0).gives(Warning, Cause::Offline, "published with QoS 0");
+    resumed().facts(qos0).facts(|facts| facts.queues_qos0 = true).gives(Ok, None, "Nothing prevents");
+    healthy().resumed(90).facts(qos0).gives(Ok, None, "Nothing prevents");
+    healthy().event(Connected, 5, None).facts(qos0).gives(Ok, None, "Nothing prevents");
+}
+
+#[test]
+fn a_retained_message_is_missed_only_if_it_precedes_every_subscription() {
+    let published = |minutes| {
+        healthy().facts(|facts| {
+            let received_ms = Some(minutes_ago(minutes));
+            facts.retained = Some(RetainedRow {
+                topic: TOPIC.into(),
+                qos: 0,
+                size: 1,
+                publisher: "sensor".into(),
+                received_ms,
+                expires_ms: None,
+            });
+            facts.filter_notes.push(FilterNote {
+                at_ms: minutes_ago(4),
+                filter: "plant/#".into(),
+                rejection: None,
+            });
+        })
+    };
+    published(9).gives(Warning, Cause::RetainedNotSent, "Retain Handling 2");
+    published(3).gives(Ok, None, "Nothing prevents");
+    published(9).filters(&["plant/#", "#"]).gives(Ok, None, "Nothing prevents");
+}
+
+#[test]
+fn faults_of_the_cluster_are_linked_to_the_client() {
+    use Cause::{NodeDown, QuorumLost};
+    healthy().absent().facts(|facts| facts.cluster.is_quorum_lost = true).gives(
+        Failed,
+        QuorumLost,
+        "lost its quorum",
+    );
+    healthy().facts(|facts| facts.cluster.unavailable_shards = 2).gives(Warning, QuorumLost, "2 shards");
+    let suspended = |node: &str| healthy().facts(|facts| facts.cluster.suspended.push(node.into()));
+    suspended("node-2").gives(Failed, NodeDown, "is suspended");
+    suspended("node-3").gives(Ok, None, "Nothing prevents");
+    let restarted = |minutes| {
+        healthy()
+            .event(Connected, 5, None)
+            .facts(|facts| facts.cluster.returned.push(("node-2".into(), minutes_ago(minutes))))
+    };
+    restarted(5).gives(Warning, NodeDown, "just after node-2 restarted");
+    restarted(3).gives(Ok, None, "Nothing prevents");
+    restarted(9).gives(Ok, None, "Nothing prevents");
+}
+
+#[test]
+fn the_history_and_the_user_of_a_publisher_are_checked() {
+    let ended = |minutes, detail: &str| {
+        let end = ClientEvent { detail: detail.into(), ..event(Disconnected, minutes, Some(0)) };
+        healthy().publisher("sensor", |party| party.events.push(end))
+    };
+    ended(9, "keep alive timeout").gives(Warning, Cause::PublisherDisconnected, "(keep alive timeout)");
+    ended(90, "keep alive timeout").gives(Ok, None, "Nothing prevents");
+    ended(9, "the client sent DISCONNECT").gives(Ok, None, "Nothing prevents");
+    let deleted = |party: &mut Party| party.blocked_user = Some(BlockedUser::Deleted("anna".into()));
+    healthy().publisher("sensor", deleted).gives(Failed, Cause::UserDisabled, "`anna` was deleted");
 }
