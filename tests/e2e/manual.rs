@@ -1,5 +1,6 @@
 //! The commands and generated pages of the manual.
 
 mod metrics_reference;
+mod pub_sub;
 mod tutorial;
 mod up;

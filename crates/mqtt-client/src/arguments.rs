@@ -4,21 +4,22 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use bytes::Bytes;
 use bytestring::ByteString;
 use clap::{ArgAction, Args, ValueEnum};
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zwerm_terminal::UsageError;
 use zwerm_wire::{ConnAck, Connect, Protocol, QoS, TopicName, Will};
 
 use super::client::{Client, Stream};
 use super::properties::Properties;
+use super::socket::SocketArguments;
 use super::tls::TlsArguments;
 use super::tracer::PacketTracer;
-use super::url::Url;
+use super::unsupported::UnsupportedArguments;
+use super::url::{Url, without_brackets};
 
 /// The timeout for connecting and receiving CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,14 +41,19 @@ pub(super) struct ConnectArguments {
         help = "Broker, credentials and topic as a URL: mqtt(s)://[USER[:PASSWORD]@]HOST[:PORT]/TOPIC"
     )]
     url: Option<Url>,
+    #[command(flatten)]
+    socket: SocketArguments,
     /// Client ID [default: random]
     #[arg(short = 'i', long = "id", value_name = "ID")]
     id: Option<String>,
+    /// Use this prefix and the process ID as the client ID
+    #[arg(short = 'I', long, value_name = "PREFIX", conflicts_with_all = ["id", "keep_session"])]
+    id_prefix: Option<String>,
     /// User name
     #[arg(short = 'u', long, value_name = "NAME")]
     username: Option<String>,
     /// Password
-    #[arg(short = 'P', long = "pw", value_name = "PASSWORD", requires = "username")]
+    #[arg(short = 'P', long = "pw", value_name = "PASSWORD", allow_hyphen_values = true)]
     password: Option<String>,
     /// MQTT protocol version
     #[arg(short = 'V', long = "protocol-version", value_enum, default_value = "5")]
@@ -58,14 +64,14 @@ pub(super) struct ConnectArguments {
     /// Use a persistent session, which is kept after disconnecting; requires --id
     #[arg(short = 'c', long = "disable-clean-session", requires = "id")]
     keep_session: bool,
-    /// Session expiry interval in seconds (MQTT 5.0) [default: 0, or unlimited with -c]
-    #[arg(short = 'x', long, value_name = "SECONDS")]
+    /// Session expiry interval in seconds, or -1 for unlimited (MQTT 5.0) [default: 0, or unlimited with -c]
+    #[arg(short = 'x', long, value_name = "SECONDS", value_parser = expiry, allow_negative_numbers = true)]
     session_expiry_interval: Option<u32>,
     /// Topic of the will
     #[arg(long, value_name = "TOPIC")]
     will_topic: Option<String>,
     /// Payload of the will
-    #[arg(long, value_name = "PAYLOAD", requires = "will_topic")]
+    #[arg(long, value_name = "PAYLOAD", allow_hyphen_values = true, requires = "will_topic")]
     will_payload: Option<String>,
     /// QoS of the will
     #[arg(long, value_name = "QOS", default_value = "0", value_parser = qos, requires = "will_topic")]
@@ -74,13 +80,21 @@ pub(super) struct ConnectArguments {
     #[arg(long, requires = "will_topic")]
     will_retain: bool,
     /// Set an MQTT 5.0 property, as in -D PUBLISH content-type text/plain or -D CONNECT user-property NAME VALUE
-    #[arg(short = 'D', long = "property", num_args = 3..=4, value_names = ["PACKET", "PROPERTY", "VALUE"], action = ArgAction::Append)]
+    #[arg(short = 'D', long = "property", num_args = 3..=4, allow_negative_numbers = true, value_names = ["PACKET", "PROPERTY", "VALUE"], action = ArgAction::Append)]
     properties: Vec<String>,
     #[command(flatten)]
     tls: TlsArguments,
+    #[command(flatten)]
+    unsupported: UnsupportedArguments,
+    /// Print no errors, except for invalid usage
+    #[arg(long)]
+    pub(super) quiet: bool,
     /// Print each packet that is sent or received
     #[arg(short = 'd', long)]
     debug: bool,
+    /// Print version
+    #[arg(long = "version", action = ArgAction::Version)]
+    print_version: Option<bool>,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -120,6 +134,13 @@ pub(super) fn qos(text: &str) -> Result<QoS, String> {
     }
 }
 
+fn expiry(text: &str) -> Result<u32, &'static str> {
+    match text {
+        "-1" | "∞" => Ok(u32::MAX),
+        _ => text.parse().map_err(|_| "expected 0 to 4294967295 seconds, or -1 for unlimited"),
+    }
+}
+
 impl ConnectArguments {
     /// Returns the topic from the URL, if one was given.
     pub(super) fn topic(&self) -> Option<&str> {
@@ -143,14 +164,22 @@ impl ConnectArguments {
 
     /// Builds the CONNECT packet. `program` becomes part of the generated client ID if `--id` is not given.
     pub(super) fn connect(&self, program: &str, properties: &Properties) -> Result<Connect, UsageError> {
-        let id = match &self.id {
-            Some(id) => id.clone(),
+        self.unsupported.check()?;
+        let id = match (&self.id, &self.id_prefix) {
+            (Some(id), _) => id.clone(),
+            (None, Some(prefix)) => format!("{prefix}{}", std::process::id()),
             // MQTT 3.1 limits a client ID to 23 characters.
-            None => format!("zwerm-{program}-{:08x}", rand::random::<u32>()),
+            (None, None) => format!("zwerm-{program}-{:08x}", rand::random::<u32>()),
         };
         let url = |part: fn(&Url) -> Option<String>| {
             self.url.as_ref().filter(|_| self.username.is_none()).and_then(part)
         };
+        let username = self.username.clone().or(url(|url| url.username.clone()));
+        if self.password.is_some() && username.is_none() && self.protocol() != Protocol::V5 {
+            return Err(UsageError(
+                "a password without a user name requires MQTT 5.0; add -u, or use -V 5".to_owned(),
+            ));
+        }
         let mut connect_properties = properties.connect.clone();
         if let Some(seconds) = self.session_expiry_interval {
             connect_properties.session_expiry = Some(seconds);
@@ -165,7 +194,7 @@ impl ConnectArguments {
             keep_alive: self.keepalive,
             client_id: id.into(),
             will: self.will(properties)?,
-            username: self.username.clone().or(url(|url| url.username.clone())).map(ByteString::from),
+            username: username.map(ByteString::from),
             password: self.password.clone().or(url(|url| url.password.clone())).map(Bytes::from),
             properties: connect_properties,
         })
@@ -193,35 +222,36 @@ impl ConnectArguments {
         let port = self.port.or(url.and_then(|url| url.port)).unwrap_or(if with_tls { 8883 } else { 1883 });
         let tls = if with_tls { Some(self.tls.connector()?) } else { None };
         let tracer = self.debug.then(|| PacketTracer { id: connect.client_id.to_string() });
-        open(host, port, tls, tracer, connect).await
+        let (mut client, connack) = open(&self.socket, host, port, tls, tracer, connect).await?;
+        if let Some(disconnect) = self.properties()?.disconnect {
+            *client.disconnect = disconnect;
+        }
+        Ok((client, connack))
     }
 }
 
 /// Connects to a host and port, and waits for a successful CONNACK.
 pub(super) async fn open(
+    socket: &SocketArguments,
     host: &str,
     port: u16,
     tls: Option<TlsConnector>,
     tracer: Option<PacketTracer>,
     connect: Connect,
 ) -> anyhow::Result<(Client<Box<dyn Stream>>, ConnAck)> {
-    let address = format!("{host}:{port}");
+    let address = socket.describe(host, port);
     let opening = async {
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let stream = TcpStream::connect((host, port)).await.map_err(|error| {
-            anyhow!("cannot connect to {address}: {error}; specify the broker with -h and -p, or with a URL")
-        })?;
-        stream.set_nodelay(true)?;
+        let stream = socket.open(host, port).await?;
         let stream: Box<dyn Stream> = match tls {
             Some(tls) => {
-                let name = ServerName::try_from(host.to_owned())?;
+                let name = ServerName::try_from(without_brackets(host).to_owned())?;
                 Box::new(
                     tls.connect(name, stream)
                         .await
                         .with_context(|| format!("TLS handshake with {address} failed"))?,
                 )
             }
-            None => Box::new(stream),
+            None => stream,
         };
         Client::connect(stream, connect, tracer)
             .await

@@ -104,6 +104,8 @@ pub struct Client<S> {
     /// Whether the stream may still hold written bytes, as TLS and WebSocket do.
     needs_flush: bool,
     tracer: Option<PacketTracer>,
+    /// The packet that ends the connection.
+    pub(super) disconnect: Box<Disconnect>,
 }
 
 impl<S: AsyncRead + AsyncWrite> Client<S> {
@@ -142,6 +144,7 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
             ping_responses: 0,
             needs_flush: false,
             tracer,
+            disconnect: Box::new(Disconnect::with_reason(ReasonCode::Success)),
         };
         client.queue(&Packet::Connect(Box::new(connect)))?;
         while client.input.len() < 4 {
@@ -331,7 +334,7 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
     }
 
     async fn disconnect(&mut self) -> Result<(), ClientError> {
-        self.queue(&Packet::Disconnect(Disconnect::with_reason(ReasonCode::Success)))?;
+        self.queue(&Packet::Disconnect((*self.disconnect).clone()))?;
         self.writer.write_all_buf(&mut self.output).await?;
         // The broker may close first once it has read DISCONNECT.
         let _ = self.writer.shutdown().await;

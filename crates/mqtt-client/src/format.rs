@@ -13,6 +13,8 @@ use jiff::fmt::strtime;
 use serde::de::IgnoredAny;
 use zwerm_wire::{MessageProperties, Publish, TopicName};
 
+use super::pretty::indent;
+
 /// A parsed format string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Format(Vec<Piece>);
@@ -22,6 +24,8 @@ enum Piece {
     Text(Vec<u8>),
     /// A message field, identified by its letter.
     Field(char, Width),
+    /// `%j` or `%J` with `--pretty`.
+    PrettyJson(char),
     /// A strftime format.
     Time(String),
     Nanoseconds,
@@ -102,6 +106,16 @@ impl Format {
         Ok(Self(pieces))
     }
 
+    /// Makes the JSON fields indent their output.
+    pub(super) fn pretty(mut self) -> Self {
+        for piece in &mut self.0 {
+            if let Piece::Field(letter @ ('j' | 'J'), _) = *piece {
+                *piece = Piece::PrettyJson(letter);
+            }
+        }
+        self
+    }
+
     /// Formats a message, without a trailing newline.
     ///
     /// # Errors
@@ -119,6 +133,7 @@ impl Format {
                 Piece::Field(letter, width) => {
                     line.extend(width.apply(*letter, field(*letter, topic, publish, now)?))
                 }
+                Piece::PrettyJson(letter) => line.extend(indent(&field(*letter, topic, publish, now)?)),
                 Piece::Time(format) => put(&mut line, now.strftime(format)),
                 Piece::Nanoseconds => put(&mut line, format_args!("{:09}", now.subsec_nanosecond())),
             }

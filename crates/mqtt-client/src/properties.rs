@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use bytestring::ByteString;
 use zwerm_terminal::UsageError;
-use zwerm_wire::{ConnectProperties, MessageProperties, TopicName, UserProperties};
+use zwerm_wire::{ConnectProperties, Disconnect, MessageProperties, ReasonCode, TopicName, UserProperties};
 
 /// All `-D` flags of one command line.
 #[derive(Debug, Default)]
@@ -19,6 +19,9 @@ pub(super) struct Properties {
     pub(super) will_delay: u32,
     pub(super) subscription_id: Option<NonZeroU32>,
     pub(super) subscribe_user: UserProperties,
+    pub(super) unsubscribe_user: UserProperties,
+    pub(super) topic_alias: Option<NonZeroU16>,
+    pub(super) disconnect: Option<Disconnect>,
 }
 
 impl Properties {
@@ -50,6 +53,7 @@ impl Properties {
     fn set(&mut self, packet: &str, name: &str, value: &str, user: User) -> Result<(), String> {
         match packet.to_ascii_lowercase().as_str() {
             "connect" => set_connect(&mut self.connect, name, value, user),
+            "publish" if name == "topic-alias" => parsed(value).map(|alias| self.topic_alias = Some(alias)),
             "publish" => set_message(self.publish.get_or_insert_default(), name, value, user),
             "will" if name == "will-delay-interval" => parsed(value).map(|delay| self.will_delay = delay),
             "will" => set_message(self.will.get_or_insert_default(), name, value, user),
@@ -61,7 +65,19 @@ impl Properties {
                 ("subscription-identifier", None) => parsed(value).map(|id| self.subscription_id = Some(id)),
                 _ => Err(unknown("subscription-identifier, user-property")),
             },
-            _ => Err("unknown packet; expected one of: connect, publish, will, subscribe".to_owned()),
+            "unsubscribe" => {
+                self.unsubscribe_user.push(user.ok_or_else(|| unknown("user-property"))?);
+                Ok(())
+            }
+            "disconnect" => {
+                let packet =
+                    self.disconnect.get_or_insert_with(|| Disconnect::with_reason(ReasonCode::Success));
+                set_disconnect(packet, name, value, user)
+            }
+            _ => Err(
+                "unknown packet; expected one of: connect, publish, will, subscribe, unsubscribe, disconnect"
+                    .to_owned(),
+            ),
         }
     }
 }
@@ -88,6 +104,8 @@ fn set_connect(to: &mut ConnectProperties, name: &str, value: &str, user: User) 
     match (name, user) {
         (_, Some(user)) => to.user.push(user),
         ("session-expiry-interval", _) => to.session_expiry = Some(parsed(value)?),
+        ("authentication-method", _) => to.authentication_method = Some(value.into()),
+        ("authentication-data", _) => to.authentication_data = Some(value.to_owned().into()),
         ("receive-maximum", _) => to.receive_maximum = Some(parsed::<NonZeroU16>(value)?),
         ("maximum-packet-size", _) => to.maximum_packet_size = Some(parsed::<NonZeroU32>(value)?),
         ("topic-alias-maximum", _) => to.topic_alias_maximum = Some(parsed(value)?),
@@ -96,9 +114,20 @@ fn set_connect(to: &mut ConnectProperties, name: &str, value: &str, user: User) 
         _ => {
             return Err(unknown(
                 "session-expiry-interval, receive-maximum, maximum-packet-size, topic-alias-maximum, \
-                 request-response-information, request-problem-information, user-property",
+                 request-response-information, request-problem-information, authentication-method, \
+                 authentication-data, user-property",
             ));
         }
+    }
+    Ok(())
+}
+
+fn set_disconnect(to: &mut Disconnect, name: &str, value: &str, user: User) -> Result<(), String> {
+    match (name, user) {
+        (_, Some(user)) => to.user.push(user),
+        ("session-expiry-interval", _) => to.session_expiry = Some(parsed(value)?),
+        ("reason-string", _) => to.reason_string = Some(value.into()),
+        _ => return Err(unknown("session-expiry-interval, reason-string, user-property")),
     }
     Ok(())
 }
@@ -116,7 +145,7 @@ fn set_message(to: &mut MessageProperties, name: &str, value: &str, user: User) 
         _ => {
             return Err(unknown(
                 "payload-format-indicator, message-expiry-interval, content-type, response-topic, correlation-data, \
-                 user-property; for a will also will-delay-interval",
+                 user-property; for publish also topic-alias, and for a will will-delay-interval",
             ));
         }
     }
@@ -154,7 +183,7 @@ mod tests {
         assert_eq!(refused("publish user-property a"), "-D publish user-property needs a name and a value");
         assert!(
             refused("pubrel x y")
-                .ends_with("unknown packet; expected one of: connect, publish, will, subscribe")
+                .contains("unknown packet; expected one of: connect, publish, will, subscribe")
         );
         assert!(refused("connect content-type x").contains("unknown property for this packet"));
         assert!(refused("connect receive-maximum 0").contains("number would be zero"));

@@ -3,6 +3,7 @@
 //! Start at [`run`]. [`send`] is the part that is independent of the command line.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use zwerm_wire::{Ack, ConnAck, MessageProperties, Packet, PacketId, Publish, QoS
 use super::arguments::{ConnectArguments, qos};
 use super::client::{Client, ClientError, describe_reason};
 use super::source::Source;
+use super::unsupported;
 
 /// The maximum number of QoS 1 and 2 messages in flight, unless the broker's Receive Maximum is lower.
 const MAX_INFLIGHT: u16 = 1_000;
@@ -35,7 +37,8 @@ Examples:
 
 /// Arguments of `zwerm pub`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, disable_help_flag = true)]
+#[command(after_help = format!("{EXAMPLES}\n\n{}", unsupported::HELP), args_override_self = true)]
+#[command(version, disable_help_flag = true, disable_version_flag = true)]
 pub struct Arguments {
     /// Topic to publish to
     #[arg(short = 't', long, required_unless_present = "url")]
@@ -54,6 +57,9 @@ pub struct Arguments {
     /// Seconds between repetitions
     #[arg(long, default_value_t = 0.0, value_name = "SECONDS", value_parser = seconds)]
     repeat_delay: f64,
+    /// Maximum number of QoS 1 and 2 messages in flight; 0 for as many as the broker allows, up to 1000
+    #[arg(short = 'M', default_value_t = 0, value_name = "COUNT")]
+    max_inflight: u16,
     #[command(flatten)]
     connect: ConnectArguments,
 }
@@ -63,8 +69,8 @@ pub struct Arguments {
 #[group(required = true, multiple = false)]
 struct PayloadArguments {
     /// Send this text as the payload
-    #[arg(short = 'm', long, value_name = "PAYLOAD")]
-    message: Option<String>,
+    #[arg(short = 'm', long, value_name = "PAYLOAD", allow_hyphen_values = true)]
+    message: Option<OsString>,
     /// Send the contents of a file as the payload
     #[arg(short = 'f', long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -87,11 +93,17 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 impl Arguments {
+    /// Returns whether `--quiet` was given.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.connect.quiet
+    }
+
     async fn source(&self) -> anyhow::Result<Source<Stdin>> {
         let payload = if self.what.stdin_line {
             return Ok(Source::lines(stdin()));
         } else if let Some(message) = &self.what.message {
-            message.clone().into()
+            message.clone().into_encoded_bytes().into()
         } else if let Some(file) = &self.what.file {
             let read = tokio::fs::read(file).await;
             read.with_context(|| format!("cannot read {}", file.display()))?.into()
@@ -116,8 +128,14 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
         TopicName::new(topic.to_owned()).map_err(|error| UsageError(format!("-t {topic:?}: {error}")))?;
     let properties = arguments.connect.properties()?;
     let connect = arguments.connect.connect("pub", &properties)?;
-    let template =
-        Template { topic, qos: arguments.qos, retain: arguments.retain, properties: properties.publish };
+    let template = Template {
+        topic,
+        qos: arguments.qos,
+        retain: arguments.retain,
+        properties: properties.publish,
+        topic_alias: properties.topic_alias,
+        max_inflight: NonZeroU16::new(arguments.max_inflight),
+    };
     let mut source = arguments.source().await?;
     let (client, connack) = arguments.connect.open(connect).await?;
     send(client, &connack, &template, &mut source).await
@@ -130,6 +148,8 @@ pub(super) struct Template {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) properties: Option<MessageProperties>,
+    pub(super) topic_alias: Option<NonZeroU16>,
+    pub(super) max_inflight: Option<NonZeroU16>,
 }
 
 impl Template {
@@ -137,6 +157,10 @@ impl Template {
         let highest = connack.properties.maximum_qos.unwrap_or(QoS::ExactlyOnce);
         if self.qos > highest {
             bail!("the broker's maximum QoS is {}; use a lower -q", highest as u8);
+        }
+        let aliases = connack.properties.topic_alias_maximum.unwrap_or(0);
+        if self.topic_alias.is_some_and(|alias| alias.get() > aliases) {
+            bail!("the broker's Topic Alias Maximum is {aliases}; lower or omit topic-alias");
         }
         if self.retain && connack.properties.retain_available == Some(false) {
             bail!("the broker does not support retained messages; omit -r");
@@ -151,7 +175,7 @@ impl Template {
             retain: self.retain,
             packet_id,
             topic: Some(self.topic.clone()),
-            topic_alias: None,
+            topic_alias: self.topic_alias,
             subscription_ids: Vec::new(),
             properties: self.properties.clone().map(Box::new),
             payload,
@@ -172,6 +196,9 @@ where
 {
     template.check_supported(connack)?;
     let mut outgoing = Outgoing::new(connack);
+    if let Some(limit) = template.max_inflight {
+        outgoing.window = outgoing.window.min(limit.get());
+    }
     let mut exhausted = false;
     while !exhausted || !outgoing.is_done() {
         let can_send = !exhausted && outgoing.has_capacity() && client.queued() < MAX_OUTPUT_BYTES;
@@ -188,6 +215,11 @@ where
     }
     client.finish().await?;
     Ok(())
+}
+
+/// Returns how many QoS 1 and 2 messages may be in flight.
+pub(super) fn send_window(connack: &ConnAck) -> u16 {
+    connack.properties.receive_maximum.map_or(MAX_INFLIGHT, |maximum| maximum.get().min(MAX_INFLIGHT))
 }
 
 /// The outgoing messages that are in flight.
@@ -210,11 +242,7 @@ enum ExpectedAck {
 
 impl Outgoing {
     pub(super) fn new(connack: &ConnAck) -> Self {
-        let window = connack
-            .properties
-            .receive_maximum
-            .map_or(MAX_INFLIGHT, |maximum| maximum.get().min(MAX_INFLIGHT));
-        Self { window, next: NonZeroU16::MIN, inflight: BTreeMap::new() }
+        Self { window: send_window(connack), next: NonZeroU16::MIN, inflight: BTreeMap::new() }
     }
 
     /// Returns whether every message is acknowledged.

@@ -18,6 +18,7 @@ use zwerm_wire::{
 use super::arguments::{Version, open};
 use super::client::{Client, ClientError, Stream, describe_reason};
 use super::publish::{MAX_OUTPUT_BYTES, Outgoing};
+use super::socket::SocketArguments;
 use super::tls::TlsArguments;
 use super::url::Url;
 
@@ -102,7 +103,7 @@ async fn connect(
     };
     let connector = if url.tls { Some(tls.connector()?) } else { None };
     let port = url.port.unwrap_or(if url.tls { 8883 } else { 1883 });
-    open(&url.host, port, connector, None, connect).await
+    open(&SocketArguments::default(), &url.host, port, connector, None, connect).await
 }
 
 /// Subscribes at `source` and republishes its retained messages at `target`. Returns the number of messages copied.

@@ -12,16 +12,24 @@ use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use jiff::ZonedDateTime;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use zwerm_terminal::{TerminationSignals, UsageError};
 use zwerm_wire::{
-    Ack, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, RetainHandling, SubAck, Subscribe,
-    SubscribeFilter, SubscribeOptions, TopicFilter, TopicName,
+    Ack, ConnAck, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, RetainHandling, SubAck, Subscribe,
+    SubscribeFilter, SubscribeOptions, TopicFilter, TopicName, Unsubscribe,
 };
 
 use super::arguments::{ConnectArguments, qos};
 use super::client::{Client, ClientError, describe_reason};
 use super::format::Format;
+use super::removal::Remover;
+use super::unsupported;
+
+/// A live message ends `--remove-retained --retained-only` only after this long without progress. The deletions come back as
+/// live messages, which can overtake the rest of a large retained tree.
+const REMOVAL_IDLE_TIME: Duration = Duration::from_secs(2);
+/// How long an exiting subscriber waits for the next acknowledgment of a deletion.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,15 +38,21 @@ Examples:
   zwerm sub -t 'sensors/#' -F '%I %t %p'            with timestamps; %j prints JSON
   zwerm sub -t sensors/1/temp -C 1 -W 5             wait up to five seconds for one message
   zwerm sub -t '$share/workers/jobs' -q 1           share the work with other subscribers
-  zwerm sub -t 'jobs/#' -q 1 -c -i worker-1         keep a persistent session while offline";
+  zwerm sub -t 'jobs/#' -q 1 -c -i worker-1         keep a persistent session while offline
+  zwerm sub -U 'jobs/#' -c -i worker-1 -E           remove a subscription from that session
+  zwerm sub -t 'old/#' --remove-retained -W 5       delete the retained messages under old/";
 
 /// Arguments of `zwerm sub`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, disable_help_flag = true)]
+#[command(after_help = format!("{EXAMPLES}\n\n{}", unsupported::HELP), args_override_self = true)]
+#[command(version, disable_help_flag = true, disable_version_flag = true)]
 pub struct Arguments {
     /// Topic filter to subscribe to; may be repeated
-    #[arg(short = 't', long = "topic", required_unless_present = "url", value_name = "FILTER")]
+    #[arg(short = 't', long = "topic", required_unless_present_any = ["url", "unsubscribe"], value_name = "FILTER")]
     topics: Vec<String>,
+    /// Topic filter to unsubscribe from, after subscribing; may be repeated
+    #[arg(short = 'U', long, value_name = "FILTER")]
+    unsubscribe: Vec<String>,
     /// Do not print messages that match this filter; may be repeated
     #[arg(short = 'T', long, value_name = "FILTER")]
     filter_out: Vec<String>,
@@ -51,6 +65,12 @@ pub struct Arguments {
     /// Output format as in mosquitto_sub, such as '%t %p' or '@H:@M:@S %j'
     #[arg(short = 'F', value_name = "FORMAT", allow_hyphen_values = true, value_parser = Format::parse)]
     format: Option<Format>,
+    /// Indent the JSON of %j and %J
+    #[arg(long)]
+    pretty: bool,
+    /// Print a random sample of this percentage of the messages; -C also counts the others
+    #[arg(long, value_name = "PERCENT", default_value = "100", value_parser = percentage)]
+    random_filter: f64,
     /// Do not print a newline after each message
     #[arg(short = 'N')]
     no_line_feed: bool,
@@ -60,7 +80,7 @@ pub struct Arguments {
     /// Exit after this many seconds; fail if the count of -C was not reached
     #[arg(short = 'W', value_name = "SECONDS")]
     timeout: Option<u64>,
-    /// Exit as soon as the subscriptions are acknowledged
+    /// Exit as soon as -t and -U are acknowledged
     #[arg(short = 'E', conflicts_with_all = ["count", "retained_only"])]
     end_when_subscribed: bool,
     /// Do not print retained messages
@@ -69,6 +89,9 @@ pub struct Arguments {
     /// Print only retained messages, and exit at the first message that is not retained
     #[arg(long)]
     retained_only: bool,
+    /// Delete each retained message that arrives, unless it matches -T; --retained-only then waits until none has arrived for 2 s
+    #[arg(long)]
+    remove_retained: bool,
     /// Preserve the retain flag as the publisher set it (MQTT 5.0)
     #[arg(long)]
     retain_as_published: bool,
@@ -90,11 +113,22 @@ enum Handling {
     Never,
 }
 
+fn percentage(text: &str) -> Result<f64, &'static str> {
+    let percent = text.parse::<f64>().ok().filter(|percent| *percent > 0.0 && *percent <= 100.0);
+    percent.ok_or("expected a percentage above 0 and up to 100")
+}
+
 fn filter(flag: &str, text: &str) -> Result<TopicFilter, UsageError> {
     TopicFilter::new(text).map_err(|error| UsageError(format!("{flag} {text:?}: {error}")))
 }
 
 impl Arguments {
+    /// Returns whether `--quiet` was given.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.connect.quiet
+    }
+
     fn subscriber_options(&self) -> anyhow::Result<SubscriberOptions> {
         let properties = self.connect.properties()?;
         if self.connect.protocol() != Protocol::V5
@@ -123,6 +157,12 @@ impl Arguments {
                 user: properties.subscribe_user,
                 filters: filters.collect::<Result<_, UsageError>>()?,
             },
+            unsubscribe: Unsubscribe {
+                packet_id: PacketId::MIN.saturating_add(1),
+                user: properties.unsubscribe_user,
+                filters: self.unsubscribe.iter().map(|text| filter("-U", text)).collect::<Result<_, _>>()?,
+            },
+            remove_retained: self.remove_retained,
             filter_out: self.filter_out.iter().map(|text| filter("-T", text)).collect::<Result<_, _>>()?,
             count: self.count,
             end_when_subscribed: self.end_when_subscribed,
@@ -143,34 +183,42 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut signals = TerminationSignals::listen()?;
-    let (client, _) = arguments.connect.open(connect).await?;
+    let (client, connack) = arguments.connect.open(connect).await?;
     let print = Printer {
         out: io::stdout(),
         verbose: arguments.verbose,
-        format: arguments.format,
+        format: if arguments.pretty { arguments.format.map(Format::pretty) } else { arguments.format },
+        probability: arguments.random_filter / 100.0,
+        quiet: arguments.connect.quiet,
         line_feed: !arguments.no_line_feed,
     };
-    let mut subscriber = Subscriber::new(client, settings, print)?;
+    let mut subscriber = Subscriber::new(client, &connack, settings, print)?;
+    let mut is_timed_out = false;
     // `receive` is cancel-safe.
     tokio::select! {
         done = subscriber.receive() => done?,
-        _ = signals.next() => {}
-        () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
-            if let Some(count) = arguments.count {
-                let seconds = timeout.unwrap_or_default().as_secs();
-                let seen = subscriber.printed;
-                subscriber.client.finish().await?;
-                bail!("timed out: received {seen} of {count} messages within {seconds} s");
-            }
-        }
+        // An interrupted command must not go on deleting.
+        _ = signals.next() => subscriber.remover = None,
+        () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => is_timed_out = true,
     }
-    Ok(subscriber.client.finish().await?)
+    let seen = subscriber.received;
+    tokio::select! {
+        done = subscriber.finish() => done?,
+        _ = signals.next() => {}
+    }
+    if is_timed_out && let Some(count) = arguments.count {
+        let seconds = timeout.unwrap_or_default().as_secs();
+        bail!("timed out: received {seen} of {count} messages within {seconds} s");
+    }
+    Ok(())
 }
 
 /// The subscriptions, and the options that select messages and end the run.
 #[derive(Debug)]
 pub(super) struct SubscriberOptions {
     pub(super) subscribe: Subscribe,
+    pub(super) unsubscribe: Unsubscribe,
+    pub(super) remove_retained: bool,
     pub(super) filter_out: Vec<TopicFilter>,
     pub(super) count: Option<u64>,
     pub(super) end_when_subscribed: bool,
@@ -186,13 +234,21 @@ pub(super) struct Printer<W> {
     /// The output format, which takes precedence over `verbose`.
     pub(super) format: Option<Format>,
     pub(super) line_feed: bool,
+    /// The probability that a message is printed.
+    pub(super) probability: f64,
+    /// Whether to omit the error for a message that cannot be formatted.
+    pub(super) quiet: bool,
 }
 
 impl<W: Write> Printer<W> {
     fn message(&mut self, topic: &TopicName, publish: &Publish) -> io::Result<()> {
+        if rand::random::<f64>() >= self.probability {
+            return Ok(());
+        }
         let mut line = match &self.format {
             Some(format) => match format.line(topic, publish, &ZonedDateTime::now()) {
                 Ok(line) => line,
+                Err(_) if self.quiet => return Ok(()),
                 Err(error) => return writeln!(io::stderr(), "zwerm: {error}"),
             },
             None if self.verbose => [topic.as_bytes(), b" ", &publish.payload].concat(),
@@ -206,13 +262,34 @@ impl<W: Write> Printer<W> {
     }
 }
 
+/// Fails if a SUBACK or UNSUBACK rejects one of the filters.
+fn check_reasons<'a>(
+    request: &str,
+    filters: impl Iterator<Item = &'a TopicFilter>,
+    answer: &SubAck,
+) -> anyhow::Result<()> {
+    let reason_string = answer.properties.as_ref().and_then(|properties| properties.reason_string.as_deref());
+    if let Some((filter, reason)) = filters.zip(&answer.reasons).find(|(_, reason)| reason.is_error()) {
+        let reason = describe_reason(*reason, reason_string);
+        bail!("the broker rejected the {request} {}: {reason}", filter.as_str());
+    }
+    Ok(())
+}
+
 /// A running subscriber.
 #[derive(Debug)]
 pub(super) struct Subscriber<S, W> {
-    pub(super) client: Client<S>,
+    client: Client<S>,
     settings: SubscriberOptions,
     pub(super) print: Printer<W>,
-    pub(super) printed: u64,
+    /// The number of messages that count toward `-C`.
+    received: u64,
+    /// The number of SUBSCRIBE and UNSUBSCRIBE packets that are not acknowledged yet.
+    pending_requests: u8,
+    remover: Option<Remover>,
+    /// When the last retained message or acknowledgment of a deletion arrived.
+    last_progress: Instant,
+    ends_when_idle: bool,
     /// QoS 2 messages that are waiting for PUBREL.
     awaiting_pubrel: BTreeMap<PacketId, (TopicName, Publish)>,
     aliases: BTreeMap<NonZeroU16, TopicName>,
@@ -220,18 +297,32 @@ pub(super) struct Subscriber<S, W> {
 }
 
 impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
-    /// Creates a subscriber and queues its SUBSCRIBE.
+    /// Creates a subscriber and queues its SUBSCRIBE and UNSUBSCRIBE.
     pub(super) fn new(
         mut client: Client<S>,
+        connack: &ConnAck,
         settings: SubscriberOptions,
         print: Printer<W>,
-    ) -> Result<Self, ClientError> {
-        client.queue(&Packet::Subscribe(settings.subscribe.clone()))?;
+    ) -> anyhow::Result<Self> {
+        let remover = settings.remove_retained.then(|| Remover::new(connack)).transpose()?;
+        let mut pending_requests = 0;
+        if !settings.subscribe.filters.is_empty() {
+            client.queue(&Packet::Subscribe(settings.subscribe.clone()))?;
+            pending_requests += 1;
+        }
+        if !settings.unsubscribe.filters.is_empty() {
+            client.queue(&Packet::Unsubscribe(settings.unsubscribe.clone()))?;
+            pending_requests += 1;
+        }
         Ok(Self {
             client,
             settings,
             print,
-            printed: 0,
+            received: 0,
+            pending_requests,
+            remover,
+            last_progress: Instant::now(),
+            ends_when_idle: false,
             awaiting_pubrel: BTreeMap::new(),
             aliases: BTreeMap::new(),
             ended: false,
@@ -242,35 +333,61 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
     /// awaiting.
     pub(super) async fn receive(&mut self) -> anyhow::Result<()> {
         while !self.ended {
-            let packet = self.client.receive().await?;
-            self.handle_packet(packet)?;
+            let may_end = self.ends_when_idle && !self.is_removing();
+            tokio::select! {
+                biased;
+                packet = self.client.receive() => self.handle_packet(packet?)?,
+                () = sleep_until(self.last_progress + REMOVAL_IDLE_TIME), if may_end => self.ended = true,
+            }
         }
         Ok(())
+    }
+
+    fn is_removing(&self) -> bool {
+        self.remover.as_ref().is_some_and(|remover| !remover.is_done())
+    }
+
+    /// Completes the deletions of `--remove-retained`, and disconnects.
+    pub(super) async fn finish(mut self) -> anyhow::Result<()> {
+        self.ended = true;
+        // Messages are still acknowledged, because the broker may hold back a deletion until it can deliver it.
+        while self.is_removing() {
+            let packet = timeout_at(self.last_progress + REMOVAL_TIMEOUT, self.client.receive()).await.ok();
+            self.handle_packet(
+                packet.context("the broker did not acknowledge all deletions; run the command again")??,
+            )?;
+        }
+        let removed = self.remover.map_or(Ok(()), Remover::into_result);
+        let disconnected = self.client.finish().await;
+        removed?;
+        Ok(disconnected?)
     }
 
     fn handle_packet(&mut self, packet: Packet) -> anyhow::Result<()> {
-        match packet {
-            Packet::SubAck(suback) => self.handle_suback(&suback),
-            Packet::Publish(publish) => self.handle_publish(publish),
-            Packet::PubRel(release) => self.handle_pubrel(release.packet_id),
-            _ => Err(ClientError::Unexpected("an unexpected packet").into()),
+        match (packet, &mut self.remover) {
+            (Packet::SubAck(answer), _) => {
+                let filters = self.settings.subscribe.filters.iter().map(|request| &request.filter);
+                check_reasons("subscription to", filters, &answer)?;
+                self.complete_request();
+            }
+            (Packet::UnsubAck(answer), _) => {
+                check_reasons("unsubscription from", self.settings.unsubscribe.filters.iter(), &answer)?;
+                self.complete_request();
+            }
+            (Packet::Publish(publish), _) => self.handle_publish(publish)?,
+            (Packet::PubRel(release), _) => self.handle_pubrel(release.packet_id)?,
+            (Packet::PubAck(ack), Some(remover)) => {
+                remover.handle_ack(&ack, &mut self.client)?;
+                self.last_progress = Instant::now();
+            }
+            _ => bail!(ClientError::Unexpected("an unexpected packet")),
         }
+        Ok(())
     }
 
-    fn handle_suback(&mut self, suback: &SubAck) -> anyhow::Result<()> {
-        let reason_string =
-            suback.properties.as_ref().and_then(|properties| properties.reason_string.as_deref());
-        for (request, reason) in self.settings.subscribe.filters.iter().zip(&suback.reasons) {
-            if reason.is_error() {
-                bail!(
-                    "the broker rejected the subscription to {}: {}",
-                    request.filter.as_str(),
-                    describe_reason(*reason, reason_string)
-                );
-            }
-        }
-        self.ended |= self.settings.end_when_subscribed;
-        Ok(())
+    fn complete_request(&mut self) {
+        self.pending_requests = self.pending_requests.saturating_sub(1);
+        self.ended |= self.settings.end_when_subscribed && self.pending_requests == 0;
     }
 
     fn handle_publish(&mut self, publish: Publish) -> anyhow::Result<()> {
@@ -320,21 +437,33 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
 
     fn show(&mut self, topic: &TopicName, publish: &Publish) -> anyhow::Result<()> {
         if self.settings.retained_only && !publish.retain {
-            self.ended = true;
+            self.ends_when_idle = true;
+            self.ended |= self.remover.is_none();
+            return Ok(());
         }
-        let unwanted = self.ended
-            || (self.settings.no_retained && publish.retain)
-            || self.settings.filter_out.iter().any(|filter| filter.matches(topic));
-        if unwanted {
+        if publish.retain && !self.ended {
+            self.last_progress = Instant::now();
+        }
+        if self.ended || self.settings.filter_out.iter().any(|filter| filter.matches(topic)) {
+            return Ok(());
+        }
+        // With --retain-as-published, each deletion comes back as an empty message with the retain flag.
+        if publish.retain
+            && !publish.payload.is_empty()
+            && let Some(remover) = &mut self.remover
+        {
+            remover.remove(topic, &mut self.client)?;
+        }
+        if self.settings.no_retained && publish.retain {
             return Ok(());
         }
         match self.print.message(topic, publish) {
-            Ok(()) => self.printed += 1,
+            Ok(()) => self.received += 1,
             // The reader has closed the pipe, as `head -1` does.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.ended = true,
             Err(error) => return Err(error).context("cannot write to standard output"),
         }
-        self.ended |= self.settings.count.is_some_and(|count| self.printed >= count);
+        self.ended |= self.settings.count.is_some_and(|count| self.received >= count);
         Ok(())
     }
 }

@@ -75,7 +75,14 @@ fn connect(protocol: Protocol) -> Connect {
 }
 
 fn template(qos: QoS) -> Template {
-    Template { topic: TopicName::new("a/b").unwrap(), qos, retain: false, properties: None }
+    Template {
+        topic: TopicName::new("a/b").unwrap(),
+        qos,
+        retain: false,
+        properties: None,
+        topic_alias: None,
+        max_inflight: None,
+    }
 }
 
 fn publish(qos: QoS, id: u16, payload: &'static str) -> Packet {
@@ -307,6 +314,8 @@ fn subscriber_options(count: u64) -> SubscriberOptions {
                 options: SubscribeOptions { qos: QoS::ExactlyOnce, ..SubscribeOptions::default() },
             }],
         },
+        unsubscribe: Unsubscribe { packet_id: PacketId::MAX, user: vec![], filters: vec![] },
+        remove_retained: false,
         filter_out: vec![],
         count: Some(count),
         end_when_subscribed: false,
@@ -321,12 +330,19 @@ async fn printed(
     protocol: Protocol,
     subscriber_options: SubscriberOptions,
 ) -> anyhow::Result<String> {
-    let (client, _) = Client::connect(stream, connect(protocol), None).await?;
-    let print = Printer { out: Vec::new(), verbose: true, format: None, line_feed: true };
-    let mut subscriber = Subscriber::new(client, subscriber_options, print)?;
+    let (client, connack) = Client::connect(stream, connect(protocol), None).await?;
+    let print = Printer {
+        out: Vec::new(),
+        verbose: true,
+        format: None,
+        line_feed: true,
+        probability: 1.0,
+        quiet: false,
+    };
+    let mut subscriber = Subscriber::new(client, &connack, subscriber_options, print)?;
     subscriber.receive().await?;
     let out = String::from_utf8(subscriber.print.out.clone())?;
-    subscriber.client.finish().await?;
+    subscriber.finish().await?;
     Ok(out)
 }
 
@@ -443,6 +459,81 @@ fn publish_with_retain(qos: QoS, id: u16, topic: &str, retain: bool) -> Packet {
         })),
         payload: Bytes::from_static(b"x"),
     })
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_respect_receive_maximum_and_continue_after_a_rejection() {
+    let (stream, mut broker) = connection();
+    let script = async {
+        let receive_maximum = std::num::NonZeroU16::new(1);
+        broker.accept(ConnAckProperties { receive_maximum, ..ConnAckProperties::default() }).await;
+        broker.recv().await;
+        let Packet::Publish(empty) = publish(QoS::AtMostOnce, 0, "") else { unreachable!() };
+        broker.send_packet(Packet::Publish(Publish { retain: true, ..empty })).await;
+        for (topic, retain) in [("a/live", false), ("a/1", true), ("a/2", true)] {
+            broker.send_packet(publish_with_retain(QoS::AtMostOnce, 0, topic, retain)).await;
+        }
+        for (topic, reason) in [("a/1", ReasonCode::NotAuthorized), ("a/2", ReasonCode::Success)] {
+            let Some(Packet::Publish(deletion)) = broker.recv().await else { panic!("no PUBLISH") };
+            assert_eq!(deletion.topic.as_deref(), Some(topic));
+            assert!(deletion.retain && deletion.payload.is_empty());
+            assert!(tokio::time::timeout(Duration::from_secs(1), broker.recv()).await.is_err());
+            broker
+                .send_packet(Packet::PubAck(Ack { reason, ..Ack::success(deletion.packet_id.unwrap()) }))
+                .await;
+        }
+        broker.expect_end().await;
+    };
+    let options = SubscriberOptions { remove_retained: true, ..subscriber_options(4) };
+    let (out, ()) = tokio::join!(printed(stream, Protocol::V5, options), script);
+    let expected = "the broker rejected 1 of the deletions, starting with \"a/1\": not authorized (0x87)";
+    assert_eq!(out.unwrap_err().to_string(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_deletions_neither_end_nor_block_the_removal() {
+    // The first run ends with its count, and the second when no more retained messages arrive.
+    for count in [2, 9] {
+        let (stream, mut broker) = connection();
+        let script = async {
+            broker.accept(ConnAckProperties::default()).await;
+            broker.recv().await;
+            for topic in ["a/1", "a/2"] {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                broker.send_packet(publish_with_retain(QoS::AtMostOnce, 0, topic, true)).await;
+                let Some(Packet::Publish(deletion)) = broker.recv().await else { panic!("no PUBLISH") };
+                let puback = Packet::PubAck(Ack::success(deletion.packet_id.unwrap()));
+                broker.send_packet(Packet::Publish(Publish { retain: false, ..deletion })).await;
+                broker.expect(puback.clone()).await;
+                broker.send_packet(puback).await;
+            }
+            broker.expect_end().await;
+        };
+        let options =
+            SubscriberOptions { remove_retained: true, retained_only: true, ..subscriber_options(count) };
+        let (out, ()) = tokio::join!(printed(stream, Protocol::V5, options), script);
+        assert_eq!(out.unwrap(), "a/1 x\na/2 x\n");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn max_inflight_lowers_the_window() {
+    let (stream, mut broker) = connection();
+    let script = async {
+        broker.accept(ConnAckProperties::default()).await;
+        for (id, payload) in [(1, "one"), (2, "two")] {
+            broker.expect(publish(QoS::AtLeastOnce, id, payload)).await;
+            assert!(tokio::time::timeout(Duration::from_secs(1), broker.recv()).await.is_err());
+            broker.send_packet(Packet::PubAck(ack(id))).await;
+        }
+        broker.expect_end().await;
+    };
+    let work = async {
+        let (client, connack) = Client::connect(stream, connect(Protocol::V311), None).await.unwrap();
+        let template = Template { max_inflight: std::num::NonZeroU16::new(1), ..template(QoS::AtLeastOnce) };
+        send(client, &connack, &template, &mut Source::lines(&b"one\ntwo"[..])).await.unwrap();
+    };
+    tokio::join!(work, script);
 }
 
 #[tokio::test(start_paused = true)]

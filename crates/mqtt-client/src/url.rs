@@ -27,6 +27,18 @@ impl FromStr for Url {
         };
         let (authority, topic) =
             rest.split_once('/').filter(|(_, topic)| !topic.is_empty()).ok_or("the topic is missing")?;
+        Ok(Self { tls, topic: topic.to_owned(), ..Self::from_authority(authority)? })
+    }
+}
+
+/// Removes the brackets around an IPv6 address.
+pub(super) fn without_brackets(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+impl Url {
+    /// Parses `[username[:password]@]host[:port]` into a URL without TLS or a topic.
+    pub(super) fn from_authority(authority: &str) -> Result<Self, String> {
         // Split at the last `@`, because a password may contain one.
         let (user, authority) =
             authority.rsplit_once('@').map_or((None, authority), |(user, authority)| (Some(user), authority));
@@ -47,12 +59,12 @@ impl FromStr for Url {
         }
         let owned = |text: &str| text.to_owned();
         Ok(Self {
-            tls,
+            tls: false,
             username: username.map(owned),
             password: password.map(owned),
             host: owned(host),
             port,
-            topic: owned(topic),
+            topic: String::new(),
         })
     }
 }

@@ -1,8 +1,7 @@
 //! Parses the command line and dispatches to the subcommands.
 //!
 //! The exit code is 0 on success, 1 on failure (with the cause and the remedy in one line on standard error) and 2 for
-//! invalid usage. A command that answers a yes-or-no question exits with 1 for no and 2 if it has no answer. Start at
-//! [`main`].
+//! invalid usage. A command that answers a yes-or-no question states its exit codes in its help. Start at [`main`].
 
 #[cfg(test)]
 mod reference;
@@ -64,10 +63,16 @@ enum Command {
 /// Runs the program with the process's arguments.
 pub(crate) fn main() -> ExitCode {
     let cli = Cli::parse();
+    let is_quiet = match &cli.command {
+        Command::Pub(arguments) => arguments.is_quiet(),
+        Command::Sub(arguments) => arguments.is_quiet(),
+        _ => false,
+    };
     match run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<OutputClosed>() => ExitCode::SUCCESS,
         Err(error) if error.is::<Denied>() => ExitCode::FAILURE,
+        Err(error) if is_quiet && !error.is::<UsageError>() => ExitCode::FAILURE,
         Err(error) => {
             note(&format!("zwerm: {}", format_error_chain(&error)));
             let exits_with_2 = error.is::<UsageError>() || error.is::<Undecided>();
@@ -148,6 +153,18 @@ mod tests {
         Cli::command().get_subcommands_mut().for_each(assert_has_examples);
     }
 
+    #[test]
+    fn each_ctl_command_has_its_own_examples() {
+        let root = Cli::command();
+        let ctl = root.find_subcommand("ctl").unwrap();
+        for command in ctl.get_subcommands() {
+            assert!(
+                command.get_after_help() != ctl.get_after_help(),
+                "{command} has the examples of all of ctl"
+            );
+        }
+    }
+
     fn parses(line: &str) -> Result<Cli, clap::error::ErrorKind> {
         Cli::try_parse_from(line.split(' ')).map_err(|error| error.kind())
     }
@@ -206,7 +223,12 @@ mod tests {
             ("zwerm pub -t t", MissingRequiredArgument),
             ("zwerm pub -t t -m a -n", ArgumentConflict),
             ("zwerm pub -t t -m a -q 3", ValueValidation),
-            ("zwerm pub -t t -m a -P secret", MissingRequiredArgument),
+            ("zwerm pub -t t -m a -i me -I prefix", ArgumentConflict),
+            ("zwerm pub -t t -m a -x -2", ValueValidation),
+            ("zwerm pub -t t -m a --proxy http://proxy", ValueValidation),
+            ("zwerm pub -t t -m a --tls-alpn=", ValueValidation),
+            ("zwerm sub -t a --random-filter NaN", ValueValidation),
+            ("zwerm sub --version", DisplayVersion),
             ("zwerm sub -v", MissingRequiredArgument),
             ("zwerm sub -t a -F %z", ValueValidation),
             ("zwerm sub -L http://host/a", ValueValidation),
