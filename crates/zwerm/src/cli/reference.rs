@@ -2,12 +2,44 @@
 
 use std::fs;
 
+use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use super::Cli;
 
-/// An option that at least this many commands share is described only once, under "Common options".
-const COMMON_OPTION_THRESHOLD: usize = 10;
+/// Options that several commands share, and that the page describes only once.
+struct OptionSet {
+    title: &'static str,
+    scope: &'static str,
+    /// The set consists of the options that both of these commands have.
+    defined_by: [&'static str; 2],
+    /// The commands whose names start like this omit the set.
+    prefixes: &'static [&'static str],
+}
+
+const OPTION_SETS: [OptionSet; 2] = [
+    OptionSet {
+        title: "Common options",
+        scope: "Every `zwerm ctl` command accepts these options, unless its section says otherwise.",
+        defined_by: ["zwerm ctl node list", "zwerm ctl user list"],
+        prefixes: &["zwerm ctl "],
+    },
+    OptionSet {
+        title: "Connection options",
+        scope: "`zwerm pub` and `zwerm sub` accept these options.",
+        defined_by: ["zwerm pub", "zwerm sub"],
+        prefixes: &["zwerm pub", "zwerm sub"],
+    },
+];
+
+impl OptionSet {
+    fn rows<'a>(&self, sections: &'a [Section<'_>]) -> Vec<&'a Row> {
+        let [first, second] = self
+            .defined_by
+            .map(|name| sections.iter().find(|section| full_name(section.command) == name).unwrap());
+        first.rows.iter().filter(|row| second.rows.contains(row)).collect()
+    }
+}
 
 const INTRODUCTION: &str = "\
 <!-- Generated from the command definitions and checked by a test. Do not edit this page. To regenerate it, run:
@@ -17,8 +49,8 @@ const INTRODUCTION: &str = "\
 
 This page lists every command and option. `zwerm help COMMAND` prints the same information.
 
-The exit code is 0 on success, 1 on failure and 2 for invalid usage. A command that answers a yes-or-no question exits
-with 1 for no, and with 2 if it cannot determine the answer.
+The exit code is 0 on success, 1 on failure and 2 for invalid usage. A command that answers a yes-or-no question, such as
+`zwerm ctl acl test`, states its exit codes in its section.
 ";
 
 /// The documentation of an option or a positional argument.
@@ -52,7 +84,7 @@ fn values(argument: &Arg) -> Vec<String> {
         let help = choice.get_help().map(|help| format!(" ({})", escape(&help.to_string())));
         choices.push(format!("`{}`{}", choice.get_name(), help.unwrap_or_default()));
     }
-    if !choices.is_empty() {
+    if !choices.is_empty() && !argument.is_hide_possible_values_set() {
         sentences.push(format!("Values: {}", choices.join(", ")));
     }
     let defaults: Vec<_> =
@@ -113,7 +145,7 @@ fn sections<'a>(command: &'a Command, parent: Option<&Command>) -> Vec<Section<'
 }
 
 impl Section<'_> {
-    fn render(&self, common: &[&Row]) -> String {
+    fn render(&self, sections: &[Section<'_>]) -> String {
         let command = self.command;
         let name = full_name(self.command);
         let level = "#".repeat(name.split(' ').count().max(2));
@@ -127,40 +159,62 @@ impl Section<'_> {
         if !links.is_empty() {
             text += &format!("\nCommands: {}.\n", links.join(", "));
         }
-        let (shared, own): (Vec<_>, Vec<_>) = self.rows.iter().partition(|row| common.contains(row));
+        let mut own: Vec<_> = self.rows.iter().collect();
+        for set in OPTION_SETS.iter().filter(|set| set.prefixes.iter().any(|prefix| name.starts_with(prefix)))
+        {
+            let shared = set.rows(sections);
+            let title = set.title.to_lowercase();
+            let link = format!("[{title}](#{})", title.replace(' ', "-"));
+            if shared.iter().all(|row| own.contains(row)) {
+                own.retain(|row| !shared.contains(row));
+                if set.prefixes.contains(&name) {
+                    text += &format!("\nThis command also accepts the {link}.\n");
+                }
+            } else if links.is_empty() {
+                text += &format!("\nOf the {link}, this command accepts only those that are listed here.\n");
+            }
+        }
         if !own.is_empty() {
             text += &table(&own);
         }
         if !links.is_empty() && command.get_arguments().any(Arg::is_global_set) {
             text += "\nThese options also apply to each of the commands.\n";
         }
-        if !shared.is_empty() {
-            let names: Vec<_> = shared.iter().map(|row| row.syntax.as_str()).collect();
-            text += &format!("\n[Common options](#common-options): {}.\n", names.join(", "));
-        }
-        if let Some(examples) = command.get_after_long_help().or(command.get_after_help()) {
+        // Commands that share their examples show them only in the first section.
+        let first = sections.iter().find(|section| examples(section.command) == examples(command)).unwrap();
+        if full_name(first.command) == name
+            && let Some(examples) = examples(command)
+        {
             text += &format!("\n```text\n{examples}\n```\n");
         }
         text
     }
 }
 
+fn examples(command: &Command) -> Option<&StyledStr> {
+    command.get_after_long_help().or(command.get_after_help())
+}
+
 fn page() -> String {
     let mut root = Cli::command();
     root.build();
     let sections = sections(&root, None);
-    let mut common = Vec::new();
-    for row in sections.iter().flat_map(|section| &section.rows).filter(|row| row.syntax.starts_with("`-")) {
-        let uses = sections.iter().filter(|section| section.rows.contains(row)).count();
-        if uses >= COMMON_OPTION_THRESHOLD && !common.contains(&row) {
-            common.push(row);
-        }
+    let mut page = INTRODUCTION.to_owned();
+    for set in &OPTION_SETS {
+        page += &format!("\n## {}\n\n{}\n{}", set.title, set.scope, table(&set.rows(&sections)));
     }
-    let commands: String = sections.iter().map(|section| section.render(&common)).collect();
-    let shared = table(&common);
-    format!(
-        "{INTRODUCTION}{commands}\n## Common options\n\nEach command above lists those that it accepts.\n{shared}"
-    )
+    page.extend(sections.iter().map(|section| section.render(&sections)));
+    page
+}
+
+#[test]
+fn shared_options_and_examples_appear_once() {
+    let page = page();
+    let ctl = page.split("\n## ").find(|part| part.starts_with("`zwerm ctl`")).unwrap();
+    assert!(!ctl.contains("`--http <URL>`"));
+    for text in ["`--will-topic <TOPIC>`", "zwerm ctl user passwd anna"] {
+        assert_eq!(page.matches(text).count(), 1, "{text}");
+    }
 }
 
 #[test]
