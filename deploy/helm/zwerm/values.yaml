@@ -195,6 +195,7 @@ gateway:
 persistence:
   # The storage class of each pod's volume. null selects the default class. The disk must honor fsync.
   storageClass: null
+  # helm upgrade alone cannot change this; see "Enlarging the volumes" in deploy/README.md.
   size: 10Gi
   # What happens to the volumes when the StatefulSet is deleted or scaled in: Retain or Delete.
   whenDeleted: Retain

@@ -20,8 +20,10 @@ pub(super) fn replace_line(code: &str, key: &str, replacement: &str) -> Result<S
     Ok(code.replace(line.with_context(|| format!("the example has no {key}"))?, replacement))
 }
 
-/// Returns the definition of a connector, in which only the address is changed.
+/// Returns the common example with this name and address, and with the broker's own settings if the guide has any.
 pub(super) fn connector(name: &str, address: SocketAddr) -> Result<String> {
-    let example = code_block(&format!("name = \"{name}\""))?;
+    let name = format!("name = \"{name}\"");
+    let settings = code_block(&name).unwrap_or(name);
+    let example = replace_line(&code_block("[[connector]]")?, "name", settings.trim_end())?;
     replace_line(&example, "address", &format!("address = [\"mqtt://{address}\"]"))
 }
