@@ -215,7 +215,9 @@ impl App {
         let until = stop.clone();
         tasks.spawn_service("drainer", async move { draining.run(until).await });
         if let Some(limit) = memory {
-            tasks.spawn("memory watcher", memory::watch(gateway.memory_pressure(), limit));
+            let configured = config.limits.memory.0;
+            let watching = memory::watch(gateway.memory_pressure(), limit, move || memory::limit(configured));
+            tasks.spawn("memory watcher", watching);
         }
         let mut left = false;
         let mut failed = None;

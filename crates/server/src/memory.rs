@@ -1,7 +1,7 @@
 //! Detects the memory limit of this process and monitors its usage.
 //!
 //! The limit is the lowest among the process's cgroup (v1 or v2), that cgroup's ancestors, and the memory of the host.
-//! It is read once, and usage is sampled while clients are served. The gateway applies the resulting backpressure.
+//! Both it and the usage are sampled while clients are served. The gateway applies the resulting backpressure.
 //! Start at [`limit`] and [`watch`].
 
 use std::path::Path;
@@ -15,6 +15,9 @@ use crate::process;
 
 /// The sampling interval. Unthrottled publishers can fill about 10 MiB in this time.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often the limit is read, because a container can be resized while it runs.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The minimum interval between two warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -39,15 +42,18 @@ fn cgroup_limits(root: &Path, line: &str) -> Vec<u64> {
     let (_, Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else {
         return Vec::new();
     };
-    let (top, file) = match controllers {
-        "" => ("sys/fs/cgroup", "memory.max"),
+    let (top, files): (_, &[&str]) = match controllers {
+        // Above `memory.high`, the kernel throttles the process so much that it would lose its lease.
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|controller| controller == "memory") => {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         }
         _ => return Vec::new(),
     };
     let path = Path::new(path.trim_start_matches('/'));
-    let groups = path.ancestors().map(|group| root.join(top).join(group).join(file));
+    let groups = path
+        .ancestors()
+        .flat_map(|group| files.iter().map(move |file| root.join(top).join(group).join(file)));
     // "max" means unlimited, and is skipped because it does not parse.
     groups.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok()).collect()
 }
@@ -69,10 +75,26 @@ fn sysinfo_total() -> Option<u64> {
     None
 }
 
-/// Reports memory usage against the limit `total`, and warns when memory is low.
-pub(crate) async fn watch(headroom: Arc<MemoryPressure>, total: u64) {
+/// Reports memory usage against the limit, which is `total` at first, and warns when memory is low.
+pub(crate) async fn watch(
+    headroom: Arc<MemoryPressure>,
+    mut total: u64,
+    read_limit: impl Fn() -> Option<u64>,
+) {
     let mut warned: Option<Instant> = None;
+    let mut last_read = Instant::now();
     while let Some(used) = process::memory() {
+        if last_read.elapsed() >= LIMIT_INTERVAL {
+            last_read = Instant::now();
+            if let Some(changed) = read_limit().filter(|limit| *limit != total) {
+                tracing::info!(
+                    from_mib = total >> 20,
+                    to_mib = changed >> 20,
+                    "the memory limit has changed"
+                );
+                total = changed;
+            }
+        }
         headroom.record(used, total);
         if headroom.is_high() && warned.is_none_or(|before| before.elapsed() >= WARN_INTERVAL) {
             warned = Some(Instant::now());
@@ -113,6 +135,8 @@ mod tests {
         let above = ("sys/fs/cgroup/a/memory.max", "268435456\n");
         assert_eq!(limit_of(&[MACHINE, own, unlimited]), total);
         assert_eq!(limit_of(&[MACHINE, own, unlimited, above]), Some(256 << 20));
+        let high = ("sys/fs/cgroup/a/b/memory.high", "134217728\n");
+        assert_eq!(limit_of(&[MACHINE, own, high, above]), Some(128 << 20));
         // A container sees its own group at the top.
         assert_eq!(limit_of(&[MACHINE, own, ("sys/fs/cgroup/memory.max", "1000\n")]), Some(1_000));
         let first = ("proc/self/cgroup", "9:cpu,cpuacct:/x\n4:memory:/docker/1\n0::/\n");
@@ -125,6 +149,14 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn there_is_a_limit_even_if_meminfo_is_hidden() {
         assert!(limit_of(&[]).is_some_and(|limit| limit > process::memory().unwrap()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_changed_limit_is_followed() {
+        let pressure = Arc::new(MemoryPressure::default());
+        let watching = watch(Arc::clone(&pressure), 1 << 40, || Some(1_000));
+        tokio::time::timeout(2 * LIMIT_INTERVAL, watching).await.unwrap_err();
+        assert!(pressure.is_high() && pressure.bytes().1 == 1_000);
     }
 
     #[test]

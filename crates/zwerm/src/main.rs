@@ -19,30 +19,34 @@ mod up;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
-/// Messages are constantly allocated on one thread and freed on another, which is slow with glibc. The `no_thp` feature
-/// disables transparent huge pages, which would add 45 MiB to an idle node.
+/// Messages are constantly allocated on one thread and freed on another, which is slow with glibc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long the allocator keeps freed memory before returning it to the OS, in milliseconds. mimalloc reads this from
-/// the environment at process start. Its default of one second costs 70 MiB more under load.
-const PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "100");
+/// The settings of the allocator, which mimalloc reads from the environment at process start.
+const ALLOCATOR_SETTINGS: [(&str, &str); 2] = [
+    // The milliseconds for which freed memory is kept. The default of one second costs 70 MiB more under load.
+    ("MIMALLOC_PURGE_DELAY", "100"),
+    // Transparent huge pages would add 90 MiB to an idle node. The `no_thp` feature only stops asking for them.
+    ("MIMALLOC_ALLOW_THP", "0"),
+];
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
-        reexec_with_purge_delay();
+        reexec_with_allocator_settings();
     }
     cli::main()
 }
 
-/// Re-executes the binary with the purge delay in its environment, unless it is already set. Any other way of setting
-/// it requires `unsafe`. If `exec` fails, the node runs with the default.
-fn reexec_with_purge_delay() {
-    let (name, value) = PURGE_DELAY;
-    if std::env::var_os(name).is_some() {
+/// Re-executes the binary with those settings of the allocator that its environment lacks. Any other way of setting
+/// them requires `unsafe`. If `exec` fails, the node runs with the defaults.
+fn reexec_with_allocator_settings() {
+    let unset: Vec<_> =
+        ALLOCATOR_SETTINGS.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()).collect();
+    if unset.is_empty() {
         return;
     }
     if let Ok(program) = std::env::current_exe() {
-        let _error = Command::new(program).args(std::env::args_os().skip(1)).env(name, value).exec();
+        let _error = Command::new(program).args(std::env::args_os().skip(1)).envs(unset).exec();
     }
 }

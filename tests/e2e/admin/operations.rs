@@ -185,3 +185,13 @@ async fn process_metrics_use_the_standard_prometheus_names() -> Result<()> {
     ensure!(metrics.lines().any(|line| line.starts_with(&build) && line.ends_with("} 1")), "no {build}");
     cluster.finish().await
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_node_opts_out_of_transparent_huge_pages() -> Result<()> {
+    let cluster = Cluster::start_with(1, &["cluster.shards=1"]).await?;
+    let pid = cluster.node(1).pid().context("the node has exited")?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    ensure!(status.contains("THP_enabled:\t0"), "{status}");
+    cluster.finish().await
+}
