@@ -8,12 +8,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use sha2::{Digest as _, Sha256};
 
-use crate::policy::Policy;
+use crate::policy::{Policy, is_name};
 use crate::rule::{RuleError, address};
 
 /// The maximum number of bans.
 pub const MAX_BANS: usize = 10_000;
+
+/// The number of characters that an abbreviated name keeps. With its hash, it must fit into a name.
+const ABBREVIATED_CHARS: usize = 48;
 
 /// The target of a ban.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,6 +48,19 @@ impl Ban {
 }
 
 impl BanTarget {
+    /// Returns the name under which a client ID or user name is banned. One that is too long for the policy, or has control
+    /// characters, is abbreviated to its printable beginning and a hash. Bans store the result, so it must never change.
+    #[must_use]
+    pub fn stored_name(name: &str) -> Arc<str> {
+        if name.is_empty() || is_name(name) {
+            return name.into();
+        }
+        let printable = name.chars().map(|character| if character.is_control() { '?' } else { character });
+        let beginning: String = printable.take(ABBREVIATED_CHARS).collect();
+        let hash = Sha256::digest(name).iter().take(16).fold(0, |hash, byte| hash << 8 | u128::from(*byte));
+        format!("{beginning}~{hash:032x}").into()
+    }
+
     /// Parses an IP address or a range such as `10.0.0.0/24`.
     ///
     /// # Errors
@@ -100,8 +117,10 @@ impl Policy {
         // Address bans sort last, so the greatest key shows whether any exist. They cost one lookup per prefix length.
         let last = self.bans.get_max().map(|(target, _)| target)?;
         let from = from.filter(|_| matches!(last, BanTarget::Address(_)));
-        let names =
-            [Some(BanTarget::ClientId(client_id.into())), user.map(|user| BanTarget::User(user.into()))];
+        let names = [
+            Some(BanTarget::ClientId(BanTarget::stored_name(client_id))),
+            user.map(|user| BanTarget::User(BanTarget::stored_name(user))),
+        ];
         let mut all = names.into_iter().flatten().chain(from.into_iter().flat_map(ranges));
         all.find_map(|target| self.bans.get_key_value(&target).filter(|(_, ban)| ban.is_active(now_ms)))
             .map(|(target, ban)| (target, &**ban))
@@ -124,4 +143,17 @@ fn ranges(address: IpAddr) -> impl Iterator<Item = BanTarget> {
     let range =
         move |length| IpNet::new(host.addr(), length).ok().map(|range| BanTarget::Address(range.trunc()));
     (0..=host.max_prefix_len()).filter_map(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_has_a_valid_and_stable_stored_form() {
+        assert_eq!(&*BanTarget::stored_name("pump-7"), "pump-7");
+        assert_eq!(&*BanTarget::stored_name("pump-7\n"), "pump-7?~b0cfde127681ff59d98eec75ebb8fe9d");
+        let [one, other] = ["a", "b"].map(|end| BanTarget::stored_name(&("🦀".repeat(16_000) + end)));
+        assert!(is_name(&one) && one != other);
+    }
 }

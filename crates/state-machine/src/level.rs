@@ -169,6 +169,9 @@ pub const SUSPENSION: Level = 5;
 /// The level at which messages can move between the queues of a connector, and their drops are counted.
 pub const DEAD_LETTERS: Level = 5;
 
+/// Bans on names that are stored in abbreviated form (`BanTarget::stored_name`).
+pub const ABBREVIATED_BANS: Level = 5;
+
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use zwerm_access::{Ban, BanTarget, Policy};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{BanRow, BanSubject, NewBan};
+use zwerm_api_types::{BanRow, BanSubject, NewBan, PolicyChange};
 
 /// How an asterisk is written in a banned name. A bare one is rejected: it looks like a wildcard, and treating it as one would let
 /// a client with the ID `*` have a script ban all clients.
@@ -43,14 +43,24 @@ pub(super) fn unban(mut policy: Policy, on: &BanSubject) -> Result<Policy, Contr
     }
 }
 
+/// Returns whether a change bans a name that is stored in abbreviated form, which older nodes would not recognize.
+pub(super) fn is_abbreviated(change: &PolicyChange) -> bool {
+    let PolicyChange::AddBan(NewBan { on: BanSubject::ClientId(name) | BanSubject::User(name), .. }) = change
+    else {
+        return false;
+    };
+    let name = unescape(name);
+    BanTarget::stored_name(&name) != name
+}
+
 fn unescape(name: &str) -> Arc<str> {
     name.replace(ESCAPED_STAR, "*").into()
 }
 
 fn banned(on: &BanSubject, exact: fn(&str) -> Arc<str>) -> Result<BanTarget, ControlError> {
     Ok(match on {
-        BanSubject::ClientId(id) => BanTarget::ClientId(exact(id)),
-        BanSubject::User(name) => BanTarget::User(exact(name)),
+        BanSubject::ClientId(id) => BanTarget::ClientId(BanTarget::stored_name(&exact(id))),
+        BanSubject::User(name) => BanTarget::User(BanTarget::stored_name(&exact(name))),
         BanSubject::Address(text) => {
             BanTarget::address(text).map_err(|error| ControlError::Invalid(error.to_string()))?
         }

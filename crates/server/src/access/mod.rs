@@ -29,8 +29,8 @@ use zwerm_api_types::{
     DenialLog, DenialRow, Difference, PolicyChange, PolicyPage, PolicyQuery, Roles, UserRow,
 };
 use zwerm_broker::{AclDenial, Broker};
-use zwerm_cluster::level::Level;
-use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess};
+use zwerm_cluster::level::{ABBREVIATED_BANS, Level};
+use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess, LevelTooLow};
 
 pub use bans::describe_expiry as ban_end;
 pub(crate) use last_user::keep_names_verified;
@@ -66,6 +66,11 @@ impl Access {
         // retried on another.
         let once = base != 0 || changes.iter().any(|change| matches!(change, PolicyChange::Apply(_)));
         let changes: Arc<[PolicyChange]> = self.hasher.replace_passwords(changes).await?.into();
+        if changes.iter().any(bans::is_abbreviated) {
+            LevelTooLow::check(&self.broker.cluster().control.state(), ABBREVIATED_BANS).map_err(
+                |error| ControlError::Refused(format!("cannot ban a long or unprintable name yet: {error}")),
+            )?;
+        }
         for _ in 0..if once { 1 } else { MAX_ATTEMPTS } {
             let now = self.broker.cluster().control.access();
             if base != 0 && base != now.version {
