@@ -1,7 +1,9 @@
 //! The HTTP API, `zwerm ctl`, the dashboard and monitoring.
 
 mod aliases;
+mod balanced;
 mod bench;
+mod bulk;
 mod ctl_inspect;
 mod dashboard;
 mod inspect_lists;

@@ -3,14 +3,16 @@
 //! Like [`NodeView`](crate::NodeView), the trait is implemented by the node and faked in tests.
 
 use futures::stream::BoxStream;
+use serde_json::Value;
 use zwerm_api_types::{
     Action, Alarm, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport, DeletedRetained,
-    Disconnected, Explanation, History, HistoryQuery, NewMessage, Page, Published, QueueQuery, QueuedMessage,
-    RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery, Subscription, SubscriptionsQuery, Top,
-    TopQuery, TopicLevel, TraceItem, TraceQuery, WhyQuery,
+    Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm,
+    Published, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery,
+    Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceItem, TraceQuery, WhyQuery,
 };
 
 use crate::ControlFuture;
+use crate::{Credential, NodeOperation, SecretHash};
 
 /// The items of a running trace.
 pub type Trace = BoxStream<'static, TraceItem>;
@@ -71,6 +73,18 @@ pub trait ClusterView: Send + Sync + 'static {
     /// Starts a trace on all nodes. It ends when the stream is dropped, or at its time limit.
     fn trace(&self, query: TraceQuery) -> ControlFuture<'_, Trace>;
 
+    /// Returns the status of the node with this name or ID.
+    fn node_status(&self, node: String) -> ControlFuture<'_, Status>;
+    /// Performs an operation on the node with this name or ID, and returns its response.
+    fn operate(&self, node: String, operation: NodeOperation) -> ControlFuture<'_, Value>;
+    /// Uses up a login code that another node has issued, and returns the credential that it stands for.
+    fn take_login_code(&self, issuer: NodeId, hash: SecretHash) -> ControlFuture<'_, Option<Credential>>;
+    /// Returns the recently ended alarms of all nodes, newest first.
+    fn past_alarms(&self) -> ControlFuture<'_, Page<PastAlarm>>;
+    /// Returns the recent ACL denials of all nodes, oldest first.
+    fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>>;
+    /// Counts the messages in the queue of a persistent session, and deletes them if `is_confirmed`.
+    fn purge_queue(&self, id: String, is_confirmed: bool) -> ControlFuture<'_, u64>;
     /// Returns the recent administrative actions of all nodes, oldest first.
     fn actions(&self) -> ControlFuture<'_, Page<Action>>;
 }

@@ -8,6 +8,8 @@ use std::pin::Pin;
 
 use axum::body::Bytes;
 use futures::Stream;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use zwerm_api_types::{
     DeleteClientRequest, DeletedClient, Drain, DrainRequest, Leaving, RemoveRequest, Replicas, Verifying,
 };
@@ -46,8 +48,38 @@ pub trait NodeControl: Send + Sync + 'static {
     fn delete_client(&self, request: DeleteClientRequest) -> ControlFuture<'_, DeletedClient>;
 }
 
+/// An operation that a node performs on itself, and that other nodes forward to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeOperation {
+    /// See [`NodeControl::drain`].
+    Drain(DrainRequest),
+    /// See [`NodeControl::undrain`].
+    Undrain,
+    /// See [`NodeControl::verify`].
+    Verify,
+    /// See [`NodeControl::leave`].
+    Leave,
+}
+
+impl NodeOperation {
+    /// Performs the operation, and returns the body of its response.
+    ///
+    /// # Errors
+    /// Fails if the node rejects the operation.
+    pub async fn perform(self, node: &dyn NodeControl) -> Result<Value, ControlError> {
+        Ok(match self {
+            Self::Drain(request) => json!(node.drain(request).await?),
+            Self::Undrain => json!(node.undrain().await?),
+            Self::Verify => json!(node.verify().await?),
+            Self::Leave => json!(node.leave().await?),
+        })
+    }
+}
+
 /// The reason an operation failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ControlError {
     /// The operation is unsafe or not applicable in the current state (409). The message gives the cause and remedy.

@@ -50,6 +50,13 @@ impl QueryString {
         Some(self.0.remove(index).1)
     }
 
+    /// Removes a Boolean parameter and returns whether it was true.
+    pub(crate) fn take_flag(&mut self, name: &str) -> Result<bool, ApiError> {
+        let Some(value) = self.take(name) else { return Ok(false) };
+        let schema = serde_json::json!({ "type": "boolean" });
+        Ok(normalize(&value, &schema).map_err(|cause| invalid(name, &cause))? == "true")
+    }
+
     /// Checks that no parameter is left.
     pub(crate) fn expect_empty(&self) -> Result<(), ApiError> {
         self.0.first().map_or(Ok(()), |(name, _)| Err(unknown(name, &[])))

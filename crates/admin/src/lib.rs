@@ -26,10 +26,10 @@ mod view;
 
 pub use access::NodeAccess;
 pub use actions::ActionLog;
-pub use auth::{TokenError, read_token};
+pub use auth::{Credential, LoginCodes, TokenError, read_token};
 pub use cluster_view::{ClusterView, Trace};
 pub use connectors::ClusterConnectors;
-pub use control::{Archive, ControlError, ControlFuture, NodeControl};
+pub use control::{Archive, ControlError, ControlFuture, NodeControl, NodeOperation};
 pub use credentials::{Credentials, LoginSession, SecretHash, SessionOrigin};
 pub use exposition::{Buckets, Exposition};
 pub use node::Node;

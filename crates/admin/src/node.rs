@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use crate::{
-    ActionLog, ClusterConnectors, ClusterView, Credentials, NodeAccess, NodeControl, NodeSockets, NodeView,
+    ActionLog, ClusterConnectors, ClusterView, Credentials, LoginCodes, NodeAccess, NodeControl, NodeSockets,
+    NodeView,
 };
 
 /// The interfaces through which the server reaches its node.
@@ -23,6 +24,8 @@ pub struct Node {
     pub connectors: Arc<dyn ClusterConnectors>,
     /// API tokens and dashboard sessions.
     pub credentials: Arc<dyn Credentials>,
+    /// The login codes that this node has issued.
+    pub login_codes: LoginCodes,
     /// The log in which the server records logins and changes.
     pub actions: ActionLog,
 }

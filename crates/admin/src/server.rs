@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,9 @@ use crate::routes::{Shared, health, router};
 
 /// How often the counters are sampled for the rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of concurrent calls to other nodes that public routes can cause.
+const MAX_PUBLIC_CALLS: usize = 4;
 
 /// A failure of the HTTP server.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +89,13 @@ impl Server {
 async fn serve(socket: TcpListener, node: Node, settings: Settings, shutdown: CancellationToken) {
     let Settings { token_file, certificates, ui_dir } = settings;
     let guard = Guard::new(token_file, Arc::clone(&node.credentials));
-    let shared = Arc::new(Shared { node, guard, rates: Mutex::default(), shutdown: shutdown.clone() });
+    let shared = Arc::new(Shared {
+        node,
+        guard,
+        rates: Mutex::default(),
+        public_calls: Semaphore::new(MAX_PUBLIC_CALLS),
+        shutdown: shutdown.clone(),
+    });
     let listener = Listener { socket, certificates, all: router(&shared, ui_dir), health: health(&shared) };
     tokio::join!(listener.serve(&shutdown, &shutdown), shutdown.run_until_cancelled(sample(&shared)));
 }

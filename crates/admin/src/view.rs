@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use zwerm_api_types::{NodeStatus, Rates, Readiness, Sample, Totals};
+use zwerm_api_types::{NodeStatus, PastAlarm, Rates, Readiness, Sample, Totals};
 
 use crate::Exposition;
 
@@ -27,6 +27,11 @@ pub trait NodeView: Send + Sync + 'static {
     /// Returns the figures that the report of the cluster needs in addition to the status. By default there are none.
     fn figures(&self) -> Figures {
         Figures::default()
+    }
+
+    /// Returns the alarms that have recently ended, newest first. By default there are none.
+    fn past_alarms(&self) -> Vec<PastAlarm> {
+        Vec::new()
     }
 
     /// Returns the samples of the last `minutes`, oldest first. By default there are none.

@@ -369,6 +369,16 @@ pub struct DenialLog {
     pub refusals: Vec<DenialRow>,
 }
 
+/// An ACL denial and the node that recorded it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeDenial {
+    /// The name of the node.
+    pub node: String,
+    /// The denial.
+    #[serde(flatten)]
+    pub denial: DenialRow,
+}
+
 /// One ACL denial. Its strings are unsanitized client input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DenialRow {

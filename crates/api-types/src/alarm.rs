@@ -12,6 +12,8 @@ pub struct Alarm {
     pub severity: Severity,
     /// The name of the node that it concerns, or `null` if it concerns the cluster.
     pub node: Option<String>,
+    /// The name of the connector that it concerns, if there is exactly one.
+    pub connector: Option<String>,
     /// When the condition was first seen.
     pub since_ms: u64,
     /// What is wrong.
@@ -34,6 +36,16 @@ impl Alarm {
         alarms.dedup_by(|a, b| identity(a).cmp(&identity(b)).is_eq());
         alarms
     }
+}
+
+/// An alarm that has ended.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PastAlarm {
+    /// The alarm as it was last seen at its highest severity.
+    #[serde(flatten)]
+    pub alarm: Alarm,
+    /// When the condition was first seen to be gone.
+    pub ended_ms: u64,
 }
 
 /// How urgent an alarm is.

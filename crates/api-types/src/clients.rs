@@ -24,6 +24,10 @@ pub enum ClientProtocol {
 pub struct ClientsQuery {
     /// The beginning of the client ID.
     pub prefix: Option<String>,
+    /// A part of the client ID. Case is ignored.
+    pub contains: Option<String>,
+    /// The IP address, or a network such as `10.0.4.0/24`, from which the client is connected.
+    pub address: Option<String>,
     /// The name or ID of the node that holds, or last held, the connection.
     pub node: Option<String>,
     /// Whether the client is connected.

@@ -7,6 +7,7 @@ mod access_schemas;
 mod alarm;
 mod aliases;
 mod ban;
+mod bulk;
 mod clients;
 mod connectors;
 mod control;
@@ -24,12 +25,13 @@ mod why;
 
 pub use access::{
     AccessPolicy, AclTestAction, AclTestRequest, AclTestResponse, Audit, AuditRow, ChangeKind, ChangeOutcome,
-    ChangeRequest, CtlCommand, DenialLog, DenialRow, Difference, Named, NewRule, PolicyChange, PolicyPage,
-    PolicyQuery, PolicySettings, PolicyText, PolicyTexts, Redacted, RoleRow, Roles, RuleNumber, RuleObject,
-    UserChange, UserRow, Verdict,
+    ChangeRequest, CtlCommand, DenialLog, DenialRow, Difference, Named, NewRule, NodeDenial, PolicyChange,
+    PolicyPage, PolicyQuery, PolicySettings, PolicyText, PolicyTexts, Redacted, RoleRow, Roles, RuleNumber,
+    RuleObject, UserChange, UserRow, Verdict,
 };
-pub use alarm::{Alarm, Severity};
+pub use alarm::{Alarm, PastAlarm, Severity};
 pub use ban::{BanRow, BanSubject, NewBan};
+pub use bulk::BulkResult;
 pub use clients::{
     ClientDetail, ClientEvent, ClientEventKind, ClientProtocol, ClientRow, ClientsQuery, Connection,
     Disconnected, Drops, Socket, Subscription, SubscriptionsQuery,

@@ -22,8 +22,13 @@ pub struct TraceQuery {
     pub seconds: Option<u32>,
     /// Whether records include the first 256 bytes of the payload. The default is `true`.
     pub payload: Option<bool>,
+    /// Whether records include up to 64 KiB of the payload. Each node sends at most 1 MiB of such payloads per second,
+    /// and the first 256 bytes of the others.
+    pub long_payloads: Option<bool>,
     /// Whether to report only the `published` step, which gives one record per message.
     pub published_only: Option<bool>,
+    /// Whether `published_only` also reports the `rejected` step, which follows `published` if a message is denied.
+    pub with_rejected: Option<bool>,
     /// The maximum number of records per second, from 1 to 10,000. The default is 1,000. The rest is counted.
     #[param(minimum = 1, maximum = 10000)]
     pub max_rate: Option<u32>,
@@ -93,7 +98,7 @@ pub struct TracedMessage {
     pub retain: bool,
     /// The size of the payload in bytes.
     pub size: u64,
-    /// The first 256 bytes of the payload, unless the trace omits them.
+    /// The first 256 bytes of the payload, or more with `long_payloads`, unless the trace omits payloads.
     pub payload: Option<Payload>,
 }
 

@@ -37,8 +37,8 @@ pub enum Download {
 }
 
 impl HttpAddress {
-    /// Parses `http://host[:port]`, `https://host[:port]` or `host:port`. TLS trusts the certificate authorities in `ca_file`, or
-    /// else those of the system.
+    /// Parses `http://host[:port]`, `https://host[:port]` or `host:port`, each with an optional path prefix. TLS trusts the
+    /// certificate authorities in `ca_file`, or else those of the system.
     ///
     /// # Errors
     /// Fails if the text is not such an address, or if the authorities cannot be loaded.
@@ -70,17 +70,19 @@ impl HttpAddress {
 
     fn parse_url(text: &str) -> anyhow::Result<Url> {
         let scheme = if text.contains("://") { "" } else { "http://" };
-        let url = Url::parse(&format!("{scheme}{text}")).ok();
-        url.filter(|url| url.0.path().bytes().all(|byte| byte == b'/')).with_context(|| {
-            format!(
-                "invalid HTTP address {text:?}: expected a URL such as http://127.0.0.1:8080, without a path"
-            )
+        Url::parse(&format!("{scheme}{text}")).ok().with_context(|| {
+            format!("invalid HTTP address {text:?}: expected a URL such as http://127.0.0.1:8080")
         })
     }
 
-    /// Returns the URL of the root path, such as `http://127.0.0.1:8080/`.
+    /// Returns the path under which a proxy serves the node, without a trailing slash.
+    fn prefix(&self) -> &str {
+        self.url.0.path().trim_end_matches('/')
+    }
+
+    /// Returns the URL of the node's root path, such as `http://127.0.0.1:8080/`.
     pub fn url(&self) -> String {
-        format!("{}/", self.url.0.origin().ascii_serialization())
+        format!("{}{}/", self.url.0.origin().ascii_serialization(), self.prefix())
     }
 
     /// Returns whether the scheme is `https`.
@@ -176,7 +178,8 @@ impl HttpAddress {
 
     /// Each request has its own connection, because a change must not be repeated if a pooled connection breaks.
     fn request(&self, method: Method, path: &str, token: Option<&str>) -> anyhow::Result<RequestBuilder> {
-        let request = self.client.request(method, self.url.0.join(path)?).header(CONNECTION, "close");
+        let url = reqwest::Url::parse(&(self.url() + path.trim_start_matches('/')))?;
+        let request = self.client.request(method, url).header(CONNECTION, "close");
         Ok(match token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -184,13 +187,13 @@ impl HttpAddress {
     }
 }
 
-/// Shows `host:port`, after `https://` if TLS is used.
+/// Shows `host:port` and any path prefix, after `https://` if TLS is used.
 impl fmt::Display for HttpAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.has_tls() { "https://" } else { "" };
         let url = &self.url.0;
         let host = url.host_str().unwrap_or_default();
         let port = url.port_or_known_default().unwrap_or_default();
-        write!(f, "{scheme}{host}:{port}")
+        write!(f, "{scheme}{host}:{port}{}", self.prefix())
     }
 }

@@ -164,7 +164,7 @@ fn the_address_of_a_node_may_omit_the_scheme_and_the_port() {
         ("http://node-1", Some("node-1:80")),
         ("http://[::1]:8080", Some("[::1]:8080")),
         ("ftp://node-1", None),
-        ("http://node-1/api", None),
+        ("http://proxy/mqtt/admin/", Some("proxy:80/mqtt/admin")),
         ("/api", None),
         ("", None),
     ] {

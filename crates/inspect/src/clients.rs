@@ -1,12 +1,16 @@
 //! Lists, describes and disconnects clients. It combines their entries in the registry with what their nodes know.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{ClientDetail, ClientRow, ClientsQuery, Disconnected, Missing, NodeId, NodeRef, Page};
+use zwerm_api_types::{
+    ClientDetail, ClientProtocol, ClientRow, ClientsQuery, Disconnected, Missing, NodeId, NodeRef, Page,
+};
 use zwerm_broker::user_hash;
 use zwerm_state_machine::Control;
 
@@ -14,10 +18,11 @@ use crate::connections::{Connections, LiveClient};
 use crate::key::Key;
 use crate::local::Local;
 use crate::query::{Query, ask, down_nodes};
-use crate::registry::{Registered, ScanClients, StoredClient, lookup, protocol_of};
-use crate::replicas::{Coverage, read_run, shard_of};
+use crate::registry::{Registered, ScanClients, StoredClient, lookup, protocol_of, unknown_client};
+use crate::replicas::{Coverage, lost_quorum, read_run, shard_of};
 use crate::run::{End, Keyed, Limits, MAX_PAGE_SIZE, MAX_SCANNED, Run, json_len, page_size};
 use crate::subscriptions::stored_subscriptions;
+use crate::topics::parse_network;
 
 const LIST: &str = "clients";
 
@@ -42,7 +47,12 @@ pub(crate) async fn clients(
     let size = page_size(query.limit);
     let control = local.cluster().control.state();
     let mut scan = first_scan(&control, &query)?;
-    let depends_on_owners = query.user.is_some() || scan.min_queued > 0;
+    let network = query.address.as_deref().map(parse_network).transpose()?;
+    let is_stale = lost_quorum(local).is_some();
+    if is_stale {
+        scan.connected = None;
+    }
+    let depends_on_owners = query.user.is_some() || network.is_some() || scan.min_queued > 0;
     if depends_on_owners {
         scan.limits = Limits { items: MAX_PAGE_SIZE as usize, scanned: MAX_SCANNED / MAX_ROUNDS };
     }
@@ -54,9 +64,18 @@ pub(crate) async fn clients(
         candidates.truncate(scan.limits.items);
         scan.after = candidates.horizon();
         rows.end = scan.after.clone().map_or(End::Complete, End::Scanned);
+        candidates.items.retain(|client| scan.matches_id(&client.id));
         let mut connections = connections(local, &candidates.items, &mut coverage).await;
         rows.items.extend(candidates.items.into_iter().filter_map(|client| {
             let live = connections.remove(&client.id);
+            if network.is_some_and(|network| !is_from(live.as_ref(), network)) {
+                return None;
+            }
+            let client = if is_stale && live.is_none() {
+                without_connection(client, &coverage.missing)?
+            } else {
+                client
+            };
             selected_row(&control, &query, client, live)
         }));
         if scan.after.is_none() || rows.items.len() > size {
@@ -67,9 +86,26 @@ pub(crate) async fn clients(
     Ok(coverage.page(LIST, items, next))
 }
 
+fn is_from(live: Option<&LiveClient>, network: IpNet) -> bool {
+    let Some(text) = live.and_then(|live| live.connection.address.as_ref()) else { return false };
+    let address = text.parse::<SocketAddr>().map(|address| address.ip()).or_else(|_| text.parse::<IpAddr>());
+    address.is_ok_and(|address| network.contains(&address))
+}
+
+/// Corrects the entry of a client whose node has no connection for it, which a shard without a quorum cannot record.
+/// Returns `None` if the session has ended with the connection.
+fn without_connection(client: Registered, missing: &[Missing]) -> Option<Registered> {
+    let is_unknown = missing.iter().any(|missing| missing.node == Some(client.node));
+    if !client.connected || is_unknown || protocol_of(&client.id) == ClientProtocol::Connector {
+        return Some(client);
+    }
+    client.persistent.then_some(Registered { connected: false, ..client })
+}
+
 fn first_scan(control: &Control, query: &ClientsQuery) -> Result<ScanClients, ControlError> {
     Ok(ScanClients {
         prefix: query.prefix.clone().unwrap_or_default(),
+        contains: query.contains.as_deref().map(str::to_lowercase),
         node: query.node.as_deref().map(|node| find_node(control, node)).transpose()?,
         connected: query.connected,
         persistent: query.persistent,
@@ -96,6 +132,9 @@ fn selected_row(
     client: Registered,
     live: Option<LiveClient>,
 ) -> Option<ClientRow> {
+    if query.connected.is_some_and(|wanted| wanted != client.connected) {
+        return None;
+    }
     let live_user = live.as_ref().and_then(|live| live.connection.user.as_ref());
     if query.user.is_some() && !client.has_user && live_user != query.user.as_ref() {
         return None;
@@ -181,7 +220,7 @@ fn chunks(ids: &[&str]) -> Vec<Vec<String>> {
 
 /// Describes one client.
 pub(crate) async fn client(local: &Arc<Local>, id: String) -> Result<ClientDetail, ControlError> {
-    let StoredClient { client, will_topic, queue_limit_messages, queue_limit_bytes } =
+    let StoredClient { mut client, will_topic, queue_limit_messages, queue_limit_bytes } =
         lookup(local, &id).await?;
     let mut live = None;
     let mut missing = Vec::new();
@@ -191,6 +230,12 @@ pub(crate) async fn client(local: &Arc<Local>, id: String) -> Result<ClientDetai
             Ok(mut found) => live = found.pop(),
             Err(node) => missing.push(node),
         }
+    }
+    if let Some(lost) = lost_quorum(local) {
+        if live.is_none() {
+            client = without_connection(client, &missing).ok_or_else(|| unknown_client(&id))?;
+        }
+        missing.push(lost);
     }
     let mut subscriptions = match client.subscriptions {
         Some(0) => Vec::new(),

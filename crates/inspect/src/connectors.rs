@@ -182,6 +182,7 @@ fn state(stored: &StoredConnector, workers: &[ConnectorWorker]) -> ConnectorStat
 /// Reads the queue lengths of the connectors whose names start with `prefix`.
 async fn queue_lengths(local: &Arc<Local>, prefix: &str, coverage: &mut Coverage) -> BTreeMap<String, u64> {
     let mut scan = ScanClients {
+        contains: None,
         prefix: format!("{CONNECTOR_PREFIX}{prefix}"),
         node: None,
         connected: None,

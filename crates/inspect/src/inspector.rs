@@ -2,21 +2,24 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use tokio_util::sync::CancellationToken;
-use zwerm_admin::{ClusterConnectors, ClusterView, ControlFuture, Trace};
+use zwerm_admin::{
+    ClusterConnectors, ClusterView, ControlFuture, Credential, NodeOperation, SecretHash, Trace,
+};
 use zwerm_api_types::{
     Action, Alarm, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport, ConnectorChange,
     ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeletedRetained, Disconnected,
-    Explanation, History, HistoryQuery, NewMessage, Page, Published, QueueAction, QueueQuery, QueuedMessage,
-    RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery, Subscription, SubscriptionsQuery, Top,
-    TopQuery, TopicLevel, TraceQuery, WhyQuery,
+    Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm, Published,
+    QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery,
+    Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceQuery, WhyQuery,
 };
 
 use crate::connectors::changes::{self, control_error};
 use crate::local::Local;
 use crate::{
-    actions, clients, connectors, events, nodes, publish, queue, retained, retained_tree, serve,
-    subscriptions, top, trace, why,
+    actions, clients, connectors, denials, events, forwarding, nodes, publish, purge, queue, retained,
+    retained_tree, serve, subscriptions, top, trace, why,
 };
 
 /// Inspects the whole cluster from this node, and answers the queries of the other nodes.
@@ -103,6 +106,30 @@ impl ClusterView for Inspector {
 
     fn trace(&self, query: TraceQuery) -> ControlFuture<'_, Trace> {
         Box::pin(trace::trace(&self.0, query))
+    }
+
+    fn node_status(&self, node: String) -> ControlFuture<'_, Status> {
+        Box::pin(nodes::status(&self.0, node))
+    }
+
+    fn operate(&self, node: String, operation: NodeOperation) -> ControlFuture<'_, Value> {
+        Box::pin(forwarding::operate(&self.0, node, operation))
+    }
+
+    fn take_login_code(&self, issuer: NodeId, hash: SecretHash) -> ControlFuture<'_, Option<Credential>> {
+        Box::pin(forwarding::take_login_code(&self.0, issuer, hash))
+    }
+
+    fn past_alarms(&self) -> ControlFuture<'_, Page<PastAlarm>> {
+        Box::pin(nodes::past_alarms(&self.0))
+    }
+
+    fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>> {
+        Box::pin(denials::denials(&self.0))
+    }
+
+    fn purge_queue(&self, id: String, is_confirmed: bool) -> ControlFuture<'_, u64> {
+        Box::pin(purge::purge(&self.0, id, is_confirmed))
     }
 
     fn actions(&self) -> ControlFuture<'_, Page<Action>> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use zwerm_admin::{ActionLog, NodeView};
+use zwerm_admin::{ActionLog, LoginCodes, NodeAccess, NodeControl, NodeView};
 use zwerm_broker::Broker;
 use zwerm_cluster::Cluster;
 use zwerm_connector_runtime::Connectors;
@@ -24,6 +24,12 @@ pub struct Local {
     pub broker: Broker,
     /// The status of this node.
     pub view: Arc<dyn NodeView>,
+    /// The operations on this node.
+    pub control: Arc<dyn NodeControl>,
+    /// The access policy, with the denials on this node.
+    pub access: Arc<dyn NodeAccess>,
+    /// The login codes that this node has issued.
+    pub login_codes: LoginCodes,
     /// The Socket.IO clients, or `None` if Socket.IO is disabled.
     pub sockets: Option<Sockets>,
     /// The connectors, with their workers on this node.

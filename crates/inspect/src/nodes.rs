@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{Alarm, ClusterReport, History, HistoryQuery, NodeHistory, Page, Sample};
+use zwerm_api_types::{
+    Alarm, ClusterReport, History, HistoryQuery, NodeHistory, Page, PastAlarm, Sample, Status,
+};
 
 use self::report::{Answer, Answers};
 use crate::local::Local;
-use crate::query::{Gathered, Query, ask_all};
+use crate::query::{Gathered, Query, ask, ask_all, find_member};
 
 /// Asks a node for its status and its recent figures.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,6 +72,33 @@ pub(crate) async fn history(local: &Arc<Local>, query: HistoryQuery) -> Result<H
 pub(crate) async fn alarms(local: &Arc<Local>) -> Result<Page<Alarm>, ControlError> {
     let ClusterReport { alarms, missing, .. } = cluster(local).await?;
     Ok(Page::whole(alarms, missing))
+}
+
+/// Asks a node for the alarms that have recently ended.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PastAlarms {}
+
+impl Query for PastAlarms {
+    const NAME: &'static str = "past_alarms";
+    type Reply = Vec<PastAlarm>;
+
+    async fn answer(self, local: &Arc<Local>) -> Self::Reply {
+        local.view.past_alarms()
+    }
+}
+
+/// Returns the recently ended alarms of all nodes, newest first.
+pub(crate) async fn past_alarms(local: &Arc<Local>) -> Result<Page<PastAlarm>, ControlError> {
+    let Gathered { replies, missing } = ask_all(local, PastAlarms {}).await;
+    let ended = replies.into_iter().flat_map(|(_, ended)| ended).collect();
+    Ok(Page::whole(crate::alarms::history::merge(ended), missing))
+}
+
+/// Returns the status of the node with this name or ID.
+pub(crate) async fn status(local: &Arc<Local>, node: String) -> Result<Status, ControlError> {
+    let answer = ask(local, find_member(local, &node)?.id, NodeOverview {}).await;
+    let Answer { status, figures } = answer.map_err(|missing| ControlError::Unavailable(missing.message))?;
+    Ok(Status { known: status, rates: figures.rates })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use futures::stream::{BoxStream, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
+use zwerm_admin::ControlError;
 use zwerm_api_types::{Missing, MissingReason, NodeId, NodeRef};
 use zwerm_cluster::inspect_reply::Outcome;
 use zwerm_cluster::{InspectReplies, InspectRequest};
@@ -182,6 +183,22 @@ fn members(local: &Local) -> Vec<NodeRef> {
         .collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     nodes
+}
+
+/// Returns the one member with this name or ID.
+pub(crate) fn find_member(local: &Local, name: &str) -> Result<NodeRef, ControlError> {
+    let mut found =
+        members(local).into_iter().filter(|node| node.name == name || node.id.to_string() == name);
+    match (found.next(), found.next()) {
+        (Some(node), None) => Ok(node),
+        (Some(one), Some(other)) => Err(ControlError::Invalid(format!(
+            "{} and {} are both named {name:?}; specify one by its ID",
+            one.id, other.id
+        ))),
+        (None, _) => Err(ControlError::NotFound(format!(
+            "unknown node {name:?}: use a name or ID from `zwerm status`"
+        ))),
+    }
 }
 
 fn gather<T>(nodes: Vec<NodeRef>, answers: Vec<Result<T, Missing>>) -> Gathered<T> {

@@ -88,6 +88,8 @@ pub(crate) fn entries<'a>(
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ScanClients {
     pub(crate) prefix: String,
+    /// A part of the ID, in lower case. Nodes before 0.4.0 ignore it.
+    pub(crate) contains: Option<String>,
     pub(crate) node: Option<NodeId>,
     pub(crate) connected: Option<bool>,
     pub(crate) persistent: Option<bool>,
@@ -99,10 +101,15 @@ pub(crate) struct ScanClients {
 }
 
 impl ScanClients {
+    pub(crate) fn matches_id(&self, id: &str) -> bool {
+        self.contains.as_ref().is_none_or(|part| id.to_lowercase().contains(part))
+    }
+
     fn may_match(&self, id: &str, entry: &Entry, state: &Shard) -> bool {
         let connected = entry.owner.connected;
         let queued = || state.session_of(entry).map_or(0, Session::queued_messages);
         self.node.is_none_or(|node| node.0 == entry.owner.node)
+            && self.matches_id(id)
             && self.connected.is_none_or(|wanted| wanted == connected)
             && self.persistent.is_none_or(|wanted| wanted == entry.is_durable())
             && self.protocol.is_none_or(|wanted| wanted == protocol_of(id))
@@ -174,11 +181,13 @@ impl ShardRead for ReadClient {
 /// Returns the entry of a client, or fails if it has none.
 pub(crate) async fn lookup(local: &Arc<Local>, client_id: &str) -> Result<StoredClient, ControlError> {
     let read = ReadClient { client_id: client_id.to_owned() };
-    read_one(local, client_id, read, &mut Coverage::default()).await?.ok_or_else(|| {
-        ControlError::NotFound(format!(
-            "the client {client_id:?} is not connected and has no persistent session; check its ID"
-        ))
-    })
+    read_one(local, client_id, read, &mut Coverage::default()).await?.ok_or_else(|| unknown_client(client_id))
+}
+
+pub(crate) fn unknown_client(client_id: &str) -> ControlError {
+    ControlError::NotFound(format!(
+        "the client {client_id:?} is not connected and has no persistent session; check its ID"
+    ))
 }
 
 #[cfg(test)]

@@ -160,6 +160,23 @@ impl Coverage {
     }
 }
 
+/// Says that replicas may be outdated, if this node has no lease or a shard has lost its quorum.
+pub(crate) fn lost_quorum(local: &Local) -> Option<Missing> {
+    let control = local.cluster().control.state();
+    let has_quorum = |voters: &[u64]| {
+        2 * voters.iter().filter(|id| control.node(**id).is_some_and(|node| node.up)).count() > voters.len()
+    };
+    let cause = if !local.cluster().lease.is_valid() {
+        format!("Node {} cannot reach a quorum", local.name())
+    } else if control.placement().iter().any(|shard| !has_quorum(&shard.voters)) {
+        "Some shards have no quorum".to_owned()
+    } else {
+        return None;
+    };
+    let message = format!("{cause}, so the stored state may be outdated.");
+    Some(Missing { name: "quorum".to_owned(), node: None, reason: MissingReason::Unreachable, message })
+}
+
 /// Reads all shards, and returns one reply for each node that was used.
 pub(crate) async fn read_all<R: ShardRead>(
     local: &Arc<Local>,
@@ -175,6 +192,7 @@ pub(crate) async fn read_run<T: Keyed, R: ShardRead<Reply = Run<T>>>(
     read: R,
     coverage: &mut Coverage,
 ) -> Run<T> {
+    coverage.add_missing(lost_quorum(local));
     Run::merge(read_all(local, read, coverage).await)
 }
 

@@ -37,7 +37,12 @@ const QUERIES: &[Handler] = &[
     stream_query::<crate::trace::NodeTrace>(),
     query::<crate::nodes::NodeOverview>(),
     query::<crate::nodes::NodeSamples>(),
+    query::<crate::nodes::PastAlarms>(),
+    query::<crate::denials::Denials>(),
+    query::<crate::forwarding::Operate>(),
+    query::<crate::forwarding::TakeLoginCode>(),
     query::<crate::why::FindEvidence>(),
+    query::<ReadShards<crate::why::SearchDelayed>>(),
 ];
 
 /// Decodes and answers the queries with one name.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
-use zwerm_admin::{ActionLog, Node, NodeControl, NodeView, Server, Settings};
+use zwerm_admin::{ActionLog, LoginCodes, Node, NodeAccess, NodeControl, NodeView, Server, Settings};
 use zwerm_broker::Broker;
 use zwerm_cluster::Tasks;
 use zwerm_config::Config;
@@ -51,9 +51,14 @@ impl AdminServer {
         let Components { broker, view, control, connectors, sockets, files } = components;
         let serving = Tasks::new(broker.cluster().watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
+        let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), config));
+        let login_codes = LoginCodes::default();
         let inspector = Inspector::new(Local {
             broker: broker.clone(),
             view: Arc::clone(&view),
+            control: Arc::clone(&control),
+            access: Arc::clone(&access),
+            login_codes: login_codes.clone(),
             sockets: sockets.clone(),
             connectors,
             actions: actions.clone(),
@@ -66,7 +71,8 @@ impl AdminServer {
             view,
             control,
             credentials: Arc::new(StoredCredentials::new(broker.cluster().clone())),
-            access: Arc::new(Access::new(broker, config)),
+            access,
+            login_codes,
             sockets: Arc::new(SocketIoApi(sockets)),
             cluster: Arc::new(inspector.clone()),
             connectors: Arc::new(inspector.clone()),

@@ -14,7 +14,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 use zwerm_harness::ctl::ctl;
 use zwerm_harness::{
-    Client, Cluster, DEADLINE, MosquittoSub, Options, QoS, Signal, Version, mosquitto_pub, post, send_signal,
+    Client, Cluster, DEADLINE, MosquittoSub, Options, QoS, Signal, Version, mosquitto_pub, send_signal,
     until_ok, zwerm_binary,
 };
 
@@ -36,7 +36,7 @@ fn printable(output: Vec<u8>) -> Result<String> {
 }
 
 /// Runs a command through node 1, checks its exit code, and returns its standard output and standard error.
-async fn run(cluster: &Cluster, line: &str, code: i32) -> Result<(String, String)> {
+pub(super) async fn run(cluster: &Cluster, line: &str, code: i32) -> Result<(String, String)> {
     let output = ctl(cluster, 1, &line.split(' ').collect::<Vec<_>>()).await?;
     let stdout = printable(output.stdout)?;
     let stderr = printable(output.stderr)?;
@@ -45,18 +45,18 @@ async fn run(cluster: &Cluster, line: &str, code: i32) -> Result<(String, String
 }
 
 /// Runs a command that must succeed with `--json`.
-async fn json(cluster: &Cluster, line: &str) -> Result<Value> {
+pub(super) async fn json(cluster: &Cluster, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&run(cluster, &format!("{line} --json"), 0).await?.0)?)
 }
 
 /// Returns one field of each item that a command lists.
-async fn column(cluster: &Cluster, line: &str, field: &str) -> Result<Vec<Value>> {
+pub(super) async fn column(cluster: &Cluster, line: &str, field: &str) -> Result<Vec<Value>> {
     let list = json(cluster, line).await?;
     Ok(list.as_array().context("not a list")?.iter().map(|item| item[field].clone()).collect())
 }
 
 /// Waits until the standard output of a command contains all of `parts`, because the replica that is read may lag.
-async fn shows(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
+pub(super) async fn shows(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
     until_ok(&format!("{parts:?} in the output of {line:?}"), DEADLINE, async || {
         let (stdout, _) = run(cluster, line, 0).await?;
         ensure!(parts.iter().all(|part| stdout.contains(part)), "the last output was:\n{stdout}");
@@ -67,7 +67,7 @@ async fn shows(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
 }
 
 /// Checks that a command fails with an error that contains `part`.
-async fn fails(cluster: &Cluster, line: &str, part: &str) -> Result<()> {
+pub(super) async fn fails(cluster: &Cluster, line: &str, part: &str) -> Result<()> {
     let (stdout, stderr) = run(cluster, line, 1).await?;
     ensure!(stdout.is_empty() && stderr.contains(part), "{line:?}: expected {part:?} in {stderr:?}");
     Ok(())
@@ -90,10 +90,7 @@ async fn line_with(lines: &mut Lines<BufReader<impl AsyncRead + Unpin>>, parts: 
 /// Starts a trace through node 1, and waits until it is active on all nodes.
 async fn trace(cluster: &Cluster, line: &str) -> Result<(Child, Lines<BufReader<ChildStdout>>)> {
     let mut command = Command::new(zwerm_binary()?);
-    command
-        .args(["ctl", "trace"])
-        .args(line.split(' '))
-        .args(["--http", &cluster.node(1).http().to_string()]);
+    command.args(["ctl", "trace"]).args(line.split(' ')).args(cluster.node(1).ctl_options());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut notes = BufReader::new(child.stderr.as_mut().context("no standard error")?).lines();
     line_with(&mut notes, &["tracing on", "node-1", "node-2", "node-3"]).await?;
@@ -109,7 +106,11 @@ async fn exits_cleanly(mut child: Child) -> Result<()> {
 
 /// Runs a command on a pseudo-terminal, and returns what it writes until `marker` has appeared `times` times.
 async fn on_a_terminal(cluster: &Cluster, line: &str, marker: &str, times: usize) -> Result<String> {
-    let line = format!("exec '{}' ctl {line} --http {}", zwerm_binary()?.display(), cluster.node(1).http());
+    let line = format!(
+        "exec '{}' ctl {line} {}",
+        zwerm_binary()?.display(),
+        cluster.node(1).ctl_options().join(" ")
+    );
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = script.spawn().context("failed to start script, which is part of util-linux")?;
@@ -124,7 +125,17 @@ async fn on_a_terminal(cluster: &Cluster, line: &str, marker: &str, times: usize
 
 #[tokio::test]
 async fn an_operator_inspects_clients_and_messages() -> Result<()> {
+    inspect(Cluster::start(3).await?).await
+}
+
+#[tokio::test]
+async fn an_operator_inspects_through_a_balancer() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
+    cluster.start_balancer().await?;
+    inspect(cluster).await
+}
+
+async fn inspect(mut cluster: Cluster) -> Result<()> {
     let _hmi = MosquittoSub::start(cluster.mqtt(2), "5", "plant/+", 1, &["-i", "hmi"]).await?;
     // This ID would vanish from the path of a URL.
     MosquittoSub::start(cluster.mqtt(3), "311", "jobs/#", 1, &["-i", "..", "-c"]).await?.kill().await?;
@@ -277,10 +288,14 @@ async fn check_tokens(cluster: &Cluster, dir: &Path) -> Result<()> {
     shows(cluster, &with("admin", "token list"), &["as-read", "as-operate", "as-admin"]).await?;
 
     let (link, _) = run(cluster, &with("read", "login"), 0).await?;
-    let http = cluster.node(1).http();
-    let code = link.trim_end().strip_prefix(&format!("http://{http}/#code=")).context(link.clone())?;
-    let login = post(http, "/api/v1/login", &json!({ "code": code }).to_string()).await?;
+    let url = cluster.node(1).admin_url();
+    let code = link.trim_end().strip_prefix(&format!("{url}#code=")).context(link.clone())?;
+    let body = json!({ "code": code }).to_string();
+    let login = cluster.node(2).api("POST", "/login", &body).await?;
     ensure!(login.status == 200 && login.body.contains(r#""role":"read""#), "{login:?}");
+    for node in cluster.nodes() {
+        ensure!(node.api("POST", "/login", &body).await?.status == 401, "a code worked twice");
+    }
 
     run(cluster, &with("admin", "token remove as-read"), 0).await?;
     fails(cluster, &with("read", "client list"), "token").await?;

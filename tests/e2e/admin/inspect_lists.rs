@@ -62,7 +62,19 @@ struct Connected {
 
 #[tokio::test]
 async fn lists_are_complete_on_every_node_and_survive_the_loss_of_one() -> Result<()> {
+    check_lists(false).await
+}
+
+#[tokio::test]
+async fn lists_are_complete_through_a_balancer() -> Result<()> {
+    check_lists(true).await
+}
+
+async fn check_lists(is_balanced: bool) -> Result<()> {
     let (mut cluster, certificates) = Cluster::start_with_transports(4, &["mqtt.max_inflight=2"]).await?;
+    if is_balanced {
+        cluster.start_balancer().await?;
+    }
     let mut connected = populate(&cluster, &certificates).await?;
     for node in cluster.nodes() {
         check_clients(node).await?;

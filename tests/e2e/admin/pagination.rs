@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use zwerm_harness::{Node, request};
+use zwerm_harness::Node;
 
 /// Percent-encodes a path segment or a query parameter.
 pub(crate) fn encode(text: &str) -> String {
@@ -20,7 +20,7 @@ pub(crate) fn encode(text: &str) -> String {
 
 /// Sends a request to a path below `/api/v1`, and returns the status and the JSON body.
 pub(crate) async fn call(node: &Node, method: &str, path: &str) -> Result<(u16, Value)> {
-    let response = request(node.http(), method, &format!("/api/v1{path}"), &[], "").await?;
+    let response = node.api(method, path, "").await?;
     let body = serde_json::from_str(&response.body).with_context(|| format!("{path}: {}", response.body))?;
     Ok((response.status, body))
 }

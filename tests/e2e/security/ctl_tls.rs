@@ -65,6 +65,7 @@ async fn ctl_and_status_use_https_and_keep_the_token_off_plain_ports() -> Result
     for line in [
         format!("ctl role allow plant publish hall --http {first} {secrets}"),
         format!("ctl backup {} --http {first} {secrets}", dir.path().join("backup").display()),
+        format!("ctl node undrain node-2 --http {first} {secrets}"),
         format!("ctl refusals --http {first},{second} {secrets}"),
         format!("ctl node undrain node-2 --http {first},{second} {secrets}"),
     ] {
@@ -76,7 +77,6 @@ async fn ctl_and_status_use_https_and_keep_the_token_off_plain_ports() -> Result
     for (line, expected) in [
         (format!("status --http {first} --cafile {}", other_ca.display()), "invalid peer certificate"),
         (format!("status --http {} {ca}", cluster.node(1).http()), "--cafile has no effect"),
-        (format!("ctl node undrain node-2 --http {first} {secrets}"), "the token is not sent"),
         (
             format!("ctl client list --http {first},{} {secrets}", cluster.node(2).http()),
             "the token is not sent",

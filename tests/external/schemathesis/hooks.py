@@ -56,11 +56,15 @@ def before_call(_context: Any, case: Any, _options: Any) -> None:
     if remainder:
         is_deletion = case.method.upper() == "DELETE" and not case.path.endswith("/connection")
         valid = DISPOSABLE if is_deletion else VALID
-        case.path_parameters = repaired(case.path_parameters, valid, choice)
+        names_node = "{node}" in case.path
+        case.path_parameters = {"node": "node-1"} if names_node else repaired(case.path_parameters, valid, choice)
         # The query parameter `id` is an alternative to the one in the path.
         query = {name: value for name, value in (case.query or {}).items() if name != "id"}
         case.query = repaired(query, valid, choice)
         case.body = repaired(case.body, valid, choice)
+    if case.query and "confirm" in case.query:
+        # A confirmed bulk operation would delete the objects that the other requests need.
+        case.query = {**case.query, "confirm": "false"}
     if case.path in MAX_SECONDS:
         query = case.query or {}
         if is_long(query.get("seconds"), MAX_SECONDS[case.path]):

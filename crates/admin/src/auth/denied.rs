@@ -18,9 +18,7 @@ pub(crate) enum Denied {
         "invalid token: it is mistyped, has expired or was revoked; create one with `zwerm ctl token add`"
     )]
     UnknownToken,
-    #[error(
-        "invalid login code: a code works once, for 5 minutes, on the node that issued it; run `zwerm ctl login`"
-    )]
+    #[error("invalid login code: a code works once, for 5 minutes; run `zwerm ctl login`")]
     Code,
     #[error("the session has ended; log in again")]
     SessionEnded,
@@ -50,8 +48,8 @@ pub(crate) enum Denied {
     #[error("a session cannot issue login codes; run `zwerm ctl login`")]
     CodeForSession,
     #[error(
-        "a password is accepted only over HTTPS or directly over loopback; set http.cert and http.key, or use \
-         `zwerm ctl user passwd`, which sends a hash"
+        "a password is accepted only over HTTPS or over loopback; set http.cert and http.key, let the TLS proxy \
+         send X-Forwarded-Proto, or use `zwerm ctl user passwd`, which sends a hash"
     )]
     PlaintextPassword,
     #[error("failed to read the token from http.token_file; see the server log for the cause")]

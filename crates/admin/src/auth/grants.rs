@@ -1,4 +1,4 @@
-//! A bounded table of secrets that only this node accepts: one-time codes, and sessions that the cluster could not store.
+//! A bounded table of secrets that only this node knows: one-time codes, and sessions that the cluster could not store.
 
 use std::collections::VecDeque;
 

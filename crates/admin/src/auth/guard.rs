@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use zwerm_api_types::{ApiRole, LoginCode, TokenRow};
+use zwerm_api_types::{ApiRole, TokenRow};
 
 use super::denied::Denied;
 use super::grants::{Grant, Grants};
@@ -19,14 +19,10 @@ use crate::{ControlError, Credentials, LoginSession, SecretHash, SessionOrigin};
 
 /// How long a session lasts at most.
 pub(crate) const SESSION_LIFETIME_MS: u64 = 8 * 60 * 60 * 1000;
-/// How long a one-time code is valid. People read the rest of the output before they follow the link.
-const CODE_LIFETIME_MS: u64 = 5 * 60 * 1000;
-
 /// Authenticates requests to protected routes.
 pub(crate) struct Guard {
     token_file: Option<PathBuf>,
     credentials: Arc<dyn Credentials>,
-    codes: Grants,
     /// The sessions that the cluster could not store.
     local_sessions: Grants,
     file_errors: LogLimit,
@@ -34,9 +30,8 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(token_file: Option<PathBuf>, credentials: Arc<dyn Credentials>) -> Self {
-        let codes = Grants::default();
         let local_sessions = Grants::default();
-        Self { token_file, credentials, codes, local_sessions, file_errors: LogLimit::default() }
+        Self { token_file, credentials, local_sessions, file_errors: LogLimit::default() }
     }
 
     /// Identifies the sender of a request by its token, or else by its cookie, or else by where it comes from.
@@ -86,7 +81,7 @@ impl Guard {
     }
 
     /// Returns the holder of a credential, or `None` if the credential is not valid now.
-    async fn resolve(&self, credential: Credential) -> Result<Option<Identity>, Denied> {
+    pub(crate) async fn resolve(&self, credential: Credential) -> Result<Option<Identity>, Denied> {
         let proof = Proof::Credential(credential);
         let admin =
             |name: &str| Identity { name: name.to_owned(), role: ApiRole::Admin, expires_ms: None, proof };
@@ -160,23 +155,6 @@ impl Guard {
             expires_ms,
             proof: Proof::Session,
         }))
-    }
-
-    /// Issues a one-time code that stands in for the caller's credential.
-    pub(crate) fn issue_code(&self, caller: &Identity) -> Result<LoginCode, Denied> {
-        // A session could otherwise renew itself forever.
-        let Proof::Credential(credential) = caller.proof else { return Err(Denied::CodeForSession) };
-        let code = new_secret();
-        let now_ms = self.credentials.now_ms();
-        let expires_ms = (now_ms + CODE_LIFETIME_MS).min(caller.expires_ms.unwrap_or(u64::MAX));
-        self.codes.insert(Grant { hash: hash(code.as_bytes()), credential, expires_ms }, now_ms);
-        Ok(LoginCode { code, role: caller.role, expires_ms })
-    }
-
-    /// Uses up a one-time code, and returns the holder of its credential.
-    pub(crate) async fn redeem_code(&self, code: &str) -> Result<Identity, Denied> {
-        let grant = self.codes.take(&hash(code.as_bytes()), self.credentials.now_ms()).ok_or(Denied::Code)?;
-        self.resolve(grant.credential).await?.ok_or(Denied::Code)
     }
 
     /// Starts a session for the holder of a credential, and returns its secret and its identity. If the cluster cannot

@@ -54,6 +54,27 @@ impl Head {
         Ok(())
     }
 
+    /// Returns whether the sender uses HTTPS, to this node or, according to a proxy, to that proxy.
+    pub(crate) fn uses_https(&self) -> bool {
+        let schemes = self.headers.get("x-forwarded-proto").and_then(|value| value.to_str().ok());
+        let first = schemes.and_then(|schemes| schemes.split(',').next());
+        self.peer.has_tls || first.is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
+    }
+
+    /// Returns whether the sender uses HTTPS or is on this machine. It believes proxy headers, so it can protect senders
+    /// from their own mistakes, but must never grant access.
+    pub(crate) fn is_confidential(&self) -> bool {
+        let is_loopback =
+            |hop: &str| hop.trim().parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback());
+        let lines = self.headers.get_all("x-forwarded-for").into_iter();
+        let mut hops = lines.flat_map(|line| line.to_str().unwrap_or_default().split(',')).peekable();
+        self.uses_https()
+            || match self.check_direct_loopback() {
+                Err(Denied::Proxied) => hops.peek().is_some() && hops.all(is_loopback),
+                direct => direct.is_ok(),
+            }
+    }
+
     /// Returns whether the request has one of the headers that a browser adds and a page cannot remove.
     pub(crate) fn is_from_browser(&self) -> bool {
         self.headers.contains_key(header::ORIGIN) || self.headers.contains_key(FETCH_SITE)
@@ -78,6 +99,18 @@ impl Head {
     pub(crate) fn may_be_rebound(&self) -> bool {
         let is_fixed = |host: String| host == "localhost" || host.parse::<IpAddr>().is_ok();
         !self.peer.has_tls && self.headers.contains_key(header::HOST) && !self.host().is_some_and(is_fixed)
+    }
+
+    /// Returns whether a request that [may be rebound](Self::may_be_rebound) shows that a program sent it, and not a page.
+    ///
+    /// A browser always sends `Accept-Encoding` and `Accept-Language`, and a page cannot remove them. Nor can it add
+    /// `Sec-Fetch-Mode`, which Node.js sends. A sender that omits only the language must also name itself, or use a host
+    /// name that no public site can have.
+    pub(crate) fn is_from_program(&self) -> bool {
+        let has = |name: &str| self.headers.contains_key(name);
+        let is_unqualified = self.host().is_some_and(|host| !host.contains('.'));
+        let is_recognizable = has("user-agent") || !has("accept-encoding") || is_unqualified;
+        has("sec-fetch-mode") || (!has("accept-language") && is_recognizable)
     }
 
     /// Checks for the header that a page of another origin can send only with a CORS permission, which zwerm never gives.

@@ -1,5 +1,6 @@
 //! An authenticated caller, and how it proved who it is.
 
+use serde::{Deserialize, Serialize};
 use zwerm_api_types::ApiRole;
 
 use crate::SecretHash;
@@ -12,8 +13,9 @@ pub(super) const TOKEN: &str = "token";
 pub(crate) const UNKNOWN: &str = "unknown";
 
 /// A credential from which sessions can be started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Credential {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Credential {
     /// The named token with this hash.
     NamedToken(SecretHash),
     /// The token with this hash in `http.token_file`.

@@ -8,12 +8,15 @@ mod grants;
 mod guard;
 mod head;
 mod identity;
+mod login_codes;
 mod secret;
 mod token_file;
 
 pub(crate) use denied::Denied;
 pub(crate) use guard::{Guard, SESSION_LIFETIME_MS};
 pub(crate) use head::{COOKIE_PREFIX, Head};
+pub use identity::Credential;
 pub(crate) use identity::{Identity, Proof, UNKNOWN, role_name};
+pub use login_codes::LoginCodes;
 pub(crate) use secret::{hash, new_token};
 pub use token_file::{TokenError, read_token};

@@ -3,7 +3,8 @@
 use axum::Json;
 use zwerm_api_types::{
     AccessPolicy, AclTestRequest, AclTestResponse, ApiRole, Audit, BanRow, BanSubject, ChangeOutcome,
-    ChangeRequest, DenialLog, NewBan, PolicyChange, PolicyPage, PolicyQuery, Roles, UserRow,
+    ChangeRequest, DenialLog, NewBan, NodeDenial, Page, PolicyChange, PolicyPage, PolicyQuery, Roles,
+    UserRow,
 };
 
 use super::call::{Call, Reply};
@@ -45,8 +46,8 @@ pub(super) async fn list_roles(call: &Call) -> Reply<Roles> {
 
 /// Changes settings, roles, users and bans on all nodes.
 ///
-/// Any change other than adding or removing a ban requires the role `admin`. A `password` is accepted only over HTTPS
-/// or directly over loopback.
+/// Any change other than adding or removing a ban requires the role `admin`. A `password` is accepted only over HTTPS,
+/// which a proxy reports with `X-Forwarded-Proto`, or over loopback.
 ///
 /// The changes in a request are applied atomically. After a concurrent change they are retried automatically, unless
 /// the request sets `base` or contains `apply`; then the response is 409.
@@ -67,8 +68,7 @@ pub(super) async fn change_policy(call: &mut Call) -> Reply<ChangeOutcome> {
     {
         call.require(ApiRole::Admin)?;
     }
-    let is_confidential = call.head.peer.has_tls || call.head.check_direct_loopback().is_ok();
-    if !is_confidential && request.changes.iter().any(has_password) {
+    if !call.head.is_confidential() && request.changes.iter().any(has_password) {
         return Err(Denied::PlaintextPassword.into());
     }
     for change in &request.changes {
@@ -122,4 +122,13 @@ pub(super) async fn policy_changes(call: &Call) -> Json<Audit> {
 ))]
 pub(super) async fn denials(call: &Call) -> Json<DenialLog> {
     Json(call.node().access.denials())
+}
+
+/// Returns the recent ACL denials of all nodes.
+#[utoipa::path(get, path = "/api/v1/access/denials", responses(
+    (status = 200, description = "The entries, oldest first.", body = Page<NodeDenial>),
+))]
+pub(super) async fn list_denials(call: &Call) -> Reply<Page<NodeDenial>> {
+    call.no_query()?;
+    Ok(Json(call.node().cluster.denials().await?))
 }

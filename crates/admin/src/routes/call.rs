@@ -7,6 +7,7 @@ use axum::body::Bytes;
 use axum::http::{StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use utoipa::IntoParams;
 use zwerm_api_types::{Action, ApiRole};
@@ -28,6 +29,8 @@ pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) guard: Guard,
     pub(crate) rates: Mutex<RateWindow>,
+    /// Limits the calls to other nodes for callers without a credential. The connection limit bounds those that wait.
+    pub(crate) public_calls: Semaphore,
     /// Ends the responses that would otherwise last longer than the server.
     pub(crate) shutdown: CancellationToken,
 }

@@ -19,7 +19,7 @@ const ID_IN_QUERY: &str = "-";
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "it only describes the parameter in the OpenAPI document")]
-struct IdInPath {
+pub(super) struct IdInPath {
     /// The percent-encoded client ID, or `-` if the query parameter `id` names the client.
     #[param(min_length = 1)]
     id: String,
@@ -29,7 +29,7 @@ struct IdInPath {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "it only describes the parameter in the OpenAPI document")]
-struct IdInQuery {
+pub(super) struct IdInQuery {
     /// The client ID, if the ID in the path is `-`. Use it for IDs such as `.` and `..`, which browsers and URL
     /// libraries remove from a path.
     #[param(min_length = 1)]
@@ -37,7 +37,7 @@ struct IdInQuery {
 }
 
 /// Returns the client that the request names, and the remaining query parameters.
-fn client_id(call: &mut Call) -> Result<(String, QueryString), ApiError> {
+pub(super) fn client_id(call: &mut Call) -> Result<(String, QueryString), ApiError> {
     let in_path = call.path_parameter()?;
     let mut query = call.query_string()?;
     let id = match query.take("id") {

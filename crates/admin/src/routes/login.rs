@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use zwerm_api_types::{Caller, LoginCode, LoginRequest};
 
 use super::call::{Call, Reply};
-use crate::auth::{COOKIE_PREFIX, Denied, Proof, SESSION_LIFETIME_MS};
+use crate::auth::{COOKIE_PREFIX, Denied, Identity, LoginCodes, Proof, SESSION_LIFETIME_MS, hash};
 use crate::error::ApiError;
 use crate::input::invalid_body;
 
@@ -37,13 +37,28 @@ fn describe_caller(call: &Call) -> Reply<Caller> {
     }))
 }
 
-/// Issues a code with which a browser can log in once, within 5 minutes, on this node.
+/// Issues a code with which a browser can log in once, within 5 minutes, on any node.
 ///
 /// The session has the role of the caller, and ends with the caller's token. A session cannot issue codes.
 #[utoipa::path(post, path = "/api/v1/login/code", responses((status = 200, description = "The code.", body = LoginCode)))]
 pub(super) async fn issue_code(call: &Call) -> Reply<LoginCode> {
     call.no_query()?;
-    Ok(Json(call.shared.guard.issue_code(call.caller()?)?))
+    let node = call.node();
+    Ok(Json(node.login_codes.issue(node.view.status().node.id, call.caller()?, node.credentials.now_ms())?))
+}
+
+/// Uses up a one-time code, and returns the holder of its credential.
+async fn redeem_code(call: &Call, code: &str) -> Result<Identity, ApiError> {
+    let node = call.node();
+    let hash = hash(code.as_bytes());
+    let mut credential = node.login_codes.take(&hash, node.credentials.now_ms());
+    if credential.is_none()
+        && let Some(issuer) = LoginCodes::issuer(code)
+    {
+        let _permit = call.shared.public_calls.acquire().await;
+        credential = node.cluster.take_login_code(issuer, hash).await?;
+    }
+    Ok(call.shared.guard.resolve(credential.ok_or(Denied::Code)?).await?.ok_or(Denied::Code)?)
 }
 
 /// Exchanges a token or a one-time code for a session cookie, which is valid for at most 8 hours.
@@ -63,7 +78,7 @@ pub(super) async fn login(call: &mut Call) -> Result<Response, ApiError> {
         LoginRequest { token: Some(token), code: None } => {
             guard.check_token(token.trim().as_bytes()).await?.ok_or(Denied::UnknownToken)?
         }
-        LoginRequest { token: None, code: Some(code) } => guard.redeem_code(code.trim()).await?,
+        LoginRequest { token: None, code: Some(code) } => redeem_code(call, code.trim()).await?,
         _ => return Err(invalid_body("set exactly one of `token` and `code`")),
     };
     let (secret, identity) = guard.start_session(holder).await?;
@@ -103,8 +118,7 @@ fn set_cookie(call: &Call, secret: &str, max_age_s: u64) -> [(HeaderName, String
     let cluster = status.cluster_id.unwrap_or_else(|| status.node.id.to_string());
     let cluster: String = cluster.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
     // Believing the proxy is safe here, because the attribute only restricts the cookie.
-    let is_behind_tls = call.head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    let secure = if call.head.peer.has_tls || is_behind_tls { "; Secure" } else { "" };
+    let secure = if call.head.uses_https() { "; Secure" } else { "" };
     let attributes = format!("Path=/; Max-Age={max_age_s}; HttpOnly; SameSite=Strict{secure}");
     [(header::SET_COOKIE, format!("{COOKIE_PREFIX}{cluster}={secret}; {attributes}"))]
 }

@@ -2,6 +2,7 @@
 //! handlers are in one file per subject.
 
 mod access;
+mod bulk;
 mod call;
 mod clients;
 mod connectors;
@@ -10,6 +11,7 @@ mod document;
 mod login;
 mod messages;
 mod monitoring;
+mod named_nodes;
 mod nodes;
 mod probes;
 mod router;

@@ -1,7 +1,7 @@
 //! The routes that report the state of the whole cluster.
 
 use axum::Json;
-use zwerm_api_types::{Action, Alarm, ClusterReport, History, HistoryQuery, Page, Top, TopQuery};
+use zwerm_api_types::{Action, Alarm, ClusterReport, History, HistoryQuery, Page, PastAlarm, Top, TopQuery};
 
 use super::call::{Call, Reply};
 
@@ -29,6 +29,17 @@ pub(super) async fn history(call: &Call) -> Reply<History> {
 pub(super) async fn alarms(call: &Call) -> Reply<Page<Alarm>> {
     call.no_query()?;
     Ok(Json(call.node().cluster.alarms().await?))
+}
+
+/// Lists the alarms that have recently ended.
+///
+/// Each node keeps its last 100, until it restarts.
+#[utoipa::path(get, path = "/api/v1/alarms/recent", responses(
+    (status = 200, description = "The alarms, newest first.", body = Page<PastAlarm>),
+))]
+pub(super) async fn past_alarms(call: &Call) -> Reply<Page<PastAlarm>> {
+    call.no_query()?;
+    Ok(Json(call.node().cluster.past_alarms().await?))
 }
 
 /// Ranks topics, publishers or slow subscribers.

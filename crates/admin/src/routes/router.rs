@@ -113,7 +113,7 @@ async fn authorize(route: &Route, call: &mut Call) -> Result<(), Denied> {
     match identity.proof {
         Proof::LocalPage if route.access != Access::View => return Err(Denied::Browser),
         Proof::Session if route.method != "GET" => call.head.check_csrf_header()?,
-        _ if identity.is_local_program() && route.checks_host() && call.head.may_be_rebound() => {
+        _ if identity.is_local_program() && route.checks_host(&call.head) && call.head.may_be_rebound() => {
             return Err(Denied::HostName);
         }
         _ => {}

@@ -8,9 +8,11 @@ use zwerm_api_types::ApiRole;
 
 use super::call::Call;
 use super::{
-    access, clients, connectors, login, messages, monitoring, nodes, probes, socketio, tokens, trace,
+    access, bulk, clients, connectors, login, messages, monitoring, named_nodes, nodes, probes, socketio,
+    tokens, trace,
 };
 use crate::actions::Class;
+use crate::auth::Head;
 
 /// The authorization that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,11 +63,11 @@ impl Route {
         matches!(self.method, "POST" | "PUT").then_some(if is_large { 8 << 20 } else { 64 << 10 })
     }
 
-    /// Returns whether a local program must address the node as `localhost` or by an IP address. Only GET requests
-    /// need that, because a browser identifies itself in all others. Released routes keep accepting any name.
-    pub(super) fn checks_host(&self) -> bool {
+    /// Returns whether a local caller must address the node as `localhost` or by an IP address. Only GET requests
+    /// need that, because a browser identifies itself in all others. The routes of 0.2.0 accept any name from a program.
+    pub(super) fn checks_host(&self, head: &Head) -> bool {
         const RELEASED: [&str; 3] = ["/api/v1/access", "/api/v1/access/audit", "/api/v1/access/refusals"];
-        self.method == "GET" && !RELEASED.contains(&self.path)
+        self.method == "GET" && !(RELEASED.contains(&self.path) && head.is_from_program())
     }
 }
 
@@ -102,10 +104,16 @@ routes! {
     GET    "/api/v1/cluster"                  View    NONE    monitoring::cluster;
     GET    "/api/v1/history"                  View    NONE    monitoring::history;
     GET    "/api/v1/alarms"                   View    NONE    monitoring::alarms;
+    GET    "/api/v1/alarms/recent"            View    NONE    monitoring::past_alarms;
     GET    "/api/v1/top"                      View    NONE    monitoring::top;
     GET    "/api/v1/audit"                    Operate NONE    monitoring::actions;
     GET    "/api/v1/trace"                    View    NONE    trace::trace;
 
+    GET    "/api/v1/nodes/{node}/status"      Public  NONE    named_nodes::node_status;
+    POST   "/api/v1/nodes/{node}/drain"       Operate CHANGE  named_nodes::drain_node;
+    POST   "/api/v1/nodes/{node}/undrain"     Operate CHANGE  named_nodes::undrain_node;
+    POST   "/api/v1/nodes/{node}/verify"      Operate CHANGE  named_nodes::verify_node;
+    POST   "/api/v1/nodes/{node}/leave"       Admin   CHANGE  named_nodes::leave_node;
     POST   "/api/v1/node/drain"               Operate CHANGE  nodes::drain;
     POST   "/api/v1/node/undrain"             Operate CHANGE  nodes::undrain;
     POST   "/api/v1/node/verify"              Operate CHANGE  nodes::verify;
@@ -128,6 +136,10 @@ routes! {
     GET    "/api/v1/retained/tree"            View    NONE    messages::retained_tree;
     GET    "/api/v1/retained/message"         View    NONE    messages::show_retained;
     DELETE "/api/v1/retained/message"         Operate CHANGE  messages::delete_retained;
+    POST   "/api/v1/clients/{id}/queue/purge" Operate CHANGE  bulk::purge_queue;
+    POST   "/api/v1/bulk/clients/disconnect"  Operate CHANGE  bulk::disconnect_clients;
+    POST   "/api/v1/bulk/clients/delete"      Operate CHANGE  bulk::delete_clients;
+    POST   "/api/v1/bulk/retained/delete"     Operate CHANGE  bulk::delete_matching_retained;
     POST   "/api/v1/publish"                  Operate ROUTINE messages::publish;
     POST   "/api/v1/socketio/do"              Operate ROUTINE socketio::socketio_command;
 
@@ -151,6 +163,7 @@ routes! {
     POST   "/api/v1/access/change"            Operate CHANGE  access::change_policy;
     POST   "/api/v1/access/test"              Read    NONE    access::test_acl;
     GET    "/api/v1/access/audit"             Read    NONE    access::policy_changes;
+    GET    "/api/v1/access/denials"           Read    NONE    access::list_denials;
     GET    "/api/v1/access/refusals"          Read    NONE    access::denials;
 
     GET    "/api/v1/tokens"                   Admin   NONE    tokens::list_tokens;

@@ -43,23 +43,31 @@ async fn other_pages_cannot_read() {
     node.stop().await;
 }
 
-/// Over plain HTTP, the GET request of a rebound site differs from that of a local program only in its Host header.
+/// Over plain HTTP, the GET request of a rebound site has neither Origin nor Sec-Fetch-Site, and can set its own User-Agent.
 #[tokio::test]
-async fn dns_rebinding_does_not_reach_the_new_routes() {
+async fn dns_rebinding_reaches_no_protected_route() {
     let node = start().await;
     let rebound = ("host", "rebound.example:8080");
     for sample in samples().filter(|sample| sample.role != "none") {
-        let is_released =
-            ["/api/v1/access", "/api/v1/access/audit", "/api/v1/access/refusals"].contains(&sample.route);
         if sample.method != "GET" {
             let reply = sample.send(&node, &[rebound, ("origin", "http://rebound.example:8080")]).await;
             reply.assert_error(403, "browser request denied");
-        } else if !is_released {
-            sample.send(&node, &[rebound]).await.assert_error(403, "DNS rebinding");
+        } else {
+            let page =
+                [rebound, ("user-agent", "curl"), ("accept-encoding", "gzip"), ("accept-language", "")];
+            sample.send(&node, &page).await.assert_error(403, "DNS rebinding");
         }
     }
     assert_eq!(node.get("/api/v1/clients", &[rebound, READER[0]]).await.status, 200);
     // Released programs may use any name of their own machine.
+    for program in [
+        &[rebound, ("user-agent", "curl")][..],
+        &[rebound, ("user-agent", "python-requests"), ("accept-encoding", "gzip")],
+        &[rebound, ("sec-fetch-mode", "cors"), ("accept-encoding", "gzip"), ("accept-language", "*")],
+    ] {
+        assert_eq!(node.get("/api/v1/access", program).await.status, 200, "{program:?}");
+        node.get("/api/v1/clients", program).await.assert_error(403, "DNS rebinding");
+    }
     assert_eq!(node.get("/api/v1/access", &[("host", "this-machine")]).await.status, 200);
     assert_eq!(node.call("POST", "/api/v1/node/drain", &[("host", "this-machine")], "").await.status, 200);
     node.stop().await;

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use zwerm_admin::{ActionLog, ClusterView, ControlFuture, Trace};
+use zwerm_admin::{ActionLog, ClusterView, ControlFuture, Credential, NodeOperation, SecretHash, Trace};
 use zwerm_api_types::*;
 
 /// The client whose disconnection never completes.
@@ -168,6 +168,38 @@ impl ClusterView for FakeCluster {
             stream::pending().boxed()
         };
         Box::pin(async { Ok(items.chain(end).boxed()) })
+    }
+
+    fn node_status(&self, node: String) -> ControlFuture<'_, Status> {
+        self.reply(node, json!(Status { known: crate::fake_node::status(), rates: Rates::default() }))
+    }
+
+    fn operate(&self, node: String, operation: NodeOperation) -> ControlFuture<'_, Value> {
+        let response = match operation {
+            NodeOperation::Drain(_) | NodeOperation::Undrain => json!(Drain::default()),
+            NodeOperation::Verify => json!({ "node": NodeId(2), "pass": 1 }),
+            NodeOperation::Leave => json!({ "node": NodeId(2) }),
+        };
+        self.reply((node, operation), response)
+    }
+
+    fn take_login_code(&self, issuer: NodeId, hash: SecretHash) -> ControlFuture<'_, Option<Credential>> {
+        self.reply((issuer, hash), Value::Null)
+    }
+
+    fn past_alarms(&self) -> ControlFuture<'_, Page<PastAlarm>> {
+        self.reply((), page(&with(alarm(), json!({ "ended_ms": 2 }))))
+    }
+
+    fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>> {
+        let denial = json!({
+            "node": "node-2", "at_ms": 1, "times": 1, "what": "publish", "client_id": "pump", "topic": "a", "reason": "r",
+        });
+        self.reply((), page(&denial))
+    }
+
+    fn purge_queue(&self, id: String, is_confirmed: bool) -> ControlFuture<'_, u64> {
+        self.reply((id, is_confirmed), json!(1))
     }
 
     fn actions(&self) -> ControlFuture<'_, Page<Action>> {

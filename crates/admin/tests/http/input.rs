@@ -10,7 +10,7 @@ use crate::server::start;
 async fn an_invalid_parameter_is_named_with_the_cause() {
     let node = start().await;
     for (target, words) in [
-        ("clients?limt=1", "unknown query parameter `limt`; expected one of: prefix, node,"),
+        ("clients?limt=1", "unknown query parameter `limt`; expected one of: prefix, contains,"),
         ("clients?limit=0", "`limit`: expected an integer from 1 to 1000, found \"0\""),
         ("clients?limit=1001", "`limit`: expected an integer from 1 to 1000"),
         ("clients?limit=", "`limit`: expected an integer"),
@@ -34,7 +34,7 @@ async fn an_invalid_parameter_is_named_with_the_cause() {
     }
     node.get("/api/v1/clients?prefix=a+b%2B%26&connected=1&persistent=false&detail=0&user=1&limit=1000", &[])
         .await;
-    let expected = "ClientsQuery { prefix: Some(\"a b+&\"), node: None, connected: Some(true), persistent: Some(false), \
+    let expected = "ClientsQuery { prefix: Some(\"a b+&\"), contains: None, address: None, node: None, connected: Some(true), persistent: Some(false), \
         protocol: None, user: Some(\"1\"), min_queued: None, detail: Some(false), limit: Some(1000), after: None }";
     assert_eq!(*node.cluster.asked.lock(), expected);
     node.stop().await;

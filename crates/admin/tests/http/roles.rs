@@ -72,10 +72,22 @@ async fn an_operator_can_change_only_bans() {
 async fn a_password_is_rejected_over_plain_http_through_a_proxy() {
     let node = start().await;
     let path = "/api/v1/access/change";
-    let proxied = [ADMIN[0], ("x-forwarded-proto", "https")];
+    let proxied = [ADMIN[0], ("x-forwarded-proto", "http")];
     for change in ["add_user", "change_user"] {
         let body = format!(r#"{{"changes":[{{"{change}":{{"name":"anna","password":"secret"}}}}]}}"#);
         node.call("POST", path, &proxied, &body).await.assert_error(403, "only over HTTPS");
+        for (header, status) in [
+            (("x-forwarded-proto", "https"), 200),
+            (("x-forwarded-proto", "http, https"), 403),
+            (("x-forwarded-for", "127.0.0.1"), 200),
+            (("x-forwarded-for", "127.0.0.1, 192.0.2.7"), 403),
+        ] {
+            assert_eq!(
+                node.call("POST", path, &[ADMIN[0], header], &body).await.status,
+                status,
+                "{header:?}"
+            );
+        }
         assert_eq!(node.call("POST", path, ADMIN, &body).await.status, 200);
     }
     assert_eq!(

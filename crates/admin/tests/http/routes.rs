@@ -61,6 +61,17 @@ POST   /api/v1/cluster/replicas                 admin    {"replicas":5}
 POST   /api/v1/cluster/backup                   admin
 PUT    /api/v1/connectors/{name}                admin    {"type":"republish","from":["a/#"]}
 DELETE /api/v1/connectors/{name}                admin
+GET    /api/v1/nodes/{node}/status              none
+POST   /api/v1/nodes/{node}/drain               operate  {"force":true}
+POST   /api/v1/nodes/{node}/undrain             operate
+POST   /api/v1/nodes/{node}/verify              operate
+POST   /api/v1/nodes/{node}/leave               admin
+GET    /api/v1/alarms/recent                    read
+GET    /api/v1/access/denials                   read
+POST   /api/v1/clients/{id}/queue/purge?confirm=1       operate
+POST   /api/v1/bulk/clients/disconnect?all=1&confirm=1  operate
+POST   /api/v1/bulk/clients/delete?prefix=p&confirm=1   operate
+POST   /api/v1/bulk/retained/delete?filter=a&confirm=1  operate
 GET    /api/v1/tokens                           admin
 POST   /api/v1/tokens                           admin    {"name":"ci","role":"read"}
 DELETE /api/v1/tokens/{name}                    admin
@@ -96,7 +107,7 @@ pub(crate) fn samples() -> impl Iterator<Item = Sample> {
         Sample {
             method,
             route,
-            target: target.replace("{id}", "pump").replace("{name}", "spare"),
+            target: target.replace("{id}", "pump").replace("{node}", "node-2").replace("{name}", "spare"),
             role,
             body,
         }

@@ -97,6 +97,7 @@ pub(crate) async fn start_in_cluster(credentials: Arc<FakeCredentials>, has_toke
         cluster: cluster.clone(),
         connectors: connectors.clone(),
         credentials: credentials.clone(),
+        login_codes: zwerm_admin::LoginCodes::default(),
         actions,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

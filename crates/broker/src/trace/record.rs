@@ -13,8 +13,8 @@ use zwerm_wire::{MessageProperties, PacketId};
 use super::parent::CONTEXT_PROPERTIES;
 use crate::message::Message;
 
-/// How much of a payload a record keeps.
-const EXCERPT_BYTES: usize = 256;
+/// How much of a payload a record keeps by default.
+pub(super) const EXCERPT_BYTES: usize = 256;
 /// How much of a payload its fingerprint covers.
 const HASHED_BYTES: usize = 4_096;
 /// The longest value of the trace context that a record keeps, which is the minimum that the standard asks for.
@@ -60,7 +60,7 @@ pub struct Record {
     pub detail: Option<String>,
     /// The packet ID of the delivery.
     pub packet_id: Option<u16>,
-    /// An excerpt of the message: the first 256 bytes of its payload and, of its properties, only the trace context.
+    /// An excerpt of the message: the beginning of its payload and, of its properties, only the trace context.
     pub message: Option<Arc<Message>>,
     /// The size of the whole payload in bytes.
     pub size: usize,
@@ -104,14 +104,14 @@ impl<'a> Observation<'a> {
         Self { packet_id, ..self }
     }
 
-    pub(super) fn to_record(self, weight: u32) -> Record {
+    pub(super) fn to_record(self, weight: u32, payload_bytes: usize) -> Record {
         Record {
             at: SystemTime::now(),
             step: self.step,
             client: self.client.map(|(id, _)| ByteString::from(&**id)),
             detail: self.detail.map(ToString::to_string),
             packet_id: self.packet_id.map(PacketId::get),
-            message: self.message.map(|message| Arc::new(excerpt(message))),
+            message: self.message.map(|message| Arc::new(excerpt(message, payload_bytes))),
             size: self.message.map_or(0, |message| message.payload().len()),
             fingerprint: self.message.map_or(0, fingerprint),
             weight,
@@ -120,8 +120,8 @@ impl<'a> Observation<'a> {
 }
 
 /// Copies what a record keeps of a message. A slice would keep the whole payload or read buffer alive.
-fn excerpt(message: &Message) -> Message {
-    let payload = Bytes::copy_from_slice(head(message.payload(), EXCERPT_BYTES));
+fn excerpt(message: &Message, payload_bytes: usize) -> Message {
+    let payload = Bytes::copy_from_slice(head(message.payload(), payload_bytes));
     let context = |properties: &MessageProperties| {
         let first = |wanted: &&str| properties.user.iter().find(|(name, _)| name == wanted);
         let kept =

@@ -17,6 +17,8 @@ pub struct Selection {
     pub network: Option<IpNet>,
     /// Only [`Step::Published`].
     pub published_only: bool,
+    /// With `published_only`, also [`Step::Rejected`].
+    pub with_rejected: bool,
     /// Only messages whose `traceparent` has the sampled flag.
     pub sampled_only: bool,
 }
@@ -36,7 +38,9 @@ impl Selection {
             address.is_some_and(|address| network.contains(&address.to_canonical()))
         };
         let is_sampled = || seen.message.and_then(Message::trace_parent).is_some_and(|parent| parent.sampled);
-        (!self.published_only || seen.step == Step::Published)
+        (!self.published_only
+            || seen.step == Step::Published
+            || (self.with_rejected && seen.step == Step::Rejected))
             && self.client_id.as_ref().is_none_or(is_client)
             && self.filter.as_ref().is_none_or(is_topic)
             && self.network.as_ref().is_none_or(is_in)

@@ -1,13 +1,13 @@
 //! The running traces of a node, and their bounded buffers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::record::{Observation, Record};
+use super::record::{EXCERPT_BYTES, Observation, Record};
 use super::selection::Selection;
 
 /// The maximum number of traces that operators can run on a node at once.
@@ -16,6 +16,8 @@ const MAX_TRACES: usize = 8;
 const BUFFERED_RECORDS: usize = 4_096;
 /// With [`Excess::Sample`], one record in this many is kept.
 const SAMPLE_INTERVAL: u32 = 64;
+/// The most that a record keeps of a payload; see [`Trace::allow_long_payloads`].
+const MAX_PAYLOAD_BYTES: usize = 64 * 1024;
 
 /// What happens to the records beyond the [allowance](Trace::allow) of a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +35,8 @@ struct Watcher {
     excess: Excess,
     /// The number of records that may still be produced.
     allowance: AtomicU64,
+    /// The bytes that may still be spent on payloads that exceed the default excerpt.
+    payload_allowance: AtomicUsize,
     skipped: AtomicU64,
     records: mpsc::Sender<Record>,
 }
@@ -48,9 +52,18 @@ impl Watcher {
             Excess::Skip => return self.skip(1),
         };
         match self.records.try_reserve() {
-            Ok(slot) => slot.send(seen.to_record(weight)),
+            Ok(slot) => slot.send(seen.to_record(weight, self.payload_bytes(seen))),
             Err(_) => self.skip(weight),
         }
+    }
+
+    /// Returns how much of the payload to keep, and charges a long one to the allowance.
+    fn payload_bytes(&self, seen: &Observation<'_>) -> usize {
+        let wanted = seen.message.map_or(0, |message| message.payload().len()).min(MAX_PAYLOAD_BYTES);
+        let spend = |left: usize| left.checked_sub(wanted);
+        let is_allowed = wanted <= EXCERPT_BYTES
+            || self.payload_allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        if is_allowed { wanted } else { EXCERPT_BYTES }
     }
 
     fn skip(&self, count: u32) {
@@ -89,7 +102,14 @@ impl Tracer {
         let (sender, records) = mpsc::channel(BUFFERED_RECORDS);
         let allowance = allowance.into();
         let skipped = 0.into();
-        let watcher = Arc::new(Watcher { selection, excess, allowance, skipped, records: sender });
+        let watcher = Arc::new(Watcher {
+            selection,
+            excess,
+            allowance,
+            payload_allowance: 0.into(),
+            skipped,
+            records: sender,
+        });
         self.replace(self.watchers.load().iter().chain([&watcher]).cloned().collect());
         Trace { tracer: Arc::clone(self), watcher, records }
     }
@@ -141,6 +161,14 @@ impl Trace {
     pub fn allow(&self, more: u64, max: u64) {
         let add = |left: u64| Some(left.saturating_add(more).min(max));
         self.watcher.allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).unwrap_or_default();
+    }
+
+    /// Lets the next records keep up to 64 KiB of their payloads, and `bytes` in all. It has no effect while records
+    /// are waiting, so that a slow reader cannot fill the buffer with long payloads.
+    pub fn allow_long_payloads(&self, bytes: usize) {
+        if self.records.is_empty() {
+            self.watcher.payload_allowance.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Returns the number of records that were dropped since the last call.
@@ -205,6 +233,20 @@ mod tests {
         trace.allow(u64::MAX, u64::MAX);
         publish(&tracer, BUFFERED_RECORDS + 10);
         assert_eq!((drain(&mut trace).len(), trace.take_skipped()), (BUFFERED_RECORDS, 10));
+    }
+
+    #[test]
+    fn long_payloads_are_kept_within_an_allowance_that_a_slow_reader_cannot_renew() {
+        let tracer = Arc::new(Tracer::default());
+        let mut trace = tracer.start(Selection::default(), 100, Excess::Skip).unwrap();
+        for _ in 0..2 {
+            for _ in 0..3 {
+                trace.allow_long_payloads(2_500);
+                publish(&tracer, 1);
+            }
+            let kept = drain(&mut trace).into_iter().map(|record| record.message.unwrap().payload().len());
+            assert_eq!(kept.collect::<Vec<_>>(), [1_000, 1_000, 256]);
+        }
     }
 
     #[test]

@@ -50,7 +50,19 @@ impl FailingConnectors {
                 format!("The {subject} could not deliver some messages."),
             )
         });
-        local.into_iter().chain(unplaced).chain(dead_letters)
+        [(local, &self.local), (unplaced, &self.unplaced), (dead_letters, &self.with_dead_letters)]
+            .into_iter()
+            .filter_map(|(alarm, names)| Some(with_names(alarm?, names)))
+    }
+}
+
+/// Puts the first name into the remedy's command, and records it if it is the only one.
+fn with_names(alarm: Alarm, names: &BTreeSet<String>) -> Alarm {
+    let Some(first) = names.first() else { return alarm };
+    Alarm {
+        remedy: alarm.remedy.replace("NAME", first),
+        connector: (names.len() == 1).then(|| first.clone()),
+        ..alarm
     }
 }
 

@@ -22,6 +22,7 @@ impl Kind {
             name: self.name.to_owned(),
             severity: self.severity,
             node: node.map(str::to_owned),
+            connector: None,
             since_ms,
             message,
             remedy: self.remedy.to_owned(),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zwerm_api_types::{
-    NodeId, NodeRow, NodeState, Rebuilt, Shards, Space, SpaceState, Storage, StorageDamage, Suspension,
-    Symptom, VoterRole, Zone,
+    Alarm, NodeId, NodeRow, NodeState, Rebuilt, Shards, Space, SpaceState, Storage, StorageDamage,
+    Suspension, Symptom, VoterRole, Zone,
 };
 use zwerm_cluster::Histogram;
 
@@ -302,11 +302,11 @@ fn each_condition_raises_its_alarm_and_no_other() {
 
 #[test]
 fn an_alarm_keeps_its_start_until_it_ends() {
-    let mut starts = AlarmStarts::default();
+    let mut history = AlarmHistory::default();
     let mut start_at = |now_ms, is_active: bool| {
         let mut alarms =
             evaluate(&changed(|node| (node.now_ms, node.observed.is_cut_off) = (now_ms, is_active)));
-        starts.backdate(&mut alarms);
+        history.update(&mut alarms, now_ms);
         alarms.first().map(|alarm| alarm.since_ms)
     };
     let seen = [start_at(1, true), start_at(2, true), start_at(3, false), start_at(4, true)];

@@ -4,12 +4,10 @@
 
 mod node;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
-use ipnet::IpNet;
 use tokio::time::{Instant, timeout_at};
 use zwerm_admin::{ControlError, Trace};
 use zwerm_api_types::{Missing, MissingReason, NodeRef, TraceItem, TraceQuery};
@@ -18,6 +16,7 @@ use zwerm_wire::TopicFilter;
 pub(crate) use self::node::NodeTrace;
 use crate::local::Local;
 use crate::query::open_all;
+use crate::topics::parse_network;
 
 const DEFAULT_SECONDS: u32 = 300;
 const DEFAULT_RATE: u32 = 1_000;
@@ -47,7 +46,17 @@ pub(crate) async fn trace(local: &Arc<Local>, query: TraceQuery) -> Result<Trace
 }
 
 fn validate(query: TraceQuery) -> Result<NodeTrace, ControlError> {
-    let TraceQuery { client, topic, address, seconds, payload, published_only, max_rate } = query;
+    let TraceQuery {
+        client,
+        topic,
+        address,
+        seconds,
+        payload,
+        long_payloads,
+        published_only,
+        with_rejected,
+        max_rate,
+    } = query;
     if client.is_none() && topic.is_none() && address.is_none() {
         let hint = "nothing to trace: set client, topic or address; topic=%23 (#) traces all topics";
         return Err(ControlError::Invalid(hint.to_owned()));
@@ -55,19 +64,15 @@ fn validate(query: TraceQuery) -> Result<NodeTrace, ControlError> {
     if let Some(Err(error)) = topic.clone().map(TopicFilter::new) {
         return Err(ControlError::Invalid(format!("invalid topic filter: {error}")));
     }
-    let network = |text: String| {
-        let parsed =
-            text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(|ip| ip.to_canonical().into()));
-        let expected = "invalid address: expected an IP address, or a network such as 10.0.4.0/24";
-        parsed.map(|network| network.to_string()).map_err(|_| ControlError::Invalid(expected.to_owned()))
-    };
     Ok(NodeTrace {
         client,
         topic,
-        network: address.map(network).transpose()?,
+        network: address.as_deref().map(parse_network).transpose()?.map(|network| network.to_string()),
         seconds: seconds.unwrap_or(DEFAULT_SECONDS),
         with_payload: payload.unwrap_or(true),
+        long_payloads: long_payloads.unwrap_or_default(),
         published_only: published_only.unwrap_or_default(),
+        with_rejected: with_rejected.unwrap_or_default(),
         max_rate: max_rate.unwrap_or(DEFAULT_RATE),
     })
 }

@@ -16,6 +16,8 @@ use crate::query::StreamQuery;
 
 /// How long a node's part outlasts the trace. The serving node normally ends it, and reports an earlier end as a failure.
 const GRACE: Duration = Duration::from_secs(5);
+/// How much a node sends of payloads that exceed the default excerpt.
+const LONG_PAYLOAD_BYTES_PER_SECOND: usize = 1024 * 1024;
 
 /// Asks a node for its records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -25,7 +27,12 @@ pub(crate) struct NodeTrace {
     pub(super) network: Option<String>,
     pub(super) seconds: u32,
     pub(super) with_payload: bool,
+    /// Older nodes ignore it, and mark their excerpts as truncated.
+    #[serde(default)]
+    pub(super) long_payloads: bool,
     pub(super) published_only: bool,
+    #[serde(default)]
+    pub(super) with_rejected: bool,
     pub(super) max_rate: u32,
 }
 
@@ -39,6 +46,7 @@ impl StreamQuery for NodeTrace {
             filter: self.topic.map(TopicFilter::new).transpose().ok()?,
             network: self.network.map(|network| network.parse()).transpose().ok()?,
             published_only: self.published_only,
+            with_rejected: self.with_rejected,
             sampled_only: false,
         };
         let max_rate = self.max_rate.into();
@@ -48,7 +56,9 @@ impl StreamQuery for NodeTrace {
             node: local.name().to_owned(),
             max_rate,
             with_payload: self.with_payload,
+            long_payloads: self.with_payload && self.long_payloads,
         };
+        running.renew_allowances();
         let items = stream::unfold(running, async |mut running| Some((running.next().await?, running)));
         Some(items.take_until(sleep(Duration::from_secs(self.seconds.into()) + GRACE)).boxed())
     }
@@ -60,14 +70,22 @@ struct Running {
     node: String,
     max_rate: u64,
     with_payload: bool,
+    long_payloads: bool,
 }
 
 impl Running {
+    fn renew_allowances(&self) {
+        if self.long_payloads {
+            self.trace.allow_long_payloads(LONG_PAYLOAD_BYTES_PER_SECOND);
+        }
+        self.trace.allow(self.max_rate, self.max_rate);
+    }
+
     async fn next(&mut self) -> Option<TraceItem> {
         loop {
             tokio::select! {
                 biased;
-                _ = self.seconds.tick() => self.trace.allow(self.max_rate, self.max_rate),
+                _ = self.seconds.tick() => self.renew_allowances(),
                 record = self.trace.next() => return Some(TraceItem::Record(Box::new(self.convert(record?)))),
             }
             if let count @ 1.. = self.trace.take_skipped() {

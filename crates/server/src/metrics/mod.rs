@@ -19,14 +19,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::{Exposition, Figures, NodeView};
 use zwerm_api_types::{
-    Alarm, DrainState, Levels, NodeId, NodeStatus, Readiness, Sample, Sessions, Shards, ThisNode, Totals,
+    Alarm, DrainState, Levels, NodeId, NodeStatus, PastAlarm, Readiness, Sample, Sessions, Shards, ThisNode,
+    Totals,
 };
 use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Formed, Tasks};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Counters, Gateway, MemoryPressure};
-use zwerm_inspect::alarms::{self, AlarmStarts, Availability, FailingConnectors, NodeCondition};
+use zwerm_inspect::alarms::{self, AlarmHistory, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
 use zwerm_transport::ReloadHandle;
 
@@ -60,7 +61,7 @@ pub(crate) struct View {
     peers: PeerSecurity,
     storage: StorageView,
     sampler: Sampler,
-    alarm_starts: Mutex<AlarmStarts>,
+    alarm_history: Mutex<AlarmHistory>,
     spans: Arc<ExportCounters>,
     drainer: Arc<Drainer>,
     stopping: CancellationToken,
@@ -97,7 +98,7 @@ impl View {
             peers,
             storage,
             sampler,
-            alarm_starts: Mutex::default(),
+            alarm_history: Mutex::default(),
             spans: Arc::default(),
             drainer,
             stopping,
@@ -160,7 +161,7 @@ impl View {
             observed,
         };
         let mut alarms = alarms::evaluate(&state);
-        self.alarm_starts.lock().unwrap_or_else(PoisonError::into_inner).backdate(&mut alarms);
+        self.alarm_history.lock().unwrap_or_else(PoisonError::into_inner).update(&mut alarms, state.now_ms);
         Assessment { state, shards, alarms }
     }
 }
@@ -227,6 +228,10 @@ impl NodeView for View {
 
     fn history(&self, minutes: u32) -> Vec<Sample> {
         self.sampler.history(minutes)
+    }
+
+    fn past_alarms(&self) -> Vec<PastAlarm> {
+        self.alarm_history.lock().unwrap_or_else(PoisonError::into_inner).ended()
     }
 
     fn metrics(&self, out: &mut Exposition) {

@@ -7,7 +7,7 @@ use zwerm_api_types::{Action, Audit, AuditRow, Page};
 use zwerm_terminal::{one_line, print, print_json};
 
 use super::listing::{self, report_missing};
-use super::target::{REQUEST_TIMEOUT, Target};
+use super::target::{INSPECT_TIMEOUT, Target};
 use super::values::{cell, label, or_dash, time};
 use crate::status::table::Table;
 
@@ -33,7 +33,7 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(Arguments { all, target }: Arguments) -> anyhow::Result<()> {
     let (node, _) = target.any().await?;
-    let Audit { changes } = node.read("/api/v1/access/audit", REQUEST_TIMEOUT).await?;
+    let Audit { changes } = node.read("/api/v1/access/audit", INSPECT_TIMEOUT).await?;
     if !all {
         return if target.json { print_json(&changes) } else { print(&table(&changes)) };
     }

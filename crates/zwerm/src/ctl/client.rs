@@ -4,15 +4,17 @@
 
 use clap::{Args, Subcommand};
 use zwerm_api_types::{
-    ClientDetail, ClientEvent, ClientProtocol, ClientsQuery, DeleteClientRequest, DeletedClient,
-    Disconnected, Page, QueueQuery,
+    ClientDetail, ClientEvent, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected, Page,
+    QueueQuery,
 };
 use zwerm_terminal::{note, one_line, print, print_json};
 
+use super::bulk::{Bulk, Confirmation, Verb};
+use super::client_filter::ClientFilter;
 use super::client_text;
 use super::listing::{Limit, Listing, report_missing};
 use super::target::{INSPECT_TIMEOUT, Target, client_path, with_query};
-use super::values::{now_ms, one_of};
+use super::values::now_ms;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -27,6 +29,7 @@ const LIST: &str = "\
 Examples:
   zwerm ctl client list                          list connected clients and offline sessions, sorted by ID
   zwerm ctl client list --prefix pump- --node node-2
+  zwerm ctl client list --contains 4F2A          find a client by a part of its ID
   zwerm ctl client list --offline --min-queued 1000
   zwerm ctl client list --detail                 add the user, address and protocol version
   zwerm ctl client list --json | jq -r '.[].id'
@@ -58,6 +61,7 @@ Each node keeps its recent events in memory, and loses them when it restarts.";
 const KICK: &str = "\
 Examples:
   zwerm ctl client kick pump-7                   close the connection of pump-7
+  zwerm ctl client kick --address 10.0.4.0/24    count the matching clients, and ask before disconnecting them
 
 An MQTT 5 client receives 0x98 (Administrative action). A persistent session and its queue are kept. Most clients connect
 again at once; `zwerm ctl ban add` prevents that.";
@@ -65,11 +69,19 @@ again at once; `zwerm ctl ban add` prevents that.";
 const DELETE: &str = "\
 Examples:
   zwerm ctl client delete pump-7                 delete the session of pump-7 with its subscriptions and its queue
+  zwerm ctl client delete --prefix test- --offline --yes
   zwerm ctl client delete pump-7 --json --http http://10.0.0.1:8080
 
 The queued messages are lost. A connected client is disconnected (MQTT 5: 0x8E) and its will is published. It may connect
 again and start a new session; `zwerm ctl ban add` prevents that. The command also works when the disks are full, and
 `zwerm status` then lists the largest queues.";
+
+const PURGE: &str = "\
+Examples:
+  zwerm ctl client purge pump-7                  count the queued messages, and ask before deleting them
+  zwerm ctl client purge pump-7 --yes
+
+A connected client stays connected, and can still receive the messages that were already on their way.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -85,43 +97,21 @@ pub(super) enum Command {
     /// Show a client's recent connections, disconnections, denials and drops
     #[command(after_help = EVENTS)]
     Events(OneClient),
-    /// Disconnect a client, and keep its persistent session
+    /// Disconnect one or many clients, and keep their persistent sessions
     #[command(after_help = KICK)]
-    Kick(OneClient),
-    /// Delete a client's session with its queue, and disconnect the client
+    Kick(Selection),
+    /// Disconnect one or many clients, and delete their sessions and queues
     #[command(after_help = DELETE)]
-    Delete(OneClient),
+    Delete(Selection),
+    /// Delete the queued messages of a persistent session, and keep its subscriptions
+    #[command(after_help = PURGE)]
+    Purge(PurgeArguments),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArguments {
-    /// List only clients whose ID starts with this text
-    #[arg(long, value_name = "TEXT")]
-    prefix: Option<String>,
-    /// List only clients that are, or last were, connected to the node with this name or ID
-    #[arg(long, value_name = "NAME")]
-    node: Option<String>,
-    /// List only clients that use this protocol
-    #[arg(long, value_parser = one_of::<ClientProtocol>(&["mqtt", "socketio", "connector"]))]
-    protocol: Option<ClientProtocol>,
-    /// List only clients of this user
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
-    /// List only connected clients
-    #[arg(long, conflicts_with = "offline")]
-    connected: bool,
-    /// List only sessions whose client is offline
-    #[arg(long)]
-    offline: bool,
-    /// List only clients with a persistent session
-    #[arg(long, conflicts_with = "clean")]
-    persistent: bool,
-    /// List only clients whose session ends with their connection
-    #[arg(long)]
-    clean: bool,
-    /// List only clients for which at least this many messages are waiting
-    #[arg(long, value_name = "N")]
-    min_queued: Option<u64>,
+    #[command(flatten)]
+    filter: ClientFilter,
     /// Add the details of each connection
     #[arg(long)]
     detail: bool,
@@ -151,32 +141,69 @@ pub(super) struct QueueArguments {
     client: OneClient,
 }
 
+#[derive(Debug, Args)]
+pub(super) struct Selection {
+    /// Client ID; without it, the options select the clients
+    #[arg(value_name = "ID", required_unless_present_any = ["filter", "all"], conflicts_with_all = ["filter", "all", "dry_run"])]
+    client_id: Option<String>,
+    #[command(flatten)]
+    filter: ClientFilter,
+    /// Select all clients
+    #[arg(long, conflicts_with = "filter")]
+    all: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct PurgeArguments {
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    client: OneClient,
+}
+
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::List(arguments) => list(arguments).await,
         Command::Show(client) => show(client).await,
         Command::Queue(arguments) => queue(arguments).await,
         Command::Events(client) => events(client).await,
-        Command::Kick(client) => kick(client).await,
-        Command::Delete(client) => delete(client).await,
+        Command::Kick(Selection { client_id: Some(client_id), target, .. }) => {
+            kick(OneClient { client_id, target }).await
+        }
+        Command::Kick(many) => {
+            change_many(many, "/api/v1/bulk/clients/disconnect", Verb::DISCONNECT, "client").await
+        }
+        Command::Delete(Selection { client_id: Some(client_id), target, .. }) => {
+            delete(OneClient { client_id, target }).await
+        }
+        Command::Delete(many) => {
+            change_many(many, "/api/v1/bulk/clients/delete", Verb::DELETE, "session").await
+        }
+        Command::Purge(PurgeArguments { confirmation, client }) => {
+            let path = client_path(&client.client_id, "/queue/purge")?;
+            Bulk { path, verb: Verb::DELETE, noun: "queued message" }.run(&client.target, confirmation).await
+        }
     }
 }
 
+async fn change_many(
+    selection: Selection,
+    route: &str,
+    verb: Verb,
+    noun: &'static str,
+) -> anyhow::Result<()> {
+    let Selection { filter, all, confirmation, target, .. } = selection;
+    let path = with_query(&with_query(route, &ClientsQuery::from(filter))?, &[("all", all)])?;
+    Bulk { path, verb, noun }.run(&target, confirmation).await
+}
+
 async fn list(arguments: ListArguments) -> anyhow::Result<()> {
-    let ListArguments { prefix, node, protocol, user, min_queued, detail, limit, target, .. } = arguments;
-    let either = |yes: bool, no: bool| (yes || no).then_some(yes);
-    let connected = either(arguments.connected, arguments.offline);
-    let persistent = either(arguments.persistent, arguments.clean);
-    let filters = ClientsQuery {
-        prefix,
-        node,
-        connected,
-        persistent,
-        protocol,
-        user,
-        min_queued,
-        ..ClientsQuery::default()
-    };
+    let ListArguments { filter, detail, limit, target } = arguments;
+    let filters = ClientsQuery::from(filter);
     let if_empty =
         if filters == ClientsQuery::default() { "there are no clients" } else { "no client matches" };
     let path = with_query("/api/v1/clients", &ClientsQuery { detail: detail.then_some(true), ..filters })?;

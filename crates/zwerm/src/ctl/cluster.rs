@@ -10,6 +10,10 @@ use zwerm_terminal::{print, print_json};
 
 use super::target::Target;
 
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  zwerm ctl cluster replicas 5                   keep five replicas per shard, to tolerate two failures";
+
 const REPLICAS: &str = "\
 Examples:
   zwerm ctl cluster replicas                     show the replication factor

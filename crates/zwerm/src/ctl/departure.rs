@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use zwerm_api_types::{NodeId, Status};
 use zwerm_http_client::HttpAddress;
 
-use super::target::NodeClient;
+use super::selected_node::SelectedNode;
 use crate::status;
 
 /// How long the node may be silent before the other nodes must confirm that it has left.
@@ -21,7 +21,7 @@ const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The progress of a node that was asked to leave.
 pub(super) struct Departure<'a> {
-    node: &'a NodeClient,
+    node: &'a SelectedNode,
     id: NodeId,
     cluster_id: Option<String>,
     /// The addresses at which other nodes of the cluster may respond.
@@ -31,7 +31,7 @@ pub(super) struct Departure<'a> {
 
 impl<'a> Departure<'a> {
     /// `before` is the status of the node before it was asked to leave, and `given` are the addresses in `--http`.
-    pub(super) fn new(node: &'a NodeClient, before: Status, given: &[HttpAddress]) -> Self {
+    pub(super) fn new(node: &'a SelectedNode, before: Status, given: &[HttpAddress]) -> Self {
         let id = before.known.node.id;
         let others = before.known.nodes.iter().filter(|other| other.id != id);
         let advertised = others.filter_map(|other| status::advertised_address(other, given).ok());

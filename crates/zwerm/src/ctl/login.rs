@@ -16,8 +16,8 @@ Examples:
   xdg-open \"$(zwerm ctl login)\"                  open it in the browser
   zwerm ctl login --http https://mqtt.example.org:8080 --token-file anna.token
 
-The link works once, within a few minutes, and only on the node that issued it. The dashboard session has the same role as
-this command. The link is a credential until it has been used.";
+The link works once, within a few minutes. The dashboard session has the same role as this command.
+The link is a credential until it has been used.";
 
 /// Arguments of `zwerm ctl login`.
 #[derive(Debug, Args)]

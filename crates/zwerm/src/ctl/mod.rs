@@ -11,7 +11,9 @@ mod alarms;
 mod audit;
 mod backup;
 mod ban;
+mod bulk;
 mod client;
+mod client_filter;
 mod client_text;
 mod cluster;
 mod connector;
@@ -24,6 +26,7 @@ mod refusals;
 mod retained;
 mod rights;
 mod role;
+mod selected_node;
 mod subscriptions;
 mod target;
 mod token;
@@ -78,10 +81,10 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
     /// List, drain, remove and verify nodes
-    #[command(subcommand, after_help = EXAMPLES)]
+    #[command(subcommand, after_help = node::EXAMPLES)]
     Node(node::Command),
     /// Show or change cluster-wide settings
-    #[command(subcommand, after_help = EXAMPLES)]
+    #[command(subcommand, after_help = cluster::EXAMPLES)]
     Cluster(cluster::Command),
     /// List, inspect, disconnect and delete clients
     #[command(subcommand, after_help = client::EXAMPLES)]

@@ -14,11 +14,20 @@ use zwerm_api_types::{Drain, DrainRequest, DrainState, Leaving, NodeId, RemoveRe
 use zwerm_terminal::{print, print_json};
 
 use super::departure::Departure;
+use super::selected_node::{SelectedNode, resolve};
 use super::target::{NodeClient, Target};
 use super::verify;
 use crate::status;
 use crate::status::report::{NodeReport, Report};
 use crate::status::table::{Table, features, role, state};
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  zwerm ctl node list                            list nodes with their leaderships and client counts
+  zwerm ctl node drain node-2                    move clients off node-2 before stopping it
+  zwerm ctl node leave node-2                    decommission node-2 (scale in)
+
+Any node forwards a command to the named one, so --http can be a load balancer.";
 
 const LIST: &str = "\
 Examples:
@@ -161,25 +170,46 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Drain(arguments) => drain(arguments).await,
         Command::Undrain(UndrainArguments { name, target }) => {
-            let node = target.choose(name.as_deref()).await?;
-            let now: Drain = node.change("/api/v1/node/undrain", &json!({})).await?;
+            let node = SelectedNode::find(&target, name.as_deref()).await?;
+            let now: Drain = node.operate("undrain", &json!({})).await?;
             print_drain_state(&target, &node, &now)
         }
         Command::Verify(arguments) => verify::run(arguments).await,
         Command::Leave(arguments) => leave(arguments).await,
         Command::Remove(RemoveArguments { name, target }) => {
-            let (client, node) = target.choose_for_removal(&name).await?;
+            let (client, node) = choose_for_removal(&target, &name).await?;
             let leaving: Leaving = client.change("/api/v1/node/remove", &RemoveRequest { node }).await?;
             print_departure(&target, &name, leaving, "was removed; the other nodes take over its replicas")
         }
     }
 }
 
+/// Returns the node to send a removal to, and the ID of the node to remove. That one may respond although it is cut off.
+async fn choose_for_removal(target: &Target, name: &str) -> anyhow::Result<(NodeClient, NodeId)> {
+    let (first, status) = target.any().await?;
+    let (id, _) = resolve(&status.known, name)?;
+    if status.known.node.id != id {
+        return Ok((first, id));
+    }
+    let mut addresses = target.addresses.parse()?;
+    let advertised =
+        status.known.nodes.iter().filter_map(|node| status::advertised_address(node, &addresses).ok());
+    let advertised: Vec<_> =
+        advertised.filter(|address| address.has_tls() || !first.address.has_tls()).collect();
+    addresses.extend(advertised);
+    let other =
+        status::all_responding(&addresses).await.into_iter().find(|(_, other)| other.known.node.id != id);
+    Ok(match other {
+        Some((address, other)) => (NodeClient { name: other.known.node.name, address, ..first }, id),
+        None => (first, id),
+    })
+}
+
 async fn leave(arguments: LeaveArguments) -> anyhow::Result<()> {
     let LeaveArguments { name, wait, target } = arguments;
-    let node = target.choose(name.as_deref()).await?;
+    let node = SelectedNode::find(&target, name.as_deref()).await?;
     let mut departure = Departure::new(&node, node.status().await?, &target.addresses.parse()?);
-    let leaving: Leaving = node.change("/api/v1/node/leave", &json!({})).await?;
+    let leaving: Leaving = node.operate("leave", &json!({})).await?;
     if wait.no_wait {
         return print_departure(&target, &node.name, leaving, "is leaving");
     }
@@ -194,7 +224,9 @@ async fn leave(arguments: LeaveArguments) -> anyhow::Result<()> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    print_departure(&target, &node.name, leaving, "has left the cluster and exited")
+    let outcome =
+        if node.has_own_address() { "has left the cluster and exited" } else { "has left the cluster" };
+    print_departure(&target, &node.name, leaving, outcome)
 }
 
 /// Prints the result of a leave or a removal.
@@ -208,8 +240,8 @@ fn print_departure(target: &Target, name: &str, leaving: Leaving, what: &str) ->
 async fn drain(arguments: DrainArguments) -> anyhow::Result<()> {
     let DrainArguments { name, permanent, for_good, force, wait, target } = arguments;
     let permanent = permanent || for_good;
-    let node = target.choose(name.as_deref()).await?;
-    let mut now: Drain = node.change("/api/v1/node/drain", &DrainRequest { permanent, force }).await?;
+    let node = SelectedNode::find(&target, name.as_deref()).await?;
+    let mut now: Drain = node.operate("drain", &DrainRequest { permanent, force }).await?;
     let started = Instant::now();
     let mut last_report = started;
     while now.state == DrainState::Draining && !wait.no_wait {
@@ -237,7 +269,7 @@ async fn drain(arguments: DrainArguments) -> anyhow::Result<()> {
 }
 
 /// Prints the drain state of a node.
-fn print_drain_state(target: &Target, node: &NodeClient, now: &Drain) -> anyhow::Result<()> {
+fn print_drain_state(target: &Target, node: &SelectedNode, now: &Drain) -> anyhow::Result<()> {
     if target.json {
         let mut json = serde_json::to_value(now)?;
         if let Some(fields) = json.as_object_mut() {

@@ -1,19 +1,14 @@
 //! `zwerm ctl refusals`: lists recent ACL denials and the rules that caused them.
 //!
-//! Each node records only its own denials, so the command queries all nodes. Start at [`run`].
+//! Start at [`run`].
 
-use std::collections::BTreeMap;
-
-use anyhow::bail;
 use clap::Args;
-use futures::future::join_all;
-use serde::Serialize;
-use zwerm_api_types::{DenialLog, DenialRow};
+use zwerm_api_types::{DenialLog, NodeDenial, Page};
 use zwerm_terminal::{note, print, print_json};
 
-use super::target::{NodeClient, REQUEST_TIMEOUT, Target, direct};
+use super::listing::report_missing;
+use super::target::{NodeClient, Target, UnknownRoute};
 use super::values::{cell, or_dash, time};
-use crate::status;
 use crate::status::table::Table;
 
 const EXAMPLES: &str = "\
@@ -35,47 +30,32 @@ pub(super) struct Arguments {
     target: Target,
 }
 
-/// A denial and the node that recorded it.
-#[derive(Debug, Serialize)]
-struct Row {
-    node: String,
-    #[serde(flatten)]
-    refusal: DenialRow,
-}
-
-pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { client_id, target } = arguments;
-    let (addresses, token) = target.addresses_and_token()?;
-    let report = status::collect(&addresses).await?;
-    let mut given: BTreeMap<_, _> = direct(&addresses, token.clone()).await.collect();
-    let nodes = report.nodes.iter().filter(|node| node.status.is_some()).map(|node| {
-        given.remove(&node.id).map_or_else(|| NodeClient::advertised(node, &addresses, token.clone()), Ok)
-    });
-    let answers = join_all(nodes.map(async |node| fetch_denials(&node?).await)).await;
-    if let [Err(error), others @ ..] = answers.as_slice()
-        && others.iter().all(Result::is_err)
-    {
-        bail!("{error:#}");
-    }
-    let mut rows = Vec::new();
-    for answer in answers {
-        match answer {
-            Ok(refused) => rows.extend(refused),
-            // The results from the other nodes are still useful.
-            Err(error) => note(&format!("results are incomplete: {error:#}")),
-        }
-    }
-    rows.retain(|row| client_id.as_ref().is_none_or(|id| row.refusal.client_id == *id));
-    rows.sort_by_key(|row| row.refusal.at_ms);
+pub(super) async fn run(Arguments { client_id, target }: Arguments) -> anyhow::Result<()> {
+    let (node, _) = target.any().await?;
+    let mut rows = fetch_denials(&node).await?;
+    rows.retain(|row| client_id.as_ref().is_none_or(|id| row.denial.client_id == *id));
     if target.json { print_json(&rows) } else { print(&table(&rows)) }
 }
 
-async fn fetch_denials(node: &NodeClient) -> anyhow::Result<Vec<Row>> {
-    let DenialLog { refusals } = node.read("/api/v1/access/refusals", REQUEST_TIMEOUT).await?;
-    Ok(refusals.into_iter().map(|refusal| Row { node: node.name.clone(), refusal }).collect())
+async fn fetch_denials(node: &NodeClient) -> anyhow::Result<Vec<NodeDenial>> {
+    match node.inspect("/api/v1/access/denials").await {
+        Ok(Page { items, missing, .. }) => {
+            report_missing(&missing);
+            Ok(items)
+        }
+        Err(error) if error.is::<UnknownRoute>() => {
+            let DenialLog { refusals } = node.inspect("/api/v1/access/refusals").await?;
+            note(&format!(
+                "results are incomplete: {} runs an older version, and lists only its own denials",
+                node.name
+            ));
+            Ok(refusals.into_iter().map(|denial| NodeDenial { node: node.name.clone(), denial }).collect())
+        }
+        Err(error) => Err(error),
+    }
 }
 
-fn table(rows: &[Row]) -> String {
+fn table(rows: &[NodeDenial]) -> String {
     let mut table = Table::new(&[
         "<LAST SEEN",
         ">COUNT",
@@ -87,17 +67,17 @@ fn table(rows: &[Row]) -> String {
         "<TOPIC",
         "<REASON",
     ]);
-    for Row { node, refusal } in rows {
+    for NodeDenial { node, denial } in rows {
         table.row(vec![
-            time(refusal.at_ms),
-            refusal.times.to_string(),
+            time(denial.at_ms),
+            denial.times.to_string(),
             node.clone(),
-            cell(&refusal.client_id),
-            or_dash(refusal.user.as_ref()),
-            or_dash(refusal.address.map(|address| address.to_string())),
-            refusal.what.clone(),
-            cell(&refusal.topic),
-            cell(&refusal.reason),
+            cell(&denial.client_id),
+            or_dash(denial.user.as_ref()),
+            or_dash(denial.address.map(|address| address.to_string())),
+            denial.what.clone(),
+            cell(&denial.topic),
+            cell(&denial.reason),
         ]);
     }
     table.draw()
@@ -105,11 +85,13 @@ fn table(rows: &[Row]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use zwerm_api_types::DenialRow;
+
     use super::*;
 
     #[test]
     fn control_characters_from_clients_are_escaped() {
-        let refusal = DenialRow {
+        let denial = DenialRow {
             at_ms: 1_700_000_000_000,
             times: 3,
             what: "publish".to_owned(),
@@ -119,7 +101,7 @@ mod tests {
             topic: "home/safe".to_owned(),
             reason: "role plant, rule 1: deny all home/safe/#".to_owned(),
         };
-        let page = table(&[Row { node: "node-1".to_owned(), refusal }]);
+        let page = table(&[NodeDenial { node: "node-1".to_owned(), denial }]);
         let wanted = "\
 LAST SEEN             COUNT  NODE    CLIENT         USER  FROM  ACTION   TOPIC      REASON
 2023-11-14T22:13:20Z      3  node-1  pump\\u{1b}[2J  a\\nb  -     publish  home/safe  role plant, rule 1: deny all home/safe/#

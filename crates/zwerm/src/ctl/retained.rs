@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use zwerm_api_types::{DeletedRetained, RetainedMessage, RetainedQuery, RetainedRow, TopicQuery};
 use zwerm_terminal::{one_line, print, print_json, print_part, size};
 
+use super::bulk::{Bulk, Confirmation, Verb};
 use super::listing::{Limit, Listing};
 use super::target::{Target, with_query};
 use super::values::{
@@ -37,8 +38,9 @@ it is exactly the bytes of the payload.";
 const DELETE: &str = "\
 Examples:
   zwerm ctl retained delete plant/4/state
+  zwerm ctl retained delete 'plant/4/#'          count the matching messages, and ask before deleting them
 
-The command publishes an empty retained message, which the current subscribers of the topic receive.";
+The command publishes an empty retained message to each topic, which its current subscribers receive.";
 
 const HEADINGS: &[&str] = &["<TOPIC", ">SIZE", ">QOS", ">AGE", ">EXPIRES IN", "<PUBLISHER"];
 
@@ -50,9 +52,9 @@ pub(super) enum Command {
     /// Print a retained message
     #[command(after_help = GET)]
     Get(OneTopic),
-    /// Delete a retained message
+    /// Delete a retained message, or all that match a filter
     #[command(after_help = DELETE)]
-    Delete(OneTopic),
+    Delete(DeleteArguments),
 }
 
 #[derive(Debug, Args)]
@@ -70,6 +72,16 @@ pub(super) struct ListArguments {
 pub(super) struct OneTopic {
     /// Topic name, without wildcards
     topic: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DeleteArguments {
+    /// Topic name, or a filter with the wildcards + and #
+    topic: String,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     target: Target,
 }
@@ -100,7 +112,13 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
             );
             print_part(payload_bytes(&message.payload)?)
         }
-        Command::Delete(OneTopic { topic, target }) => {
+        Command::Delete(DeleteArguments { topic, confirmation, target }) => {
+            if topic.contains(['+', '#']) || confirmation.dry_run {
+                let path = with_query("/api/v1/bulk/retained/delete", &[("filter", topic)])?;
+                return Bulk { path, verb: Verb::DELETE, noun: "retained message" }
+                    .run(&target, confirmation)
+                    .await;
+            }
             let (node, _) = target.any().await?;
             let deleted: DeletedRetained = node.delete(&message_path(topic)?).await?;
             if target.json {

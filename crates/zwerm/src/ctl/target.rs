@@ -1,9 +1,9 @@
-//! Selects the node that a `zwerm ctl` command addresses, and sends requests to it.
+//! Finds a node that responds to a `zwerm ctl` command, and sends requests to it.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use reqwest::StatusCode;
@@ -11,17 +11,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use zwerm_admin::read_token;
-use zwerm_api_types::{NodeId, Status};
+use zwerm_api_types::Status;
 use zwerm_http_client::{HttpAddress, Lines};
 use zwerm_terminal::one_line;
 
-use crate::status::report::{NodeReport, Report};
 use crate::status::{self, Addresses};
 
-/// The default request timeout.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that involve other nodes. It is longer than the node waits for them, so that its error arrives.
-pub(super) const INSPECT_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connection and output options that all subcommands share.
 #[derive(Debug, Args)]
@@ -59,36 +56,6 @@ impl Target {
         Ok((addresses, token))
     }
 
-    /// Selects the node with this name or ID. Without a name, selects the node at the first address and never falls
-    /// back to another.
-    pub(super) async fn choose(&self, name: Option<&str>) -> anyhow::Result<NodeClient> {
-        let (addresses, token) = self.addresses_and_token()?;
-        let Some(name) = name else {
-            let address = addresses.into_iter().next().context("--http is empty")?;
-            let status = status::fetch_status(&address, REQUEST_TIMEOUT).await;
-            let name = status.context("specify a node by name, or by address with --http")?.known.node.name;
-            return Ok(NodeClient { name, address, token });
-        };
-        let report = status::collect(&addresses).await?;
-        let node = find(&report, name)?;
-        if let Some((_, near)) = direct(&addresses, token.clone()).await.find(|(id, _)| *id == node.id) {
-            return Ok(near);
-        }
-        let client = NodeClient::advertised(node, &addresses, token)?;
-        // With port forwarding, an advertised address may lead to a different node from here, so check the ID.
-        let actual = client.status().await?.known.node;
-        if actual.id != node.id {
-            bail!(
-                "{} is the advertised HTTP address of {}, but {} responds there; pass the correct address with \
-                 --http and omit the name",
-                client.address,
-                client.name,
-                actual.name
-            );
-        }
-        Ok(client)
-    }
-
     /// Returns the first node that responds, with its status.
     pub(super) async fn any(&self) -> anyhow::Result<(NodeClient, Status)> {
         let (addresses, token) = self.addresses_and_token()?;
@@ -96,34 +63,12 @@ impl Target {
         let name = status.known.node.name.clone();
         Ok((NodeClient { name, address, token }, status))
     }
-
-    /// Returns a responsive node to send the removal request to, and the ID of the node to remove.
-    pub(super) async fn choose_for_removal(&self, name: &str) -> anyhow::Result<(NodeClient, NodeId)> {
-        let (addresses, token) = self.addresses_and_token()?;
-        let report = status::collect(&addresses).await?;
-        let dead = find(&report, name)?;
-        if let Some((_, near)) = direct(&addresses, token.clone()).await.find(|(id, _)| *id != dead.id) {
-            return Ok((near, dead.id));
-        }
-        let can_remove =
-            |node: &&NodeReport| node.id != dead.id && node.status.is_some() && node.member.is_some();
-        let other = report.nodes.iter().find(can_remove);
-        let other = other.with_context(|| format!("no other node is reachable to remove {name:?}"))?;
-        Ok((NodeClient::advertised(other, &addresses, token)?, dead.id))
-    }
 }
 
-/// The nodes at the addresses that were given. These are preferred to advertised addresses: they may use TLS, and in a pod only a
-/// request to the loopback address counts as local.
-pub(super) async fn direct(
-    addresses: &[HttpAddress],
-    token: Option<String>,
-) -> impl Iterator<Item = (NodeId, NodeClient)> + use<> {
-    status::all_responding(addresses).await.into_iter().map(move |(address, status)| {
-        let node = status.known.node;
-        (node.id, NodeClient { name: node.name, address, token: token.clone() })
-    })
-}
+/// The error for a route that a node does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} runs an older version that does not support this command; upgrade the node")]
+pub(super) struct UnknownRoute(String);
 
 /// Appends the fields of `query` that are set to a path, which may already have parameters.
 pub(super) fn with_query(path: &str, query: &impl Serialize) -> anyhow::Result<String> {
@@ -138,49 +83,14 @@ pub(super) fn client_path(client_id: &str, part: &str) -> anyhow::Result<String>
     with_query(&format!("/api/v1/clients/-{part}"), &[("id", client_id)])
 }
 
-/// Finds the node with this name or ID.
-fn find<'a>(report: &'a Report, name: &str) -> anyhow::Result<&'a NodeReport> {
-    let is_match = |node: &&NodeReport| node.name == name || node.id.to_string() == name;
-    let mut named = report.nodes.iter().filter(is_match);
-    let Some(node) = named.next() else {
-        let known: Vec<&str> = report.nodes.iter().map(|node| node.name.as_str()).collect();
-        bail!("there is no node {name:?}; the cluster has {}", known.join(", "));
-    };
-    if let Some(other) = named.next() {
-        bail!("{} and {} are both named {name:?}; specify one by its ID", node.id, other.id);
-    }
-    Ok(node)
-}
-
 impl NodeClient {
-    /// The node at the address that it advertises. A user who gave `https://` addresses expects the token to stay
-    /// encrypted, so it is not sent to a node that serves plain HTTP.
-    pub(super) fn advertised(
-        node: &NodeReport,
-        given: &[HttpAddress],
-        token: Option<String>,
-    ) -> anyhow::Result<Self> {
-        let name = node.name.clone();
-        let member = node
-            .member
-            .as_ref()
-            .with_context(|| format!("{name} does not respond at any address in --http"))?;
-        let address = status::advertised_address(member, given)?;
-        ensure!(
-            token.is_none() || address.has_tls() || !given.iter().any(HttpAddress::has_tls),
-            "{name} does not respond at any address in --http, and the token is not sent to its unencrypted port; \
-             add its https:// address to --http"
-        );
-        Ok(Self { name, address, token })
-    }
-
     /// Sends a POST request with the default timeout.
     pub(super) async fn change<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
-        self.send(path, body, REQUEST_TIMEOUT).await
+        self.send(path, body, INSPECT_TIMEOUT).await
     }
 
     /// Sends a POST request with the given timeout.
@@ -255,9 +165,7 @@ impl NodeClient {
             code == StatusCode::NOT_FOUND && json.iter().any(|json| json.get("paths").is_some());
         let node = format!("{} ({})", self.name, self.address);
         match reason.map(one_line) {
-            Some(_) if is_unknown_route => {
-                anyhow!("{node} runs an older version that does not support this command; upgrade the node")
-            }
+            Some(_) if is_unknown_route => UnknownRoute(node).into(),
             Some(reason) if code == StatusCode::NOT_FOUND => anyhow!(reason),
             Some(_) if code == StatusCode::UNAUTHORIZED && self.token.is_none() => {
                 anyhow!("{node} requires a token; pass a file that contains one with --token-file")
@@ -265,10 +173,6 @@ impl NodeClient {
             Some(reason) => anyhow!("{node} rejected the request: {reason}"),
             None => anyhow!("{node} responded with {code}"),
         }
-    }
-
-    pub(super) async fn status(&self) -> anyhow::Result<Status> {
-        status::fetch_status(&self.address, REQUEST_TIMEOUT).await
     }
 }
 

@@ -97,7 +97,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     let Options { for_s, payload, max_rate, target } = options;
     let seconds = Some(for_s);
     let payload = Some(payload == PayloadPart::Start);
-    let query = TraceQuery { client, topic, address, seconds, payload, max_rate, published_only: None };
+    let query = TraceQuery { client, topic, address, seconds, payload, max_rate, ..TraceQuery::default() };
     // The nodes end the trace when its connection closes.
     tokio::select! {
         biased;

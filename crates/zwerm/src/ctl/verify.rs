@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use zwerm_api_types::{NodeStatus, Scrub, Verifying};
 use zwerm_terminal::{print, print_json, size};
 
-use super::target::{NodeClient, Target};
+use super::selected_node::SelectedNode;
+use super::target::Target;
 use crate::status::NotStarted;
 
 pub(super) const EXAMPLES: &str = "\
@@ -48,8 +49,8 @@ enum Finding {
 }
 
 pub(super) async fn run(Arguments { name, target }: Arguments) -> anyhow::Result<()> {
-    let node = target.choose(name.as_deref()).await?;
-    let verifying: Verifying = node.change("/api/v1/node/verify", &json!({})).await?;
+    let node = SelectedNode::find(&target, name.as_deref()).await?;
+    let verifying: Verifying = node.operate("verify", &json!({})).await?;
     let name = &node.name;
     match follow(&node, verifying, !target.json).await? {
         Finding::Intact(Scrub { bytes, messages, .. }) if target.json => {
@@ -72,7 +73,7 @@ pub(super) async fn run(Arguments { name, target }: Arguments) -> anyhow::Result
     }
 }
 
-async fn follow(node: &NodeClient, verifying: Verifying, shows_progress: bool) -> anyhow::Result<Finding> {
+async fn follow(node: &SelectedNode, verifying: Verifying, shows_progress: bool) -> anyhow::Result<Finding> {
     let mut last_response = Instant::now();
     let mut reported = Instant::now();
     let mut uptime_s = 0;

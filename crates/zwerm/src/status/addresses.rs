@@ -12,8 +12,8 @@ const DEFAULT_ADDRESSES: &str = "http://127.0.0.1:8080,http://127.0.0.1:8081,htt
 
 #[derive(Debug, Args)]
 pub(crate) struct Addresses {
-    /// Comma-separated http:// or https:// addresses of nodes; the other nodes are discovered through the first that
-    /// responds
+    /// Comma-separated http:// or https:// URLs of nodes or of a load balancer; the other nodes are discovered
+    /// through the first that responds
     #[arg(long, value_name = "URL", value_delimiter = ',', default_value = DEFAULT_ADDRESSES, env = "ZWERM_HTTP")]
     http: Vec<String>,
     /// PEM file of the CAs to trust for https:// [default: the system's CAs]

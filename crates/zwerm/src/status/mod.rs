@@ -4,27 +4,32 @@
 //! and `table` renders the result. Start at [`run`].
 
 mod addresses;
+mod check;
 pub(crate) mod report;
 pub(crate) mod table;
 
 use std::time::Duration;
 
 pub(crate) use addresses::{Addresses, advertised_address};
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use futures::future::join_all;
 use report::Report;
-use zwerm_api_types::{NodeRow, Readiness, Status};
+use zwerm_api_types::{NodeId, NodeRow, Readiness, Status};
 use zwerm_http_client::HttpAddress;
 use zwerm_terminal::{one_line, print, print_json};
+
+use crate::exit::{Denied, Undecided};
 
 const EXAMPLES: &str = "\
 Examples:
   zwerm status                              use the first `zwerm up` node that responds
   zwerm status --http http://10.0.0.1:8080  use this node
+  zwerm status --check                      list the problems, and report health by the exit code
   zwerm status --json | jq '.groups[] | {group, leader, term}'
 
-A node that does not respond within one second is shown as unreachable, with `?` for its values.";
+A node that responds neither directly nor through another node is shown as unreachable, with `?` for its values.
+With --check, the exit code is 0 if the cluster is healthy, 1 if it is not, and 2 if no node responds.";
 
 /// The timeout for the nodes given on the command line.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +42,9 @@ const DISCOVERED_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Arguments {
     #[command(flatten)]
     addresses: Addresses,
+    /// Print only the problems, and fail if one has at least this severity [default: warning]
+    #[arg(long, value_name = "SEVERITY", num_args = 0..=1, default_missing_value = "warning")]
+    check: Option<check::Threshold>,
     /// Print JSON instead of tables
     #[arg(long)]
     json: bool,
@@ -47,7 +55,14 @@ pub(crate) struct Arguments {
 /// # Errors
 /// Fails if none of the given nodes responds.
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let report = collect(&arguments.addresses.parse()?).await?;
+    let report = async { collect(&arguments.addresses.parse()?).await }.await;
+    if let Some(threshold) = arguments.check {
+        let verdict = check::Verdict::of(&report.context(Undecided)?);
+        if arguments.json { print_json(&verdict) } else { print(&verdict.describe()) }?;
+        ensure!(verdict.passes(threshold), Denied);
+        return Ok(());
+    }
+    let report = report?;
     if arguments.json { print_json(&report) } else { print(&table::draw(&report)) }
 }
 
@@ -56,13 +71,17 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if none of `addresses` responds.
 pub(crate) async fn collect(addresses: &[HttpAddress]) -> anyhow::Result<Report> {
-    let (_, status) = first_responding(addresses).await?;
+    let (first, status) = first_responding(addresses).await?;
     // Behind a TLS proxy, the ports that the nodes advertise are usually unreachable.
     let has_tls = addresses.iter().any(HttpAddress::has_tls);
     let proxied = if has_tls { all_responding(addresses).await } else { Vec::new() };
     let others: Vec<&NodeRow> =
         status.known.nodes.iter().filter(|node| node.id != status.known.node.id).collect();
-    let answers = join_all(others.iter().map(|node| fetch_discovered(node, addresses, &proxied))).await;
+    let fetch = async |node: &NodeRow| match fetch_discovered(node, addresses, &proxied).await {
+        Ok(status) if status.known.node.id == node.id => Ok(status),
+        direct => fetch_forwarded(&first, node.id).await.or(direct),
+    };
+    let answers = join_all(others.iter().map(|node| fetch(node))).await;
     let answers = others.iter().map(|node| node.id).zip(answers).collect();
     Ok(Report::merge(status, answers))
 }
@@ -98,7 +117,20 @@ async fn fetch_discovered(
         return Ok(status.clone());
     }
     let address = advertised_address(node, given).map_err(|error| error.to_string())?;
-    fetch_status(&address, DISCOVERED_TIMEOUT).await.map_err(|error| format!("{error:#}"))
+    let status = fetch_status(&address, DISCOVERED_TIMEOUT).await.map_err(|error| format!("{error:#}"))?;
+    let found = &status.known.node.name;
+    if *found == node.name {
+        Ok(status)
+    } else {
+        Err(format!("{} responds at its address {address}", one_line(found)))
+    }
+}
+
+/// Fetches the status of a node through any node at `address`.
+pub(crate) async fn fetch_forwarded(address: &HttpAddress, node: NodeId) -> anyhow::Result<Status> {
+    let (code, body) = address.get(&format!("/api/v1/nodes/{node}/status"), None, SEED_TIMEOUT).await?;
+    ensure!(code.is_success(), "failed to reach node {node} through {address}: {code}");
+    parse_status(address, &body)
 }
 
 /// The response of a node that cannot start yet, such as one that waits to be rebuilt.
@@ -120,7 +152,11 @@ pub(crate) async fn fetch_status(address: &HttpAddress, timeout: Duration) -> an
         }
         bail!("{address} responded with {code}: it is not a zwerm node, or runs a different version");
     }
-    serde_json::from_slice(&body).with_context(|| {
+    parse_status(address, &body)
+}
+
+fn parse_status(address: &HttpAddress, body: &[u8]) -> anyhow::Result<Status> {
+    serde_json::from_slice(body).with_context(|| {
         format!("invalid status response from {address}: this version of zwerm cannot parse it")
     })
 }

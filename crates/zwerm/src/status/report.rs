@@ -152,6 +152,7 @@ pub(crate) mod tests {
             name: name.into(),
             severity: Severity::Warning,
             node: Some(node.into()),
+            connector: None,
             since_ms: 0,
             message: message.into(),
             remedy: "Restart it.".into(),

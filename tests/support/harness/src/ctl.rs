@@ -21,8 +21,10 @@ pub async fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<O
 /// # Errors
 /// Fails like [`ctl`].
 pub async fn ctl_with(cluster: &Cluster, node: usize, arguments: &[&str], input: &str) -> Result<Output> {
-    let http = format!("http://{}", cluster.node(node).http());
-    zwerm_with(&[&["ctl"], arguments, &["--http", &http]].concat(), input).await
+    let options = cluster.node(node).ctl_options();
+    let options = options.chunks(2).filter(|option| !arguments.contains(&option[0].as_str())).flatten();
+    let options: Vec<&str> = options.map(String::as_str).collect();
+    zwerm_with(&[&["ctl"], arguments, &options].concat(), input).await
 }
 
 /// Runs a command that must succeed, and returns its JSON output.

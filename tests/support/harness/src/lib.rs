@@ -8,6 +8,7 @@
 //!
 //! A panic in a node fails the test, at the latest when the [`Node`] is dropped.
 
+mod balancer;
 mod bench_environment;
 mod certificates;
 pub mod cli;
@@ -28,6 +29,7 @@ pub mod rolling_load;
 mod skip;
 mod wait;
 
+pub use balancer::Balancer;
 pub use bench_environment::{BenchEnvironment, build_zwerm};
 pub use certificates::{CLIENT_NAME, Certificates};
 pub use client::{Client, Message, Options, QoS, Version, Will};

@@ -7,6 +7,7 @@ use std::io::{Read as _, Seek as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::panics::find_panic_outside_sled;
+use crate::{Balancer, Response, request};
 use crate::{Certificates, DEADLINE, InjectedBug, PortBlock, find_panic, get, until, until_ok, zwerm_binary};
 
 /// The number of ports that each node takes from its cluster's block: MQTT, HTTP and cluster.
@@ -66,6 +68,7 @@ pub struct Node {
     tolerates_sled_panics: bool,
     /// Whether [`Node::check_for_panics`] has already reported a panic to the test.
     has_reported_panic: bool,
+    pub(crate) balancer: Option<Arc<Balancer>>,
 }
 
 impl Node {
@@ -105,6 +108,7 @@ impl Node {
             log: None,
             tolerates_sled_panics: false,
             has_reported_panic: false,
+            balancer: None,
         };
         let peers: Vec<String> = (1..=nodes).map(|peer| port(peer, 2).to_string()).collect();
         fs::write(node.config_path(), node.config(port(number, 2), &peers))?;
@@ -392,6 +396,32 @@ impl Node {
     #[must_use]
     pub fn http(&self) -> SocketAddr {
         self.http
+    }
+
+    /// Returns the URL of the node's HTTP port, or of the cluster's balancer if there is one.
+    #[must_use]
+    pub fn admin_url(&self) -> String {
+        self.balancer.as_ref().map_or_else(|| format!("http://{}/", self.http), |balancer| balancer.url())
+    }
+
+    /// Returns the options with which `zwerm ctl` reaches [`admin_url`](Self::admin_url), starting with `--http URL`.
+    #[must_use]
+    pub fn ctl_options(&self) -> Vec<String> {
+        let token =
+            self.balancer.iter().flat_map(|balancer| ["--token-file".to_owned(), balancer.token_file()]);
+        ["--http".to_owned(), self.admin_url()].into_iter().chain(token).collect()
+    }
+
+    /// Sends a request to a path below `/api/v1` of [`admin_url`](Self::admin_url).
+    ///
+    /// # Errors
+    /// Fails like [`request`].
+    pub async fn api(&self, method: &str, path: &str, body: &str) -> Result<Response> {
+        let path = format!("/api/v1{path}");
+        match &self.balancer {
+            Some(balancer) => balancer.request(method, &path, body).await,
+            None => request(self.http, method, &path, &[], body).await,
+        }
     }
 
     /// Returns the data directory.

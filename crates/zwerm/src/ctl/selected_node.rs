@@ -1,0 +1,151 @@
+//! The node that a `zwerm ctl node` command acts on. Start at [`SelectedNode::find`].
+//!
+//! Any address may be a load balancer, so each request names its node by ID.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::join_all;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zwerm_api_types::{NodeId, NodeStatus, Status};
+use zwerm_http_client::HttpAddress;
+
+use super::target::{NodeClient, Target, UnknownRoute};
+use crate::status::{advertised_address, fetch_forwarded, fetch_status};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for an advertised address, which is often unreachable from outside the cluster.
+const ADVERTISED_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of requests that must all reach the same node before an address counts as that node's own.
+const PROBES: usize = 16;
+
+/// A node, and the way to reach it.
+pub(super) struct SelectedNode {
+    pub(super) name: String,
+    id: NodeId,
+    client: NodeClient,
+    /// Whether `client` leads only to this node.
+    is_direct: bool,
+    /// An address that leads only to this node, and still does when the node is not a member.
+    own_address: Option<HttpAddress>,
+}
+
+impl SelectedNode {
+    /// Selects the node with this name or ID. Without a name, selects the node at the first address and never falls
+    /// back to another.
+    pub(super) async fn find(target: &Target, name: Option<&str>) -> anyhow::Result<Self> {
+        let (given, token) = target.addresses_and_token()?;
+        let Some(name) = name else {
+            let address = given.into_iter().next().context("--http is empty")?;
+            let status = fetch_status(&address, STATUS_TIMEOUT).await;
+            let node = status.context("specify a node by name, or by address with --http")?.known.node;
+            ensure!(
+                leads_only_to(&address, node.id).await,
+                "{address} leads to several nodes; specify one by its name"
+            );
+            return Ok(Self::direct(node.id, NodeClient { name: node.name, address, token }));
+        };
+        let (client, status) = target.any().await?;
+        let (id, name) = resolve(&status.known, name)?;
+        let checks = join_all(given.iter().map(|address| leads_only_to(address, id))).await;
+        if let Some((address, _)) = given.iter().zip(checks).find(|(_, is_own)| *is_own) {
+            return Ok(Self::direct(id, NodeClient { name, address: address.clone(), token }));
+        }
+        let own_address = verified_advertised(&status.known, id, &given).await;
+        // A user who gave `https://` addresses expects the token to stay encrypted.
+        let may_send_token = |address: &HttpAddress| {
+            token.is_none() || address.has_tls() || !given.iter().any(HttpAddress::has_tls)
+        };
+        if let Some(address) = own_address.clone().filter(may_send_token)
+            && !can_forward(&client.address, id).await
+        {
+            return Ok(Self::direct(id, NodeClient { name, address, token }));
+        }
+        Ok(Self { name, id, client, is_direct: false, own_address })
+    }
+
+    fn direct(id: NodeId, client: NodeClient) -> Self {
+        Self {
+            name: client.name.clone(),
+            id,
+            own_address: Some(client.address.clone()),
+            client,
+            is_direct: true,
+        }
+    }
+
+    /// Requests an operation such as `drain`.
+    pub(super) async fn operate<T: DeserializeOwned>(
+        &self,
+        operation: &str,
+        body: &impl Serialize,
+    ) -> anyhow::Result<T> {
+        match self.client.change(&format!("/api/v1/nodes/{}/{operation}", self.id), body).await {
+            // Versions before 0.4.0 have only the route that acts on whichever node receives it.
+            Err(error) if self.is_direct && error.is::<UnknownRoute>() => {
+                self.client.change(&format!("/api/v1/node/{operation}"), body).await
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether [`status`](Self::status) works until the node exits, and not only while it is a member.
+    pub(super) fn has_own_address(&self) -> bool {
+        self.own_address.is_some()
+    }
+
+    /// Returns the status of the node or, after a rebuild, of its successor.
+    pub(super) async fn status(&self) -> anyhow::Result<Status> {
+        if let Some(address) = &self.own_address {
+            return fetch_status(address, STATUS_TIMEOUT).await;
+        }
+        let address = &self.client.address;
+        match fetch_forwarded(address, self.id).await {
+            Err(error) => match resolve(&fetch_status(address, STATUS_TIMEOUT).await?.known, &self.name) {
+                Ok((current, _)) => fetch_forwarded(address, current).await,
+                Err(_) => Err(error),
+            },
+            status => status,
+        }
+    }
+}
+
+/// Returns the ID and the name of the one node with this name or ID.
+pub(super) fn resolve(status: &NodeStatus, name: &str) -> anyhow::Result<(NodeId, String)> {
+    // A node that is not in a cluster yet does not list itself as a member.
+    let members = status.nodes.iter().map(|node| (node.name.as_str(), node.id));
+    let mut nodes: Vec<_> = members.chain([(status.node.name.as_str(), status.node.id)]).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    let mut named = nodes.iter().filter(|(known, id)| *known == name || id.to_string() == name);
+    match (named.next(), named.next()) {
+        (Some((name, id)), None) => Ok((*id, (*name).to_owned())),
+        (Some((_, one)), Some((_, other))) => {
+            bail!("{one} and {other} are both named {name:?}; specify one by its ID")
+        }
+        (None, _) => {
+            let known: Vec<&str> = nodes.iter().map(|(name, _)| *name).collect();
+            bail!("there is no node {name:?}; the cluster has {}", known.join(", "))
+        }
+    }
+}
+
+/// Returns whether the node responds at an address, and no other node does.
+async fn leads_only_to(address: &HttpAddress, id: NodeId) -> bool {
+    let responder = async || Some(fetch_status(address, STATUS_TIMEOUT).await.ok()?.known.node.id);
+    responder().await == Some(id)
+        && join_all((1..PROBES).map(|_| responder())).await.into_iter().flatten().all(|other| other == id)
+}
+
+/// Returns the address that a node advertises, if it leads to that node from here. With port forwarding, it may not.
+async fn verified_advertised(status: &NodeStatus, id: NodeId, given: &[HttpAddress]) -> Option<HttpAddress> {
+    let address = advertised_address(status.nodes.iter().find(|node| node.id == id)?, given).ok()?;
+    fetch_status(&address, ADVERTISED_TIMEOUT).await.ok()?;
+    leads_only_to(&address, id).await.then_some(address)
+}
+
+/// Returns whether the node at `address` can forward operations to a node. Version 0.3 answers only for its status.
+async fn can_forward(address: &HttpAddress, id: NodeId) -> bool {
+    fetch_forwarded(address, id).await.is_ok_and(|status| !status.known.version.starts_with("0.3."))
+}
