@@ -13,7 +13,7 @@ use reqwest::header::{ACCEPT, CONNECTION, CONTENT_TYPE};
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 
 use super::client::pinned_client;
-use super::client::{read_response, send, with_timeout};
+use super::client::{HttpError, read_response, send, with_timeout};
 use super::endpoint::Url;
 use super::lines::Lines;
 
@@ -99,6 +99,21 @@ impl HttpAddress {
     ) -> anyhow::Result<(StatusCode, Bytes)> {
         let request = self.request(Method::GET, path, token)?;
         send(request, MAX_RESPONSE, timeout).await.with_context(|| self.to_string())
+    }
+
+    /// Like [`get`](Self::get), but tries again after a timeout, because a load balancer may have chosen a frozen node.
+    pub async fn get_with_retry(
+        &self,
+        path: &str,
+        token: Option<&str>,
+        timeout: Duration,
+    ) -> anyhow::Result<(StatusCode, Bytes)> {
+        match self.get(path, token, timeout).await {
+            Err(error) if matches!(error.downcast_ref(), Some(HttpError::Timeout(_))) => {
+                self.get(path, token, timeout).await
+            }
+            response => response,
+        }
     }
 
     /// Sends JSON in a POST request and returns the status and the body.

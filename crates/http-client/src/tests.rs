@@ -185,3 +185,18 @@ async fn a_stream_yields_complete_lines_of_a_limited_length() {
     assert!(matches!(open("/endless-line").await.unwrap().next().await, Err(HttpError::TooLarge(_))));
     assert_eq!(open("/absent").await.unwrap_err().0, 404);
 }
+
+#[tokio::test]
+async fn a_read_is_repeated_if_the_first_connection_stays_silent() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = HttpAddress::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
+    let _server = tokio::spawn(async move {
+        let (mut silent, _) = listener.accept().await?;
+        silent.read_u8().await?;
+        tokio::time::pause();
+        tokio::time::advance(TIMEOUT).await;
+        tokio::time::resume();
+        serve(listener.accept().await?.0).await
+    });
+    assert_eq!(address.get_with_retry("/certs?of=plant", None, TIMEOUT).await.unwrap().1, KEYS);
+}

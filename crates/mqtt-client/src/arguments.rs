@@ -44,13 +44,13 @@ pub(super) struct ConnectArguments {
     #[command(flatten)]
     socket: SocketArguments,
     /// Client ID [default: random]
-    #[arg(short = 'i', long = "id", value_name = "ID")]
+    #[arg(short = 'i', long = "id", value_name = "ID", allow_hyphen_values = true)]
     id: Option<String>,
     /// Use this prefix and the process ID as the client ID
-    #[arg(short = 'I', long, value_name = "PREFIX", conflicts_with_all = ["id", "keep_session"])]
+    #[arg(short = 'I', long, value_name = "PREFIX", conflicts_with_all = ["id", "keep_session"], allow_hyphen_values = true)]
     id_prefix: Option<String>,
     /// User name
-    #[arg(short = 'u', long, value_name = "NAME")]
+    #[arg(short = 'u', long, value_name = "NAME", allow_hyphen_values = true)]
     username: Option<String>,
     /// Password
     #[arg(short = 'P', long = "pw", value_name = "PASSWORD", allow_hyphen_values = true)]

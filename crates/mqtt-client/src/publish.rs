@@ -41,7 +41,7 @@ Examples:
 #[command(version, disable_help_flag = true, disable_version_flag = true)]
 pub struct Arguments {
     /// Topic to publish to
-    #[arg(short = 't', long, required_unless_present = "url")]
+    #[arg(short = 't', long, required_unless_present = "url", allow_hyphen_values = true)]
     topic: Option<String>,
     /// QoS: 0, 1 or 2
     #[arg(short = 'q', long, default_value = "0", value_parser = qos)]

@@ -48,13 +48,13 @@ Examples:
 #[command(version, disable_help_flag = true, disable_version_flag = true)]
 pub struct Arguments {
     /// Topic filter to subscribe to; may be repeated
-    #[arg(short = 't', long = "topic", required_unless_present_any = ["url", "unsubscribe"], value_name = "FILTER")]
+    #[arg(short = 't', long = "topic", required_unless_present_any = ["url", "unsubscribe"], value_name = "FILTER", allow_hyphen_values = true)]
     topics: Vec<String>,
     /// Topic filter to unsubscribe from, after subscribing; may be repeated
-    #[arg(short = 'U', long, value_name = "FILTER")]
+    #[arg(short = 'U', long, value_name = "FILTER", allow_hyphen_values = true)]
     unsubscribe: Vec<String>,
     /// Do not print messages that match this filter; may be repeated
-    #[arg(short = 'T', long, value_name = "FILTER")]
+    #[arg(short = 'T', long, value_name = "FILTER", allow_hyphen_values = true)]
     filter_out: Vec<String>,
     /// Maximum QoS of the subscriptions: 0, 1 or 2
     #[arg(short = 'q', long, default_value = "0", value_parser = qos)]

@@ -114,7 +114,10 @@ impl Drainer {
                 Some(format!("this node is draining: {} clients left", self.broker.connections()))
             }
             DrainState::Drained => {
-                Some("this node is drained; run `zwerm ctl node undrain` to accept clients again".to_owned())
+                let name = &self.broker.cluster().own.name;
+                Some(format!(
+                    "this node is drained; run `zwerm ctl node undrain {name}` to accept clients again"
+                ))
             }
         }
     }

@@ -95,6 +95,7 @@ async fn check_retained(cluster: &Cluster) -> Result<()> {
         topics.map(|topic| json!({ "topic": topic, "payload": "x", "qos": 1, "retain": true })).collect();
     ensure!(cluster.node(1).api("POST", "/publish", &json!(messages).to_string()).await?.status == 200);
     fails(cluster, "retained delete old/#", "add --yes").await?;
+    fails(cluster, "retained delete $share/g/# --yes", "remove the prefix").await?;
     counts(cluster, "retained delete old/+/config", 700).await?;
     ensure!(run(cluster, "retained delete old/# --yes", 0).await?.0 == "deleted 700 retained messages\n");
     counts(cluster, "retained delete #", 1).await?;

@@ -135,7 +135,7 @@ async fn packets_and_output_equal_those_of_mosquittos_clients() -> Result<()> {
     let retained = vec![r#"{"a": [1, {"b": "x\\\",:{"}, []], "c": {}}"#, "2", "3"];
     let recorder = Recorder { retained, ..Recorder::default() };
     for line in [
-        "pub -t t -m -3.5 -q 0 -q 1 -M 1 --repeat 3 --nodelay -A 127.0.0.2",
+        "pub -i -x -t t -m -3.5 -q 0 -q 1 -M 1 --repeat 3 --nodelay -A 127.0.0.2",
         "pub -t t -n -r -c -x -1 -P -secret -k 7",
         "pub -t t -n -x ∞ --will-topic w --will-payload -1 --will-qos 1 --will-retain",
         "pub -t t -n -D publish topic-alias 2 -D publish user-property offset -1",

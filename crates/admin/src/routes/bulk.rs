@@ -158,6 +158,12 @@ pub(super) async fn delete_matching_retained(call: &mut Call) -> Reply<BulkResul
     let is_confirmed = take_confirmation(call, &mut query)?;
     let RetainedSelection { filter, after } = query.parse()?;
     call.object = Some(filter.clone());
+    // A list ignores these prefixes, so `$share/group/#` would delete everything.
+    if ["$share/", "$exclusive/"].iter().any(|prefix| filter.starts_with(prefix)) {
+        return Err(ApiError::bad_request(
+            "invalid filter: remove the prefix of the shared or exclusive subscription",
+        ));
+    }
     let cluster = &call.node().cluster;
     let mut page =
         cluster.retained(RetainedQuery { filter: Some(filter), limit: Some(PAGE_SIZE), after }).await?;

@@ -107,7 +107,7 @@ impl NodeClient {
 
     /// Sends a GET request with the token, for endpoints that require the same authorization as changes.
     pub(super) async fn read<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> anyhow::Result<T> {
-        self.parse_response(self.address.get(path, self.token.as_deref(), timeout).await?)
+        self.parse_response(self.address.get_with_retry(path, self.token.as_deref(), timeout).await?)
     }
 
     /// Sends a GET request that the node answers with the help of other nodes.
@@ -163,7 +163,8 @@ impl NodeClient {
         // Only the response for an unknown route lists the known ones. Other 404s concern a client, topic or token.
         let is_unknown_route =
             code == StatusCode::NOT_FOUND && json.iter().any(|json| json.get("paths").is_some());
-        let node = format!("{} ({})", self.name, self.address);
+        // Behind a load balancer, another node than `self.name` may have responded.
+        let node = format!("the node at {}", self.address);
         match reason.map(one_line) {
             Some(_) if is_unknown_route => UnknownRoute(node).into(),
             Some(reason) if code == StatusCode::NOT_FOUND => anyhow!(reason),
@@ -192,7 +193,7 @@ mod tests {
         let node = NodeClient { name: "node-1".to_owned(), address, token: None };
         let error = |body: &str| node.response_error(StatusCode::NOT_FOUND, body.as_bytes()).to_string();
         let of_first_release = r#"{"error":"not found","path":"/api/v1/clients","paths":["/healthz"]}"#;
-        assert!(error(of_first_release).starts_with("node-1 (127.0.0.1:1) runs an older version"));
+        assert!(error(of_first_release).starts_with("the node at 127.0.0.1:1 runs an older version"));
         assert_eq!(error(r#"{"error":"no client a\u009b","code":"not_found"}"#), r"no client a\u{9b}");
     }
 }

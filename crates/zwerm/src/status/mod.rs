@@ -89,12 +89,14 @@ pub(crate) async fn collect(addresses: &[HttpAddress]) -> anyhow::Result<Report>
 /// Returns the first address that responds, with its status.
 pub(crate) async fn first_responding(addresses: &[HttpAddress]) -> anyhow::Result<(HttpAddress, Status)> {
     let mut failed = Vec::new();
-    for address in addresses {
+    // A single address may be a load balancer that has chosen a node that is frozen or still starting.
+    for address in addresses.iter().cycle().take(addresses.len().max(2)) {
         match fetch_status(address, SEED_TIMEOUT).await {
             Ok(status) => return Ok((address.clone(), status)),
             Err(error) => failed.push(format!("{error:#}")),
         }
     }
+    failed.dedup();
     let failed = failed.join("; ");
     Err(anyhow!("{failed}; is a node running there? `zwerm up` starts a cluster"))
 }
@@ -128,7 +130,8 @@ async fn fetch_discovered(
 
 /// Fetches the status of a node through any node at `address`.
 pub(crate) async fn fetch_forwarded(address: &HttpAddress, node: NodeId) -> anyhow::Result<Status> {
-    let (code, body) = address.get(&format!("/api/v1/nodes/{node}/status"), None, SEED_TIMEOUT).await?;
+    let (code, body) =
+        address.get_with_retry(&format!("/api/v1/nodes/{node}/status"), None, SEED_TIMEOUT).await?;
     ensure!(code.is_success(), "failed to reach node {node} through {address}: {code}");
     parse_status(address, &body)
 }
