@@ -5,8 +5,9 @@ declare namespace Api {
   type CheckResult = "ok" | "warning" | "failed";
 
   interface Caller { name: string; role: Role; logged_in: boolean; node: string }
-  interface Missing { name: string; message: string }
+  interface Missing { name: string; reason: string; message: string }
   interface Page<T> { items: T[]; next: string | null; version?: number }
+  interface BulkResult { count: number; examples: string[]; next: string | null; missing: Missing[] }
 
   interface Cluster {
     cluster_id: string | null;
@@ -71,8 +72,9 @@ declare namespace Api {
     since_ms: number;
     message: string;
     remedy: string;
-    docs: string;
+    connector: string | null;
   }
+  interface EndedAlarm extends Alarm { ended_ms: number }
   interface History { interval_s: number; nodes: { samples: Sample[] }[] }
   interface Sample {
     at_ms: number;
@@ -131,6 +133,7 @@ declare namespace Api {
     no_local: boolean;
     retain_as_published: boolean;
     identifier: number | null;
+    persistent: boolean;
   }
   interface ClientEvent { at_ms: number; node: string; kind: string; detail: string; topic: string | null }
   interface Explanation {
@@ -175,7 +178,16 @@ declare namespace Api {
     client: string | null;
     detail: string | null;
     packet_id: number | null;
-    message: { topic: string; qos: number; size: number; payload: Payload | null } | null;
+    message: TracedMessage | null;
+  }
+  interface TracedMessage {
+    id: string;
+    topic: string;
+    publisher: string;
+    qos: number;
+    retain: boolean;
+    size: number;
+    payload: Payload | null;
   }
   type TraceItem =
     | TraceRecord
@@ -238,6 +250,7 @@ declare namespace Api {
   interface AclTest { verdict: "allowed" | "filtered" | "refused" | "depends"; reason: string; notes: string[] }
   interface Denial {
     at_ms: number;
+    node: string;
     times: number;
     what: string;
     client_id: string;

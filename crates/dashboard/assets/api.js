@@ -91,9 +91,10 @@ export const find = (path, query) =>
 /**
  * @param {string} path
  * @param {unknown} [body]
+ * @param {Query} [query]
  */
-export const post = (path, body) =>
-  request("POST", path, { body, signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) }).then(readJson);
+export const post = (path, body, query) =>
+  request("POST", path, { body, query, signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) }).then(readJson);
 
 /**
  * @param {string} path

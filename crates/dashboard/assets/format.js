@@ -98,5 +98,8 @@ export function dateTime(ms) {
  */
 export const words = (name) => name.charAt(0).toUpperCase() + name.slice(1).replaceAll("_", " ");
 
+/** @param {string} address */
+export const withoutPort = (address) => address.replace(/^\[(.*)\]:\d+$|^([\d.]+):\d+$/, "$1$2");
+
 /** @param {number[]} values */
 export const sum = (values) => values.reduce((total, value) => total + value, 0);

@@ -4,7 +4,7 @@ import { h, render } from "./dom.js";
 import { time } from "./format.js";
 import { currentlyMissing } from "./missing.js";
 import { href } from "./route.js";
-import { currentCaller } from "./session.js";
+import { currentCaller, servingNode } from "./session.js";
 import { toggleTheme } from "./theme.js";
 import { icon } from "./widgets/icons.js";
 import { HEALTH, badge, missingNotice, notice } from "./widgets/status.js";
@@ -77,7 +77,7 @@ function nodeStatus({ cluster, unreachable }) {
     "div",
     { class: "node-status" },
     unreachable ? badge("bad", "No connection") : health && badge(health.tone, health.label),
-    h("span", {}, `via ${currentCaller()?.node ?? "this node"}`),
+    h("span", {}, `via ${servingNode() ?? "a load balancer"}`),
   );
 }
 
@@ -104,7 +104,7 @@ function account(logOut) {
 /** @param {FrameState} state */
 function staleNotice({ cluster, updatedMs }) {
   const others = cluster?.nodes.filter((node) => node.name !== cluster.served_by && node.status) ?? [];
-  return notice("bad", `${currentCaller()?.node ?? "The node"} is not responding.`, [
+  return notice("bad", `${servingNode() ?? "This address"} is not responding.`, [
     updatedMs !== null && `This page shows the data from ${time(updatedMs)}, and keeps retrying. `,
     others.length > 0 &&
       `The dashboard is also served by ${others

@@ -25,11 +25,14 @@ export function currentRoute() {
 }
 
 /**
- * Stores the state of the current page in the address bar, without navigating.
+ * Stores the state of the current page in the address bar, without navigating. An empty value removes its parameter,
+ * and parameters that are not named stay.
  * @param {Query} query
  */
 export function rememberParams(query) {
-  history.replaceState(null, "", href(currentRoute().page, query));
+  const { page, params } = currentRoute();
+  const merged = Object.entries({ ...Object.fromEntries(params), ...query }).filter(([, value]) => value !== "");
+  history.replaceState(null, "", href(page, Object.fromEntries(merged)));
 }
 
 /** Returns the one-time code of a login link, if there is one, and removes it from the address bar and the history. */

@@ -7,6 +7,27 @@ export const ROLES = ["read", "operate", "admin"];
 
 /** @type {Api.Caller | null} */
 let caller = null;
+/** Whether several nodes have answered at this address. */
+let isBalanced = false;
+/** @type {(() => void)[]} */
+const listeners = [];
+
+/** @param {Api.Caller | null} next */
+function setCaller(next) {
+  if (caller && next && caller.node !== next.node) isBalanced = true;
+  const isSame = caller?.name === next?.name && caller?.logged_in === next?.logged_in;
+  if (!isSame) for (const listener of listeners) listener();
+  caller = next;
+}
+
+/**
+ * Registers a function that discards data that outlives a page, when the user logs in or out.
+ * @param {() => void} listener
+ */
+export const onCallerChange = (listener) => listeners.push(listener);
+
+/** Returns the node that serves the dashboard, or `null` behind a load balancer. */
+export const servingNode = () => (isBalanced ? null : (caller?.node ?? null));
 
 /** Returns the caller, or `null` if the node requires a login. */
 export const currentCaller = () => caller;
@@ -16,9 +37,10 @@ export const can = (role) => caller !== null && ROLES.indexOf(caller.role) >= RO
 
 /** Asks the node who the caller is. */
 export async function identify() {
-  caller = await get("whoami").catch((error) =>
+  const answer = await get("whoami").catch((error) =>
     hasStatus(error, 401) || hasStatus(error, 403) ? null : Promise.reject(error),
   );
+  setCaller(answer);
 }
 
 /**
@@ -26,7 +48,7 @@ export async function identify() {
  * @param {{ token: string } | { code: string }} credential
  */
 export async function logIn(credential) {
-  caller = await post("login", credential);
+  setCaller(await post("login", credential));
 }
 
 export async function logOut() {

@@ -1,6 +1,6 @@
 // Runs one trace, and keeps its most recent records in time order.
 
-import { Unreachable, messageOf, request } from "./api.js";
+import { Unreachable, hasStatus, messageOf, request } from "./api.js";
 
 /** @import { Query } from "./route.js" */
 
@@ -21,7 +21,15 @@ export class TraceStream {
   skipped = 0;
   discarded = 0;
   error = "";
+  /** Whether the node rejected the conditions, so that it is useless to try again. */
+  isInvalid = false;
   #abort = new AbortController();
+  #consume;
+
+  /** @param {(record: Api.TraceRecord) => void} [consume] Receives the records, which are then not kept here. */
+  constructor(consume) {
+    this.#consume = consume;
+  }
 
   get active() {
     return this.state === "starting" || this.state === "running";
@@ -56,6 +64,7 @@ export class TraceStream {
       if (this.active) {
         this.state = "failed";
         this.error = messageOf(error);
+        this.isInvalid = hasStatus(error, 400);
       }
     }
     this.stop();
@@ -72,6 +81,7 @@ export class TraceStream {
         this.endsMs = item.ends_ms;
         break;
       case "record":
+        if (this.#consume) return this.#consume(item);
         // The records of different nodes arrive slightly out of order.
         this.records.splice(this.records.findLastIndex((record) => record.at_us <= item.at_us) + 1, 0, item);
         break;

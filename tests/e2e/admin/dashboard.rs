@@ -1,4 +1,4 @@
-//! Runs the browser tests of the dashboard, which are in `tests/external/dashboard`, against three nodes.
+//! Runs the browser tests of the dashboard, which are in `tests/external/dashboard`, against three nodes behind nginx.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -32,13 +32,15 @@ async fn every_page_works_in_a_browser() -> Result<()> {
     );
 
     let mut cluster = start_cluster().await?;
+    let proxy = cluster.start_balancer().await?.url();
     let list = |address: fn(&Node) -> SocketAddr| {
         cluster.nodes().iter().map(|node| address(node).to_string()).collect::<Vec<_>>().join(",")
     };
     let http = list(Node::http);
     let ws = list(|node| node.address(Transport::Ws));
     let endpoints: Vec<SocketAddr> = cluster.nodes().iter().map(Node::mqtt).collect();
-    let arguments = ["--http", &http, "--ws", &ws, "--chromium", &chromium.display().to_string()];
+    let arguments =
+        ["--http", &http, "--ws", &ws, "--proxy", &proxy, "--chromium", &chromium.display().to_string()];
     let mut program = Program::start(&node_js()?, &scripts.join("main.js"), &endpoints, &arguments)?;
     while let Some(line) = program.next().await? {
         if let OutputLine::Event { node: Some(number), .. } = line {

@@ -9,14 +9,15 @@ const NOT_AUTHORIZED = { code: 0x87 };
 const BANNED = { code: 0x8a };
 const isLoginFailure = ({ code }) => code === 0x86 || code === 0x87;
 
-const connectAsAnna = (password) => connect(1, "anna-phone", { username: "anna", password });
+const connectAsAnna = (password, node = 1) => connect(node, "anna-phone", { username: "anna", password });
 
 export async function checkAccess(tab) {
   await scenario("access: a role and a user that are added in the browser apply to a client", () => roleAndUser(tab));
   await scenario("access: rules can be tested, added, reordered, edited and removed", () => rules(tab));
   await scenario("access: an edit does not overwrite a concurrent change", () => conflict(tab));
   await scenario("access: a user can get a new password, be disabled and be removed", () => users(tab));
-  await scenario("access: a ban keeps a client out until it is removed", () => bans(tab));
+  await scenario("access: a ban keeps a client out until it is removed", () => bans(tab, "pump-*"));
+  await scenario("access: a long ID with a line break can be banned", () => bans(tab, `pump-*\n${"7".repeat(300)}`));
 }
 
 async function roleAndUser(tab) {
@@ -29,7 +30,10 @@ async function roleAndUser(tab) {
   );
   await tab.go("users");
   await tab.button("Add user").click();
-  await tab.fill(tab.dialog, { Name: "anna", Password: "first password", Roles: "visitor" });
+  await tab.fill(tab.dialog, { Name: "anna", Password: "first password", Roles: "visiter" });
+  await tab.button("Review").click();
+  await tab.sees('The role "visiter" does not exist. Choose from visitor, or add it on the Roles page', tab.dialog);
+  await tab.fill(tab.dialog, { Roles: "visitor" });
   await tab.button("Review").click();
   await tab.sees("roles: visitor", tab.dialog);
   assert.deepEqual((await api("GET", "access/users")).items, [], "the review must change nothing");
@@ -37,11 +41,16 @@ async function roleAndUser(tab) {
   await tab.rows("Users", "anna", "Enabled", "visitor").waitFor();
 
   await assert.rejects(connectAsAnna("wrong password"), isLoginFailure);
-  const anna = await connectAsAnna("first password");
-  await assert.rejects(anna.publishAsync("safety/stop", "", { qos: 1 }), NOT_AUTHORIZED);
-  await anna.endAsync();
+  for (const node of [1, 2, 3]) {
+    const anna = await connectAsAnna("first password", node);
+    await assert.rejects(anna.publishAsync("safety/stop", "", { qos: 1 }), NOT_AUTHORIZED);
+    await tab.go("clients?user=anna");
+    await tab.sees(/^1 client$/);
+    await anna.endAsync();
+  }
   await tab.go("roles");
-  await tab.rows("Recent denials", "anna-phone", "safety/stop", "visitor").waitFor();
+  const denials = tab.rows("Recent denials", "anna-phone", "safety/stop", "visitor");
+  assert.deepEqual(await denials.locator('[data-label="Node"]').allTextContents(), ["node-3", "node-2", "node-1"]);
   await tab.rows("Audit log", "user anna").waitFor();
 }
 
@@ -102,18 +111,18 @@ async function users(tab) {
   await tab.sees(/^1 user$/);
 }
 
-async function bans(tab) {
-  const closed = nextEvent(await connect(2, "pump-*"), "close");
-  await tab.go("client?id=pump-*");
+async function bans(tab, id) {
+  const closed = nextEvent(await connect(2, id), "close");
+  await tab.go(`client?id=${encodeURIComponent(id)}`);
   tab.expectFailedRequests(/404.*id=pump-/);
   await tab.button("Ban").click();
   await tab.applyChange({ "Reason (optional)": "floods the plant" }, "Ban", "floods the plant");
   await within(closed, "the disconnection");
-  await assert.rejects(connect(3, "pump-*"), BANNED);
+  await assert.rejects(connect(3, id), BANNED);
 
   await tab.go("bans");
   await tab.rows("Bans", "pump-*", "floods the plant", "In 1 h").getByRole("button").click();
   await tab.confirm("Remove ban", "pump-");
   await tab.sees("Nobody is banned");
-  await (await connect(3, "pump-*")).endAsync();
+  await (await connect(3, id)).endAsync();
 }

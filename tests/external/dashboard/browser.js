@@ -1,10 +1,10 @@
 // Drives the dashboard in Chromium, and collects what must never happen there: console errors, which include
-// violations of the Content Security Policy, uncaught exceptions, and requests to another host.
+// violations of the Content Security Policy, uncaught exceptions, and requests to another host or outside the prefix.
 
 import assert from "node:assert/strict";
 import { chromium } from "playwright-core";
 import { check } from "../clients/js/check.mjs";
-import { api, dashboardUrl, options } from "./cluster.js";
+import { createLoginCode, options, publicUrl } from "./cluster.js";
 
 /** Generous, because it has to cover the detection of a dead node on a busy machine. */
 const TIMEOUT_MS = 45_000;
@@ -27,18 +27,19 @@ export async function scenario(name, body) {
 
 /** A browser tab with its own cookies. */
 export class Tab {
-  #expectedFailures = [];
+  /** Behind a proxy, nobody is known before a login. */
+  #expectedFailures = [/40[13].*whoami/];
 
-  static async open(base = dashboardUrl(1), settings = {}) {
+  static async open(base = publicUrl, settings = {}) {
     const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...settings });
     context.setDefaultTimeout(TIMEOUT_MS);
     return new Tab(await context.newPage(), base);
   }
 
-  /** Opens a tab on node 1, and logs in as an administrator with a one-time link. */
+  /** Opens a tab, and logs in as an administrator with a one-time link. */
   static async asAdmin(settings) {
-    const tab = await Tab.open(dashboardUrl(1), settings);
-    await tab.page.goto(`${tab.base}#code=${(await api("POST", "login/code")).code}`);
+    const tab = await Tab.open(publicUrl, settings);
+    await tab.page.goto(`${tab.base}#code=${await createLoginCode()}`);
     await tab.button("Log out").waitFor();
     return tab;
   }

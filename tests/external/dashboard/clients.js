@@ -19,6 +19,9 @@ export async function checkClients(tab) {
     fallingBehind(tab),
   );
   await scenario("clients: a client can be disconnected, and its session deleted", () => actions(tab));
+  await scenario("clients: long IDs leave all columns in view, and a queue can be purged", () => purging(tab));
+  await scenario("clients: matching clients are counted, and then disconnected or deleted", () => bulk(tab));
+  await scenario("clients: a bulk action that is incomplete says so", () => incompleteBulk(tab));
 }
 
 async function filters(tab) {
@@ -30,7 +33,7 @@ async function filters(tab) {
   await tab.rows("Clients", "archive", "Offline", "Persistent").waitFor();
 
   const cases = [
-    ["Client ID", "pre", "", "press-1"],
+    ["Client ID contains", "RESS-", "", "press-1"],
     ["State", "Offline", "Any", "archive"],
     ["Session", "Clean", "Any", "press-1"],
     ["Node", "node-3", "Any", "archive"],
@@ -42,6 +45,15 @@ async function filters(tab) {
     await tab.rows("Clients", expected).waitFor();
     await tab.fill(tab.main, { [label]: anyValue });
     await tab.sees(/^3 clients$/);
+  }
+  tab.expectFailedRequests(/400.*address=/);
+  for (const [address, expected] of [
+    ["127.0", "A filter is not valid"],
+    ["192.0.2.0/24", "No client matches"],
+    ["127.0.0.0/8", "press-1"],
+  ]) {
+    await tab.fill(tab.main, { "IP address or network": address });
+    await tab.sees(expected);
   }
   await tab.rows("Clients", "Socket.IO").getByRole("link").click();
   await tab.sees("hall-1", tab.card("Rooms"));
@@ -116,6 +128,12 @@ async function fallingBehind(tab) {
       .first()
       .waitFor();
   }
+  const lines = await why
+    .getByText("Authorization", { exact: true })
+    .evaluateAll((names) =>
+      names.map((name) => Math.round(name.clientHeight / parseFloat(getComputedStyle(name).lineHeight))),
+    );
+  assert.deepEqual(new Set(lines), new Set([1]), "the name of a check must not wrap");
 }
 
 async function actions(tab) {
@@ -136,4 +154,62 @@ async function actions(tab) {
   await tab.sees(/^No session$/);
   await tab.rows("Events", "Disconnected").first().waitFor();
   assert.equal((await connect(1, "agv-7", PERSISTENT)).connackPacket.sessionPresent, false);
+}
+
+async function purging(tab) {
+  const id = `site/${"0123456789abcdef".repeat(6)}`;
+  const client = await connect(2, id, PERSISTENT);
+  await client.subscribeAsync("orders", { qos: 1 });
+  await client.endAsync();
+  const office = await connect(1, "office");
+  for (const order of ["1", "2", "3"]) await office.publishAsync("orders", order, { qos: 1 });
+  for (const [route, table] of [
+    ["clients", "Clients"],
+    ["overview", "Slow subscribers"],
+  ]) {
+    await tab.go(route);
+    const overflow = (row) => row.closest(".scroll").scrollWidth - row.closest(".scroll").clientWidth;
+    assert.equal(await tab.rows(table, id).evaluate(overflow), 0, `${table} is too wide`);
+  }
+  await tab.rows("Slow subscribers", id).getByRole("link").click();
+  await tab.button("Purge queue").click();
+  await tab.confirm("Purge 3 queued messages", id);
+  await tab.sees("No messages are waiting");
+  await tab.rows("Subscriptions", "orders").waitFor();
+}
+
+async function bulk(tab) {
+  const scanners = await Promise.all([1, 2, 3].map((node) => connect(node, `dock-scanner-${node}`, PERSISTENT)));
+  const door = await connect(1, "dock-door");
+  await tab.go("clients");
+  await tab.button("Delete matching…").click();
+  await tab.sees("All clients", tab.dialog);
+  await tab.sees("dock-door", tab.dialog);
+  await tab.button("Cancel").click();
+
+  const closed = Promise.all(scanners.map((scanner) => nextEvent(scanner, "close")));
+  await tab.fill(tab.main, { "Client ID contains": "scanner" });
+  await tab.button("Disconnect matching…").click();
+  await tab.confirm("Disconnect 3 clients", "Client ID contains: scanner");
+  await within(closed, "the disconnections");
+  await tab.rows("Clients", "scanner", "Offline").nth(2).waitFor();
+  await tab.button("Delete matching…").click();
+  await tab.confirm("Delete 3 sessions", "dock-scanner-2");
+  await tab.sees("No client matches");
+  assert.ok(door.connected);
+}
+
+async function incompleteBulk(tab) {
+  const missing = [{ name: "node-9", message: "Node node-9 is down." }];
+  await tab.page.route(/bulk\/clients/, (route) => {
+    const isFirst = !route.request().url().includes("after=");
+    const page = isFirst ? { next: "more", missing } : { next: null, missing: [] };
+    return route.fulfill({ json: { count: 2, examples: [], ...page } });
+  });
+  await tab.go("clients?search=absent");
+  await tab.button("Disconnect matching…").click();
+  await tab.sees("node-9 is down", tab.dialog);
+  await tab.button("Disconnect 4 clients").click();
+  await tab.sees("Disconnected 4 clients. Others may remain.", tab.dialog);
+  await tab.page.unrouteAll({ behavior: "wait" });
 }

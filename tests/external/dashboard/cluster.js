@@ -14,6 +14,7 @@ export const { values: options } = parseArgs({
     endpoints: text("127.0.0.1:1883,127.0.0.1:1884,127.0.0.1:1885"),
     http: text("127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082"),
     ws: text("127.0.0.1:8083,127.0.0.1:8084,127.0.0.1:8085"),
+    proxy: text(""),
     chromium: text("/usr/bin/chromium"),
     only: text(""),
     out: text("."),
@@ -25,6 +26,9 @@ const address = (list, node) => list.split(",")[node - 1];
 
 /** Returns the address of the dashboard on a node, counted from 1. */
 export const dashboardUrl = (node) => `http://${address(options.http, node)}/`;
+
+/** The address that the browser uses: that of the load balancer with its path prefix, if there is one. */
+export const publicUrl = options.proxy || dashboardUrl(1);
 
 /** Calls the HTTP API of node 1 as a local program, which has the admin role. */
 export async function api(method, path, body) {
@@ -38,6 +42,17 @@ export async function api(method, path, body) {
 export const changePolicy = (...changes) => api("POST", "access/change", { changes });
 
 export const createToken = async (name, role) => (await api("POST", "tokens", { name, role })).token;
+
+let linkToken;
+
+/** Returns a login code of a named administrator. A node with a token file does not accept a local program's session. */
+export async function createLoginCode() {
+  linkToken ??= await createToken("links", "admin");
+  const request = { method: "POST", headers: { Authorization: `Bearer ${linkToken}` } };
+  const response = await fetch(`${publicUrl}api/v1/login/code`, request);
+  if (!response.ok) throw new Error(`POST login/code: ${response.status} ${await response.text()}`);
+  return (await response.json()).code;
+}
 
 /** The options of a client whose session outlives its connection. */
 export const PERSISTENT = { clean: false, properties: { sessionExpiryInterval: 86_400 } };

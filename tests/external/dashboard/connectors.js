@@ -56,6 +56,8 @@ export async function checkConnectors(tab) {
     await tab.go("overview");
     await tab.sees("No node can run the connector keyless.");
     await tab.sees("The connector head-office is failing");
+    await tab.page.getByRole("link", { name: "Show connector head-office" }).first().click();
+    await tab.page.getByRole("heading", { name: "head-office" }).waitFor();
   });
 
   await scenario("connectors: errors, skipped messages and missing files are shown as text", async () => {
@@ -65,7 +67,10 @@ export async function checkConnectors(tab) {
     await tab.sees('"from": ["fire/#"]', tab.card("Definition"));
     await assertOnlyText(tab);
     await tab.go("connector?name=head-office");
-    await tab.rows("Recent errors", /authorized/i).first().waitFor();
+    await tab
+      .rows("Recent errors", /authorized/i)
+      .first()
+      .waitFor();
     await tab.go("connector?name=keyless");
     await tab.rows("Missing files", "node-3", "absent").waitFor();
   });
@@ -143,6 +148,11 @@ export async function checkConnectors(tab) {
     await tab.confirm("Delete connector", "keyless");
     await tab.rows("Connectors", "fire-alarms").waitFor();
     assert.equal(await tab.rows("Connectors", "keyless").count(), 0);
+  });
+
+  await scenario("connectors: an alarm that has ended is listed on the Overview page", async () => {
+    await tab.go("overview");
+    await tab.rows("Recent alarms", "No node can run the connector keyless.").first().waitFor();
   });
 }
 

@@ -1,6 +1,6 @@
 // A simulated factory for the screenshots: machines, vehicles, applications, a browser panel and an access policy.
 
-import { PERSISTENT, api, changePolicy, connect, connectSocket, createToken } from "./cluster.js";
+import { PERSISTENT, api, changePolicy, connect, connectSocket, createToken, dashboardUrl } from "./cluster.js";
 
 const PASSWORD = "example password";
 const MACHINES = ["conveyor", "oven", "packer", "press", "robot", "welder"];
@@ -9,6 +9,7 @@ const TICK_MS = 200;
 let lastNode = 0;
 const join = (id, username, more) => connect((lastNode++ % 3) + 1, id, { username, password: PASSWORD, ...more });
 const around = (value) => Number((value * (0.95 + Math.random() / 10)).toFixed(1));
+const celsius = () => Number((66 + around(5) + 3 * Math.sin(Date.now() / 9000)).toFixed(1));
 
 async function createPolicy() {
   const rule = (role, body) => ({ add_rule: { role, rule: body } });
@@ -52,7 +53,15 @@ export async function startFactory() {
   });
   await historian.subscribeAsync("plant/+/+/state", { qos: 1 });
   historian.handleMessage = (_, acknowledge) => setTimeout(acknowledge, 1000);
-  await api("PUT", "connectors/state-archive", { type: "republish", from: ["plant/+/+/state"], topic: "archive/{topic}" });
+  await api("PUT", "connectors/state-archive", {
+    type: "republish",
+    from: ["plant/+/+/state"],
+    topic: "archive/{topic}",
+  });
+  // This connector lacks its secret, so it raises an alarm until it is deleted.
+  const webhook = { type: "webhook", from: ["orders/#"], url: dashboardUrl(1), secret_file: "absent" };
+  await api("PUT", "connectors/erp-orders", webhook);
+  setTimeout(() => api("DELETE", "connectors/erp-orders"), 20_000);
   await connectSocket(1, "line-1", "supervisors");
 
   const senders = [];
@@ -61,11 +70,12 @@ export async function startFactory() {
       const client = await join(`${machine}-${line}`, "machines");
       const topic = `plant/line-${line}/${machine}`;
       const state = () =>
-        JSON.stringify({ state: "running", order: `WO-${4710 + line}`, celsius: around(71), cycle_s: around(12) });
+        JSON.stringify({ state: "running", order: `WO-${4710 + line}`, celsius: celsius(), cycle_s: around(12) });
       client.publish(`${topic}/state`, state(), { qos: 1, retain: true });
       if (machine === "robot" && line === 1) client.publish("plant/safety/reset", "", { qos: 1 }, () => {});
       senders.push((load) => {
-        if (Math.random() < 0.02) client.publish(`${topic}/state`, state(), { qos: 1, retain: true });
+        if (Math.random() < (machine === "oven" && line === 1 ? 0.2 : 0.02))
+          client.publish(`${topic}/state`, state(), { qos: 1, retain: true });
         for (let sample = Math.random(); sample < load; sample += 1)
           client.publish(`${topic}/vibration`, `{"mm_per_s":${around(2.4)}}`);
       });

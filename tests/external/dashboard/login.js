@@ -1,21 +1,22 @@
-// Logins, API tokens, what each role sees, and the dashboard behind a reverse proxy.
+// Logins, API tokens, and what each role sees.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer, request } from "node:http";
 import { Tab, scenario } from "./browser.js";
-import { api, changePolicy, connect, createToken, dashboardUrl } from "./cluster.js";
+import { changePolicy, connect, createLoginCode, createToken, dashboardUrl } from "./cluster.js";
 
 /** The buttons that change something, by page, for the roles `operate` and `admin`. */
 const ACTIONS = {
   "client?id=gate-1": [["Disconnect", "Ban", "Delete session"], []],
-  "topics?topic=gate": [["Publish", "Delete"], []],
-  cluster: [["Drain"], ["Download backup"]],
+  "topics?topic=gate": [["Publish", "Delete", "Delete retained…"], []],
+  clients: [["Disconnect matching…", "Delete matching…"], []],
+  cluster: [["Drain node-2"], ["Download backup"]],
   users: [[], ["Add user", "Edit gate", "Disable gate", "Remove gate"]],
   tokens: [[], ["Create token"]],
   roles: [[], ["Add role", "Add rule to everyone"]],
   bans: [["Add ban", "Remove the ban on former-gate"], []],
 };
+
+const traceEnded = ({ page }) => page.waitForEvent("requestfailed", (request) => request.url().includes("v1/trace"));
 
 export async function checkLogin(admin) {
   await scenario("login: a link works once, and leaves the address bar", oneTimeLink);
@@ -27,24 +28,22 @@ export async function checkLogin(admin) {
   for (const [rank, role] of ["read", "operate", "admin"].entries()) {
     await scenario(`login: the role ${role} sees only the buttons that it can use`, () => buttonsOf(role, rank));
   }
-  await scenario("login: the dashboard works under a path prefix", pathPrefix);
-  await scenario("login: a hidden tab sends no requests", hiddenTab);
+  await scenario("login: a browser on the machine of a node can read without a login", localReader);
+  await scenario("login: a hidden tab sends no requests, and stops watching topics", hiddenTab);
 }
 
 async function oneTimeLink() {
   const tab = await Tab.open();
-  await tab.go("overview");
-  await tab.sees("Read-only");
-  await tab.go("users");
-  await tab.sees("Log in to see this page");
-
-  const { code } = await api("POST", "login/code");
+  const code = await createLoginCode();
   await tab.page.goto(`${tab.base}#code=${code}`);
   await tab.sees("Role: admin");
   assert.equal(tab.page.url(), `${tab.base}#/overview`);
   assert.equal(await tab.page.evaluate(() => document.cookie), "");
   tab.expectFailedRequests(/401/);
-  await tab.button("Log out").click();
+  await tab.go("trace?topic=gate");
+  await tab.button("Start trace").click();
+  await tab.sees(/^Running$/);
+  await Promise.all([traceEnded(tab), tab.button("Log out").click()]);
   await tab.button("Log out").waitFor({ state: "detached" });
 
   await tab.page.goto(`${tab.base}#code=${code}`);
@@ -61,8 +60,7 @@ async function tokenSession(admin) {
   const token = await admin.dialog.getByLabel("Token", { exact: true }).inputValue();
   await admin.button("Done").click();
 
-  // Node 3 shows nothing without a login.
-  const tab = await Tab.open(dashboardUrl(3));
+  const tab = await Tab.open();
   tab.expectFailedRequests(/401/);
   await tab.go("cluster");
   await tab.fill(tab.main, { "API token": "not a token" });
@@ -70,7 +68,7 @@ async function tokenSession(admin) {
   await tab.sees(/token/i, tab.page.getByRole("alert"));
   await tab.fill(tab.main, { "API token": token });
   await tab.button("Log in").click();
-  await tab.rows("Nodes", "node-3", "this node").waitFor();
+  await tab.rows("Nodes", "node-3").waitFor();
   await tab.sees("Role: read");
 
   await admin.button("Revoke night-shift").click();
@@ -85,7 +83,7 @@ async function buttonsOf(role, rank) {
   await tab.logIn(await createToken(`${role}-shift`, role));
   for (const [route, byRole] of Object.entries(ACTIONS)) {
     await tab.go(route);
-    if (route.startsWith("topics")) await tab.sees("gate-1");
+    if (route.startsWith("topics")) await tab.card("Retained message").waitFor();
     const names = await tab.main
       .getByRole("button")
       .evaluateAll((all) => all.map((button) => button.ariaLabel ?? button.textContent));
@@ -95,33 +93,21 @@ async function buttonsOf(role, rank) {
   await tab.close();
 }
 
-async function pathPrefix() {
-  const prefix = "/tools/broker/";
-  const proxy = createServer((incoming, outgoing) => {
-    const headers = { ...incoming.headers, "x-forwarded-for": "192.0.2.1" };
-    incoming.pipe(
-      request(dashboardUrl(2) + incoming.url.slice(prefix.length), { method: incoming.method, headers }, (response) => {
-        response.pipe(outgoing.writeHead(response.statusCode, response.headers));
-      }),
-    );
-  }).listen(0, "127.0.0.1");
-  await once(proxy, "listening");
-  // A request outside the prefix counts as a request to another host.
-  const tab = await Tab.open(`http://127.0.0.1:${proxy.address().port}${prefix}`);
-  tab.expectFailedRequests(/40[13].*whoami/);
-  await tab.logIn(await createToken("proxied", "operate"));
-  await tab.go("topics");
-  await tab.fill(tab.card("Publish a message"), { Topic: "proxied" });
-  await tab.button("Publish").click();
-  await tab.sees(/^Published/);
+async function localReader() {
+  const tab = await Tab.open(dashboardUrl(1));
+  await tab.go("overview");
+  await tab.sees("Read-only");
+  await tab.go("users");
+  await tab.sees("Log in to see this page");
   await tab.close();
-  proxy.close();
 }
 
 async function hiddenTab() {
   const tab = await Tab.open();
   await tab.page.clock.install();
-  await tab.go("overview");
+  await tab.logIn(await createToken("wall-display", "read"));
+  await tab.go("topics");
+  await tab.sees(/^Live$/);
   const setHidden = (hidden) =>
     tab.page.evaluate((value) => {
       Object.defineProperty(document, "hidden", { value, configurable: true });
@@ -136,9 +122,10 @@ async function hiddenTab() {
     };
     return calls;
   });
-  await tab.page.clock.runFor(60_000);
+  await Promise.all([traceEnded(tab), tab.page.clock.runFor(130_000)]);
   assert.deepEqual(await counter.jsonValue(), []);
   await setHidden(false);
   assert.ok((await counter.jsonValue()).includes("api/v1/cluster"));
+  assert.ok((await counter.jsonValue()).some((url) => url.includes("v1/trace")));
   await tab.close();
 }

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Tab, scenario } from "./browser.js";
-import { changePolicy, connect, createToken, dashboardUrl } from "./cluster.js";
+import { api, changePolicy, connect, createToken, dashboardUrl } from "./cluster.js";
 
 export async function checkOperations(tab) {
   await scenario("cluster: the map shows one leader for each group", async () => {
@@ -27,16 +27,24 @@ export async function checkOperations(tab) {
     assert.ok(backup.includes("in the backup"));
   });
 
-  await scenario("cluster: the node that serves the page can be drained and undrained", async () => {
+  await scenario("cluster: the chosen node is drained and undrained, whichever node gets the request", async () => {
     await tab.go("cluster");
-    await tab.button("Drain").click();
-    await tab.confirm("Drain node", "node-1");
-    await tab.rows("Nodes", "node-1", /Draining|Drained/).waitFor();
-    await assert.rejects(connect(1, "latecomer"));
-    await tab.button("Undrain").click();
-    await tab.confirm("Undrain node", "node-1");
-    await tab.rows("Nodes", "node-1", "Up").waitFor();
-    await tab.rows("Recent actions", "node/drain", "Done").waitFor();
+    await tab.sees("via a load balancer");
+    // The balancer could pick the right node by chance, so this request goes to another one.
+    await tab.page.route(
+      /\/drain$/,
+      async (route) => route.fulfill({ json: await api("POST", route.request().url().split("api/v1/")[1]) }),
+      { times: 1 },
+    );
+    await tab.button("Drain node-2").click();
+    await tab.confirm("Drain node", "node-2");
+    await tab.rows("Nodes", "node-2", /Draining|Drained/).waitFor();
+    await assert.rejects(connect(2, "latecomer"));
+    for (const node of [1, 3]) await connect(node, `latecomer-${node}`);
+    await tab.button("Undrain node-2").click();
+    await tab.confirm("Undrain node", "node-2");
+    await tab.rows("Nodes", "node-2", "Up").waitFor();
+    await tab.rows("Recent actions", "/undrain", "Done").first().waitFor();
   });
 }
 
@@ -51,26 +59,32 @@ export async function checkOutage(tab) {
     await (await connect(2, "survivor")).publishAsync("survivor", "here", { qos: 1, retain: true });
     await changePolicy({ add_user: { name: "survivor" } }, { add_ban: { on: { user: "survivor" } } });
     const orphan = await Tab.open(dashboardUrl(3));
-    orphan.expectFailedRequests(/401.*whoami|net::ERR_/);
+    orphan.expectFailedRequests(/net::ERR_/);
+    await orphan.go("clients");
+    await orphan.button("Log in").waitFor();
     await orphan.logIn(await createToken("on-call", "read"));
     await orphan.go("clients");
-    await tab.go("trace?topic=survivor");
-    await tab.button("Start trace").click();
-    await tab.sees("3 nodes");
+    // The balancer could give this trace to the node that dies.
+    const witness = await Tab.open(dashboardUrl(1));
+    await witness.go("trace?topic=survivor");
+    await witness.button("Start trace").click();
+    await witness.sees("3 nodes");
+    tab.expectFailedRequests(/net::ERR_/);
 
     await kill(3);
     await orphan.sees(/node-3 is not responding\. This page shows the data from/);
     await orphan.rows("Clients", "survivor").waitFor();
     await orphan.close();
-    await tab.sees("2 nodes");
-    await tab.sees(/Some data is missing.*node-3/, tab.page.locator(".trace"));
+    await witness.sees("2 nodes");
+    await witness.sees(/Some data is missing.*node-3/, witness.page.locator(".trace"));
+    await witness.close();
   });
 
   await scenario("outage: the first sentence of the Overview page names the dead node", async () => {
     await tab.go("overview");
     await tab.sees(/^[^.]*node-3/, tab.page.locator(".verdict"));
     await tab.rows("Nodes", "node-3", "Down").waitFor();
-    await tab.sees("Manual: docs/");
+    await tab.sees("under Monitoring in the manual");
   });
 
   const contents = {

@@ -60,6 +60,16 @@ export async function checkUntrustedText(tab) {
     await assertOnlyText(tab);
   });
 
+  await scenario("text: live values, their changes and the names of plotted fields", async () => {
+    await tab.go(`topics?topic=${encodeURIComponent(TOPIC)}`);
+    await tab.sees(/^Live$/);
+    for (const payload of [PAYLOAD, JSON.stringify({ [NAME]: 1 })])
+      await client.publishAsync(TOPIC, payload, { qos: 1 });
+    await tab.sees(SHOWN, tab.card("Plot"));
+    await tab.button("Changes").click();
+    await assertOnlyText(tab);
+  });
+
   await scenario("text: a trace and its download", async () => {
     await tab.go(`trace?client=${encodeURIComponent(NAME)}`);
     await tab.button("Start trace").click();

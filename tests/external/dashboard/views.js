@@ -2,16 +2,9 @@
 
 /**
  * Returns a function for each page that opens it. `client` and `connector` must exist, and `topic` must have a retained
- * message.
+ * message and regular traffic.
  */
 export function views(tab, { client, connector, topic, filter }) {
-  const withTrace = (route, start) => async () => {
-    await tab.go(route);
-    await tab.button(start).click();
-    await tab.page.locator(".trace tbody tr").nth(4).waitFor();
-    await tab.button("Stop").click();
-    await tab.sees(/^Stopped$/);
-  };
   const plain = (route) => [route, () => tab.go(route)];
   return {
     ...Object.fromEntries(["overview", "clients", "cluster", "users", "tokens", "roles", "bans", "login"].map(plain)),
@@ -22,8 +15,22 @@ export function views(tab, { client, connector, topic, filter }) {
     },
     connectors: () => tab.go("connectors"),
     connector: () => tab.go(`connector?name=${connector}`),
-    topics: withTrace(`topics?topic=${topic}`, "Watch"),
-    trace: withTrace(`trace?topic=${encodeURIComponent(filter)}`, "Start trace"),
+    async topics() {
+      await tab.go(`topics?topic=${topic}`);
+      await tab.rows("History").nth(4).waitFor();
+    },
+    async trace() {
+      await tab.go(`trace?topic=${encodeURIComponent(filter)}`);
+      await tab.button("Start trace").click();
+      await tab.page.locator(".trace tbody tr").nth(4).waitFor();
+      await tab.button("Stop").click();
+      await tab.sees(/^Stopped$/);
+    },
+    async "bulk-dialog"() {
+      await tab.go("clients?persistent=false");
+      await tab.button("Disconnect matching…").click();
+      await tab.dialog.locator(".preview").waitFor();
+    },
     async dialog() {
       await tab.go("roles");
       await tab.button("Add role").click();

@@ -24,7 +24,7 @@ import { pagedList } from "../widgets/paged-list.js";
 import { payloadPreview } from "../widgets/payload.js";
 import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
-import { traceView } from "../widgets/trace-view.js";
+import { latestTraceQuery, traceView } from "../widgets/trace-view.js";
 import { clientActions } from "./client-actions.js";
 import { whyCard } from "./client-why.js";
 import { PROTOCOLS, connectionState } from "./clients.js";
@@ -58,7 +58,9 @@ export function clientPage({ params, signal, refresh }) {
     { title: "Queue", hint: "Messages that the client has not received or acknowledged, oldest first" },
     queue.element,
   );
-  const trace = traceView({ signal, placeholder: null });
+  const traced = latestTraceQuery();
+  const resume = traced?.client === id && !traced.topic && !traced.address && !traced.published_only;
+  const trace = traceView({ signal, placeholder: null, resume });
 
   async function refreshClient() {
     /** @type {Api.ClientDetail | null} */

@@ -1,15 +1,16 @@
 // The Clients page: a searchable list of connected clients and offline sessions.
 
-import { get } from "../api.js";
+import { get, hasStatus, messageOf } from "../api.js";
 import { h, render } from "../dom.js";
-import { UNKNOWN, age, count, plural } from "../format.js";
+import { UNKNOWN, age, count, plural, withoutPort } from "../format.js";
 import { href } from "../route.js";
 import { filterBar } from "../widgets/filter-bar.js";
-import { field, input, select } from "../widgets/form.js";
+import { field, input, row, select } from "../widgets/form.js";
 import { card, clientLink, code, empty, heading, muted, stack } from "../widgets/layout.js";
 import { pagedList } from "../widgets/paged-list.js";
-import { badge } from "../widgets/status.js";
+import { badge, prose } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
+import { bulkActions } from "./client-actions.js";
 
 const PAGE_SIZE = 50;
 
@@ -25,11 +26,18 @@ export const connectionState = ({ connected }) => (connected ? badge("ok", "Conn
 export function clientsPage({ params, signal }) {
   /** @type {(name: string, options: [string, string][]) => HTMLSelectElement} */
   const choice = (name, options) => select(name, [["", "Any"], ...options], params.get(name));
+  /** @type {(name: string, placeholder: string) => HTMLInputElement} */
+  const text = (name, placeholder) => input(name, { type: "search", placeholder, value: params.get(name) });
   const chosenNode = params.get("node");
   const nodes = choice("node", chosenNode ? [[chosenNode, chosenNode]] : []);
   const filters = filterBar(
     [
-      field("Client ID", input("prefix", { type: "search", placeholder: "Starts with…", value: params.get("prefix") })),
+      row(
+        field("Client ID contains", text("search", "Any part, ignoring case")),
+        params.has("prefix") && field("Client ID starts with", text("prefix", "")),
+        field("User", text("user", "The exact name")),
+        field("IP address or network", text("address", "10.0.4.0/24")),
+      ),
       field(
         "State",
         choice("connected", [
@@ -58,15 +66,36 @@ export function clientsPage({ params, signal }) {
     signal,
     () => list.restart(),
   );
+  function conditions() {
+    // A field named `contains` would hide the method of that name on its form.
+    const { search, ...others } = filters.query();
+    return search ? { ...others, contains: search } : others;
+  }
+  /** Why the node rejects the filters, as it does while an address is incomplete. */
+  let invalid = "";
+  /** @param {string | null} after */
+  async function read(after) {
+    invalid = "";
+    try {
+      return await get("clients", { ...conditions(), detail: true, limit: PAGE_SIZE, after });
+    } catch (error) {
+      if (!hasStatus(error, 400)) throw error;
+      invalid = messageOf(error);
+      return { items: [], next: null };
+    }
+  }
   const list = pagedList({
     noun: "client",
-    read: (after) => get("clients", { ...filters.query(), detail: true, limit: PAGE_SIZE, after }),
+    read,
     view: clientTable,
-    whenEmpty: () => noClients(filters.query()),
+    whenEmpty: () => (invalid ? empty("search", "A filter is not valid", prose(invalid)) : noClients(conditions())),
   });
   const totals = h("span", {}, "MQTT and Socket.IO clients on all nodes");
   return {
-    element: stack(heading("Clients", totals), card({}, filters.element, list.element)),
+    element: stack(
+      heading("Clients", totals, bulkActions({ ...filters, query: conditions }, list.reload)),
+      card({}, filters.element, list.element),
+    ),
     refresh: list.refresh,
     showCluster(cluster) {
       const { connected, offline_sessions: offline } = cluster.totals;
@@ -83,8 +112,8 @@ function noClients(query) {
   if (Object.keys(query).length === 0) {
     return empty("clients", "No clients yet", ["Connect one, for example with ", code("zwerm sub -t '#'"), "."]);
   }
-  const history =
-    query.prefix && h("a", { href: href("client", { id: query.prefix }) }, "Show the history of this client ID");
+  const id = query.contains ?? query.prefix;
+  const history = id && h("a", { href: href("client", { id }) }, "Show the history of this client ID");
   return empty(
     "search",
     "No client matches",
@@ -103,6 +132,11 @@ function clientTable(clients) {
       ["State", (client) => [connectionState(client), client.since_ms !== null && muted(` ${age(client.since_ms)}`)]],
       ["Protocol", (client) => PROTOCOLS[client.protocol]],
       ["User", (client) => (client.connection?.user ? code(client.connection.user) : muted(UNKNOWN)), "literal"],
+      [
+        "Address",
+        (client) => (client.connection?.address ? code(withoutPort(client.connection.address)) : muted(UNKNOWN)),
+        "literal",
+      ],
       ["Node", (client) => client.node?.name ?? UNKNOWN],
       ["Session", (client) => (client.persistent ? "Persistent" : "Clean")],
       ["Subscriptions", (client) => count(client.subscription_count), "number"],

@@ -87,15 +87,14 @@ function summary({ nodes, quorum, replicas, levels }) {
  * @param {Api.Cluster} cluster
  * @param {() => unknown} done
  */
-function nodeCard({ nodes, served_by: servedBy }, done) {
-  const hint = can("operate") && "To drain another node, open the dashboard at its HTTP address.";
+function nodeCard({ nodes }, done) {
   return card(
-    { title: "Nodes", hint },
+    { title: "Nodes" },
     table(
       "Nodes",
       nodes,
       [
-        ["Node", (node) => [h("strong", {}, node.name), node.name === servedBy && muted(" this node")]],
+        ["Node", (node) => h("strong", {}, node.name)],
         ["State", nodeState],
         nodes.some((node) => node.zone) && ["Zone", (node) => node.zone ?? muted("None")],
         [
@@ -114,7 +113,7 @@ function nodeCard({ nodes, served_by: servedBy }, done) {
         ["MQTT address", (node) => code(node.mqtt_addr)],
         ["HTTP address", (node) => code(node.http_addr)],
         ["ID", (node) => muted(code(node.id))],
-        can("operate") && ["Actions", (node) => node.name === servedBy && drainButton(node, done), "tools"],
+        can("operate") && ["Actions", (node) => node.status && drainButton(node, done), "tools"],
       ],
       (node) => node.id,
     ),
@@ -125,21 +124,18 @@ function nodeCard({ nodes, served_by: servedBy }, done) {
  * @param {Api.Node} node
  * @param {() => unknown} done
  */
-function drainButton({ name, status }, done) {
+function drainButton({ id, name, status }, done) {
   const isServing = status?.drain.state === "serving";
   async function run() {
-    // The routes act on the node that receives them, and a load balancer may have switched to another one.
-    /** @type {Api.Caller} */
-    const { node } = await get("whoami");
-    if (node !== name) throw new Error(`This address now leads to ${node}. Open the dashboard of ${name} directly.`);
-    await post(isServing ? "node/drain" : "node/undrain");
+    await post(`nodes/${id}/${isServing ? "drain" : "undrain"}`);
     return isServing ? `${name} is draining.` : `${name} accepts clients again.`;
   }
   const consequence = isServing
     ? `The node rejects new clients, disconnects ${plural(status.sessions.connected, "client")}, and hands the shards that it leads to other nodes.`
     : "The node accepts clients again.";
   const verb = isServing ? "Drain" : "Undrain";
-  return button(verb, () => confirmAction({ action: `${verb} node`, target: name, consequence, run, done }));
+  const ask = () => confirmAction({ action: `${verb} node`, target: name, consequence, run, done });
+  return button(verb, ask, { name: `${verb} ${name}` });
 }
 
 function backUp() {

@@ -69,7 +69,7 @@ function ranking({ busiest, missing }) {
     busiest.length === 0
       ? empty("topics", "Too little traffic to measure")
       : table("Busiest topics", busiest, [
-          ["Topic", ({ name }) => h("a", { class: "name", href: href("trace", { topic: name }) }, name), "literal"],
+          ["Topic", ({ name }) => h("a", { class: "name", href: href("topics", { topic: name }) }, name), "literal"],
           ["Messages/s", (row) => decimal(row.messages_per_s), "number"],
           ["Data/s", (row) => bytes(row.bytes_per_s), "number"],
         ]),

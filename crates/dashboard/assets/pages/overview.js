@@ -2,18 +2,18 @@
 
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
-import { UNKNOWN, age, bytes, compact, count, decimal, plural, sum, words } from "../format.js";
+import { UNKNOWN, bytes, compact, count, decimal, plural, sum, words } from "../format.js";
 import { lineChart } from "../widgets/chart.js";
-import { icon } from "../widgets/icons.js";
-import { card, code, columns, figures, muted, region, stack } from "../widgets/layout.js";
-import { HEALTH, badge, prose } from "../widgets/status.js";
+import { card, columns, figures, muted, region, stack } from "../widgets/layout.js";
+import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
 import { nodeState } from "./node-state.js";
+import { healthCard, recentAlarmsCard } from "./overview-alarms.js";
 import { busiestCard, slowCard } from "./overview-rankings.js";
 
 /** @returns {import("../widgets/layout.js").Page} */
 export function overviewPage() {
-  const [summary, nodes, slow] = [region(), region(), slowCard()];
+  const [summary, nodes, slow, alarms] = [region(), region(), slowCard(), recentAlarmsCard()];
   const charts = [
     chartOf("Messages per second", [
       { label: "In", style: "series-1", value: (sample) => sample.messages_in_per_s },
@@ -39,10 +39,11 @@ export function overviewPage() {
       card({ title: "Nodes" }, nodes),
       columns(slow.element, busiestCard()),
       columns(charts.slice(2).map((chart) => chart.element)),
+      alarms.element,
     ),
-    refresh: () => Promise.all([refreshCharts(), slow.refresh()]),
+    refresh: () => Promise.all([refreshCharts(), slow.refresh(), alarms.refresh()]),
     showCluster(cluster) {
-      render(summary, stack(health(cluster), keyFigures(cluster)));
+      render(summary, stack(healthCard(cluster), keyFigures(cluster)));
       render(nodes, nodeTable(cluster));
     },
   };
@@ -79,41 +80,6 @@ function chartOf(title, lines) {
         moments.map(([atMs, samples]) => ({ atMs, values: lines.map(({ value }) => sum(samples.map(value))) })),
       ),
   };
-}
-
-/** @param {Api.Cluster} cluster */
-function health({ health, summary, alarms }) {
-  const { tone, label } = HEALTH[health];
-  return h(
-    "section",
-    { class: `card health ${tone}`, "aria-label": "Health" },
-    h(
-      "div",
-      { class: "verdict" },
-      icon(tone),
-      h("p", {}, prose(summary)),
-      h("small", {}, alarms.length > 0 ? `${label} · ${plural(alarms.length, "alarm")}` : `${label} · No alarms`),
-    ),
-    alarms.length > 0 &&
-      h(
-        "ul",
-        { class: "alarms" },
-        alarms.map((alarm) =>
-          h(
-            "li",
-            {},
-            badge(alarm.severity === "critical" ? "bad" : "warn", words(alarm.severity)),
-            h(
-              "div",
-              {},
-              h("strong", {}, prose(alarm.message)),
-              h("p", {}, prose(alarm.remedy)),
-              h("small", {}, `Active for ${age(alarm.since_ms)} · Manual: `, code(`docs/${alarm.docs}`)),
-            ),
-          ),
-        ),
-      ),
-  );
 }
 
 /** @param {Api.Cluster} cluster */

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
 import { count, dateTime, words } from "../format.js";
-import { can, currentCaller } from "../session.js";
+import { can } from "../session.js";
 import { button, iconButton } from "../widgets/form.js";
 import { actions, card, chips, clientLink, code, empty, heading, muted, region, stack } from "../widgets/layout.js";
 import { badge } from "../widgets/status.js";
@@ -14,7 +14,7 @@ import { testCard } from "./role-test.js";
 const MAX_SHOWN_ENTRIES = 100;
 
 /** @type {Map<string, string>} */
-const BUILT_IN = new Map([
+export const BUILT_IN = new Map([
   ["anonymous", "Applies to clients without a user name"],
   ["everyone", "Applies to every client, after its other roles"],
 ]);
@@ -42,14 +42,7 @@ export function rolesPage({ refresh }) {
       ),
       roles,
       testCard(),
-      card(
-        {
-          bounded: true,
-          title: "Recent denials",
-          hint: `On ${currentCaller()?.node} only. The page of a client shows its denials on all nodes.`,
-        },
-        denials,
-      ),
+      card({ bounded: true, title: "Recent denials", hint: "On all nodes, newest first" }, denials),
       card(
         { bounded: true, title: "Audit log", hint: "Changes to roles, users, bans and tokens, newest first" },
         audit,
@@ -58,7 +51,7 @@ export function rolesPage({ refresh }) {
     refresh: () =>
       Promise.all([
         get("access/roles").then(showRoles),
-        get("access/refusals").then(({ refusals }) => render(denials, denialTable(refusals))),
+        get("access/denials").then(({ items }) => render(denials, denialTable(items))),
         get("access/audit").then((log) => render(audit, auditTable(log))),
       ]),
   };
@@ -138,9 +131,10 @@ function denialTable(denials) {
       ],
       ["Operation", (denial) => [words(denial.what), denial.times > 1 && muted(` ×${count(denial.times)}`)]],
       ["Topic", (denial) => code(denial.topic), "literal"],
+      ["Node", (denial) => denial.node],
       ["Reason", (denial) => denial.reason, "text"],
     ],
-    (denial) => `${denial.at_ms} ${denial.client_id}`,
+    (denial) => `${denial.at_ms} ${denial.node} ${denial.client_id}`,
   );
 }
 

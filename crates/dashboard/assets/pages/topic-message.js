@@ -1,113 +1,90 @@
-// The retained message that is selected in the tree.
+// Reads, describes and deletes retained messages for the selected topic.
 
-import { find, remove } from "../api.js";
-import { h, render } from "../dom.js";
+import { find, get, remove } from "../api.js";
 import { ago, bytes, dateTime, expiry } from "../format.js";
 import { can } from "../session.js";
-import { confirmAction } from "../widgets/dialog.js";
-import { button } from "../widgets/form.js";
-import { actions, chips, clientLink, code, empty, facts, muted } from "../widgets/layout.js";
-import { formatsOf, payloadView } from "../widgets/payload.js";
-
-/** A larger message is read only when it is selected, and not with every refresh. */
-const MAX_REFRESHED_BYTES = 256 * 1024;
+import { confirmBulk } from "../widgets/bulk-dialog.js";
+import { confirmAction, openDialog } from "../widgets/dialog.js";
+import { button, field, input } from "../widgets/form.js";
+import { card, chips, clientLink, code, facts, muted, padded } from "../widgets/layout.js";
+import { versionOf } from "./topic-retained.js";
 
 /**
- * @param {string | null} topic The topic that is selected at first.
- * @param {() => unknown} deleted
+ * Returns the retained message of a topic. Its payload is read only if it is not the known message.
+ * @param {string} topic
+ * @param {Api.RetainedMessage | null} known
+ * @returns {Promise<Api.RetainedMessage | null>}
  */
-export function retainedMessage(topic, deleted) {
-  const element = h(
-    "div",
-    { class: "message" },
-    empty("message", "No topic is selected", "Select a topic to see its retained message."),
-  );
-  /** @type {Api.RetainedMessage | null} */
-  let message = null;
-  /** @type {import("../widgets/payload.js").Format | null} */
-  let preferred = null;
-
-  async function load() {
-    const wanted = topic;
-    if (wanted === null) return;
-    const found = await find("retained/message", { topic: wanted });
-    if (wanted !== topic) return;
-    message = found;
-    if (!message) topic = null;
-    draw();
-  }
-
-  /** @param {string} target */
-  function confirmDelete(target) {
-    confirmAction({
-      action: "Delete retained message",
-      target,
-      consequence: "New subscribers will no longer receive it. Current subscribers receive an empty message.",
-      async run() {
-        await remove("retained/message", { topic: target });
-        topic = message = null;
-        draw();
-        return "The retained message was deleted.";
-      },
-      done: deleted,
-    });
-  }
-
-  function draw() {
-    if (!message) return render(element, empty("message", "This topic has no retained message"));
-    const { topic: name, payload } = message;
-    const formats = formatsOf(payload);
-    const format = formats.find((candidate) => candidate === preferred) ?? formats[0];
-    const formatButton = (/** @type {typeof format} */ choice) =>
-      h(
-        "button",
-        {
-          type: "button",
-          "aria-pressed": `${choice === format}`,
-          onclick() {
-            preferred = choice;
-            draw();
-          },
-        },
-        choice,
-      );
-    render(
-      element,
-      h("h3", {}, code(name)),
-      actions(
-        h("div", { class: "segments", role: "group", "aria-label": "Format" }, formats.map(formatButton)),
-        can("operate") && button("Delete", () => confirmDelete(name), { kind: "danger" }),
-      ),
-      payloadView(payload, format),
-      description(message),
-    );
-  }
-
-  return {
-    element,
-    refresh: async () => ((message?.size ?? 0) > MAX_REFRESHED_BYTES ? undefined : load()),
-    /** @param {string} chosen */
-    select(chosen) {
-      topic = chosen;
-      return load();
-    },
-  };
+export async function readRetained(topic, known) {
+  const [current] = (await get("retained", { filter: topic, limit: 1 })).items;
+  if (!current) return null;
+  return known && versionOf(known) === versionOf(current) ? known : find("retained/message", { topic });
 }
 
-/** @param {Api.RetainedMessage} message */
-function description({ publisher, received_ms: received, expires_ms: expires, size, qos, properties }) {
-  return facts([
-    ["Publisher", clientLink(publisher)],
-    ["Received", received !== null && [ago(received), " ", muted(dateTime(received))]],
-    ["Size", bytes(size)],
-    ["QoS", `${qos}`],
-    ["Expires", expires !== null && expiry(expires)],
-    ["Content type", properties.content_type],
-    ["Response topic", properties.response_topic && code(properties.response_topic)],
-    [
-      "User properties",
-      properties.user_properties.length > 0 &&
-        chips(properties.user_properties.map(({ name, value }) => `${name}: ${value}`)),
-    ],
-  ]);
+/**
+ * Asks for a filter, and then deletes the retained messages that match it.
+ * @param {string} suggested
+ * @param {() => unknown} done
+ */
+export function deleteByFilter(suggested, done) {
+  openDialog({
+    title: "Delete retained messages",
+    body: field(
+      "Topic filter",
+      input("filter", { required: true, value: suggested, placeholder: "plant/line-1/#" }),
+      "The next step counts the messages. A leading wildcard does not match topics that start with $.",
+    ),
+    confirm: "Count",
+    async submit({ filter }) {
+      // An invalid filter is reported here, where it can be corrected.
+      await get("retained", { filter, limit: 1 });
+      confirmBulk({
+        verb: "Delete",
+        past: "Deleted",
+        noun: "retained message",
+        target: filter,
+        consequence: "New subscribers will no longer receive them. Current subscribers receive empty messages.",
+        path: "bulk/retained/delete",
+        query: { filter },
+        done,
+      });
+    },
+  });
+}
+
+/**
+ * @param {Api.RetainedMessage} message
+ * @param {() => unknown} show Displays its payload.
+ * @param {() => unknown} deleted
+ */
+export function retainedCard(message, show, deleted) {
+  const { topic, publisher, received_ms: received, expires_ms: expires, size, qos, properties } = message;
+  const confirmDelete = () =>
+    confirmAction({
+      action: "Delete retained message",
+      target: topic,
+      consequence: "New subscribers will no longer receive it. Current subscribers receive an empty message.",
+      run: () => remove("retained/message", { topic }).then(() => "The retained message was deleted."),
+      done: deleted,
+    });
+  const tools = [button("Show", show), can("operate") && button("Delete", confirmDelete, { kind: "danger" })];
+  return card(
+    { title: "Retained message", tools, key: "retained" },
+    padded(
+      facts([
+        ["Publisher", clientLink(publisher)],
+        ["Received", received !== null && [ago(received), " ", muted(dateTime(received))]],
+        ["Size", bytes(size)],
+        ["QoS", `${qos}`],
+        ["Expires", expires !== null && expiry(expires)],
+        ["Content type", properties.content_type],
+        ["Response topic", properties.response_topic && code(properties.response_topic)],
+        [
+          "User properties",
+          properties.user_properties.length > 0 &&
+            chips(properties.user_properties.map(({ name, value }) => `${name}: ${value}`)),
+        ],
+      ]),
+    ),
+  );
 }

@@ -1,153 +1,216 @@
-// The tree of retained messages, which reads one level at a time.
+// The tree of live and retained topics with their last values. Only the branches that are open are built.
 
-import { get, messageOf } from "../api.js";
+import { messageOf } from "../api.js";
 import { h, render } from "../dom.js";
-import { count } from "../format.js";
+import { bytes, count } from "../format.js";
+import { isNewer } from "../live-topics.js";
+import { throttle } from "../throttle.js";
 import { button } from "../widgets/form.js";
 import { icon } from "../widgets/icons.js";
 import { empty, muted, region } from "../widgets/layout.js";
+import { payloadPreview } from "../widgets/payload.js";
+import { notice } from "../widgets/status.js";
 import { toast } from "../widgets/toast.js";
+import { retainedLevels, retainedValues } from "./topic-retained.js";
+import { TopicSearch } from "./topic-search.js";
+import { watch } from "./topic-watch.js";
 
 /** @import { Child } from "../dom.js" */
-/** @typedef {string | null} Parent The topic whose children a level lists, or `null` for the first level. */
-/** @typedef {{ items: Api.TopicLevel[], next: string | null, pages: number }} Level */
+/** @import { Parent } from "./topic-retained.js" */
+/** @typedef {{ topic: string, retained?: Api.StoredMessage }} Leaf A live topic, or a retained one from a search. */
+/** @typedef {Api.TopicLevel & { leaves: Leaf[], live: number }} Branch With the leaves and live topics below it. */
 
-/** Only the first level and the most recently opened ones are refreshed, because each costs a request. */
-const MAX_REFRESHED_LEVELS = 8;
+const ROWS_PER_PAGE = 100;
+const MAX_ROWS = 1000;
+/** Deeper branches open only with a click. */
+const MAX_OPENED_DEPTH = 16;
+
+const collator = new Intl.Collator("en", { numeric: true });
+const report = (/** @type {unknown} */ error) => toast(messageOf(error), "bad");
 
 /** @param {string} topic */
 function ancestorsOf(topic) {
-  const names = topic.split("/");
+  const names = topic.split("/", MAX_OPENED_DEPTH);
   return names.slice(1).map((_, index) => names.slice(0, index + 1).join("/"));
 }
 
 /**
- * @param {string | null} selected The topic that is selected at first.
- * @param {(topic: string) => Promise<unknown>} onSelect
+ * Merges a level of retained messages with the leaves below the same parent.
+ * @param {Parent} under
+ * @param {Api.TopicLevel[]} stored
+ * @param {Leaf[]} leaves
  */
-export function topicTree(selected, onSelect) {
+function branchesOf(under, stored, leaves) {
+  const prefix = under === null ? "" : `${under}/`;
+  /** @type {Map<string, Branch>} */
+  const branches = new Map(stored.map((level) => [level.name, { ...level, leaves: [], live: 0 }]));
+  const blank = { message: null, descendants: 0, descendants_exact: true, live: 0 };
+  for (const leaf of leaves) {
+    const [name] = leaf.topic.slice(prefix.length).split("/", 1);
+    /** @type {Branch} */
+    const branch = branches.get(name) ?? { ...blank, name, topic: prefix + name, leaves: [] };
+    branches.set(name, branch);
+    if (leaf.topic === branch.topic) {
+      branch.message ??= leaf.retained ?? null;
+    } else {
+      branch.leaves.push(leaf);
+      branch[leaf.retained ? "descendants" : "live"] += 1;
+    }
+  }
+  return [...branches.values()].sort((a, b) => collator.compare(a.name, b.name) || (a.name < b.name ? -1 : 1));
+}
+
+/** @param {Branch} branch */
+const totals = ({ live, descendants, descendants_exact: isExact }) =>
+  [live > 0 && `${count(live)} live`, descendants > 0 && `${count(descendants)}${isExact ? "" : "+"} retained`]
+    .filter(Boolean)
+    .join(" · ");
+
+/**
+ * @param {(topic: string) => Promise<unknown>} onSelect
+ * @param {AbortSignal} signal
+ */
+export function topicTree(onSelect, signal) {
   const element = region();
   element.classList.add("tree");
-  const open = new Set(selected === null ? [] : ancestorsOf(selected));
-  /** @type {Map<Parent, Level>} */
-  const levels = new Map();
-  const report = (/** @type {unknown} */ error) => toast(messageOf(error), "bad");
+  const retained = retainedLevels(draw);
+  const values = retainedValues(throttle(draw, signal), signal);
+  const open = new Set(ancestorsOf(watch.live.selected ?? ""));
+  /** @type {Map<string, boolean>} The branches that the user has opened or closed during a search. */
+  const openInSearch = new Map();
+  /** @type {Map<Parent, number>} */
+  const rowLimits = new Map();
+  /** @type {TopicSearch | null} */
+  let search = null;
+  /** @type {Branch[]} The rows of the current drawing. */
+  let drawn = [];
 
-  /**
-   * @param {Parent} under
-   * @param {Level} [earlier] The pages to continue.
-   */
-  async function load(under, earlier) {
-    const before = levels.get(under);
-    /** @type {Api.Page<Api.TopicLevel>} */
-    const page = await get("retained/tree", { under, after: earlier?.next });
-    if (levels.get(under) !== before && !earlier) return;
-    levels.set(under, {
-      items: [...(earlier?.items ?? []), ...page.items],
-      next: page.next,
-      pages: (earlier?.pages ?? 0) + 1,
-    });
-    draw();
-  }
+  const isOpen = (/** @type {string} */ topic) =>
+    search ? (openInSearch.get(topic) ?? topic.split("/").length < MAX_OPENED_DEPTH) : open.has(topic);
+  const showsRetained = (/** @type {Api.StoredMessage} */ message) =>
+    isNewer(message, watch.live.latest(message.topic));
 
   /** @param {string} topic */
   function toggle(topic) {
-    if (open.has(topic)) {
+    if (search) {
+      openInSearch.set(topic, !isOpen(topic));
+    } else if (open.has(topic)) {
       for (const other of open) if (other === topic || other.startsWith(`${topic}/`)) open.delete(other);
     } else {
       open.add(topic);
-      load(topic).catch(report);
+      retained.load(topic).catch(report);
     }
     draw();
   }
 
-  /** @param {Api.TopicLevel} level */
-  function choose({ topic, message }) {
-    if (!message) return toggle(topic);
-    selected = topic;
-    draw();
-    onSelect(topic).catch(report);
+  /** @param {Branch} branch */
+  function lastValue({ topic, message }) {
+    if (!message || !showsRetained(message)) return payloadPreview(watch.live.latest(topic)?.payload);
+    return payloadPreview(values.get(topic)) ?? h("small", {}, `(${bytes(message.size)})`);
   }
 
-  /** @param {Api.TopicLevel} level */
-  function branch(level) {
-    const { name, topic, message, descendants } = level;
-    const expanded = descendants > 0 && `${open.has(topic)}`;
-    const both = message !== null && descendants > 0;
+  /** @param {Branch} branch */
+  function row(branch) {
+    if (drawn.length >= MAX_ROWS) return null;
+    drawn.push(branch);
+    const { name, topic, message } = branch;
+    const below = totals(branch);
+    const isSelected = topic === watch.live.selected;
+    function choose() {
+      for (const ancestor of ancestorsOf(topic)) open.add(ancestor);
+      onSelect(topic).catch(report);
+      if (below && (isSelected || !isOpen(topic))) toggle(topic);
+      else draw();
+    }
+    const expander = { "aria-expanded": `${isOpen(topic)}`, "aria-label": `Topics below ${topic}` };
     return h(
       "li",
       { "data-key": topic },
       h(
         "div",
         { class: "branch" },
-        both &&
-          h(
-            "button",
-            {
-              type: "button",
-              "aria-expanded": expanded,
-              "aria-label": `Topics below ${topic}`,
-              onclick: () => toggle(topic),
-            },
-            icon("right"),
-          ),
+        below && h("button", { type: "button", ...expander, onclick: () => toggle(topic) }, icon("right")),
         h(
           "button",
           {
             type: "button",
             class: "level",
-            "aria-expanded": !message && expanded,
-            "aria-current": topic === selected && "true",
-            onclick: () => choose(level),
+            "data-key": "level",
+            "aria-current": isSelected && "true",
+            onclick: choose,
           },
-          !both && icon(message ? "message" : "right"),
           h("span", { class: "name" }, name || muted("(empty level)")),
-          descendants > 0 && h("span", { class: "count" }, count(descendants), !level.descendants_exact && "+"),
+          lastValue(branch),
+          h("span", { class: "count" }, below || (message && "retained")),
         ),
       ),
-      descendants > 0 && open.has(topic) && list(topic),
+      below && isOpen(topic) && list(topic, branch.leaves),
     );
   }
 
   /**
    * @param {Parent} under
+   * @param {Leaf[]} leaves
    * @returns {Child}
    */
-  function list(under) {
-    const level = levels.get(under);
-    if (!level) return h("ul", {}, h("li", {}, muted("Loading…")));
+  function list(under, leaves) {
+    const level = search ? undefined : retained.levels.get(under);
+    const branches = branchesOf(under, level?.items ?? [], leaves);
+    const limit = rowLimits.get(under) ?? ROWS_PER_PAGE;
+    function extend() {
+      rowLimits.set(under, limit + ROWS_PER_PAGE);
+      if (level?.next) retained.load(under, level).catch(report);
+      draw();
+    }
     return h(
       "ul",
       {},
-      level.items.map(branch),
-      level.next !== null &&
-        h(
-          "li",
-          {},
-          button("Load more", () => load(under, level).catch(report)),
-        ),
+      branches.slice(0, limit).map(row),
+      !search && !level && h("li", {}, muted("Loading…")),
+      (branches.length > limit || level?.next) && drawn.length < MAX_ROWS && h("li", {}, button("Load more", extend)),
     );
   }
 
   function draw() {
-    const first = levels.get(null);
-    const isEmpty = first?.items.length === 0 && first.next === null;
+    const live = [...watch.live.topics.keys()].filter((topic) => search?.matches(topic) ?? true);
+    const found = search?.retained?.map((message) => ({ topic: message.topic, retained: message })) ?? [];
+    drawn = [];
+    const rows = list(null, [...live.map((topic) => ({ topic })), ...found]);
+    const isLoaded = search ? search.retained !== null : retained.levels.has(null);
+    const nothing = search
+      ? empty("search", "No topic matches")
+      : empty("topics", "No topics yet", "A topic appears here when a message is published or retained.");
     render(
       element,
-      isEmpty
-        ? empty("topics", "No retained messages", "Messages that are published with the retain flag appear here.")
-        : list(null),
+      search?.isComplete === false &&
+        notice(
+          "info",
+          "Not all retained topics were searched.",
+          "Enter a filter such as `plant/+/oven/#` to narrow the search.",
+        ),
+      drawn.length === 0 && isLoaded ? nothing : h("div", { "data-key": "rows" }, rows),
+      search && !isLoaded && muted("Loading…"),
+      drawn.length >= MAX_ROWS &&
+        notice("info", `Only ${count(MAX_ROWS)} rows are shown.`, "Close a branch, or narrow the search."),
     );
+    values.want(drawn.flatMap(({ message }) => (message && showsRetained(message) ? [message] : [])));
+  }
+
+  async function refresh() {
+    values.renewAllowance();
+    const current = search;
+    await (current ? current.refresh(() => search === current && !signal.aborted) : retained.refresh(open));
+    draw();
   }
 
   return {
     element,
-    refresh() {
-      const recent = [null, ...[...open].slice(-MAX_REFRESHED_LEVELS)];
-      const due = [null, ...open].filter(
-        (under) => !levels.has(under) || (recent.includes(under) && levels.get(under)?.pages === 1),
-      );
-      return Promise.all(due.map((under) => load(under)));
+    draw,
+    refresh,
+    /** @param {string} text The new search, which the next refresh performs. An empty one shows all topics. */
+    setSearch(text) {
+      search = text ? new TopicSearch(text) : null;
+      openInSearch.clear();
     },
   };
 }

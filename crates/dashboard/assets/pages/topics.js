@@ -1,18 +1,19 @@
-// The Topics page: retained messages, a live view, and a form to publish.
+// The Topics page: a tree of live and retained topics, the details of the selected one, and a form to publish.
 
 import { post } from "../api.js";
-import { h } from "../dom.js";
+import { h, render } from "../dom.js";
 import { rememberParams } from "../route.js";
 import { can } from "../session.js";
-import { checkbox, field, form, input, row, select, submitButton, textarea } from "../widgets/form.js";
-import { card, heading, padded, stack } from "../widgets/layout.js";
+import { throttle } from "../throttle.js";
+import { filterBar } from "../widgets/filter-bar.js";
+import { button, checkbox, field, form, input, row, select, submitButton, textarea } from "../widgets/form.js";
+import { card, empty, heading, padded, stack } from "../widgets/layout.js";
 import { toast } from "../widgets/toast.js";
-import { traceView } from "../widgets/trace-view.js";
-import { retainedMessage } from "./topic-message.js";
+import { topicDetail } from "./topic-detail.js";
+import { deleteByFilter } from "./topic-message.js";
 import { topicTree } from "./topic-tree.js";
+import { watch } from "./topic-watch.js";
 
-const LIVE_MESSAGES_PER_SECOND = 50;
-const LIVE_SECONDS = 3600;
 const NO_MATCHING_SUBSCRIBERS = 0x10;
 
 /**
@@ -20,32 +21,92 @@ const NO_MATCHING_SUBSCRIBERS = 0x10;
  * @returns {import("../widgets/layout.js").Page}
  */
 export function topicsPage({ params, signal, refresh }) {
-  const message = retainedMessage(params.get("topic"), refresh);
-  const tree = topicTree(params.get("topic"), (topic) => {
-    rememberParams({ topic });
-    return message.select(topic);
+  const [status, pane] = [h("div", { class: "watch" }), h("div", { class: "topic" })];
+  // The link in the navigation has no parameters, and continues the latest watch.
+  const initialFilter = params.get("filter") || (params.size === 0 ? watch.filter : "#");
+  if (initialFilter !== "#") rememberParams({ filter: initialFilter });
+  const filter = input("filter", { required: true, value: initialFilter });
+  const search = input("search", {
+    type: "search",
+    placeholder: "Part of a topic, or a filter",
+    value: params.get("search"),
   });
+  const publisher = publishCard(reload);
+  /** @type {ReturnType<typeof topicDetail> | null} */
+  let detail = null;
+
+  /** @param {string | null} topic */
+  function show(topic) {
+    publisher.suggest(topic ?? "");
+    watch.live.selected = topic;
+    detail = topic ? topicDetail(topic, { watchOnly, deleted: reload }) : null;
+    const hint = "Select one to see its value, history and subscribers.";
+    pane.replaceChildren(detail?.element ?? card({}, empty("message", "No topic is selected", hint)));
+    detail?.draw();
+  }
+
+  /** @param {string} chosen */
+  function watchOnly(chosen) {
+    filter.value = chosen;
+    rememberParams({ filter: chosen });
+    watch.reset(chosen);
+    watch.attend();
+    draw();
+  }
+
+  function reload() {
+    tree.setSearch(search.value);
+    return refresh();
+  }
+
+  function draw() {
+    render(status, watch.view());
+    tree.draw();
+    detail?.draw();
+  }
+
+  if (filter.value !== watch.filter) watch.reset(filter.value);
+  watch.changed = throttle(draw, signal);
+  show(params.get("topic"));
+  const tree = topicTree(async (topic) => {
+    rememberParams({ topic });
+    show(topic);
+    await detail?.refresh();
+  }, signal);
+  tree.setSearch(search.value);
+  draw();
+
+  const clear = () => deleteByFilter(watch.live.selected === null ? "" : `${watch.live.selected}/#`, reload);
+  const watchForm = form(
+    () => watchOnly(filter.value),
+    row(field("Live topic filter", filter), h("button", { class: "button" }, "Watch")),
+  );
+  const controls = h(
+    "div",
+    { class: "topic-controls" },
+    filterBar(field("Search", search), signal, reload).element,
+    watchForm,
+  );
   return {
     element: stack(
-      heading("Topics", "Browse retained messages, and watch what is being published"),
-      card({ title: "Retained messages" }, h("div", { class: "browser" }, tree.element, message.element)),
-      liveCard(signal),
-      can("operate") && publishCard(refresh),
+      heading(
+        "Topics",
+        "Retained messages, and what is being published on all nodes",
+        can("operate") && button("Delete retained…", clear, { kind: "danger" }),
+      ),
+      h(
+        "div",
+        { class: "explorer" },
+        card({}, controls, status, tree.element),
+        stack(pane, can("operate") && publisher.element),
+      ),
     ),
-    refresh: () => Promise.all([tree.refresh(), message.refresh()]),
+    refresh() {
+      watch.attend();
+      return Promise.all([tree.refresh(), detail?.refresh()]);
+    },
+    showCluster: ({ nodes }) => watch.include(nodes),
   };
-}
-
-/** @param {AbortSignal} signal */
-function liveCard(signal) {
-  const live = traceView({ signal, placeholder: null, messagesOnly: true });
-  const watch = form(
-    ({ topic }) =>
-      live.start({ topic, published_only: true, max_rate: LIVE_MESSAGES_PER_SECOND, seconds: LIVE_SECONDS }),
-    row(field("Topic filter", input("topic", { required: true, value: "#" })), submitButton("Watch")),
-  );
-  const hint = `Shows up to ${LIVE_MESSAGES_PER_SECOND} messages per second from all nodes, without subscribing`;
-  return card({ title: "Live view", hint }, padded(watch), live.element);
 }
 
 /** @param {() => unknown} published */
@@ -60,14 +121,15 @@ function publishCard(published) {
     toast(result.reason_code === NO_MATCHING_SUBSCRIBERS ? "Published. No subscription matched." : "Published.");
     published();
   }
-  return card(
+  const topic = input("topic", { required: true });
+  const element = card(
     { title: "Publish a message" },
     padded(
       form(
         publish,
         [
           row(
-            field("Topic", input("topic", { required: true })),
+            field("Topic", topic),
             field(
               "QoS",
               select(
@@ -87,4 +149,11 @@ function publishCard(published) {
       ),
     ),
   );
+  return {
+    element,
+    /** @param {string} selected It is filled in unless the user has typed a topic. */
+    suggest(selected) {
+      topic.defaultValue = selected;
+    },
+  };
 }

@@ -3,7 +3,7 @@
 import { rememberParams } from "../route.js";
 import { checkbox, field, form, input, row, select, submitButton } from "../widgets/form.js";
 import { card, empty, heading, padded, stack } from "../widgets/layout.js";
-import { traceView } from "../widgets/trace-view.js";
+import { latestTraceQuery, traceView } from "../widgets/trace-view.js";
 
 /**
  * @param {import("../widgets/layout.js").Context} context
@@ -15,18 +15,21 @@ export function tracePage({ params, signal }) {
     "No trace is running",
     "Enter a client, a topic or an address. Each step of each matching message then appears here, from publishing to acknowledgment.",
   );
-  const trace = traceView({ signal, placeholder });
+  // An address that names another subject prepares a new trace.
+  const latest = latestTraceQuery();
+  const resumed = [...params].every(([name, value]) => latest?.[name] === value) ? latest : undefined;
+  const trace = traceView({ signal, placeholder, resume: Boolean(resumed) });
 
   /** @param {import("../widgets/form.js").Values} values */
-  function start({ client, topic, address, seconds, payload }) {
+  function start({ client, topic, address, seconds, payload, published }) {
     if (!client && !topic && !address) throw new Error("Enter a client ID, a topic filter or an address.");
     const subject = { client: client || null, topic: topic || null, address: address.trim() || null };
     rememberParams(subject);
-    trace.start({ ...subject, seconds, payload: Boolean(payload) });
+    trace.start({ ...subject, seconds, payload: Boolean(payload), published_only: Boolean(published) });
   }
 
   const text = (/** @type {string} */ name, /** @type {string} */ placeholder) =>
-    input(name, { placeholder, value: params.get(name) });
+    input(name, { placeholder, value: resumed?.[name] ?? params.get(name) });
   const settings = form(
     start,
     row(
@@ -43,11 +46,15 @@ export function tracePage({ params, signal }) {
             ["900", "15 minutes"],
             ["3600", "1 hour"],
           ],
-          "300",
+          `${resumed?.seconds ?? 300}`,
         ),
       ),
     ),
-    row(submitButton("Start trace"), checkbox("payload", "Include payloads", true)),
+    row(
+      submitButton("Start trace"),
+      checkbox("payload", "Include payloads", resumed?.payload !== false),
+      checkbox("published", "One row per message", Boolean(resumed?.published_only)),
+    ),
   );
   return {
     element: stack(

@@ -9,6 +9,9 @@ import { pagedList } from "../widgets/paged-list.js";
 import { changePolicy } from "../widgets/policy-dialog.js";
 import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
+import { BUILT_IN } from "./roles.js";
+
+const MAX_LISTED_ROLES = 20;
 
 /** @param {"users" | "tokens"} current */
 export const userTabs = (current) =>
@@ -102,8 +105,21 @@ function userTable(users, base, done) {
   );
 }
 
-/** @param {string} text */
-const roleList = (text) => lines(text.replaceAll(",", "\n"));
+/**
+ * Splits a list of roles, and fails if one of them does not exist.
+ * @param {string} text
+ */
+async function roleList(text) {
+  const names = lines(text.replaceAll(",", "\n"));
+  /** @type {Api.Roles} */
+  const { roles } = await get("access/roles");
+  const unknown = names.find((name) => !roles.some((role) => role.name === name));
+  if (unknown === undefined) return names;
+  const choices = roles.map(({ name }) => name).filter((name) => !BUILT_IN.has(name));
+  const isListed = choices.length > 0 && choices.length <= MAX_LISTED_ROLES;
+  const remedy = isListed ? `Choose from ${choices.join(", ")}` : "Correct the name";
+  throw new Error(`The role "${unknown}" does not exist. ${remedy}, or add it on the Roles page first.`);
+}
 
 /** @param {Api.User} [user] */
 function userFields(user) {
@@ -135,8 +151,8 @@ function addUser(done) {
   changePolicy({
     title: "Add a user",
     fields: [field("Name", input("name", { required: true })), userFields()],
-    changes: ({ name, password, roles, client_ids: ids }) => [
-      { add_user: { name, password: password || undefined, roles: roleList(roles), client_ids: lines(ids) } },
+    changes: async ({ name, password, roles, client_ids: ids }) => [
+      { add_user: { name, password: password || undefined, roles: await roleList(roles), client_ids: lines(ids) } },
     ],
     confirm: "Add user",
     done,
@@ -152,12 +168,12 @@ function editUser(user, base, done) {
   changePolicy({
     title: `Edit user ${user.name}`,
     fields: userFields(user),
-    changes: ({ password, roles, client_ids: ids }) => [
+    changes: async ({ password, roles, client_ids: ids }) => [
       {
         change_user: {
           name: user.name,
           password: password || undefined,
-          roles: roles === user.roles.join(", ") ? undefined : roleList(roles),
+          roles: roles === user.roles.join(", ") ? undefined : await roleList(roles),
           client_ids: ids === user.client_ids.join("\n") ? undefined : lines(ids),
         },
       },

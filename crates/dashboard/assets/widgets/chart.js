@@ -10,36 +10,56 @@ const MARGIN = { top: 10, right: 10, bottom: 24, left: 42 };
 const MINUTE_MS = 60_000;
 const MAX_SPAN_MS = 15 * MINUTE_MS;
 const MIN_LABEL_DISTANCE = 64;
+const CHARACTER_WIDTH = 7;
+const TIME_STEPS_S = [2, 5, 10, 15, 30, 60, 120, 180, 300, 600, 900, 1800];
 
 /**
- * Returns round values from 0 to at least `max`.
+ * Returns round values that enclose a range.
+ * @param {number} min
  * @param {number} max
+ * @param {number} minStep
  */
-function valueTicks(max) {
-  const rough = Math.max(max, 3) / 4;
+function valueTicks(min, max, minStep) {
+  const rough = Math.max((max - min) / 4, minStep);
   const magnitude = 10 ** Math.floor(Math.log10(rough));
   const step = magnitude * ([1, 2, 5].find((factor) => factor * magnitude >= rough) ?? 10);
-  return Array.from({ length: Math.ceil(Math.max(max, 1) / step) + 1 }, (_, index) => index * step);
+  const first = Math.floor(min / step);
+  const length = Math.max(Math.ceil(max / step) - first, 1) + 1;
+  return Array.from({ length }, (_, index) => Number(((first + index) * step).toPrecision(15)));
+}
+
+/** @param {number[]} values */
+function readingTicks(values) {
+  const [min, max] = [Math.min(...values), Math.max(...values)];
+  const margin = min === max ? 1 : 0;
+  // Finer steps would be lost in the precision of the numbers.
+  return valueTicks(min - margin, max + margin, Math.max(Math.abs(max) * 1e-12, 1e-100));
 }
 
 /**
- * Returns whole minutes that leave room for their labels.
+ * Returns round times with labels that do not overlap.
  * @param {number} startMs
  * @param {number} endMs
  * @param {number} width
  */
 function timeTicks(startMs, endMs, width) {
-  const needed = ((endMs - startMs) / width) * MIN_LABEL_DISTANCE;
-  const step = MINUTE_MS * ([1, 2, 3].find((minutes) => minutes * MINUTE_MS >= needed) ?? 5);
+  const needed = ((endMs - startMs) / 1000 / Math.max(width, 1)) * MIN_LABEL_DISTANCE;
+  const step = 1000 * (TIME_STEPS_S.find((seconds) => seconds >= needed) ?? 3600 * Math.ceil(needed / 3600));
   const first = Math.ceil(startMs / step);
-  return Array.from({ length: Math.floor(endMs / step) - first + 1 }, (_, index) => (first + index) * step);
+  const times = Array.from({ length: Math.floor(endMs / step) - first + 1 }, (_, index) => (first + index) * step);
+  return times.map((atMs) => ({ atMs, label: time(atMs).slice(0, step < MINUTE_MS ? 8 : 5) }));
 }
 
 /**
  * @param {string} title
  * @param {{ label: string, style: string }[]} lines `style` is a CSS class that sets the color and the dash pattern.
+ * @param {{ readings?: boolean }} [options] Readings are not rounded, and both axes fit them. Otherwise, the chart
+ *   shows 15 minutes of amounts from zero.
  */
-export function lineChart(title, lines) {
+export function lineChart(title, lines, { readings } = {}) {
+  const [minSpanMs, maxSpanMs] = readings ? [MINUTE_MS / 6, Infinity] : [MINUTE_MS, MAX_SPAN_MS];
+  const tickLabel = readings ? String : compact;
+  let left = MARGIN.left;
   const legend = h("div", { class: "legend" });
   /** @type {HTMLDivElement} */
   const plot = h("div", {
@@ -60,8 +80,8 @@ export function lineChart(title, lines) {
   const right = () => plot.clientWidth - MARGIN.right;
   const endMs = () => points.at(-1)?.atMs ?? 0;
   // A cluster that has just started fills the chart with the history that it has.
-  const spanMs = () => Math.min(MAX_SPAN_MS, Math.max(MINUTE_MS, endMs() - (points[0]?.atMs ?? 0)));
-  const x = (/** @type {number} */ atMs) => right() - ((endMs() - atMs) / spanMs()) * (right() - MARGIN.left);
+  const spanMs = () => Math.min(maxSpanMs, Math.max(minSpanMs, endMs() - (points[0]?.atMs ?? 0)));
+  const x = (/** @type {number} */ atMs) => right() - ((endMs() - atMs) / spanMs()) * (right() - left);
 
   /** @param {number | null} atMs */
   function setCursor(atMs) {
@@ -100,7 +120,7 @@ export function lineChart(title, lines) {
             svg("path", { class: "line", d: "M1 4h18" }),
           ),
           label,
-          h("strong", {}, decimal(shown?.values[index])),
+          h("strong", {}, readings && shown ? `${shown.values[index]}` : decimal(shown?.values[index])),
         ),
       ),
       h("span", { class: "moment" }, cursor && time(cursor.atMs)),
@@ -111,10 +131,13 @@ export function lineChart(title, lines) {
 
   /** @param {Point | undefined} cursor */
   function picture(cursor) {
-    const ticks = valueTicks(Math.max(...points.flatMap((point) => point.values)));
+    const all = points.flatMap((point) => point.values);
+    const ticks = readings ? readingTicks(all) : valueTicks(0, Math.max(...all), 1);
+    const range = Math.max(...ticks) - ticks[0];
+    left = Math.max(MARGIN.left, ...ticks.map((value) => (tickLabel(value).length + 2) * CHARACTER_WIDTH));
     const bottom = HEIGHT - MARGIN.bottom;
-    const y = (/** @type {number} */ value) => bottom - (value / Math.max(...ticks)) * (bottom - MARGIN.top);
-    const times = timeTicks(endMs() - spanMs(), endMs(), right() - MARGIN.left).filter((atMs) => x(atMs) < right() - 8);
+    const y = (/** @type {number} */ value) => bottom - ((value - ticks[0]) / range) * (bottom - MARGIN.top);
+    const times = timeTicks(endMs() - spanMs(), endMs(), right() - left).filter(({ atMs }) => x(atMs) < right() - 16);
     const series = lines.map(({ style }, index) => {
       const path = `M${points.map(({ atMs, values }) => `${x(atMs).toFixed(1)} ${y(values[index]).toFixed(1)}`).join("L")}`;
       return svg(
@@ -132,16 +155,14 @@ export function lineChart(title, lines) {
         "g",
         {},
         ticks.map((value) => [
-          svg("path", { class: "grid", d: `M${MARGIN.left} ${Math.round(y(value)) + 0.5}H${right()}` }),
-          svg("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, compact(value)),
+          svg("path", { class: "grid", d: `M${left} ${Math.round(y(value)) + 0.5}H${right()}` }),
+          svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, tickLabel(value)),
         ]),
       ),
       svg(
         "g",
         {},
-        times.map((atMs) =>
-          svg("text", { x: x(atMs), y: HEIGHT - 5, "text-anchor": "middle" }, time(atMs).slice(0, 5)),
-        ),
+        times.map(({ atMs, label }) => svg("text", { x: x(atMs), y: HEIGHT - 5, "text-anchor": "middle" }, label)),
       ),
       series,
       cursor && svg("path", { class: "cursor", d: `M${x(cursor.atMs)} ${MARGIN.top}V${bottom}` }),
@@ -158,7 +179,7 @@ export function lineChart(title, lines) {
     ),
     /** @param {Point[]} latest In time order. */
     update(latest) {
-      points = latest.filter((point) => point.atMs >= (latest.at(-1)?.atMs ?? 0) - MAX_SPAN_MS);
+      points = latest.filter((point) => point.atMs >= (latest.at(-1)?.atMs ?? 0) - maxSpanMs);
       draw();
     },
   };

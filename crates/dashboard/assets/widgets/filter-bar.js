@@ -21,10 +21,19 @@ export function filterBar(fields, signal, changed) {
     clearTimeout(timer);
     timer = setTimeout(() => {
       if (signal.aborted) return;
-      rememberParams(query());
+      rememberParams(valuesOf(element));
       changed();
     }, TYPING_PAUSE_MS);
   }
   const element = h("form", { class: "filters", role: "search", oninput: schedule, onsubmit: schedule }, fields);
-  return { element, query };
+  /** Lists the fields that are not empty, in the words of the form. */
+  const describe = () =>
+    [...element.querySelectorAll("input"), ...element.querySelectorAll("select")]
+      .filter((control) => control.value !== "")
+      .map((control) => {
+        const value = control instanceof HTMLSelectElement ? control.selectedOptions[0].text : control.value;
+        return `${control.labels?.[0].textContent}: ${value}`;
+      })
+      .join(" · ");
+  return { element, query, describe };
 }

@@ -38,6 +38,28 @@ export const iconButton = (symbol, label, onclick, disabled) =>
     icon(symbol),
   );
 
+/**
+ * A group of buttons of which one is chosen.
+ * @template {string} T
+ * @param {string} label
+ * @param {T[]} choices
+ * @param {T} current
+ * @param {(choice: T) => unknown} choose
+ * @param {(choice: T) => string} [nameOf]
+ */
+export const segments = (label, choices, current, choose, nameOf = (choice) => choice) =>
+  h(
+    "div",
+    { class: "segments", role: "group", "aria-label": label },
+    choices.map((choice) =>
+      h(
+        "button",
+        { type: "button", "aria-pressed": `${choice === current}`, onclick: () => choose(choice) },
+        nameOf(choice),
+      ),
+    ),
+  );
+
 /** @param {string} label */
 export const submitButton = (label) => h("button", { class: "button primary" }, label);
 

@@ -1,4 +1,4 @@
-// Shows a payload as text, JSON or hexadecimal.
+// Shows a payload as text, JSON or hexadecimal, or how it differs from another one.
 
 import { h } from "../dom.js";
 import { muted } from "./layout.js";
@@ -7,7 +7,7 @@ import { muted } from "./layout.js";
 
 const MAX_PREVIEW_CHARACTERS = 120;
 /** A larger payload is cut off, because the browser would take seconds to lay it out. */
-const MAX_SHOWN_BYTES = 32 * 1024;
+const MAX_SHOWN_BYTES = 64 * 1024;
 const BYTES_PER_LINE = 16;
 const MAX_INDENT = 20;
 
@@ -61,17 +61,58 @@ export function formatsOf({ text }) {
 /**
  * @param {Api.Payload} payload
  * @param {Format} format
- * @param {string} [label] The name for screen readers.
  */
-export function payloadView(payload, format, label = "Payload") {
+function formatted(payload, format) {
   const content = format === "Hex" ? bytesOf(payload) : (payload.text ?? "");
   const part = content.slice(0, MAX_SHOWN_BYTES);
   const text = typeof part !== "string" ? hexDump(part) : format === "JSON" ? indent(part) : part;
-  // Line feeds and tabs keep their meaning here. `h` makes all other control characters visible.
-  const parts = text.split(/([\n\t])/).map((piece, index) => (index % 2 ? document.createTextNode(piece) : piece));
+  return { text, isCut: payload.truncated || part.length < content.length };
+}
+
+/**
+ * Keeps the meaning of line feeds and tabs. `h` makes all other control characters visible.
+ * @param {string} text
+ */
+const multiline = (text) =>
+  text.split(/([\n\t])/).map((piece, index) => (index % 2 ? document.createTextNode(piece) : piece));
+
+/** @type {(label: string, content: import("../dom.js").Child) => HTMLElement} */
+const box = (label, content) =>
+  h("pre", { class: "payload", tabindex: 0, role: "group", "aria-label": label }, content);
+
+/**
+ * @param {Api.Payload} payload
+ * @param {Format} format
+ * @param {string} [label] The name for screen readers.
+ */
+export function payloadView(payload, format, label = "Payload") {
+  const { text, isCut } = formatted(payload, format);
+  return [box(label, multiline(text)), isCut && muted("Only the beginning of the payload is shown.")];
+}
+
+/**
+ * Marks the lines that differ. Lines are paired by their position, counted from the end for the common ending.
+ * @param {Api.Payload} previous
+ * @param {Api.Payload} current
+ */
+export function changesView(previous, current) {
+  const both = [previous, current].map((payload) => formatted(payload, formatsOf(payload)[0]));
+  const [before, after] = both.map(({ text }) => text.split("\n"));
+  const ending = [];
+  while (after.length > 0 && before.at(-1) === after.at(-1)) {
+    before.pop();
+    ending.push(after.pop());
+  }
+  /** @type {(tag: "span" | "del" | "ins", sign: string, text: string | undefined) => HTMLElement | false} */
+  const line = (tag, sign, text) => text !== undefined && h(tag, {}, multiline(`${sign} ${text}\n`));
+  const lines = Array.from({ length: Math.max(before.length, after.length) }, (_, index) =>
+    before[index] === after[index]
+      ? line("span", " ", after[index])
+      : [line("del", "-", before[index]), line("ins", "+", after[index])],
+  );
   return [
-    h("pre", { class: "payload", tabindex: 0, role: "group", "aria-label": label }, parts),
-    (payload.truncated || part.length < content.length) && muted("Only the beginning of the payload is shown."),
+    box("Changes", [lines, ending.reverse().map((text) => line("span", " ", text))]),
+    both.some(({ isCut }) => isCut) && muted("Only the beginnings of the payloads are compared."),
   ];
 }
 
@@ -81,7 +122,8 @@ export function payloadView(payload, format, label = "Payload") {
  */
 export function payloadPreview(payload) {
   if (!payload) return null;
-  const text = payload.text ?? hex(bytesOf(payload).subarray(0, MAX_PREVIEW_CHARACTERS));
+  const text =
+    payload.text ?? hex(bytesOf({ ...payload, base64: payload.base64?.slice(0, 4 * MAX_PREVIEW_CHARACTERS) ?? null }));
   if (text === "") return muted("Empty");
   const isCut = payload.truncated || text.length > MAX_PREVIEW_CHARACTERS;
   return h(

@@ -16,7 +16,7 @@ const VERBS = { new: "Add", changed: "Change", deleted: "Remove" };
  * @param {object} options
  * @param {string} options.title
  * @param {Child} [options.fields] Without fields, the dialog starts with the preview.
- * @param {(values: Values) => object[]} options.changes
+ * @param {(values: Values) => object[] | Promise<object[]>} options.changes
  * @param {number} [options.base] The policy version on which an edit is based. An addition depends only on the version
  *   of its preview.
  * @param {string} options.confirm
@@ -31,7 +31,8 @@ export function changePolicy({ title, fields, changes, base, confirm, danger, do
 
   /** @param {Values} values */
   async function review(values) {
-    const [list, editsBefore] = [changes(values), edits];
+    const editsBefore = edits;
+    const list = await changes(values);
     /** @type {Api.ChangeOutcome} */
     const outcome = await post("access/change", { base: base ?? 0, dry_run: true, changes: list });
     if (edits !== editsBefore) return;

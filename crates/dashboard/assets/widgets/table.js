@@ -3,11 +3,13 @@
 import { h } from "../dom.js";
 
 /** @import { Child } from "../dom.js" */
-/** @typedef {"number" | "text" | "literal" | "tools"} Kind */
+/** @typedef {"number" | "text" | "literal" | "fill" | "tools"} Kind */
+
+const MAX_UNWRAPPED_LENGTH = 16;
 
 /**
  * A column: its heading, the content of its cells, and their kind. Cells do not wrap unless their kind is `text`
- * (prose) or `literal` (a topic or an ID).
+ * (prose) or `literal` (a topic or an ID). A `fill` column takes the remaining width, and cuts off its content.
  * @template T
  * @typedef {[heading: string, cell: (row: T, index: number) => Child, kind?: Kind]} Column
  */
@@ -28,7 +30,11 @@ export function table(label, rows, columns, key) {
     h(
       "tr",
       { "data-key": key?.(row) },
-      shown.map(([heading, cell, kind]) => h("td", { class: kind, "data-label": heading }, cell(row, index))),
+      shown.map(([heading, cell, kind]) => {
+        const element = h("td", { class: kind, "data-label": heading }, cell(row, index));
+        if (kind === "literal" && element.textContent.length > MAX_UNWRAPPED_LENGTH) element.classList.add("long");
+        return element;
+      }),
     ),
   );
   return h(

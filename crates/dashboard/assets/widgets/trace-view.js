@@ -1,9 +1,12 @@
-// Shows the records of a running trace, with buttons to pause, stop and download it.
+// Shows the records of a running trace, with buttons to pause, stop and download it. A tab has one trace, which
+// continues while the user visits other pages.
 
 import { h, render } from "../dom.js";
 import { download } from "../download.js";
 import { bytes, count, duration, now, plural, preciseTime, words } from "../format.js";
+import { onCallerChange } from "../session.js";
 import { jsonLine } from "../text.js";
+import { throttle } from "../throttle.js";
 import { TraceStream } from "../trace-stream.js";
 import { button } from "./form.js";
 import { actions, clientLink, code, empty, muted, padded } from "./layout.js";
@@ -12,10 +15,28 @@ import { badge, missingNotice, notice } from "./status.js";
 import { table } from "./table.js";
 
 /** @import { Child } from "../dom.js" */
+/** @import { Query } from "../route.js" */
 /** @import { Column } from "./table.js" */
 
 const MAX_SHOWN_RECORDS = 200;
-const DRAW_INTERVAL_MS = 300;
+
+/**
+ * @typedef {object} Kept
+ * @property {TraceStream} trace
+ * @property {Query} query
+ * @property {Api.TraceRecord[] | null} frozen The records that stay on the screen during a pause.
+ * @property {() => void} changed Updates the view that has shown the trace last.
+ */
+
+/** @type {Kept | null} */
+let latest = null;
+onCallerChange(() => {
+  latest?.trace.stop();
+  latest = null;
+});
+
+/** Returns the parameters of the latest trace, if there is one. */
+export const latestTraceQuery = () => latest?.query;
 
 /** @type {Record<string, import("./status.js").Tone>} */
 const STEP_TONES = { published: "info", sent: "ok", acknowledged: "ok", rejected: "bad", dropped: "bad" };
@@ -65,21 +86,17 @@ function progress(trace) {
 
 /**
  * @param {object} options
- * @param {AbortSignal} options.signal Stops the trace.
+ * @param {AbortSignal} options.signal Ends the view, but not the trace.
  * @param {Child} options.placeholder What is shown before the first trace.
- * @param {boolean} [options.messagesOnly] Whether each record is one published message.
+ * @param {boolean} options.resume Whether to show the latest trace.
  */
-export function traceView({ signal, placeholder, messagesOnly }) {
+export function traceView({ signal, placeholder, resume }) {
   const element = h("div", { class: "trace" }, placeholder);
-  /** @type {TraceStream | null} */
-  let trace = null;
-  /** @type {Api.TraceRecord[] | null} The records that stay on the screen during a pause. */
-  let frozen = null;
+  let kept = resume ? latest : null;
+  const changed = throttle(draw, signal);
   /** @type {WeakMap<Api.TraceRecord, string>} */
   const keys = new WeakMap();
   let lastKey = 0;
-  let timer = 0;
-  signal.addEventListener("abort", () => trace?.stop());
 
   /** @param {Api.TraceRecord} record */
   function keyOf(record) {
@@ -88,10 +105,11 @@ export function traceView({ signal, placeholder, messagesOnly }) {
     return key;
   }
 
-  /** @param {TraceStream} current */
-  function controls(current) {
+  /** @param {Kept} shown */
+  function controls(shown) {
+    const { trace: current, frozen } = shown;
     const togglePause = () => {
-      frozen = frozen ? null : current.records.slice(-MAX_SHOWN_RECORDS);
+      shown.frozen = frozen ? null : current.records.slice(-MAX_SHOWN_RECORDS);
       draw();
     };
     const save = () =>
@@ -104,14 +122,16 @@ export function traceView({ signal, placeholder, messagesOnly }) {
   }
 
   function draw() {
-    if (!trace) return;
+    if (!kept) return;
+    const { trace, frozen } = kept;
+    const messagesOnly = kept.query.published_only;
     const shown = frozen ?? trace.records.slice(-MAX_SHOWN_RECORDS);
     const before = element.querySelector(".scroll");
     const follows = !frozen && (!before || before.scrollHeight - before.scrollTop - before.clientHeight < 40);
     const problems = [trace.error && notice("bad", "The trace failed.", trace.error), missingNotice(trace.missing)];
     render(
       element,
-      h("div", { class: "trace-bar" }, progress(trace), controls(trace)),
+      h("div", { class: "trace-bar" }, progress(trace), controls(kept)),
       problems.some(Boolean) && padded(problems),
       shown.length > 0
         ? table(
@@ -132,21 +152,18 @@ export function traceView({ signal, placeholder, messagesOnly }) {
     if (follows && after) after.scrollTop = after.scrollHeight;
   }
 
-  function scheduleDraw() {
-    timer ||= setTimeout(() => {
-      timer = 0;
-      draw();
-    }, DRAW_INTERVAL_MS);
+  if (kept) {
+    kept.changed = changed;
+    // The table can scroll to its end only when the page is in the document.
+    queueMicrotask(draw);
   }
-
   return {
     element,
-    /** @param {import("../route.js").Query} query */
+    /** @param {Query} query */
     start(query) {
-      trace?.stop();
-      trace = new TraceStream();
-      frozen = null;
-      trace.run(query, scheduleDraw);
+      latest?.trace.stop();
+      kept = latest = { trace: new TraceStream(), query, frozen: null, changed };
+      kept.trace.run(query, () => latest?.changed());
       draw();
     },
   };

@@ -1,0 +1,174 @@
+// The selected topic: its value, a plot, its history, its retained message and its subscribers.
+
+import { get } from "../api.js";
+import { h, render } from "../dom.js";
+import { ago, bytes, count, plural, preciseTime } from "../format.js";
+import { isNewer } from "../live-topics.js";
+import { href } from "../route.js";
+import { button, segments } from "../widgets/form.js";
+import { actions, card, clientLink, code, empty, muted, padded, stack } from "../widgets/layout.js";
+import { pagedList } from "../widgets/paged-list.js";
+import { changesView, formatsOf, payloadPreview, payloadView } from "../widgets/payload.js";
+import { table } from "../widgets/table.js";
+import { readRetained, retainedCard } from "./topic-message.js";
+import { topicPlot } from "./topic-plot.js";
+import { watch } from "./topic-watch.js";
+
+/** @import { LiveMessage } from "../live-topics.js" */
+/** @import { Format } from "../widgets/payload.js" */
+/** @typedef {LiveMessage | Api.RetainedMessage} Message */
+
+const MAX_HISTORY_ROWS = 100;
+
+/**
+ * @param {string} topic
+ * @param {object} handlers
+ * @param {(filter: string) => void} handlers.watchOnly
+ * @param {() => unknown} handlers.deleted
+ */
+export function topicDetail(topic, { watchOnly, deleted }) {
+  const [choices, content, origin] = [actions(), h("div"), h("div", { class: "origin" })];
+  const [value, records] = [padded(choices, content, origin), stack()];
+  const plot = topicPlot(draw);
+  const subscribers = subscriberList(topic);
+  /** @type {Api.RetainedMessage | null | undefined} It is undefined until it is read. */
+  let retained;
+  /** @type {{ message: Message, history: LiveMessage[] } | null} What stays on the screen while the user reads it. */
+  let pinned = null;
+  /** @type {Format | "Changes" | null} */
+  let preferred = null;
+  /** @type {{ message: Message, format: string } | null} A long payload is too expensive to draw again. */
+  let drawn = null;
+
+  const history = () => pinned?.history ?? watch.live.topics.get(topic)?.messages ?? [];
+
+  /** @param {Message | null} message */
+  function pin(message) {
+    pinned = message && { message, history: [...history()] };
+    draw();
+    value.scrollIntoView({ block: "nearest" });
+  }
+
+  /** @param {Message} message */
+  function drawValue(message) {
+    const { payload, publisher, qos, size } = message;
+    const isLive = "atMs" in message;
+    const previous = isLive ? history()[history().indexOf(message) - 1] : undefined;
+    /** @type {(Format | "Changes")[]} */
+    const formats = previous ? [...formatsOf(payload), "Changes"] : formatsOf(payload);
+    const format = formats.find((candidate) => candidate === preferred) ?? formats[0];
+    const choose = (/** @type {typeof format} */ choice) => {
+      preferred = choice;
+      draw();
+    };
+    const when = isLive ? `Published ${ago(message.atMs)}` : `Retained ${ago(message.received_ms)}`;
+    render(
+      choices,
+      segments("Format", formats, format, choose),
+      pinned && button("Follow the latest", () => pin(null)),
+    );
+    render(origin, muted(`${when} · QoS ${qos} · ${bytes(size)} ·`), clientLink(publisher));
+    if (drawn?.message === message && drawn.format === format) return;
+    drawn = { message, format };
+    render(
+      content,
+      format === "Changes" ? previous && changesView(previous.payload, payload) : payloadView(payload, format),
+    );
+  }
+
+  /** @param {import("../widgets/table.js").Column<LiveMessage> | false} plotted */
+  function historyCard(plotted) {
+    const rows = history().slice(-MAX_HISTORY_ROWS).reverse();
+    const seen = watch.live.topics.get(topic)?.count ?? 0;
+    const hint = pinned
+      ? "Held while you read a message"
+      : [seen > rows.length && `The latest ${count(rows.length)} of `, plural(seen, "message"), ", newest first"];
+    /** @param {LiveMessage} message */
+    const opener = (message) =>
+      h(
+        "button",
+        {
+          type: "button",
+          class: "link",
+          "aria-pressed": `${message === pinned?.message}`,
+          onclick: () => pin(message),
+        },
+        preciseTime(message.atMs * 1000),
+      );
+    return card(
+      { title: "History", hint, bounded: true, key: "history" },
+      table(
+        "History",
+        rows,
+        [
+          ["Time", opener],
+          plotted,
+          ["Payload", (message) => payloadPreview(message.payload), "fill"],
+          ["Size", (message) => bytes(message.size), "number"],
+        ],
+        (message) => `${message.key}`,
+      ),
+    );
+  }
+
+  function draw() {
+    const latest = history().at(-1);
+    const shown = pinned?.message ?? (retained && isNewer(retained, latest) ? retained : latest);
+    const absent = retained === undefined ? "Loading…" : "No message was seen or retained on this exact topic.";
+    choices.hidden = content.hidden = !shown;
+    if (shown) drawValue(shown);
+    else render(origin, muted(absent));
+    const plotted = plot.show(history());
+    render(
+      records,
+      latest && historyCard(plotted),
+      retained && retainedCard(retained, () => pin(retained ?? null), deleted),
+    );
+    records.hidden = !latest && !retained;
+  }
+
+  async function refreshRetained() {
+    retained = await readRetained(topic, retained ?? null);
+    draw();
+  }
+
+  const tools = actions(
+    button("Watch only this", () => watchOnly(`${topic}/#`)),
+    h("a", { class: "button", href: href("trace", { topic: `${topic}/#` }) }, "Trace"),
+  );
+  return {
+    element: stack(
+      card({}, h("div", { class: "card-header topic-name" }, h("h2", {}, code(topic)), tools), value),
+      plot.element,
+      records,
+      card({ title: "Subscribers", bounded: true }, subscribers.element),
+    ),
+    draw,
+    refresh: () => Promise.all([refreshRetained(), subscribers.refresh()]),
+  };
+}
+
+/** @param {string} topic */
+function subscriberList(topic) {
+  return pagedList({
+    noun: "subscription",
+    read: (after) => get("subscriptions", { topic, after }),
+    view: (/** @type {Api.Subscription[]} */ subscriptions) =>
+      table(
+        "Subscribers",
+        subscriptions,
+        [
+          [
+            "Client",
+            ({ client_id: id }) => h("a", { class: "name", href: href("client", { id, topic }) }, id),
+            "literal",
+          ],
+          ["Filter", ({ filter }) => code(filter), "literal"],
+          ["Session", ({ persistent }) => (persistent ? "Persistent" : "Clean")],
+          ["QoS", ({ qos }) => `${qos}`, "number"],
+        ],
+        ({ client_id: id, filter }) => JSON.stringify([id, filter]),
+      ),
+    whenEmpty: () => empty("clients", "No subscription matches this topic"),
+  });
+}
