@@ -363,7 +363,7 @@ tests:
           - exp_labels: {instance: a, reason: queue_full, job: zwerm, severity: warning}
             exp_annotations:
               summary: 'a is dropping messages (queue_full).'
-              description: 'Find the subscribers that fall behind with `zwerm ctl top slow`.'
+              description: 'Find the subscribers that fall behind with `zwerm ctl top slow`. For other reasons, `zwerm ctl why` explains the drops of a client.'
               manual: docs/operations/monitoring.md#messages_dropped
 
   - name: ZwermSessionQueueNearLimit

@@ -204,7 +204,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} is dropping messages ({{ $labels.reason }}).'
-          description: 'Find the subscribers that fall behind with `zwerm ctl top slow`.'
+          description: 'Find the subscribers that fall behind with `zwerm ctl top slow`. For other reasons, `zwerm ctl why` explains the drops of a client.'
           manual: docs/operations/monitoring.md#messages_dropped
 
       - alert: ZwermSessionQueueNearLimit

@@ -14,3 +14,6 @@ export function forgetMissingBefore(time) {
 }
 
 export const currentlyMissing = () => [...reports.values()].map(({ missing }) => missing);
+
+/** @param {string} name */
+export const isReportedMissing = (name) => reports.has(name);

@@ -4,6 +4,7 @@
 import { h } from "../dom.js";
 import { count, now, plural, time } from "../format.js";
 import { LiveTopics } from "../live-topics.js";
+import { isReportedMissing } from "../missing.js";
 import { onCallerChange } from "../session.js";
 import { TraceStream } from "../trace-stream.js";
 import { button } from "../widgets/form.js";
@@ -94,7 +95,7 @@ class Watch {
         ),
       evicted > 0 &&
         notice("warn", "There are too many topics to keep.", "The least recently active ones were dropped."),
-      missingNotice(this.#trace?.missing ?? []),
+      missingNotice(this.#trace?.missing.filter(({ name }) => !isReportedMissing(name)) ?? []),
     ];
     const figures = muted([
       `${plural(received, "message")} on ${plural(topics.size, "topic")}`,

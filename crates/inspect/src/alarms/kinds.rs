@@ -147,7 +147,8 @@ pub(crate) const MEMORY_PRESSURE: Kind = Kind {
 pub(crate) const MESSAGES_DROPPED: Kind = Kind {
     name: "messages_dropped",
     severity: Warning,
-    remedy: "Find the subscribers that fall behind with `zwerm ctl top slow`.",
+    remedy: "Find the subscribers that fall behind with `zwerm ctl top slow`. For other reasons, `zwerm ctl why` \
+             explains the drops of a client.",
 };
 pub(crate) const SESSION_QUEUE_NEAR_LIMIT: Kind = Kind {
     name: "session_queue_near_limit",
