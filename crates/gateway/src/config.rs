@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use zwerm_access::TrustedProxy;
-use zwerm_authn::{AuthBackend, ListenerAuth, Tokens, UserFile};
+use zwerm_access::{MountPoint, TrustedProxy};
+use zwerm_authn::{Backends, ListenerAuth, Tokens, UserFile};
 use zwerm_session::Limits;
 use zwerm_transport::{Bind, SocketFile, TlsConfig, WebSocketPath};
 
@@ -67,8 +67,8 @@ pub struct Config {
     pub users: Option<Arc<UserFile>>,
     /// Token authentication, for all listeners.
     pub tokens: Option<Arc<Tokens>>,
-    /// The HTTP authentication backend, which is queried for names that are in no user list.
-    pub service: Option<Arc<AuthBackend>>,
+    /// The database and the HTTP service, which authenticate names that are in no user list, and authorize topics.
+    pub backends: Backends,
     /// The Server Reference for redirected clients (section 4.11).
     pub server_reference: Option<ByteString>,
     /// The response topic prefix for clients that request Response Information (section 3.2.2.3.15).
@@ -100,6 +100,8 @@ pub struct ListenerConfig {
     pub auth: Option<ListenerAuth>,
     /// Whether the user name and password of a client are discarded, which makes it anonymous.
     pub ignore_credentials: bool,
+    /// The topic prefix of the listener's clients.
+    pub mount_point: Option<MountPoint>,
 }
 
 impl ListenerConfig {
@@ -118,6 +120,7 @@ impl ListenerConfig {
             socket_file: SocketFile::default(),
             auth: None,
             ignore_credentials: false,
+            mount_point: None,
         }
     }
 }
@@ -159,7 +162,7 @@ impl Default for Config {
             allow_anonymous: true,
             users: None,
             tokens: None,
-            service: None,
+            backends: Backends::default(),
             server_reference: None,
             response_information: None,
         }

@@ -81,7 +81,7 @@ impl<E: Clone> Connections<E> {
         let authenticator =
             Authenticator::new(config.allow_anonymous, config.users.clone(), config.login_failures);
         let logins =
-            LoginChain::new(broker.clone(), authenticator, config.tokens.clone(), config.service.clone());
+            LoginChain::new(broker.clone(), authenticator, config.tokens.clone(), config.backends.clone());
         Self(Arc::new(Shared {
             limits: Arc::new(config.limits),
             flapping: Arc::new(FlappingDetector::new(config.reconnects)),
@@ -99,14 +99,15 @@ impl<E: Clone> Connections<E> {
         }))
     }
 
-    /// Returns a handle with the name and authentication settings of a listener.
+    /// Returns a handle with the name, mount point and authentication settings of a listener.
     pub(crate) fn for_listener(&self, listener: &ListenerConfig) -> Self {
-        let ListenerConfig { name, auth, .. } = listener;
+        let ListenerConfig { name, auth, mount_point, .. } = listener;
         let ignore_credentials = listener.ignore_credentials;
-        if name.is_none() && auth.is_none() && !ignore_credentials {
+        if name.is_none() && auth.is_none() && mount_point.is_none() && !ignore_credentials {
             return self.clone();
         }
         let logins = self.0.logins.for_listener(name.clone(), auth.as_ref(), ignore_credentials);
+        let logins = logins.with_mount_point(mount_point.clone());
         Self(Arc::new(Shared { logins, ..(*self.0).clone() }))
     }
 

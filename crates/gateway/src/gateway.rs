@@ -24,7 +24,7 @@ use crate::limits::adaptation::adapt_rate;
 use crate::listeners::accept_gate::AcceptGate;
 use crate::listeners::handshake::Handshake;
 use crate::listeners::listener::{AcceptOptions, Listener};
-use crate::{Config, Counters, ListenerConfig, MemoryPressure};
+use crate::{Config, Counters, ListenerConfig, Logins, MemoryPressure, RevocationLists};
 
 /// The lower bound in bytes of the WebSocket message size limit, so that clients can batch small packets however low
 /// the maximum packet size is.
@@ -61,6 +61,8 @@ pub struct Gateway {
     accept_gate: AcceptGate,
     memory_pressure: Arc<MemoryPressure>,
     files: ReloadHandle,
+    logins: Logins,
+    revocation: RevocationLists,
     /// The listeners and background tasks, such as file watchers.
     tasks: Tasks,
 }
@@ -102,8 +104,18 @@ impl Gateway {
         let files = connections.0.files.clone();
         let memory_pressure = connections.memory_pressure();
         let tasks = Tasks::until(shutdown.clone(), connections.0.broker.cluster().watchdog.clone());
-        let mut gateway =
-            Self { addresses: Vec::new(), counters, accept_gate, memory_pressure, files, tasks };
+        let logins = Logins::new(connections.0.logins.clone(), connections.0.config.backends.clone());
+        let revocation = RevocationLists::default();
+        let mut gateway = Self {
+            addresses: Vec::new(),
+            counters,
+            accept_gate,
+            memory_pressure,
+            files,
+            logins,
+            revocation,
+            tasks,
+        };
         gateway.start_admission(&connections);
         for users in connections.0.config.user_files() {
             gateway.tasks.spawn_uncancelled(
@@ -136,12 +148,17 @@ impl Gateway {
         Ok(gateway)
     }
 
-    /// Validates the certificate files in `config` without opening any listener.
+    /// Validates the certificate files in `config` without opening any listener, and returns warnings about them.
     ///
     /// # Errors
     /// Fails if a certificate is unusable.
-    pub fn check(config: &Config) -> Result<(), StartError> {
-        handshakes::<()>(config).map(drop)
+    pub fn check(config: &Config) -> Result<Vec<String>, StartError> {
+        let mut warnings = Vec::new();
+        for (index, handshake) in handshakes::<()>(config)?.iter().enumerate() {
+            let own = handshake.certificates.iter().flat_map(|certificates| certificates.crl_warnings());
+            warnings.extend(own.map(|warning| format!("listener.{index}.{warning}")));
+        }
+        Ok(warnings)
     }
 
     /// Publishes the accept rate limit, and keeps adjusting it if it is adaptive.
@@ -184,8 +201,13 @@ impl Gateway {
         info!(address = %bind, tls = config.tls.is_some(), websocket = config.websocket.is_some(),
             "listening for MQTT clients");
         self.addresses.push(bind.clone());
+        if let Some(name) = &config.name {
+            self.logins.add(Arc::clone(name), connections.0.logins.clone());
+        }
         let stop = shutdown.child_token();
         if let Some(certificates) = handshake.certificates.clone() {
+            certificates.log_crl();
+            self.revocation.0.push(Arc::clone(&certificates));
             let interval = connections.0.config.file_interval;
             let counters = Arc::clone(&self.counters);
             let count = move |is_used| counters.certificates_reloaded(is_used);
@@ -254,6 +276,18 @@ impl Gateway {
     #[must_use]
     pub fn files(&self) -> ReloadHandle {
         self.files.clone()
+    }
+
+    /// Returns the authentication methods of the listeners.
+    #[must_use]
+    pub fn logins(&self) -> Logins {
+        self.logins.clone()
+    }
+
+    /// Returns the certificate revocation lists of the listeners.
+    #[must_use]
+    pub fn revocation(&self) -> RevocationLists {
+        self.revocation.clone()
     }
 
     /// Returns the memory pressure tracker, which the caller keeps up to date.

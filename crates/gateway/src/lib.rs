@@ -24,3 +24,6 @@ pub use limits::memory_pressure::MemoryPressure;
 pub use limits::rates::{ClientRate, RateLimiter};
 pub use listeners::accept_gate::AcceptGate;
 pub use listeners::handshake::Router;
+pub use listeners::logins::Logins;
+pub use listeners::revocation_lists::RevocationLists;
+pub use zwerm_transport::CrlStatus;

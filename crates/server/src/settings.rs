@@ -16,9 +16,8 @@ use zwerm_gateway::ClientRate;
 use zwerm_transport::Certificates;
 use zwerm_wire::QoS;
 
-use crate::http_auth::service;
-use crate::process;
 use crate::token_keys::tokens;
+use crate::{auth_backends, process};
 
 /// The number of message bytes that a shard may hold only in its Raft log and in memory. With 16 shards, that is about
 /// 8 MiB per node.
@@ -126,6 +125,7 @@ pub(crate) fn broker(config: &Config) -> zwerm_broker::Config {
             },
         },
         validate_payload_format: mqtt.validate_payload_format,
+        include_mount_point: config.auth.include_mount_point,
         queue_qos0: mqtt.queue_qos0,
         ignore_unauthorized_will: mqtt.ignore_unauthorized_will,
         grant_unauthorized_subscriptions: mqtt.grant_unauthorized_subscriptions,
@@ -173,7 +173,7 @@ pub(crate) fn gateway(config: &Config) -> anyhow::Result<zwerm_gateway::Config> 
         allow_anonymous: config.mqtt.allow_anonymous,
         users,
         tokens: tokens(&config.auth.jwt)?,
-        service: service(&config.auth.http)?,
+        backends: auth_backends::from_config(&config.auth)?,
         server_reference: config.mqtt.server_reference.clone().map(Into::into),
         response_information: config.mqtt.response_information.clone().map(Into::into),
 
@@ -241,6 +241,7 @@ fn listener(
         .load(config.users_file_for(listener))
         .with_context(|| format!("listener.{index}.users_file"))?;
     let group = listener.socket_group.as_deref().map(resolve_gid).transpose();
+    let mount_point = listener.mount_point.as_deref().map(str::parse::<zwerm_access::MountPoint>).transpose();
     Ok(zwerm_gateway::ListenerConfig {
         name: listener.name.as_deref().map(Into::into),
         socket_file: zwerm_transport::SocketFile {
@@ -249,6 +250,7 @@ fn listener(
         },
         auth: Some(zwerm_authn::ListenerAuth { anonymous: config.admits_anonymous(listener), users }),
         ignore_credentials: listener.ignore_credentials,
+        mount_point: mount_point.with_context(|| format!("listener.{index}.mount_point"))?,
         bind: listener.bind.clone(),
         max_connections: listener.max_connections,
         proxy_protocol: listener.proxy_protocol,
@@ -278,6 +280,10 @@ fn tls(listener: &zwerm_config::ListenerConfig) -> Option<zwerm_transport::TlsCo
         ca: ca.clone(),
         required: listener.client_certificate == zwerm_config::ClientCertificate::Required,
         as_username: listener.certificate_as_username,
+        crl: listener
+            .crl
+            .clone()
+            .map(|file| zwerm_transport::CrlConfig { file, reject_expired: listener.crl_reject_expired }),
     };
     Some(zwerm_transport::TlsConfig {
         cert: listener.cert.clone()?,

@@ -1,25 +1,32 @@
-//! The certificate, private key and client CAs of a TLS listener, with hot reload.
+//! The certificate, private key, client CAs and revocation lists of a TLS listener, with hot reload.
 //!
-//! A connection keeps the configuration that was active when it was accepted. Start at [`Certificates::load`].
+//! A connection keeps the configuration that was active when it was accepted, but new revocation lists apply to it.
+//! Start at [`Certificates::load`].
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{ServerSessionMemoryCache, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion, crypto};
 use thiserror::Error;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::client_certificates::ClientVerifier;
 use crate::cryptography;
+use crate::link::Link;
 use crate::pem::{Pem, Sections};
-use crate::tls_config::{TlsConfig, TlsVersion};
+use crate::revocation::{Checker, CrlProblem, CrlRejection, CrlStatus, TrackedCertificate, Tracker};
+use crate::tls::{Tls, TlsError};
+use crate::tls_config::{ClientCertificates, TlsConfig, TlsVersion};
 use crate::watch::{FileStamp, Reloadable, file_stamp};
 
 /// The size of the session cache for TLS 1.2 clients without ticket support. All other clients resume with stateless
@@ -88,15 +95,28 @@ pub enum CertificateProblem {
     /// The file contains no usable CA.
     #[error("contains no usable CA: {0}")]
     NoCa(VerifierBuilderError),
+    /// The revocation lists are unusable.
+    #[error(transparent)]
+    Crl(CrlProblem),
 }
 
 /// The certificates of one listener.
 #[derive(Debug)]
 pub struct Certificates {
     config: TlsConfig,
-    current: ArcSwap<ServerConfig>,
+    current: ArcSwap<Contents>,
     /// The state of the files before the initial load, for change detection.
     loaded: Vec<FileStamp>,
+    reload_error: Mutex<Option<String>>,
+    tracker: Tracker,
+    crl_rejections: AtomicU64,
+}
+
+/// The contents of a listener's files at one time.
+#[derive(Debug)]
+struct Contents {
+    server: Arc<ServerConfig>,
+    crl: Option<Arc<Checker>>,
 }
 
 impl Certificates {
@@ -106,13 +126,76 @@ impl Certificates {
     /// Fails on the first unusable file.
     pub fn load(config: TlsConfig) -> Result<Self, CertificateError> {
         let loaded = config.marks();
-        let current = ArcSwap::from_pointee(load(&config)?);
-        Ok(Self { config, current, loaded })
+        let current = ArcSwap::from_pointee(load(&config, None)?);
+        Ok(Self {
+            config,
+            current,
+            loaded,
+            reload_error: Mutex::default(),
+            tracker: Tracker::default(),
+            crl_rejections: AtomicU64::default(),
+        })
     }
 
-    /// Returns the configuration for new connections.
+    /// Returns the configuration for new connections. With revocation lists, use [`accept`](Self::accept) instead.
     pub fn current(&self) -> Arc<ServerConfig> {
-        self.current.load_full()
+        Arc::clone(&self.current.load().server)
+    }
+
+    /// Performs a handshake. If there are revocation lists, it also returns the client's certificate, whose later
+    /// revocation cancels `stop`.
+    ///
+    /// # Errors
+    /// See [`Tls::accept`].
+    pub async fn accept<L: Link>(
+        &self,
+        link: L,
+        stop: &CancellationToken,
+    ) -> Result<(Tls<L>, Option<TrackedCertificate>), (TlsError, Option<L>)> {
+        let contents = self.current.load_full();
+        let server = Arc::clone(&contents.server);
+        let Some(crl) = &contents.crl else { return Ok((Tls::accept(link, server).await?, None)) };
+        let reject = |rejection| {
+            self.crl_rejections.fetch_add(1, Ordering::Relaxed);
+            TlsError::Crl(Box::new(rejection))
+        };
+        // The box keeps this future small for listeners without lists.
+        let handshake = Box::pin(Tls::accept(link, server));
+        let (accepted, rejection) = CrlRejection::capture(handshake).await;
+        let tls = accepted.map_err(|(error, link)| (rejection.map_or(error, reject), link))?;
+        if tls.chain().is_empty() {
+            return Ok((tls, None));
+        }
+        let chain = crl.chain(tls.chain()).map_err(|rejection| (reject(rejection), None))?;
+        let tracked = self.tracker.track(chain, stop.clone());
+        // The lists may have changed during the handshake, and rustls does not verify a resumed session.
+        let checked = self.crl().as_ref().unwrap_or(crl).check(tracked.chain(), UnixTime::now());
+        checked.map_err(|rejection| (reject(rejection), None))?;
+        Ok((tls, Some(tracked)))
+    }
+
+    fn crl(&self) -> Option<Arc<Checker>> {
+        self.current.load().crl.clone()
+    }
+
+    /// Returns the state of the revocation lists, if there are any.
+    pub fn crl_status(&self) -> Option<CrlStatus> {
+        let reload_error = self.reload_error.lock().clone();
+        Some(self.crl()?.status(reload_error, self.crl_rejections.load(Ordering::Relaxed)))
+    }
+
+    /// Describes the revocation lists that have expired, and the CAs that are revoked or have no list.
+    pub fn crl_warnings(&self) -> Vec<String> {
+        self.crl().map(|crl| crl.warnings(UnixTime::now())).unwrap_or_default()
+    }
+
+    /// Logs the active revocation lists, and the warnings about them.
+    pub fn log_crl(&self) {
+        let Some(status) = self.crl_status() else { return };
+        info!(file = %status.path.display(), revoked = status.revoked, "certificate revocation lists loaded");
+        for warning in self.crl_warnings() {
+            warn!("{warning}");
+        }
     }
 
     /// Returns whether the name in a client certificate is used as the user name.
@@ -124,7 +207,8 @@ impl Certificates {
 impl TlsConfig {
     fn marks(&self) -> Vec<FileStamp> {
         let client_ca = self.client.as_ref().map(|client| &client.ca);
-        [Some(&self.cert), Some(&self.key), client_ca]
+        let crl = self.client.as_ref().and_then(|client| Some(&client.crl.as_ref()?.file));
+        [Some(&self.cert), Some(&self.key), client_ca, crl]
             .into_iter()
             .flatten()
             .map(|file| file_stamp(file))
@@ -146,25 +230,35 @@ impl Reloadable for Certificates {
     }
 
     fn reload(&self) -> Result<(), String> {
-        let config = load(&self.config).map_err(|error| {
+        let contents = load(&self.config, self.crl().as_deref());
+        *self.reload_error.lock() = contents.as_ref().err().map(ToString::to_string);
+        let contents = contents.map_err(|error| {
             format!("failed to reload certificates; the previous ones remain active: {error}")
         })?;
-        self.current.store(Arc::new(config));
+        self.current.store(Arc::new(contents));
+        self.log_crl();
+        let connections = self.crl().map_or(0, |crl| self.tracker.close_revoked(&crl));
+        if connections > 0 {
+            self.crl_rejections.fetch_add(connections, Ordering::Relaxed);
+            info!(connections, "closing connections with revoked certificates");
+        }
         Ok(())
     }
 }
 
 /// Builds a configuration with its own ticket keys and session cache. A session can only be resumed under the
 /// configuration that created it, so a resumed client was verified by the current CAs.
-fn load(config: &TlsConfig) -> Result<ServerConfig, CertificateError> {
+fn load(config: &TlsConfig, previous: Option<&Checker>) -> Result<Contents, CertificateError> {
     let provider = cryptography::provider();
     let to_error = |key, file: &Path, problem| CertificateError { key, file: file.to_owned(), problem };
     let unusable = |error| to_error("cert", &config.cert, CertificateProblem::UnusableCertificate(error));
     let chain = certificates("cert", &config.cert)?;
     let key = private_key("key", &config.key)?;
-    let client = match &config.client {
-        Some(client) => verifier(&client.ca, client.required, &provider)?,
+    let client = config.client.as_ref().map(|client| verifier(client, &provider, previous)).transpose()?;
+    let crl = client.as_ref().and_then(|client| client.crl.clone());
+    let client = match client {
         None => WebPkiClientVerifier::no_client_auth(),
+        Some(client) => Arc::new(client),
     };
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|error| to_error("key", &config.key, CertificateProblem::UnusableKey(error)))?;
@@ -179,7 +273,7 @@ fn load(config: &TlsConfig) -> Result<ServerConfig, CertificateError> {
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     server.ticketer = crypto::ring::Ticketer::new().map_err(unusable)?;
     server.session_storage = ServerSessionMemoryCache::new(SESSION_CACHE_SIZE);
-    Ok(server)
+    Ok(Contents { server: Arc::new(server), crl })
 }
 
 /// Returns whether the key matches the first certificate. The check in rustls does not support X.509 version 1.
@@ -234,10 +328,11 @@ pub fn private_key(key: &'static str, file: &Path) -> Result<PrivateKeyDer<'stat
 }
 
 fn verifier(
-    file: &Path,
-    required: bool,
+    config: &ClientCertificates,
     provider: &Arc<crypto::CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+    previous: Option<&Checker>,
+) -> Result<ClientVerifier, CertificateError> {
+    let file = config.ca.as_path();
     let to_error = |problem| CertificateError { key: "client_ca", file: file.to_owned(), problem };
     let authorities = certificates("client_ca", file)?;
     let mut roots = RootCertStore::empty();
@@ -246,8 +341,15 @@ fn verifier(
         added.map_err(|error| to_error(CertificateProblem::UnusableCertificate(error)))?;
     }
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    let builder = if required { builder } else { builder.allow_unauthenticated() };
+    let builder = if config.required { builder } else { builder.allow_unauthenticated() };
     let webpki = builder.build().map_err(|error| to_error(CertificateProblem::NoCa(error)))?;
     let algorithms = provider.signature_verification_algorithms;
-    Ok(Arc::new(ClientVerifier { webpki, authorities, algorithms }))
+    let crl = config.crl.as_ref().map(|crl| {
+        Checker::load(crl, &authorities, previous).map_err(|problem| match problem {
+            CertificateProblem::Crl(_) => CertificateError { key: "crl", file: crl.file.clone(), problem },
+            _ => to_error(problem),
+        })
+    });
+    let crl = crl.transpose()?.map(Arc::new);
+    Ok(ClientVerifier { webpki, authorities, algorithms, crl })
 }

@@ -1,5 +1,8 @@
-//! Client certificate verification: webpki, plus a fallback for X.509 version 1. Start at [`ClientVerifier`].
+//! Client certificate verification: webpki, a fallback for X.509 version 1, and revocation lists.
+//!
+//! Start at [`ClientVerifier`].
 
+use std::iter::once;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -8,6 +11,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::revocation::{Checker, CrlRejection};
 use crate::version1;
 
 /// Verifies client certificates of any X.509 version.
@@ -18,6 +22,7 @@ pub(crate) struct ClientVerifier {
     /// The trusted CAs.
     pub(crate) authorities: Vec<CertificateDer<'static>>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) crl: Option<Arc<Checker>>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -39,13 +44,18 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match version1::parse(end_entity) {
-            None => self.webpki.verify_client_cert(end_entity, intermediates, now),
+        let verified = match version1::parse(end_entity) {
+            None => self.webpki.verify_client_cert(end_entity, intermediates, now)?,
             Some(certificate) => {
                 version1::verify(&certificate, &self.authorities, &self.algorithms, now)?;
-                Ok(ClientCertVerified::assertion())
+                ClientCertVerified::assertion()
             }
+        };
+        if let Some(crl) = &self.crl {
+            let chain = crl.chain(once(end_entity).chain(intermediates));
+            chain.and_then(|chain| crl.check(&chain, now)).map_err(CrlRejection::raise)?;
         }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

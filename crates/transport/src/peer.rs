@@ -10,6 +10,8 @@ use http::HeaderMap;
 use http::header::HeaderValue;
 use zwerm_access::{CertificateNames, ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
 
+use crate::revocation::{CrlRejection, TrackedCertificate};
+
 /// The remote end of a connection. It is displayed as `192.0.2.7:51234`, or `unix` for a Unix socket, followed by the
 /// name from its certificate if that is its user name. An address from a forwarding header has no port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +30,7 @@ struct Other {
     address: Option<SocketAddr>,
     username: Option<ByteString>,
     certificate: Option<CertificateNames>,
+    tracked: Option<TrackedCertificate>,
     forwarding: Forwarding,
 }
 
@@ -65,6 +68,15 @@ impl Peer {
     #[must_use]
     pub fn with_certificate(self, certificate: CertificateNames) -> Self {
         Self(Kind::Other(Box::new(Other { certificate: Some(certificate), ..self.into_other() })))
+    }
+
+    /// Sets the client certificate, if the listener tracks it for revocation.
+    #[must_use]
+    pub fn with_tracked_certificate(self, tracked: Option<TrackedCertificate>) -> Self {
+        if tracked.is_none() {
+            return self;
+        }
+        Self(Kind::Other(Box::new(Other { tracked, ..self.into_other() })))
     }
 
     /// Returns the sender of an HTTP request that arrived from this peer, which may be a reverse proxy.
@@ -138,6 +150,21 @@ impl Peer {
             Kind::Plain(_) => None,
             Kind::Other(other) => other.certificate.as_ref(),
         }
+    }
+
+    /// Returns the client certificate, if one was presented to a listener with revocation lists.
+    #[must_use]
+    pub fn tracked_certificate(&self) -> Option<&TrackedCertificate> {
+        match &self.0 {
+            Kind::Plain(_) => None,
+            Kind::Other(other) => other.tracked.as_ref(),
+        }
+    }
+
+    /// Returns the details if the client certificate has been revoked since the handshake.
+    #[must_use]
+    pub fn revocation(&self) -> Option<&CrlRejection> {
+        self.tracked_certificate()?.revocation()
     }
 }
 

@@ -27,7 +27,8 @@ impl Pem {
         std::fs::read(file).map(|bytes| Self::new(&bytes))
     }
 
-    fn new(bytes: &[u8]) -> Self {
+    /// Normalizes the contents of a file.
+    pub(crate) fn new(bytes: &[u8]) -> Self {
         let decoded = zwerm_auth::text::read(bytes);
         // Keep bytes that are not text, because they may be DER.
         let text = decoded.as_ref().map_or(bytes, String::as_bytes);

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
+use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ServerConfig, ServerConnection};
 use thiserror::Error;
 
 use crate::link::{Link, LinkWriter, ReadState};
+use crate::revocation::CrlRejection;
 use crate::{buffers, client_hello};
 
 /// A TLS connection over another link.
@@ -43,15 +45,19 @@ pub enum TlsError {
     /// The peer violated the protocol, or does not meet our requirements.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
+    /// The revocation lists reject the client's certificate.
+    #[error(transparent)]
+    Crl(Box<CrlRejection>),
 }
 
 impl TlsError {
-    /// Returns whether the client's certificate was missing or invalid.
+    /// Returns whether the client's certificate was missing, invalid or revoked.
     #[must_use]
     pub fn is_client_certificate(&self) -> bool {
         matches!(
             self,
             Self::Tls(rustls::Error::NoCertificatesPresented | rustls::Error::InvalidCertificate(_))
+                | Self::Crl(_)
         )
     }
 }
@@ -61,6 +67,7 @@ impl From<TlsError> for io::Error {
         match failure {
             TlsError::Link(error) => error,
             TlsError::Tls(error) => Self::new(io::ErrorKind::InvalidData, error),
+            TlsError::Crl(rejection) => Self::new(io::ErrorKind::InvalidData, *rejection),
         }
     }
 }
@@ -144,7 +151,12 @@ impl<L: Link> Tls<L> {
 
     /// Returns the verified client certificate in DER, if one was presented.
     pub fn certificate(&self) -> Option<&[u8]> {
-        self.connection.peer_certificates()?.first().map(AsRef::as_ref)
+        self.chain().first().map(AsRef::as_ref)
+    }
+
+    /// Returns the certificates that the client presented, in this handshake or in the session that it resumed.
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
     }
 
     /// Feeds input to rustls, reading from the link at most once.

@@ -24,6 +24,17 @@ pub struct ClientCertificates {
     pub required: bool,
     /// Whether to use the common name, or else the first subject alternative name, as the user name.
     pub as_username: bool,
+    /// The certificate revocation lists, or `None` if revocation is not checked.
+    pub crl: Option<CrlConfig>,
+}
+
+/// The settings for certificate revocation lists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CrlConfig {
+    /// The PEM or DER file with the lists.
+    pub file: PathBuf,
+    /// Whether an expired list rejects all new clients of its CA, and not only the revoked ones.
+    pub reject_expired: bool,
 }
 
 /// A version of TLS.

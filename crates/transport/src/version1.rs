@@ -18,7 +18,7 @@ pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
 }
 
 /// Returns whether `signature` is valid for `message` under `key` with any of the algorithms.
-fn is_valid_signature<'a>(
+pub(crate) fn is_valid_signature<'a>(
     key: &SubjectPublicKeyInfo<'_>,
     mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],

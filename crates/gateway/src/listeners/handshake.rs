@@ -140,7 +140,7 @@ impl<E: Extension> Handshake<E> {
     where
         S: Link + AsyncRead + Unpin + Sync,
     {
-        let handshake = timeout(self.timeout, self.perform(stream, peer.clone(), &connections));
+        let handshake = timeout(self.timeout, self.perform(stream, peer.clone(), &connections, &stop));
         let Some(done) = stop.run_until_cancelled(handshake).await else { return Box::pin(ready(())) };
         match done.unwrap_or_else(|_| Err((HandshakeError::TimedOut(self.timeout), None))) {
             Ok((Established::Mqtt(link), peer)) => Box::pin(connections.serve(link, peer, stop)),
@@ -167,6 +167,7 @@ impl<E: Extension> Handshake<E> {
         mut stream: S,
         mut peer: Peer,
         connections: &Connections<E>,
+        stop: &CancellationToken,
     ) -> Result<(Established, Peer), Failure>
     where
         S: Link + AsyncRead + Unpin + Sync,
@@ -178,7 +179,7 @@ impl<E: Extension> Handshake<E> {
         match &self.certificates {
             None => self.accept_upgrade(stream, peer).await,
             Some(certificates) => {
-                let (tls, proved) = accept_tls(stream, peer, certificates, connections).await?;
+                let (tls, proved) = accept_tls(stream, peer, certificates, connections, stop).await?;
                 self.accept_upgrade(tls, proved).await
             }
         }
@@ -239,12 +240,14 @@ impl<E: Extension> Router<E> {
     }
 }
 
-/// Performs the TLS handshake. Returns the encrypted link, and the peer with the names from its certificate.
+/// Performs the TLS handshake. Returns the encrypted link, and the peer with the names from its certificate. `stop` is
+/// cancelled if that certificate is revoked later.
 async fn accept_tls<S: Link + Sync, E: Extension>(
     stream: S,
     peer: Peer,
     certificates: &Certificates,
     connections: &Connections<E>,
+    stop: &CancellationToken,
 ) -> Result<(Tls<S>, Peer), Failure> {
     let counters = &connections.0.counters;
     let admission = &connections.0.admission;
@@ -254,12 +257,14 @@ async fn accept_tls<S: Link + Sync, E: Extension>(
     }
     // Close silently, because a response would require the handshake.
     let Some(_permit) = admission.tls.acquire().await else { return Err((HandshakeError::Busy, None)) };
-    let tls = Tls::accept(stream, certificates.current())
+    let (tls, tracked) = certificates
+        .accept(stream, stop)
         .await
         .map_err(|(broken, link)| (HandshakeError::Tls(broken), still_open(link)))?;
     if tls.is_resumed() { &counters.tls_resumed_total } else { &counters.tls_full_total }.increment();
     let presented = tls.certificate();
     let peer = presented.map(subject::names).map_or(peer.clone(), |names| peer.with_certificate(names));
+    let peer = peer.with_tracked_certificate(tracked);
     let presented = presented.filter(|_| certificates.uses_name_as_username()).map(subject::name);
     match presented {
         None => Ok((tls, peer)),

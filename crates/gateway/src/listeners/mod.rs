@@ -5,3 +5,5 @@
 pub(crate) mod accept_gate;
 pub(crate) mod handshake;
 pub(crate) mod listener;
+pub(crate) mod logins;
+pub(crate) mod revocation_lists;

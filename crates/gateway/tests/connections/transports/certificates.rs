@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+    date_time_ymd,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion};
@@ -29,6 +30,7 @@ pub struct CertWithKey {
     pub key: String,
     der: CertificateDer<'static>,
     key_der: Vec<u8>,
+    serial: u64,
 }
 
 fn params(names: &[&str], common_name: &str) -> CertificateParams {
@@ -55,10 +57,12 @@ impl TestCa {
         let key = KeyPair::generate().unwrap();
         let mut params = params(names, common_name);
         params.extended_key_usages = vec![usage];
+        let serial: u64 = rand::random();
+        params.serial_number = Some(serial.into());
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let cert = certificate.pem();
         let der = certificate.der().clone();
-        CertWithKey { cert, key: key.serialize_pem(), der, key_der: key.serialize_der() }
+        CertWithKey { cert, key: key.serialize_pem(), der, key_der: key.serialize_der(), serial }
     }
 
     /// Issues a server certificate for 127.0.0.1 and localhost.
@@ -70,6 +74,26 @@ impl TestCa {
     pub fn client(&self, common_name: &str, alternative: Option<&str>) -> CertWithKey {
         let names: Vec<&str> = alternative.into_iter().collect();
         self.sign(&names, common_name, ExtendedKeyUsagePurpose::ClientAuth)
+    }
+
+    /// Returns a revocation list in PEM.
+    pub fn crl(&self, revoked: &[&CertWithKey], expiry_year: i32) -> String {
+        let this_update = date_time_ymd(2020, 1, 1);
+        let entries = revoked.iter().map(|certificate| RevokedCertParams {
+            serial_number: certificate.serial.into(),
+            revocation_time: this_update,
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let params = CertificateRevocationListParams {
+            this_update,
+            next_update: date_time_ymd(expiry_year, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: entries.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        params.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
 
     /// Returns a TLS client that trusts this CA.
@@ -162,7 +186,7 @@ impl Files {
     /// Like `config`, but verifies client certificates against the given CA.
     pub fn config_with(&self, client_ca: &TestCa, required: bool, as_username: bool) -> TlsConfig {
         self.write("clients.pem", &client_ca.pem);
-        let client = ClientCertificates { ca: self.path("clients.pem"), required, as_username };
+        let client = ClientCertificates { ca: self.path("clients.pem"), required, as_username, crl: None };
         TlsConfig { client: Some(client), ..self.config() }
     }
 }

@@ -5,6 +5,7 @@
 mod certificates;
 pub mod log;
 mod proxy;
+mod revocation_lists;
 mod tls;
 mod unix;
 mod websocket;
