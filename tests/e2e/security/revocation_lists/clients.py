@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Literal
 
 import aiohttp  # type: ignore[import-not-found]
-import paho.mqtt.client as paho  # type: ignore[import-untyped]
+import paho.mqtt.client as paho  # type: ignore[import-not-found, import-untyped]
 import socketio  # type: ignore[import-not-found]
 
 HOST = "127.0.0.1"
