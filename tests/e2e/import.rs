@@ -1,6 +1,7 @@
 //! Imports databases written by mosquitto and EMQX, and restores them into a node. Third-party clients must receive
 //! their messages once and in order, including those of half-finished exchanges.
 
+mod backends;
 mod emqx;
 mod mosquitto;
 

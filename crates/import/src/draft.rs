@@ -45,6 +45,15 @@ pub(super) struct User {
 }
 
 impl Draft {
+    /// Returns the role `user-NAME`, and makes it the last role of that user.
+    pub(super) fn role_of_user(&mut self, name: &str) -> &mut Role {
+        let role = format!("user-{name}");
+        let roles = &mut self.users.entry(name.to_owned()).or_default().roles;
+        roles.retain(|other| *other != role);
+        roles.push(role.clone());
+        self.roles.entry(role).or_default()
+    }
+
     /// If there are too many roles, merges the per-user roles (`user-NAME`) that differ only in the user name.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! retained messages, and a report of every setting that behaves differently or is not imported. Each broker has its
 //! own module. Start at [`run`].
 
+mod backends;
 mod backup;
 mod configuration;
 mod draft;

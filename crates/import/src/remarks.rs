@@ -15,6 +15,8 @@ pub(super) enum Remark {
     Shared,
     /// A client has no subscriptions, so it may have had a shared one.
     Unsubscribed,
+    /// The mount point of a session is uncertain.
+    Mount,
     /// A queue exceeds its limits.
     Long,
     /// A subscription has an invalid filter.
@@ -46,6 +48,11 @@ impl Remark {
                 Severity::Differs,
                 "These clients have no subscription in the file. If they had a shared subscription, which mosquitto \
                  does not persist, they must subscribe again.",
+            ),
+            Self::Mount => (
+                Severity::Attention,
+                "The file does not show which mount point these clients had, so their sessions are imported under these IDs. \
+                 A client that connects with another mount point starts a new session.",
             ),
             Self::Long => (
                 Severity::Attention,

@@ -3,7 +3,7 @@
 //! Start at [`Role::add`].
 
 use toml::{Table, Value};
-use zwerm_access::{Action, Effect, MAX_RULES, MAX_TOPICS, Rule, Subject};
+use zwerm_access::{Action, Effect, MAX_RULES, MAX_TOPICS, NamePattern, Rule, Subject};
 
 use super::report::{ImportError, Location};
 
@@ -93,6 +93,27 @@ impl Role {
             clients.user.take_if(|user| matches!(user, Name::Exactly(own) if own == name));
         }
         Self(lines)
+    }
+
+    /// Returns a copy that applies only at these listeners, with a prefix before every topic.
+    pub(super) fn mounted(&self, prefix: &str, listeners: &[String]) -> Self {
+        let mut lines = self.0.clone();
+        lines.retain_mut(|(item, clients)| {
+            if let Subject::Topic(topic) | Subject::Filter(topic) = &mut item.subject {
+                topic.insert_str(0, prefix);
+            }
+            let patterns: Vec<_> =
+                clients.listeners.iter().map(|pattern| NamePattern::new(pattern)).collect();
+            let applies =
+                |name: &&String| patterns.is_empty() || patterns.iter().any(|own| own.matches(name));
+            clients.listeners = listeners.iter().filter(applies).cloned().collect();
+            !clients.listeners.is_empty()
+        });
+        Self(lines)
+    }
+
+    pub(super) fn has_denials(&self) -> bool {
+        self.0.iter().any(|(item, _)| item.effect == Effect::Deny)
     }
 
     /// Returns the first entry whose topic contains `%u`.

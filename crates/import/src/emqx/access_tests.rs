@@ -11,19 +11,19 @@ use super::super::imported::Imported;
 use super::tests::changed;
 use super::{Arguments, Output, run};
 
-const BUILT_IN: &str = "{mechanism = password_based, backend = built_in_database}";
+pub(super) const BUILT_IN: &str = "{mechanism = password_based, backend = built_in_database}";
 const HTTP: &str = "{mechanism = password_based, backend = http}";
 
 /// The files of an EMQX installation. The export has the users and the rules of `export.tar.gz`.
 #[derive(Default)]
-struct Setup<'a> {
-    meta: Option<&'a str>,
-    cluster: &'a str,
+pub(super) struct Setup<'a> {
+    pub(super) meta: Option<&'a str>,
+    pub(super) cluster: &'a str,
     /// Tables that replace those of the export; an empty one is removed.
-    tables: &'a [(&'a str, &'a [u8])],
+    pub(super) tables: &'a [(&'a str, &'a [u8])],
     /// The files in `etc`, besides an `emqx.conf` without settings and an `acl.conf` that allows `a/#`.
-    etc: &'a [(&'a str, &'a str)],
-    complete: bool,
+    pub(super) etc: &'a [(&'a str, &'a str)],
+    pub(super) complete: bool,
 }
 
 impl Setup<'_> {
@@ -46,17 +46,17 @@ impl Setup<'_> {
         Ok(Imported::load(dir))
     }
 
-    fn import(&self) -> Imported {
+    pub(super) fn import(&self) -> Imported {
         self.try_import().unwrap()
     }
 }
 
-fn complete(cluster: &str) -> Imported {
+pub(super) fn complete(cluster: &str) -> Imported {
     Setup { cluster, complete: true, ..Setup::default() }.import()
 }
 
 /// The name and address of each listener, followed by "open" if it admits anonymous clients.
-fn listeners(imported: &Imported) -> Vec<String> {
+pub(super) fn listeners(imported: &Imported) -> Vec<String> {
     let config = imported.config();
     let described = config.listeners.iter().map(|listener| {
         let open = if config.admits_anonymous(listener) { " open" } else { "" };
@@ -65,7 +65,7 @@ fn listeners(imported: &Imported) -> Vec<String> {
     described.collect()
 }
 
-fn may_publish(imported: &Imported, topic: &str) -> bool {
+pub(super) fn may_publish(imported: &Imported, topic: &str) -> bool {
     imported.permissions("", "c", "192.0.2.1", topic).contains('p')
 }
 
@@ -244,7 +244,7 @@ fn deleted_listeners_and_those_with_unsupported_restrictions_are_left_out() {
     assert_eq!(names(harmless), ["tcp:default 0.0.0.0:1883 open", "ssl:default [::1]:8883 open"]);
     for restriction in [
         "listeners.ssl.default.access_rules = [\"allow 10.0.0.0/8\", \"deny all\"]",
-        "listeners.ssl.default.mountpoint = \"${username}/\"",
+        "listeners.ssl.default.mountpoint = \"${username}\"",
         "listeners.ssl.default.ssl_options.enable_crl_check = true",
         "zones.default.mqtt.peer_cert_as_username = dn",
         &format!("mqtt.peer_cert_as_username = cn, listeners.ssl.default.authentication = [{BUILT_IN}]"),

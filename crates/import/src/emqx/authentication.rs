@@ -1,14 +1,18 @@
-//! EMQX's authenticator chains: which one applies to a listener, and whether it admits anonymous clients.
+//! EMQX's authenticator chains: which one applies to a listener, which backends it has, and whether it admits
+//! anonymous clients.
 //!
-//! A listener's own chain replaces the global one. Start at [`admits_anonymous`].
+//! A listener's own chain replaces the global one. Start at [`admits_anonymous`] and [`backends`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use super::super::draft::Draft;
 use super::super::report::{Report, Severity};
 use super::super::tree::Value;
+use super::backends::{AFTER_HTTP, External};
 use super::listeners::Listener;
-use super::settings::{Profile, Settings, enabled};
+use super::settings::{Profile, enabled};
 use super::tables::{SCRAM_USERS, Tables, USERS};
+use super::users;
 
 /// Returns the enabled authenticators of a listener in order, or `None` if they are unknown.
 pub(super) fn chain<'a>(listener: &Listener<'a>) -> Option<Vec<&'a Value>> {
@@ -60,33 +64,77 @@ pub(super) fn admits_anonymous(listener: &Listener<'_>, report: &mut Report) -> 
     is_open
 }
 
-/// Reports each authenticator whose users are not imported.
-pub(super) fn note_missing_users(
-    settings: &Settings,
-    listeners: &[Listener<'_>],
+/// Imports the PostgreSQL and HTTP authenticators, and reports each authenticator whose clients are rejected.
+///
+/// A rejection is final in EMQX, so no backend is imported after an authenticator whose rejections zwerm cannot repeat.
+pub(super) fn backends(
+    listeners: &[&Listener<'_>],
     tables: &Tables,
+    policy: &Draft,
     report: &mut Report,
-) {
-    let mut groups = BTreeSet::new();
-    let one_per_group = listeners.iter().filter(|listener| groups.insert(&listener.group));
-    for authenticator in one_per_group.filter_map(chain).flatten() {
-        let mechanism = authenticator.text_of("mechanism").unwrap_or_default();
-        let backend = authenticator.text_of("backend").unwrap_or_default();
-        let explanation = match (mechanism, backend) {
-            ("scram", "built_in_database") if tables.contains(SCRAM_USERS) => continue,
-            ("password_based", "built_in_database") if tables.contains(USERS) => continue,
-            (_, "built_in_database") => {
-                "These clients are rejected, because their table was not passed. Add the archive from `emqx ctl data export`."
-            }
-            ("jwt", _) => "These clients are rejected until you configure [auth.jwt] (docs/guides/jwt.md).",
-            (_, "http") => {
-                "These clients are rejected until you configure [auth.http] (docs/guides/http-authentication.md), which applies to all listeners."
-            }
-            _ => {
-                "These clients are rejected, because zwerm does not support this authenticator. See docs/concepts/access-control.md for alternatives."
-            }
-        };
-        let quote = format!("authentication: {mechanism} {backend}");
-        report.note(Severity::Access, &settings.location(authenticator), quote.trim_end(), explanation);
+) -> External {
+    let mut groups = BTreeMap::new();
+    for listener in listeners.iter().filter(|listener| !listener.skips_authentication()) {
+        groups.entry(&listener.group).or_insert((listener, Vec::new())).1.push(listener.name.clone());
     }
+    let mut external = External::default();
+    for (group, (listener, names)) in groups {
+        let settings = listener.settings;
+        let mut obstacle = None;
+        for authenticator in chain(listener).unwrap_or_default() {
+            let mechanism = authenticator.text_of("mechanism").unwrap_or_default();
+            let backend = authenticator.text_of("backend").unwrap_or_default();
+            let mut explanation = missing_users(mechanism, backend, tables).map(str::to_owned);
+            let is_reproduced = match (mechanism, backend) {
+                ("password_based", "postgresql" | "http") => {
+                    let added = match obstacle {
+                        Some(reason) => Err(String::from(reason)),
+                        None => external.add_login(authenticator, &names, settings, report),
+                    };
+                    explanation = added.err().map(|reason| {
+                        format!(
+                            "These clients are rejected. The authenticator is not imported, because {reason}."
+                        )
+                    });
+                    explanation.is_none()
+                }
+                ("password_based", "built_in_database") => {
+                    authenticator.text_of("user_id_type") != Some("clientid")
+                        && users::has_all(group, tables, policy)
+                }
+                // These pass on credentials that are not of their kind.
+                _ => matches!(mechanism, "scram" | "jwt" | "gssapi"),
+            };
+            if !is_reproduced {
+                obstacle = Some("an earlier one, which is not fully imported, may have rejected its clients");
+            } else if (mechanism, backend) == ("password_based", "http") {
+                obstacle = Some(AFTER_HTTP);
+            }
+            if let Some(explanation) = explanation {
+                let quote = format!("authentication: {mechanism} {backend}");
+                report.note(
+                    Severity::Access,
+                    &settings.location(authenticator),
+                    quote.trim_end(),
+                    explanation,
+                );
+            }
+        }
+    }
+    external
+}
+
+/// Explains why the users of an authenticator are not in the policy, unless they are.
+fn missing_users(mechanism: &str, backend: &str, tables: &Tables) -> Option<&'static str> {
+    Some(match (mechanism, backend) {
+        ("scram", "built_in_database") if tables.contains(SCRAM_USERS) => return None,
+        ("password_based", "built_in_database") if tables.contains(USERS) => return None,
+        (_, "built_in_database") => {
+            "These clients are rejected, because their table was not passed. Add the archive from `emqx ctl data export`."
+        }
+        ("jwt", _) => "These clients are rejected until you configure [auth.jwt] (docs/guides/jwt.md).",
+        _ => {
+            "These clients are rejected, because zwerm does not support this authenticator. See docs/concepts/access-control.md for alternatives."
+        }
+    })
 }

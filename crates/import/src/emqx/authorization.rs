@@ -1,4 +1,4 @@
-//! Converts EMQX's authorization sources, in their order, to roles.
+//! Converts EMQX's authorization sources, in their order, to roles and backends.
 //!
 //! The first source that matches decides. A source that cannot be imported may have denied anything, so nothing after it is
 //! allowed. Start at [`add`].
@@ -14,7 +14,10 @@ use super::super::report::{ImportError, Location, Report, Severity};
 use super::super::rules::{AclItem, ClientMatch, Name, Role};
 use super::super::tree::{Kind, Value};
 use super::acl::{Dialect, entry};
+use super::backends::External;
 use super::hocon;
+use super::listeners::Listener;
+use super::mounts::RulePrefixes;
 use super::settings::{Settings, Version, enabled, is_on};
 use super::tables::{RULES, Tables};
 use super::term::Term;
@@ -22,6 +25,8 @@ use super::term_parser::read;
 
 /// The role with the rules that are evaluated before the per-user rules.
 const FIRST: &str = "first";
+const REST_IS_DENIED: &str = "It may have denied anything, so later sources and no_match are left out, and what no earlier rule \
+                              allows is denied. Add the permissions that clients need to policy.toml.";
 const DEFAULT_ACL: &str = "${EMQX_ETC_DIR}/acl.conf";
 /// Since this version, `#` in a rule does not match topics that begin with `$`.
 const FIRST_WITH_STRICT_WILDCARDS: Version = [5, 8, 2];
@@ -46,8 +51,10 @@ struct Rules {
 /// A rule is invalid, or the file with the rules was not found.
 pub(super) fn add(
     settings: &Settings,
+    listeners: &[&Listener<'_>],
     tables: &Tables,
     acl: Option<&Path>,
+    external: &mut External,
     policy: &mut Draft,
     report: &mut Report,
 ) -> Result<(), ImportError> {
@@ -57,7 +64,7 @@ pub(super) fn add(
         assigns_client_ids: settings.assigns_client_ids(),
     };
     let mut rules = Rules { dialect, ..Rules::default() };
-    let is_complete = rules.add_sources(settings, tables, acl, report)?;
+    let is_complete = rules.add_sources(settings, tables, acl, external, report)?;
     if is_complete && !rules.has_catch_all && allows_unmatched(settings, report) {
         let location = settings.main_file.clone();
         let all =
@@ -65,7 +72,12 @@ pub(super) fn add(
         rules.last.add(&[all], &ClientMatch::default());
     }
     policy.disconnects = settings.hocon.text_of("authorization.deny_action") == Some("disconnect");
-    policy.filters_wide_subscriptions = true;
+    // Filtering would deliver part of a subscription that EMQX denied, without asking the service about that part.
+    policy.filters_wide_subscriptions = !external.has_acl_service();
+    let prefixes = RulePrefixes::new(listeners);
+    for role in rules.users.values_mut().chain([&mut rules.first, &mut rules.last]) {
+        prefixes.apply(role);
+    }
     rules.write_to(policy)?;
     policy.report_unsafe_names(report);
     Ok(())
@@ -139,6 +151,7 @@ impl Rules {
         settings: &Settings,
         tables: &Tables,
         acl: Option<&Path>,
+        external: &mut External,
         report: &mut Report,
     ) -> Result<bool, ImportError> {
         let default =
@@ -182,10 +195,22 @@ impl Rules {
                 "built_in_database" if tables.has_all_rules() => {
                     self.add_table(&tables.rules, &tables.location(RULES), report)?;
                 }
+                "postgresql" | "http" => {
+                    let added =
+                        self.check_precedence().and_then(|()| external.add_acl(source, settings, report));
+                    if let Err(reason) = added {
+                        let explanation =
+                            format!("This source is not imported, because {reason}. {REST_IS_DENIED}");
+                        report.note(Severity::Access, &location, quote, explanation);
+                        return Ok(false);
+                    }
+                    let explanation = "zwerm consults this source before policy.toml, so its denials also apply to the superusers and \
+                                       rules there. If it fails, later sources do not decide instead.";
+                    report.note(Severity::Differs, &location, &quote, explanation);
+                }
                 _ => {
-                    let explanation = "The rules of this source are not available to the import. It may have denied anything, so later \
-                                 sources and no_match are left out, and what no earlier rule allows is denied. Add the permissions \
-                                 that clients need to policy.toml.";
+                    let explanation =
+                        format!("The rules of this source are not available to the import. {REST_IS_DENIED}");
                     report.note(Severity::Access, &location, quote, explanation);
                     return Ok(false);
                 }
@@ -196,6 +221,18 @@ impl Rules {
             }
         }
         Ok(true)
+    }
+
+    /// Fails if a backend must not decide before the rules that have been added so far.
+    fn check_precedence(&self) -> Result<(), String> {
+        if self.has_catch_all {
+            return Err("an earlier rule matches everything, so EMQX never consulted it".to_owned());
+        }
+        if self.users.values().chain([&self.first, &self.last]).any(Role::has_denials) {
+            return Err("it would override the denials of earlier sources (to accept that, move it before them in a copy of the \
+                        configuration)".to_owned());
+        }
+        Ok(())
     }
 
     fn add_file(&mut self, text: &str, start: &Location, report: &mut Report) -> Result<(), ImportError> {

@@ -15,7 +15,8 @@ const LOGGING: &str = "zwerm logs to standard error, which systemd and container
 const METRICS: &str = "Prometheus can scrape metrics at /metrics (docs/operations/monitoring.md).";
 const NO_DASHBOARD: &str =
     "The API is protected by a single token (http.token_file), and there is no dashboard.";
-const NO_TENANTS: &str = "All listeners and clients share one topic namespace and one set of limits.";
+const NO_TENANTS: &str =
+    "Zones and namespaces are not imported. Use mount points and the limits of roles instead.";
 const NO_RETRY_TIMER: &str =
     "An unacknowledged message is resent when the client reconnects, as MQTT 5.0 requires.";
 
@@ -27,11 +28,12 @@ pub(super) const KEYS: &[(&str, KeyMapping)] = &[
     ("api_key", Note(Differs, NO_DASHBOARD)),
     ("authentication", Imported),
     ("authentication_settings", Note(Ignored, AUTOMATIC)),
-    ("authorization.cache", Note(Ignored, "Rule changes take effect immediately.")),
+    ("authorization.cache", Imported),
     ("authorization.deny_action", Imported),
-    ("authorization.ignore_backend_failures", Note(Ignored, "Authorization never calls another system.")),
+    ("authorization.ignore_backend_failures", Note(Differs, "A failing backend is never skipped.")),
+    ("authorization.include_mountpoint", Imported),
     ("authorization.no_match", Imported),
-    ("authorization.node_cache", Note(Ignored, "Rule changes take effect immediately.")),
+    ("authorization.node_cache", Note(Ignored, "Decisions are cached only per client.")),
     ("authorization.sources", Imported),
     ("auto_subscribe", Note(Attention, NO_REWRITING)),
     ("banned", Note(Ignored, AUTOMATIC)),
@@ -49,7 +51,7 @@ pub(super) const KEYS: &[(&str, KeyMapping)] = &[
         "crl_cache",
         Note(
             Attention,
-            "Certificate revocation lists (CRLs) are not supported. Disable the user of a revoked certificate instead.",
+            "zwerm does not download revocation lists. It reads them from a file (docs/guides/certificate-revocation.md).",
         ),
     ),
     ("dashboard", Note(Differs, NO_DASHBOARD)),

@@ -1,49 +1,86 @@
 //! Converts EMQX's listeners to `[[listener]]` tables.
 //!
-//! A listener with a restriction that zwerm cannot enforce is left out. Start at [`draft`].
+//! A listener with a restriction that zwerm cannot enforce is left out. Start at [`Ports::convert`].
 
 use std::path::Path;
 
+use super::super::backends::FileSource;
 use super::super::configuration::{Configuration, Port, tables};
 use super::super::report::{Report, Severity};
 use super::super::section::Section;
 use super::super::tree::Value;
+use super::backends::External;
 use super::listeners::Listener;
 use super::settings::{Settings, is_on};
 use super::users::PasswordFiles;
-use super::{authentication, hocon, limits};
+use super::{authentication, hocon, limits, mounts};
 
-/// Builds the new configuration. `dir` is the directory that its files will be in.
-pub(super) fn draft(
-    settings: &Settings,
-    listeners: &[Listener<'_>],
-    passwords: &PasswordFiles,
-    has_users: bool,
-    dir: &Path,
-    report: &mut Report,
-) -> Configuration {
-    let mut files = Files { dir, contents: Vec::new() };
-    let mut ports = Vec::new();
-    for listener in listeners {
-        let Some(mut port) = port(listener, &mut files, report) else { continue };
-        if let Some(users) = passwords.get(&listener.group) {
-            port.section.set("users_file", files.add(&listener.group, "users", users));
+/// The listeners that can be imported.
+pub(super) struct Ports<'a> {
+    ports: Vec<(&'a Listener<'a>, Port)>,
+    files: Files<'a>,
+}
+
+impl<'a> Ports<'a> {
+    /// Converts the listeners. `dir` is the directory that their files will be in.
+    pub(super) fn convert(
+        listeners: &'a [Listener<'a>],
+        passwords: &PasswordFiles,
+        dir: &'a Path,
+        report: &mut Report,
+    ) -> Self {
+        let mut files = Files { dir, contents: Vec::new() };
+        let mut ports = Vec::new();
+        for listener in listeners {
+            let Some(mut port) = port(listener, &mut files, report) else { continue };
+            if let Some(users) = passwords.get(&listener.group) {
+                port.section.set("users_file", files.add(&listener.group, "users", users));
+            }
+            ports.push((listener, port));
         }
-        if port.allows_anonymous && has_users {
-            let explanation = "EMQX accepted any user name here. zwerm checks the password of every client that sends a name, so clients \
-                         without a password must connect without a name.";
-            listener.note(Severity::Attention, explanation, report);
+        Self { ports, files }
+    }
+
+    pub(super) fn listeners(&self) -> Vec<&'a Listener<'a>> {
+        self.ports.iter().map(|(listener, _)| *listener).collect()
+    }
+
+    /// Builds the new configuration.
+    pub(super) fn into_configuration(
+        self,
+        settings: &Settings,
+        external: External,
+        has_users: bool,
+        report: &mut Report,
+    ) -> Configuration {
+        let mut names = Vec::new();
+        let mut ports = Vec::new();
+        for (listener, port) in self.ports {
+            if external.is_bypassed_at(&listener.name) {
+                let explanation = "This listener is left out, because it used PostgreSQL or HTTP for authorization only, while others \
+                                   also used it for logins. zwerm applies both at the same listeners. Give it their authenticators \
+                                   in a copy of the configuration, and import that.";
+                listener.note(Severity::Access, explanation, report);
+                continue;
+            }
+            if port.allows_anonymous && (has_users || external.has_login()) {
+                let explanation = "EMQX accepted any user name here. zwerm checks the password of every client that sends a name, so clients \
+                                   without a password must connect without a name.";
+                listener.note(Severity::Attention, explanation, report);
+            }
+            names.push(listener.name.as_str());
+            ports.push(port);
         }
-        ports.push(port);
+        if ports.is_empty() {
+            let explanation =
+                "No listener was imported, so zwerm listens on 127.0.0.1:1883 and rejects anonymous clients.";
+            report.note(Severity::Access, &settings.main_file, "listeners", explanation);
+        }
+        let backends = external.finish(&names, settings, self.files.dir);
+        let mqtt = limits::section(settings, report);
+        let sections = tables(ports, mqtt, &backends.local_addresses, &settings.main_file, report);
+        Configuration::new("emqx", &sections, self.files.contents).with_backends(&backends)
     }
-    if ports.is_empty() {
-        let explanation =
-            "No listener was imported, so zwerm listens on 127.0.0.1:1883 and rejects anonymous clients.";
-        report.note(Severity::Access, &settings.main_file, "listeners", explanation);
-    }
-    let mqtt = limits::section(settings, report);
-    let sections = tables(ports, mqtt, &settings.main_file, report);
-    Configuration::new("emqx", &sections, files.contents)
 }
 
 /// The files that the new configuration refers to.
@@ -81,6 +118,13 @@ fn port(listener: &Listener<'_>, files: &mut Files<'_>, report: &mut Report) -> 
     if matches!(listener.kind, "mqtts" | "wss") {
         add_tls(listener, &mut section, files, report)?;
     }
+    let mount_point = mounts::mount_point(listener).inspect_err(|reason| {
+        let explanation = format!(
+            "This listener is left out, because its mountpoint cannot be imported: {reason}. See docs/guides/mount-points.md."
+        );
+        listener.note(Severity::Access, explanation, report);
+    });
+    section.set_some("mount_point", mount_point.ok()?.map(|own| own.to_string()));
     let mut admission = Report::default();
     let allows_anonymous = authentication::admits_anonymous(listener, &mut admission);
     if let Some(restriction) = unsupported_restriction(listener, allows_anonymous) {
@@ -111,12 +155,11 @@ fn unsupported_restriction(listener: &Listener<'_>, is_open: bool) -> Option<&'s
             access_rules.take_while(|rule| *rule != "allow all").any(|rule| rule.contains("deny")),
             "its access_rules limited the addresses of clients",
         ),
-        (
-            is_set("mountpoint") || listener.mqtt("namespace_as_mountpoint").is_some(),
-            "a mountpoint kept its topics apart from those of other clients",
-        ),
         (is_set("websocket.check_origin_enable"), "it checked the origin of web pages"),
-        (is_set("ssl_options.enable_crl_check"), "it rejected revoked certificates"),
+        (
+            is_set("ssl_options.enable_crl_check"),
+            "it downloaded revocation lists, which zwerm reads only from the file in the listener's `crl`",
+        ),
         (
             is_set("ssl_options.verify_peer_ext_key_usage"),
             "it checked the extended key usage of certificates",
@@ -152,11 +195,10 @@ fn add_tls(
 ) -> Option<()> {
     let mut file = |key: &str, extension: &str| {
         let value = listener.text(&format!("ssl_options.{key}"))?;
-        if value.contains("-----BEGIN ") {
-            return Some(files.add(&listener.name, extension, value));
-        }
-        let copy = listener.settings.in_etc(value).map(|path| path.display().to_string());
-        copy.or_else(|| value.starts_with('/').then(|| value.to_owned()))
+        Some(match listener.settings.pem_file(value)? {
+            FileSource::Content(content) => files.add(&listener.name, extension, &content),
+            FileSource::Path(path) => path,
+        })
     };
     let Some((cert, key)) = file("certfile", "cert.pem").zip(file("keyfile", "key.pem")) else {
         let explanation = "This listener is left out, because its certificate was not found. If clients use TLS, add a [[listener]] with \

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::super::backends::FileSource;
 use super::super::file::TextError;
 use super::super::report::{ImportError, Location, Report, Severity};
 use super::super::tree::{KeyMapping, Value};
@@ -92,6 +93,41 @@ impl Settings {
         std::path::absolute(self.etc.as_ref()?.join(name)).ok().filter(|file| file.is_file())
     }
 
+    /// Returns a certificate or key, if its location is known. An export usually contains the file itself.
+    pub(super) fn pem_file(&self, value: &str) -> Option<FileSource> {
+        if value.contains("-----BEGIN ") {
+            return Some(FileSource::Content(value.to_owned()));
+        }
+        let copy = self.in_etc(value).map(|path| path.display().to_string());
+        copy.or_else(|| value.starts_with('/').then(|| value.to_owned())).map(FileSource::Path)
+    }
+
+    /// Returns how many seconds EMQX cached a client's permissions, or `None` if it did not cache all of them.
+    pub(super) fn acl_cache_s(&self) -> Option<u32> {
+        let has_exceptions =
+            self.hocon.get("authorization.cache.excludes").is_some_and(|list| !list.items().is_empty());
+        let ttl_s = self.hocon.text_of("authorization.cache.ttl").and_then(seconds).unwrap_or(60);
+        (!has_exceptions && !self.hocon.is_false("authorization.cache.enable")).then_some(ttl_s.min(3_600))
+    }
+
+    /// Returns the settings of each zone, and the global ones.
+    fn zones(&self) -> impl Iterator<Item = &Value> {
+        let zones = self.hocon.get("zones").and_then(Value::members).into_iter().flat_map(|all| all.values());
+        zones.chain([&self.hocon])
+    }
+
+    /// Fails if a placeholder in a template would have another value in zwerm.
+    pub(super) fn check_placeholders(&self, template: &str) -> Result<(), String> {
+        if template.contains("${clientid}") && self.assigns_client_ids() {
+            return Err("${clientid} stands for an ID that EMQX assigned".to_owned());
+        }
+        let mut attributes = self.zones().filter_map(|zone| zone.get("mqtt.client_attrs_init"));
+        if template.contains("${client_attrs.") && attributes.any(|list| !list.items().is_empty()) {
+            return Err("its attributes may come from client_attrs_init".to_owned());
+        }
+        Ok(())
+    }
+
     /// Returns whether ExHook servers or plugins were enabled. They can reject clients and operations.
     pub(super) fn has_hooks(&self) -> bool {
         let lists = ["exhook.servers", "plugins.states"].into_iter().filter_map(|path| self.hocon.get(path));
@@ -101,8 +137,7 @@ impl Settings {
     /// Returns whether EMQX derived client IDs from user names or certificates in any zone, so that clients could not
     /// choose them.
     pub(super) fn assigns_client_ids(&self) -> bool {
-        let zones = self.hocon.get("zones").and_then(Value::members).into_iter().flat_map(|all| all.values());
-        zones.chain([&self.hocon]).any(|zone| {
+        self.zones().any(|zone| {
             let keys =
                 ["mqtt.use_username_as_clientid", "mqtt.peer_cert_as_clientid", "mqtt.clientid_override"];
             keys.into_iter().filter_map(|key| zone.text_of(key)).any(is_on)
@@ -130,6 +165,19 @@ impl Settings {
 /// Returns whether a value switches its feature on.
 pub(super) fn is_on(value: &str) -> bool {
     !matches!(value, "" | "false" | "disabled")
+}
+
+/// Parses a duration such as `5s` into whole seconds. A number without a unit is in milliseconds.
+pub(super) fn seconds(text: &str) -> Option<u32> {
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let number: u32 = digits.parse().ok()?;
+    match unit {
+        "" | "ms" => Some(number / 1_000),
+        "s" => Some(number),
+        "m" => number.checked_mul(60),
+        "h" => number.checked_mul(3_600),
+        _ => None,
+    }
 }
 
 /// Returns the entries of a list that are not disabled. Malformed entries count as enabled, so they never grant access.

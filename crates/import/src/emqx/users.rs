@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use zwerm_access::{Action, Effect, Subject};
-use zwerm_auth::{Credential, ITERATIONS, Mechanism, SALT_BYTES};
+use zwerm_auth::{Credential, HashFormat, Mechanism};
 
 use super::super::draft::{Draft, is_valid_name};
 use super::super::report::{ImportError, Report, Severity};
@@ -34,6 +34,12 @@ enum Mode {
 /// Returns the groups that have users.
 pub(super) fn groups(tables: &Tables) -> BTreeSet<String> {
     tables.users.iter().chain(&tables.scram_users).filter_map(|row| Some(read(row)?.group)).collect()
+}
+
+/// Returns whether the policy has every user of a group who had a password.
+pub(super) fn has_all(group: &str, tables: &Tables, policy: &Draft) -> bool {
+    let mut users = tables.users.iter().filter_map(|row| read(row)).filter(|user| user.group == group);
+    tables.contains(USERS) && users.all(|user| policy.users.contains_key(&user.name))
 }
 
 /// Adds all users who could log in.
@@ -214,36 +220,9 @@ fn credential(user: &Record<'_>, mode: Mode, method: Option<&Value>) -> Result<C
     let [hash, salt] = user.secrets else { return Err(unknown_format()) };
     let (hash, salt) = hash.text().zip(salt.text()).ok_or_else(unknown_format)?;
     let name = setting("password_hash_algorithm.name").unwrap_or("sha256");
-    let position = setting("password_hash_algorithm.salt_position").unwrap_or("prefix");
-    match name {
-        "bcrypt" => hash.parse().map_err(unreadable),
-        "sha256" | "sha512" => {
-            let (position, salt) =
-                if position == "disable" { ("prefix", "") } else { (position, salt.as_str()) };
-            format!("${name}${position}${salt}${hash}").parse().map_err(unreadable)
-        }
-        "pbkdf2" => {
-            let function = setting("password_hash_algorithm.mac_fun").unwrap_or_default();
-            let mechanism =
-                mechanism(function).ok_or_else(|| unsupported_hash(&format!("pbkdf2 with {function}")))?;
-            let rounds = setting("password_hash_algorithm.iterations")
-                .and_then(|rounds| rounds.parse().ok())
-                .ok_or_else(unknown_format)?;
-            let salted = decode_hex(&hash).ok_or_else(unknown_format)?;
-            Credential::from_salted(mechanism, rounds, salt.as_bytes(), &salted).map_err(unreadable)
-        }
-        "plain" => {
-            let password = match position {
-                "suffix" => hash.strip_suffix(salt.as_str()),
-                "prefix" => hash.strip_prefix(salt.as_str()),
-                _ => Some(hash.as_str()),
-            };
-            let salt: [u8; SALT_BYTES] = rand::random();
-            Credential::derive(Mechanism::Sha256, password.unwrap_or(&hash), &salt, ITERATIONS)
-                .map_err(unreadable)
-        }
-        weak => Err(unsupported_hash(weak)),
-    }
+    let format = HashFormat::from_emqx(|key| setting(&format!("password_hash_algorithm.{key}")));
+    let format = format.filter(|_| !matches!(name, "md5" | "sha")).ok_or_else(|| unsupported_hash(name))?;
+    format.import(&hash, &salt, rand::random()).map_err(unreadable)
 }
 
 fn unsupported_hash(name: &str) -> String {
@@ -258,12 +237,6 @@ fn mechanism(name: &str) -> Option<Mechanism> {
         "sha512" => Some(Mechanism::Sha512),
         _ => None,
     }
-}
-
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    pairs.iter().map(byte).collect::<Option<_>>().filter(|_| rest.is_empty())
 }
 
 #[cfg(test)]
@@ -308,7 +281,7 @@ mod tests {
         let bcrypt =
             found("name = bcrypt", "$2b$05$abcdefghijklmnopqrstuuHNbAKRhpaujgo33bRWs.NLUTJO3lOy2").unwrap();
         assert!(bcrypt.verify(b"correct horse"));
-        for how in ["name = md5", "name = sha", "name = pbkdf2, mac_fun = sha, iterations = 9"] {
+        for how in ["name = md5", "name = sha", "name = pbkdf2, mac_fun = ripemd160, iterations = 9"] {
             assert!(found(how, "00").unwrap_err().contains("zwerm ctl user add"), "{how}");
         }
         assert!(found("name = sha256", "zz").unwrap_err().contains("the password must be reset"));

@@ -45,7 +45,7 @@ pub(super) fn decide(
     let has_users =
         !policy.users.is_empty() || listeners.iter().any(|(_, sources)| sources.passwords.is_some());
     let admission = |(port, sources): &(&Port, &Sources)| {
-        let anonymous = allows_anonymous(settings, port) && !sources.is_closed;
+        let anonymous = allows_anonymous(settings, port) && !sources.is_closed && sources.go_auth.is_none();
         let uses_names = sources.passwords.is_some()
             || sources.has_rules()
             || port.names_by_certificate
@@ -69,13 +69,15 @@ pub(super) fn decide(
     for (name, credential) in lists.first().copied().flatten().filter(|_| is_shared).into_iter().flatten() {
         policy.users.entry(name.clone()).or_default().credentials = vec![credential.to_string()];
     }
+    let verifies_names =
+        !policy.users.is_empty() || listeners.iter().any(|(_, sources)| sources.has_login_backend);
     for ((port, sources), admission) in listeners.iter().zip(&mut admissions) {
         // Without any list of users, an open listener would admit every name.
         let needs_file = !is_shared || admission.anonymous && policy.users.is_empty();
         let passwords = sources.passwords.as_ref().filter(|_| needs_file && !port.names_by_certificate);
         admission.users_file = passwords.map(|passwords| users_file(passwords, port, settings, report));
         if !sources.is_closed && !port.names_by_certificate {
-            report_listener(settings, port, sources, admission, policy, report);
+            report_listener(settings, port, sources, admission, verifies_names, report);
         }
     }
     admissions
@@ -110,7 +112,7 @@ fn report_listener(
     port: &Port,
     sources: &Sources,
     admission: &Admission,
-    policy: &Draft,
+    verifies_names: bool,
     report: &mut Report,
 ) {
     let directive = settings.security(&port.scope).get("allow_anonymous");
@@ -119,12 +121,16 @@ fn report_listener(
         report.note(Severity::Differs, &directive.location, &directive.line, explanation);
     }
     let explanation = match &sources.passwords {
+        _ if sources.go_auth.is_some() && allows_anonymous(settings, port) => {
+            "Anonymous clients are rejected here despite allow_anonymous, because mosquitto-go-auth allows them nothing."
+        }
+        _ if sources.has_login_backend => return,
         passwords if !admission.anonymous && passwords.as_ref().is_none_or(BTreeMap::is_empty) => {
             "No client can connect to this listener: anonymous clients are not allowed, and no users are defined. \
              Add users with `zwerm ctl user add`. mosquitto 1.6 admitted all clients; to keep that behavior, set \
              allow_anonymous = true."
         }
-        None if !admission.ignores_credentials && !policy.users.is_empty() => {
+        None if !admission.ignores_credentials && verifies_names => {
             "mosquitto accepted any user name at this listener without a password. The cluster now has users, so a client that \
              sends a name has to log in. Give these clients passwords, or let them connect without a name."
         }

@@ -23,7 +23,7 @@ pub(super) fn draft(
     dir: &Path,
     report: &mut Report,
 ) -> Result<Configuration, ImportError> {
-    let Security { policy, admissions, grants_all_subscriptions } = security;
+    let Security { policy, admissions, grants_all_subscriptions, backends } = security;
     let mut lists: Vec<&String> = Vec::new();
     for list in admissions.iter().filter_map(|admission| admission.users_file.as_ref()) {
         if !lists.contains(&list) {
@@ -37,7 +37,7 @@ pub(super) fn draft(
     mqtt.set_some("grant_unauthorized_subscriptions", grants_all_subscriptions.then_some(true));
     let is_common = admissions.windows(2).all(|two| two[0].anonymous == two[1].anonymous);
     mqtt.set("allow_anonymous", admissions.iter().all(|admission| admission.anonymous));
-    let binds = ports.iter().map(|port| port.bind.as_str());
+    let binds = ports.iter().map(|port| &port.bind).chain(&backends.local_addresses).map(String::as_str);
     let mut sections = relocate_node_ports(binds, &settings.main_file(), report);
     sections.push(mqtt);
     for (port, admission) in ports.iter().zip(admissions) {
@@ -54,5 +54,6 @@ pub(super) fn draft(
     connectors.set_some("secrets_dir", (!bridge_files.is_empty()).then_some(secrets_dir));
     sections.push(connectors);
     let users = lists.into_iter().enumerate().map(|(at, list)| (name(at), list.clone()));
-    Ok(Configuration::new("mosquitto", &sections, users.chain(bridge_files).collect()))
+    Ok(Configuration::new("mosquitto", &sections, users.chain(bridge_files).collect())
+        .with_backends(backends))
 }

@@ -125,6 +125,8 @@ pub(super) struct Session {
     /// The session expiry interval in seconds.
     pub(super) expiry_s: u32,
     pub(super) last_packet_id: u16,
+    /// The port of its listener, or 0 if that is not recorded.
+    pub(super) port: u16,
 }
 
 /// Reads a database record by record.
@@ -277,19 +279,18 @@ fn session(mut body: Fields, format: u32) -> Result<Record, DatabaseError> {
     let expiry_s = body.u32()?;
     let last_packet_id = body.u16()?;
     let client = body.u16()?;
-    let user = if format >= 6 {
-        // Skip the listener port.
-        body.u16()?;
+    let (port, user) = if format >= 6 {
+        let port = body.u16()?;
         let user = body.u16()?;
         body.take(4)?;
-        user
+        (port, user)
     } else {
-        0
+        (0, 0)
     };
     let client = body.text(client)?;
     body.take(user.into())?;
     body.end()?;
-    Ok(Record::Session(Session { client, expires_s, expiry_s, last_packet_id }))
+    Ok(Record::Session(Session { client, expires_s, expiry_s, last_packet_id, port }))
 }
 
 /// The unread part of a record, and its offset in the file.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::super::report::{ImportError, Location, Report, Severity};
 use super::super::section::Section;
+use super::mounts::mount_point;
 use super::paths::MAP_PATH;
 use super::restrictions::is_left_out;
 use super::scope::{Directive, Scope};
@@ -36,6 +37,7 @@ struct Tls {
     cert: PathBuf,
     key: PathBuf,
     client_ca: Option<PathBuf>,
+    crl: Option<PathBuf>,
 }
 
 /// Returns all listeners, in file order.
@@ -258,6 +260,7 @@ impl Port {
             cert,
             key,
             client_ca: file("cafile").filter(|_| needs_certificate),
+            crl: file("crlfile").filter(|_| needs_certificate),
         });
         let has_ca = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         report_unused_files(scope, tls.is_some(), has_ca, report);
@@ -318,11 +321,19 @@ impl Port {
         section.set("bind", bind.as_str());
         let max = scope.number("max_connections").filter(|max| *max > 0);
         section.set_some("max_connections", max.map(|max| max.min(10_000_000)));
-        if let Some(Tls { cert, key, client_ca }) = tls {
+        if let Some(directive) = scope.get("mount_point") {
+            section.set_some("mount_point", mount_point(directive).ok().map(|own| own.to_string()));
+            let explanation = "Client IDs are separate for each mount point, so a client that moves to another one starts a new session.";
+            report.note(Severity::Differs, &directive.location, &directive.line, explanation);
+        }
+        if let Some(Tls { cert, key, client_ca, crl }) = tls {
             let text = |path: &Path| path.display().to_string();
             section.set("cert", text(cert));
             section.set("key", text(key));
             section.set_some("client_ca", client_ca.as_deref().map(text));
+            section.set_some("crl", crl.as_deref().map(text));
+            // mosquitto rejects all clients once the list has expired.
+            section.set_some("crl_reject_expired", crl.is_some().then_some(true));
             match scope.get("tls_version") {
                 Some(directive) if directive.value == "tlsv1.3" => section.set("tls_min_version", "1.3"),
                 Some(directive) if directive.value != "tlsv1.2" => {
@@ -356,6 +367,7 @@ impl Tls {
             ("certfile", Some(&self.cert)),
             ("keyfile", Some(&self.key)),
             ("cafile", self.client_ca.as_ref()),
+            ("crlfile", self.crl.as_ref()),
         ] {
             if let Some((directive, file)) = scope.get(key).zip(file.filter(|file| !file.exists())) {
                 let explanation = format!(
@@ -370,6 +382,10 @@ impl Tls {
 
 /// Reports the TLS files that are not used.
 fn report_unused_files(scope: &Scope, has_tls: bool, has_ca: bool, report: &mut Report) {
+    if let Some(directive) = scope.get("crlfile").filter(|_| !has_ca) {
+        let explanation = "This list is unused, as in mosquitto, because the listener does not require client certificates.";
+        report.note(Severity::Attention, &directive.location, &directive.line, explanation);
+    }
     for directive in ["cafile", "capath", "certfile", "keyfile"].into_iter().filter_map(|key| scope.get(key))
     {
         if !has_tls {

@@ -13,9 +13,11 @@ mod configuration;
 mod connection;
 mod database;
 mod dynamic_security;
+mod go_auth;
 mod keys;
 mod limits;
 mod listeners;
+mod mounts;
 mod passwords;
 mod paths;
 mod persistence;
@@ -35,6 +37,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use self::mounts::Mounts;
 use self::paths::PathMapping;
 use self::persistence::convert;
 use self::realms::Security;
@@ -64,12 +67,17 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let mut report = Report::default();
     let settings = Settings::read(file, *version, map_path, &mut report)?;
     let ports = listeners::ports(&settings, &mut report)?;
-    let security = Security::read(&settings, &ports, &mut report)?;
     let dir = std::path::absolute(&to.out)?;
+    let security = Security::read(&settings, &ports, &dir, &mut report)?;
+    let mut mounts = Mounts::default();
+    ports.iter().for_each(|port| mounts.add(&port.bind, &port.scope));
     let configuration = configuration::draft(&settings, &ports, &security, &dir, &mut report)?;
     let policy = &security.policy;
     let outcome = Outcome { source: file, input_dirs: &settings.dirs, configuration: &configuration, policy };
     to.write(&outcome, report, |backup, config, report| {
-        settings.database(report).map(|database| convert(&database, backup, config, report)).transpose()
+        settings
+            .database(report)
+            .map(|database| convert(&database, &mounts, backup, config, report))
+            .transpose()
     })
 }

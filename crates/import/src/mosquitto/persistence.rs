@@ -10,6 +10,7 @@ use zwerm_state_machine::records::{QueueFull, QueueLimit};
 
 use super::super::backup::{now_ms, write};
 use super::super::report::{Location, Report, Severity};
+use super::mounts::Mounts;
 use super::sessions::{Sessions, Target};
 
 /// Writes `backup` for a cluster with this configuration, and returns its summary.
@@ -18,6 +19,7 @@ use super::sessions::{Sessions, Target};
 /// Fails if the database is unreadable or corrupt, or the backup cannot be written.
 pub(super) fn convert(
     database: &Path,
+    mounts: &Mounts,
     backup: &Path,
     config: &Config,
     report: &mut Report,
@@ -25,7 +27,7 @@ pub(super) fn convert(
     let location = Location::from_file(database);
     let file = fs::read(database).with_context(|| format!("failed to read {location}"))?;
     let Sessions { draft, remarks, is_final } =
-        Sessions::read(file.into(), target(config)).with_context(|| location.to_string())?;
+        Sessions::read(file.into(), mounts, target(config)).with_context(|| location.to_string())?;
     if !is_final {
         let written = fs::metadata(database).and_then(|file| file.modified())?;
         let quote = format!("written {}", httpdate::fmt_http_date(written));
@@ -69,7 +71,7 @@ mod tests {
         let convert = |file: &[u8]| {
             let mut report = Report::default();
             fs::write(&database, file).unwrap();
-            let found = convert(&database, &backup, &Config::default(), &mut report);
+            let found = convert(&database, &Mounts::default(), &backup, &Config::default(), &mut report);
             (found.map_err(|error| format!("{error:#}")), report.to_text(&database))
         };
         let (found, report) = convert(HALVES);

@@ -33,6 +33,8 @@ pub(super) enum Kind {
     PasswordFile,
     AclFile,
     DynamicSecurity,
+    /// mosquitto-go-auth.
+    GoAuth,
     Sqlite,
     WithoutAccessControl,
     /// An unrecognized plugin, which may deny any client and any message.
@@ -47,6 +49,7 @@ impl Plugin {
             "password_file" => Kind::PasswordFile,
             "acl_file" => Kind::AclFile,
             "persist_sqlite" => Kind::Sqlite,
+            name if name.contains("go_auth") => Kind::GoAuth,
             name if name.contains("dynamic_security") => Kind::DynamicSecurity,
             name if WITHOUT_ACCESS_CONTROL.contains(&name) => Kind::WithoutAccessControl,
             _ => Kind::Unknown,
@@ -63,7 +66,7 @@ impl Plugin {
             Kind::PasswordFile => Some("password_file"),
             Kind::AclFile => Some("acl_file"),
             Kind::DynamicSecurity => Some("config_file"),
-            Kind::Sqlite | Kind::WithoutAccessControl | Kind::Unknown => None,
+            Kind::GoAuth | Kind::Sqlite | Kind::WithoutAccessControl | Kind::Unknown => None,
         }
     }
 
@@ -77,13 +80,15 @@ impl Plugin {
             _ if !self.is_used => {
                 Some("No listener selects this plugin with plugin_use, so it is not imported.")
             }
+            // `go_auth` reports it.
+            Kind::GoAuth => return,
             Kind::WithoutAccessControl => {
                 Some("mosquitto plugins do not run in zwerm, so the function of this one is missing.")
             }
             Kind::Unknown => Some(
                 "mosquitto plugins do not run in zwerm, and this one may restrict access. Its listeners are therefore closed: \
                  they admit no anonymous clients and no imported users, and no rule allows anything there. Replace the plugin \
-                 with users and rules in policy.toml, or with auth.http or auth.jwt. If it does not control access, remove it \
+                 with users and rules in policy.toml, or with auth.postgres, auth.http or auth.jwt. If it does not control access, remove it \
                  from a copy of the configuration and import that.",
             ),
             _ if self.file().is_none() => Some(

@@ -12,6 +12,7 @@ use super::super::report::{ImportError, Location, Report, Severity};
 use super::acl::Acl;
 use super::closure::Dialect;
 use super::dynamic_security::DynamicSecurity;
+use super::go_auth::{self, GoAuth};
 use super::passwords::read_all;
 use super::plugins::Kind;
 use super::scope::Scope;
@@ -23,6 +24,7 @@ pub(super) enum Provider {
     Passwords(PathBuf),
     Acl(PathBuf),
     DynamicSecurity(PathBuf),
+    GoAuth,
     /// A provider that cannot be imported and may deny anything.
     Unknown,
 }
@@ -43,6 +45,7 @@ pub(super) fn chain(settings: &Settings, listener: &Scope) -> Result<Vec<Provide
                 (Kind::PasswordFile, Some(file)) => Provider::Passwords(settings.existing_path(file)?),
                 (Kind::AclFile, Some(file)) => Provider::Acl(settings.existing_path(file)?),
                 (Kind::DynamicSecurity, Some(file)) => Provider::DynamicSecurity(settings.path(file)),
+                (Kind::GoAuth, _) => Provider::GoAuth,
                 _ => continue,
             });
         }
@@ -57,6 +60,9 @@ pub(super) struct Sources {
     pub(super) passwords: Option<BTreeMap<String, Credential>>,
     pub(super) dynamic: Option<DynamicSecurity>,
     pub(super) acl: Option<Acl>,
+    pub(super) go_auth: Option<go_auth::Rules>,
+    /// Whether a database or a service checks passwords too.
+    pub(super) has_login_backend: bool,
     /// Whether the chain has a link that cannot be imported, so that nothing is allowed.
     pub(super) is_closed: bool,
 }
@@ -122,12 +128,22 @@ impl Sources {
         Ok(sources)
     }
 
+    /// Returns the contents of a chain that consists of mosquitto-go-auth.
+    pub(super) fn from_go_auth(plugin: &GoAuth) -> Self {
+        Self {
+            passwords: Some(plugin.passwords.clone()),
+            go_auth: Some(plugin.rules.clone()),
+            has_login_backend: plugin.has_login_backend,
+            ..Self::default()
+        }
+    }
+
     fn closed() -> Self {
         Self { passwords: Some(BTreeMap::new()), is_closed: true, ..Self::default() }
     }
 
     /// Returns whether access to topics is restricted.
     pub(super) fn has_rules(&self) -> bool {
-        self.is_closed || self.dynamic.is_some() || self.acl.is_some()
+        self.is_closed || self.dynamic.is_some() || self.acl.is_some() || self.go_auth.is_some()
     }
 }

@@ -3,9 +3,11 @@
 //! Start at [`Security::read`].
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use zwerm_access::{Action, Effect, MAX_RULES, Subject};
 
+use super::super::backends::Backends;
 use super::super::draft::{Draft, is_valid_name};
 use super::super::report::{ImportError, Report, Severity};
 use super::super::rules::{AclItem, ClientMatch, Name, Role};
@@ -13,6 +15,7 @@ use super::acl::Acl;
 use super::admission::{self, Admission};
 use super::closure::{Dialect, append, is_literal, unconditional};
 use super::dynamic_security::{DynamicSecurity, Placement};
+use super::go_auth::{self, GoAuth};
 use super::listeners::Port;
 use super::providers::{Provider, Sources, chain};
 use super::settings::Settings;
@@ -25,6 +28,7 @@ pub(super) struct Security {
     pub(super) admissions: Vec<Admission>,
     /// Whether mosquitto has rules, but grants every subscription regardless of them.
     pub(super) grants_all_subscriptions: bool,
+    pub(super) backends: Backends,
 }
 
 #[derive(Debug)]
@@ -36,16 +40,18 @@ struct Realm<'a> {
 }
 
 impl Security {
-    /// Reads the password files, ACL files and dynamic security files of all listeners.
+    /// Reads the password files, ACL files and dynamic security files of all listeners. `dir` is the output directory.
     ///
     /// # Errors
     /// Fails if a file cannot be read, or has a line that mosquitto also rejects.
     pub(super) fn read(
         settings: &Settings,
         ports: &[Port],
+        dir: &Path,
         report: &mut Report,
     ) -> Result<Self, ImportError> {
-        let realms = realms(settings, ports, report)?;
+        let go_auth = GoAuth::read(settings, dir, report)?;
+        let realms = realms(settings, ports, go_auth.as_ref(), report)?;
         let prefix = client_id_prefix(settings, report)?;
         let mut policy = rules(settings, &realms, prefix.as_deref(), report);
         policy.share_roles()?;
@@ -70,7 +76,8 @@ impl Security {
         policy.report_unsafe_names(report);
         let grants_all_subscriptions =
             policy.filters_wide_subscriptions && realms.iter().all(Realm::grants_all_subscriptions);
-        let security = Self { policy, admissions, grants_all_subscriptions };
+        let backends = go_auth.and_then(|plugin| backends(plugin, &realms)).unwrap_or_default();
+        let security = Self { policy, admissions, grants_all_subscriptions, backends };
         security.report_differences(settings, report);
         Ok(security)
     }
@@ -93,9 +100,22 @@ impl Security {
     }
 }
 
+/// Restricts the backends of mosquitto-go-auth to its listeners. Returns `None` if it has none.
+fn backends(plugin: GoAuth, realms: &[Realm<'_>]) -> Option<Backends> {
+    let ports = &realms.iter().find(|realm| realm.sources.go_auth.is_some())?.ports;
+    let names: Vec<_> = ports.iter().map(|port| port.name.as_str()).collect();
+    let mut backends = plugin.backends;
+    for section in &mut backends.sections {
+        section.set_some("listeners", (realms.len() > 1).then(|| names.clone()));
+    }
+    backends.include_mount_point = ports.iter().any(|port| port.scope.get("mount_point").is_some());
+    Some(backends)
+}
+
 fn realms<'a>(
     settings: &Settings,
     ports: &'a [Port],
+    go_auth: Option<&GoAuth>,
     report: &mut Report,
 ) -> Result<Vec<Realm<'a>>, ImportError> {
     let mut realms = Vec::<Realm<'a>>::new();
@@ -108,6 +128,18 @@ fn realms<'a>(
             chain = vec![Provider::Unknown];
         }
         let id_is_name = port.scope.enabled("use_username_as_clientid").is_some();
+        if chain.contains(&Provider::GoAuth) && (chain.len() > 1 || id_is_name) {
+            let explanation = if id_is_name {
+                "This listener is closed, because the backends of mosquitto-go-auth may rely on use_username_as_clientid. If \
+                 they ignore client IDs, remove that line from a copy of the configuration and import that."
+            } else {
+                "This listener is closed, because it combines mosquitto-go-auth with a password file, an ACL file or another \
+                 plugin, and mosquitto's version determines which one decides. Keep one of them in a copy of the \
+                 configuration and import that."
+            };
+            report.note(Severity::Access, &port.location(settings), &port.name, explanation);
+            chain = vec![Provider::Unknown];
+        }
         if let Some(realm) =
             realms.iter_mut().find(|realm| (&realm.chain, realm.id_is_name) == (&chain, id_is_name))
         {
@@ -115,7 +147,10 @@ fn realms<'a>(
             continue;
         }
         let dialect = Dialect { version: settings.version, id_is_name };
-        let sources = Sources::read(&chain, dialect, &mut reported, report)?;
+        let sources = match go_auth.filter(|_| chain == [Provider::GoAuth]) {
+            Some(plugin) => Sources::from_go_auth(plugin),
+            None => Sources::read(&chain, dialect, &mut reported, report)?,
+        };
         realms.push(Realm { ports: vec![port], chain, id_is_name, sources });
     }
     Ok(realms)
@@ -144,7 +179,11 @@ fn rules(settings: &Settings, realms: &[Realm<'_>], prefix: Option<&str>, report
     draft.everyone = Some(Role::default());
     let acls = || realms.iter().filter_map(|realm| realm.sources.acl.as_ref());
     let dynamics = || realms.iter().filter_map(|realm| realm.sources.dynamic.as_ref());
-    let has_acl = acls().next().is_some();
+    let has_acl = acls().next().is_some()
+        || realms
+            .iter()
+            .filter_map(|realm| realm.sources.go_auth.as_ref())
+            .any(go_auth::Rules::has_permissions);
     let reserves_user_roles = has_acl || dynamics().any(DynamicSecurity::has_many_roles);
     draft.filters_wide_subscriptions = has_acl || dynamics().any(DynamicSecurity::needs_filtering);
     // As soon as the policy has users, every name needs a password. If a listener depends on unverified names, the rules of
@@ -165,7 +204,10 @@ fn rules(settings: &Settings, realms: &[Realm<'_>], prefix: Option<&str>, report
             client_id: prefix.map(|prefix| Name::Like(format!("{prefix}*"))),
             ..ClientMatch::default()
         };
-        let Sources { dynamic, acl, .. } = &realm.sources;
+        let Sources { dynamic, acl, go_auth, passwords, .. } = &realm.sources;
+        if let (Some(rules), Some(passwords)) = (go_auth, passwords) {
+            rules.add_to(&mut draft, &clients, passwords);
+        }
         if let Some(dynamic) = dynamic {
             let placement =
                 Placement { condition: &clients, has_fallback: acl.is_some(), reserves_user_roles };
@@ -188,7 +230,9 @@ fn rules(settings: &Settings, realms: &[Realm<'_>], prefix: Option<&str>, report
 impl Realm<'_> {
     /// Returns whether mosquitto granted every subscription of every client in this realm.
     fn grants_all_subscriptions(&self) -> bool {
-        let Sources { dynamic: Some(dynamic), acl, passwords, .. } = &self.sources else { return true };
+        let Sources { dynamic: Some(dynamic), acl, passwords, .. } = &self.sources else {
+            return self.sources.go_auth.is_none();
+        };
         // The plugin's defaults do not apply to users that it does not define.
         let has_undefined_users = self.ports.iter().any(|port| port.names_by_certificate)
             || passwords.iter().flatten().any(|(name, _)| !dynamic.has_user(name));
@@ -230,12 +274,8 @@ fn add_acl(acl: &Acl, clients: &ClientMatch, by_condition: bool, draft: &mut Dra
             let rules: Vec<_> = items.iter().map(|item| (item.clone(), user.clone())).collect();
             append(draft.everyone.get_or_insert_default(), &rules, clients);
         } else {
-            let role = format!("user-{name}");
-            append(draft.roles.entry(role.clone()).or_default(), &unconditional(items.clone()), clients);
-            let roles = &mut draft.users.entry(name.clone()).or_default().roles;
             // It has to follow the roles from dynamic security.
-            roles.retain(|other| *other != role);
-            roles.push(role);
+            append(draft.role_of_user(name), &unconditional(items.clone()), clients);
         }
     }
     append(draft.everyone.get_or_insert_default(), &acl.pattern_rules(), clients);

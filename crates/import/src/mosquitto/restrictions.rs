@@ -1,6 +1,7 @@
 //! Listeners that are not imported, because they would not work or would admit clients that mosquitto kept out.
 
 use super::super::report::{Report, Severity};
+use super::mounts::mount_point;
 use super::scope::{Directive, Scope};
 
 const IMPORT_WITHOUT: &str =
@@ -34,15 +35,9 @@ fn reasons(scope: &Scope, is_unix_socket: bool) -> Vec<(&Directive, &'static str
         ),
         (scope.get("psk_hint"), "TLS-PSK is not supported.", "Give its clients certificates or passwords."),
         (
-            scope.get("mount_point"),
-            "Mount points are not supported, so these clients would reach the topics of all others.",
-            "Let the clients use the full topics and confine them with rules. Then import a copy of the configuration without \
-             this line.",
-        ),
-        (
-            scope.get("crlfile").filter(|_| has_tls && certificate.is_some()),
-            "Revocation lists are not supported, so revoked certificates would be accepted.",
-            "Import a copy of the configuration without this line, and disable the users of revoked certificates in policy.toml.",
+            scope.get("mount_point").filter(|directive| mount_point(directive).is_err()),
+            "A mount point must end with /, and must not begin with $ or contain +, # or //.",
+            "Change it and the ACLs in a copy of the configuration, and import that.",
         ),
         (
             certificate.filter(|_| has_tls && scope.get("cafile").is_none()),

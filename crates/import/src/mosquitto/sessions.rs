@@ -10,6 +10,7 @@ use std::vec;
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use zwerm_access::Mount;
 use zwerm_cluster::Draft;
 use zwerm_state_machine::limits::MAX_FILTERS;
 use zwerm_state_machine::message::{Header, record};
@@ -22,6 +23,7 @@ use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use super::super::remarks::{Remark, Remarks};
 use super::database::{self as db, DatabaseError, Record, Records, Stage};
+use super::mounts::Mounts;
 
 /// The parameters of the target cluster.
 #[derive(Debug, Clone, Copy)]
@@ -48,13 +50,15 @@ impl Sessions {
     ///
     /// # Errors
     /// See [`DatabaseError`].
-    pub(super) fn read(file: Bytes, target: Target) -> Result<Self, DatabaseError> {
+    pub(super) fn read(file: Bytes, mounts: &Mounts, target: Target) -> Result<Self, DatabaseError> {
         let Contents { is_final, messages, retained, clients } = Contents::read(file)?;
         let draft = Draft::new(target.shards, target.now_ms);
         let mut builder = StateBuilder { messages, target, draft, remarks: Remarks::default() };
         retained.into_iter().for_each(|id| builder.retain(id));
-        let sessions =
-            clients.into_iter().filter_map(|(client, contents)| builder.begin_session(&client, contents));
+        let sessions = clients.into_iter().filter_map(|(client, contents)| {
+            let client = builder.client_id(&client, &contents, mounts)?;
+            builder.begin_session(&client, contents)
+        });
         let mut sessions: Vec<_> = sessions.collect();
         builder.fill(&mut sessions);
         sessions.into_iter().for_each(|pending| builder.finish_session(pending));
@@ -166,6 +170,28 @@ impl StateBuilder {
         applied
             .inspect_err(|reason| self.remarks.add_name(Remark::Rejected, format!("{name} ({reason:?})")))
             .ok()
+    }
+
+    /// Returns the ID under which zwerm knows a client, which includes its mount point.
+    fn client_id(&mut self, own: &str, contents: &Client, mounts: &Mounts) -> Option<String> {
+        let filters = contents.subscriptions.iter().map(|subscription| &*subscription.filter);
+        let queued =
+            contents.queue.iter().filter_map(|queued| Some(self.messages.get(&queued.id)?.topic.as_str()));
+        let port = contents.session.as_ref().map_or(0, |session| session.port);
+        let prefixes = mounts.candidates(port, &filters.chain(queued).collect::<Vec<_>>());
+        let client_id = match prefixes.first().filter(|prefix| !prefix.is_empty()) {
+            Some(prefix) => format!("$mount/{prefix}/{own}"),
+            // This session would belong to a mounted client.
+            None if Mount::split_client_id(own).0.is_some() => {
+                self.remarks.add_name(Remark::Rejected, format!("{own} (reserved client ID)"));
+                return None;
+            }
+            None => own.to_owned(),
+        };
+        if prefixes.len() != 1 {
+            self.remarks.add_name(Remark::Mount, &client_id);
+        }
+        Some(client_id)
     }
 
     fn begin_session(&mut self, client: &str, contents: Client) -> Option<SessionBuilder> {
@@ -367,6 +393,7 @@ mod tests {
     use zwerm_cluster::{Summary, inspect};
 
     use super::super::super::report::{Location, Report};
+    use super::super::scope::Scope;
     use super::*;
 
     const SAMPLE: &[u8] = include_bytes!("../../../../tests/external/import/databases/mosquitto.db");
@@ -377,7 +404,10 @@ mod tests {
     fn read(file: &'static [u8], now_s: u64, messages: u64) -> (Summary, String) {
         let queue = QueueLimit { messages, ..QueueLimit::default() };
         let target = Target { shards: 3, queue, now_ms: now_s * 1000 };
-        let Sessions { draft, remarks, is_final } = Sessions::read(Bytes::from_static(file), target).unwrap();
+        let mut mounts = Mounts::default();
+        mounts.add("127.0.0.1:1883", &Scope::default());
+        let Sessions { draft, remarks, is_final } =
+            Sessions::read(Bytes::from_static(file), &mounts, target).unwrap();
         assert!(is_final);
         let mut archive = Vec::new();
         let mut report = Report::default();
@@ -428,8 +458,13 @@ mod tests {
 
     #[test]
     fn session_keeps_its_remaining_lifetime() {
-        let session =
-            |expires_s, expiry_s| db::Session { client: "a".into(), expires_s, expiry_s, last_packet_id: 0 };
+        let session = |expires_s, expiry_s| db::Session {
+            client: "a".into(),
+            expires_s,
+            expiry_s,
+            last_packet_id: 0,
+            port: 0,
+        };
         for (expires_s, expiry_s, left) in [
             (0, 60, Some(60)),
             (0, u32::MAX, Some(u32::MAX)),

@@ -48,7 +48,7 @@ pub(super) fn draft(settings: &Settings, is_open: bool, report: &mut Report) -> 
         ports.push(Port { bind: DEFAULT_BIND.to_owned(), allows_anonymous: false, section });
     }
     let mqtt = limits(&old, report);
-    Configuration::new("rmqtt", &tables(ports, mqtt, &settings.main_file, report), Vec::new())
+    Configuration::new("rmqtt", &tables(ports, mqtt, &[], &settings.main_file, report), Vec::new())
 }
 
 impl RmqttListener<'_> {

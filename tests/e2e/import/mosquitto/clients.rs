@@ -8,7 +8,7 @@ use super::wire::{Connection, Login};
 
 const PLUGIN: &str = "plugin @DYNSEC\nplugin_opt_config_file @DIR/dynsec.json\n";
 
-async fn on_both(setup: &Setup, ports: u16, scenario: impl AsyncFn() -> Result<()>) -> Result<()> {
+pub(super) async fn on_both(setup: &Setup, ports: u16, scenario: impl AsyncFn() -> Result<()>) -> Result<()> {
     let mut mosquitto = setup.mosquitto(ports).await?;
     scenario().await.context("with mosquitto")?;
     mosquitto.kill().await?;

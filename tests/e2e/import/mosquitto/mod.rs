@@ -3,6 +3,7 @@
 mod clients;
 mod directives;
 mod generate;
-mod setup;
+mod listeners;
+pub(super) mod setup;
 mod verdicts;
 mod wire;

@@ -38,10 +38,19 @@ fn check(found: &Result<Vec<Record>, DatabaseError>, length: usize) {
 #[test]
 fn both_formats_decode_to_the_same_records() {
     let records = read(FORMAT_6).unwrap();
-    assert_eq!(records, read(FORMAT_5).unwrap());
+    let without_ports = records.iter().cloned().map(|record| match record {
+        Record::Session(session) => Record::Session(Session { port: 0, ..session }),
+        other => other,
+    });
+    assert_eq!(without_ports.collect::<Vec<_>>(), read(FORMAT_5).unwrap());
     assert_eq!(records[0], Record::State { shut_down: true });
-    let session =
-        Session { client: "mon-5".into(), expires_s: 1_797_837_973, expiry_s: 86_400, last_packet_id: 2 };
+    let session = Session {
+        client: "mon-5".into(),
+        expires_s: 1_797_837_973,
+        expiry_s: 86_400,
+        last_packet_id: 2,
+        port: 22_700,
+    };
     assert!(records.contains(&Record::Session(session)));
     let subscription = Subscription {
         client: "mon-5".into(),

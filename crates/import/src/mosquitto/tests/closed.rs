@@ -19,11 +19,11 @@ fn may_publish(imported: &Import, user: Option<&str>, client_id: &str) -> bool {
 #[test]
 fn a_listener_whose_restriction_cannot_be_enforced_is_left_out() {
     for lines in [
-        "mount_point tenant/".to_owned(),
+        "mount_point tenant".to_owned(),
         "protocol http_api".to_owned(),
         "enable_proxy_protocol 2\nrequire_certificate true".to_owned(),
         "enable_proxy_protocol 2\nproxy_protocol_v2_require_tls true".to_owned(),
-        format!("{TLS}require_certificate true\ncrlfile /c/crl"),
+        "mount_point $tenant/".to_owned(),
         format!("{TLS}use_identity_as_username true"),
     ] {
         let imported = import(&format!("allow_anonymous true\nlistener 1884\n{lines}\n"));
@@ -37,7 +37,7 @@ fn a_listener_whose_restriction_cannot_be_enforced_is_left_out() {
 
 #[test]
 fn an_unknown_plugin_closes_its_listeners_and_a_harmless_one_does_not() {
-    for (plugin, is_open) in [("go-auth.so", false), ("/lib/mosquitto_persist_sqlite.so", true)] {
+    for (plugin, is_open) in [("auth-plug.so", false), ("/lib/mosquitto_persist_sqlite.so", true)] {
         let imported =
             import(&format!("listener 1884\nallow_anonymous true\npassword_file passwd\nplugin {plugin}\n"));
         assert_eq!(imported.config().mqtt.allow_anonymous, is_open, "{plugin}");

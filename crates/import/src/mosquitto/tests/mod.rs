@@ -3,6 +3,7 @@
 mod bridges;
 mod closed;
 mod dynamic_security;
+mod go_auth;
 
 use std::fs;
 use std::path::Path;
