@@ -510,3 +510,78 @@ tests:
               summary: 'TLS handshakes between a and other nodes are failing (name).'
               description: 'Check that all nodes have the same secret, or valid certificates.'
               manual: docs/operations/monitoring.md#prometheus-alerts
+
+  - name: ZwermAuthBackendFailing
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_auth_backend_failing{backend="postgres", job="zwerm", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermAuthBackendFailing, eval_time: 11m, exp_alerts: []}
+      - alertname: ZwermAuthBackendFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: a, backend: postgres, job: zwerm, severity: critical}
+            exp_annotations:
+              summary: 'The backend postgres is failing on a.'
+              description: 'Clients that depend on it are rejected. `zwerm ctl alarms` gives the cause.'
+              manual: docs/operations/monitoring.md#auth_backend_failing
+
+  - name: ZwermCrlExpiring
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="crl_expiring", job="zwerm", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermCrlExpiring, eval_time: 9m, exp_alerts: []}
+      - alertname: ZwermCrlExpiring
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: a, name: crl_expiring, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'A revocation list on a expires soon or has expired.'
+              description: '`zwerm ctl alarms` names the file. Replace it with a current list from the CA.'
+              manual: docs/operations/monitoring.md#crl_expiring
+
+  - name: ZwermCrlExpired
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_crl_expiry_timestamp_seconds{file="ca.crl", job="zwerm", instance="a"}', values: 600x100}
+    alert_rule_test:
+      - {alertname: ZwermCrlExpired, eval_time: 9m, exp_alerts: []}
+      - alertname: ZwermCrlExpired
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: a, file: ca.crl, job: zwerm, severity: critical}
+            exp_annotations:
+              summary: 'A revocation list in ca.crl on a has expired.'
+              description: 'It may lack recent revocations, and with crl_reject_expired, clients are rejected. Replace the file.'
+              manual: docs/operations/monitoring.md#crl_expiring
+
+  - name: ZwermCrlReloadFailed
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="crl_reload_failed", job="zwerm", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermCrlReloadFailed, eval_time: 10m, exp_alerts: []}
+      - alertname: ZwermCrlReloadFailed
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, name: crl_reload_failed, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'a failed to reload a revocation list.'
+              description: 'New revocations have no effect. `zwerm ctl alarms` gives the cause.'
+              manual: docs/operations/monitoring.md#crl_reload_failed
+
+  - name: ZwermRoleLimitReached
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_role_limit_rejections_total{limit="connections", job="zwerm", instance="a"}', values: 7x9 8+1x90}
+    alert_rule_test:
+      - {alertname: ZwermRoleLimitReached, eval_time: 24m, exp_alerts: []}
+      - alertname: ZwermRoleLimitReached
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {instance: a, limit: connections, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'Role limits keep rejecting connections on a.'
+              description: 'Correct the clients, or raise the limit with `zwerm ctl role set`.'
+              manual: docs/operations/monitoring.md#prometheus-alerts

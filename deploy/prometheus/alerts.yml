@@ -288,3 +288,48 @@ groups:
           summary: 'TLS handshakes between {{ $labels.instance }} and other nodes are failing ({{ $labels.reason }}).'
           description: 'Check that all nodes have the same secret, or valid certificates.'
           manual: docs/operations/monitoring.md#prometheus-alerts
+
+  - name: zwerm-authentication
+    rules:
+      - alert: ZwermAuthBackendFailing
+        expr: zwerm_auth_backend_failing == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The backend {{ $labels.backend }} is failing on {{ $labels.instance }}.'
+          description: 'Clients that depend on it are rejected. `zwerm ctl alarms` gives the cause.'
+          manual: docs/operations/monitoring.md#auth_backend_failing
+
+      - alert: ZwermCrlExpiring
+        expr: zwerm_alarm{name="crl_expiring"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'A revocation list on {{ $labels.instance }} expires soon or has expired.'
+          description: '`zwerm ctl alarms` names the file. Replace it with a current list from the CA.'
+          manual: docs/operations/monitoring.md#crl_expiring
+
+      - alert: ZwermCrlExpired
+        expr: zwerm_crl_expiry_timestamp_seconds <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: 'A revocation list in {{ $labels.file }} on {{ $labels.instance }} has expired.'
+          description: 'It may lack recent revocations, and with crl_reject_expired, clients are rejected. Replace the file.'
+          manual: docs/operations/monitoring.md#crl_expiring
+
+      - alert: ZwermCrlReloadFailed
+        expr: zwerm_alarm{name="crl_reload_failed"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} failed to reload a revocation list.'
+          description: 'New revocations have no effect. `zwerm ctl alarms` gives the cause.'
+          manual: docs/operations/monitoring.md#crl_reload_failed
+
+      - alert: ZwermRoleLimitReached
+        expr: rate(zwerm_role_limit_rejections_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Role limits keep rejecting {{ $labels.limit }} on {{ $labels.instance }}.'
+          description: 'Correct the clients, or raise the limit with `zwerm ctl role set`.'
+          manual: docs/operations/monitoring.md#prometheus-alerts

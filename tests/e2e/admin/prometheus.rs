@@ -141,7 +141,7 @@ async fn every_panel_has_data_and_a_killed_node_fires_its_alerts() -> Result<()>
     let secret = tempfile::NamedTempFile::new()?;
     fs::write(&secret, "0123456789abcdef".repeat(4))?;
     let tls = format!("cluster.secret_file={}", secret.path().display());
-    let (mut cluster, _) = Cluster::start_with_transports(3, &[&tls, "cluster.shards=4"]).await?;
+    let mut cluster = Cluster::start_with_optional_metrics(3, &[&tls, "cluster.shards=4"]).await?;
     let rules = fs::read_to_string(deployed("prometheus/alerts.yml"))?;
     let prometheus = Prometheus::start(&cluster, &rules)?;
 

@@ -29,7 +29,10 @@ const SUBJECTS: [(&str, &str); 13] = [
         "Client connections",
         "connections sessions subscriptions attach clients_kicked malformed handshakes tls certificate",
     ),
-    ("Authentication and authorization", "authentications acl connects_banned"),
+    (
+        "Authentication and authorization",
+        "authentications auth_backend acl connects_banned crl mount_point role_limit",
+    ),
     ("Rate limits and memory", "accepts connect_rate connects clients_held publishers_held memory"),
     ("Messages", "packets received sent messages publish_ack retained delayed outbox shared"),
     ("Persistent sessions", "durable_sessions session_queue"),
@@ -43,7 +46,9 @@ const SUBJECTS: [(&str, &str); 13] = [
 ];
 
 /// The metrics that have no samples unless a condition holds, by prefix.
-const CONDITIONS: [(&str, &str); 14] = [
+const CONDITIONS: [(&str, &str); 16] = [
+    ("auth_backend", "that backend is configured"),
+    ("crl", "a listener has a revocation list"),
     ("connector_dead_letters", "the node stores the dead letters of that connector"),
     ("connector", "the node runs a worker of that connector"),
     ("certificate_expiry", "a certificate is configured"),
@@ -63,7 +68,7 @@ const MEASURED: &str = "the volume has been measured";
 
 /// Returns whether the values of a label depend on the node, so that the page cannot list them.
 fn has_variable_values(metric: &str, label: &str) -> bool {
-    ["shard", "key", "le", "connector"].contains(&label)
+    ["shard", "key", "le", "connector", "backend", "file"].contains(&label)
         || ["zwerm_connector_skipped_total", "zwerm_connector_events_total"].contains(&metric)
         || metric.ends_with("_info")
         || metric == "zwerm_malformed_packets_total"
@@ -168,8 +173,8 @@ async fn the_metrics_reference_is_up_to_date() -> Result<()> {
     let secret = tempfile::NamedTempFile::new()?;
     fs::write(&secret, "0123456789abcdef".repeat(4))?;
     let tls = format!("cluster.secret_file={}", secret.path().display());
-    let (cluster, _) =
-        Cluster::start_with_transports(1, &[&tls, "limits.memory=1GiB", "cluster.shards=1"]).await?;
+    let cluster =
+        Cluster::start_with_optional_metrics(1, &[&tls, "limits.memory=1GiB", "cluster.shards=1"]).await?;
     // This is a CONNECT with reserved flags set, which is malformed.
     let mut client = Connection::open(cluster.mqtt(1)).await?;
     client.send(&[CONNECT | 0x0f, 0]).await?;

@@ -37,7 +37,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 22] = [
+pub const KINDS: [Kind; 25] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -58,7 +58,10 @@ pub const KINDS: [Kind; 22] = [
     SESSION_QUEUE_NEAR_LIMIT,
     CONNECTOR_FAILING,
     CONNECTOR_DEAD_LETTERS,
+    AUTH_BACKEND_FAILING,
     CERTIFICATE_EXPIRING,
+    CRL_EXPIRING,
+    CRL_RELOAD_FAILED,
     CONFIGURATION_PROBLEM,
 ];
 
@@ -175,10 +178,26 @@ pub(crate) const CONNECTOR_DEAD_LETTERS: Kind = Kind {
     severity: Warning,
     remedy: "Find the reasons with `zwerm ctl connector dead-letters list NAME`, and retry or drop the messages.",
 };
+pub(crate) const AUTH_BACKEND_FAILING: Kind = Kind {
+    name: "auth_backend_failing",
+    severity: Critical,
+    remedy: "Repair the database or the service, or correct auth.postgres or auth.http. New clients that depend on it \
+             are rejected until then.",
+};
 pub(crate) const CERTIFICATE_EXPIRING: Kind = Kind {
     name: "certificate_expiring",
     severity: Warning,
     remedy: "Replace the certificate's file. The node reloads it without a restart.",
+};
+pub(crate) const CRL_EXPIRING: Kind = Kind {
+    name: "crl_expiring",
+    severity: Warning,
+    remedy: "Replace the file with a current list from the CA. The node reloads it without a restart.",
+};
+pub(crate) const CRL_RELOAD_FAILED: Kind = Kind {
+    name: "crl_reload_failed",
+    severity: Warning,
+    remedy: "Correct the file. The previous lists stay active, but the node cannot start with this file.",
 };
 pub(crate) const CONFIGURATION_PROBLEM: Kind = Kind {
     name: "configuration_problem",

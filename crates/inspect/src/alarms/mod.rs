@@ -3,6 +3,7 @@
 //! Each node computes its own with [`evaluate`], a pure function, and dates them with [`AlarmHistory`]. [`KINDS`] lists
 //! all alarms.
 
+mod authentication;
 mod availability;
 mod connectors;
 pub(crate) mod history;
@@ -10,6 +11,7 @@ pub(crate) mod kinds;
 mod node;
 mod stability;
 
+pub use self::authentication::{Authentication, CrlFile, FailingBackend};
 pub use self::availability::Availability;
 pub use self::connectors::FailingConnectors;
 pub use self::history::AlarmHistory;

@@ -6,6 +6,7 @@ use zwerm_api_types::{Alarm, SpaceState, Storage, StorageDamage, connector_of, d
 use zwerm_cluster::HistogramSnapshot;
 use zwerm_terminal::{one_line, size};
 
+use super::authentication::Authentication;
 use super::availability::Availability;
 use super::connectors::FailingConnectors;
 use super::kinds::{self, Kind};
@@ -46,6 +47,8 @@ pub struct NodeCondition {
     pub problems: Vec<String>,
     /// The connectors that need an operator.
     pub connectors: FailingConnectors,
+    /// The state of its authentication backends and revocation lists.
+    pub authentication: Authentication,
     /// What it has measured over time.
     pub observed: Observed,
 }
@@ -104,6 +107,7 @@ pub fn evaluate(node: &NodeCondition) -> Vec<Alarm> {
     let own = rules.into_iter().filter_map(|rule| rule(node));
     let mut alarms = node.availability.alarms(*now_ms);
     alarms.extend(own.map(|(kind, message)| kind.raise(Some(name), *now_ms, one_line(&message))));
+    alarms.extend(node.authentication.alarms(name, *now_ms));
     alarms.extend(stability::often_paused(name, &observed.pauses, *now_ms));
     for other in observed.lagging_nodes.iter().filter(|_| !observed.is_cut_off) {
         let message = format!("Replicas on {other} are more than 10 seconds behind their leaders.");

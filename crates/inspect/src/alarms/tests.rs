@@ -70,6 +70,18 @@ fn certificate(node: &mut NodeCondition, expires_ms: u64) {
         vec![expiry("listener.0.cert", u64::MAX), expiry("cluster.cert", expires_ms)];
 }
 
+/// Adds a revocation list that is valid for `valid_hours`, of which `left_hours` remain.
+fn crl(node: &mut NodeCondition, valid_hours: u64, left_hours: u64) -> &mut CrlFile {
+    let expiry_s = NOW_MS / 1_000 + left_hours * 3_600;
+    node.authentication.crls.push(CrlFile {
+        path: "ca.crl".into(),
+        this_update_s: expiry_s - valid_hours * 3_600,
+        next_update_s: Some(expiry_s),
+        ..CrlFile::default()
+    });
+    node.authentication.crls.last_mut().unwrap()
+}
+
 fn space(node: &mut NodeCondition, state: SpaceState, full_shards: u64) {
     let free_bytes = 1_000_000;
     let total_bytes = 50_000_000;
@@ -253,6 +265,38 @@ const RAISING: &[(Change, &str)] = &[
         "Critical certificate_expiring node-1: The certificate in cluster.cert on node-1 has expired.",
     ),
     (
+        |node| {
+            let failing = |name| FailingBackend { name, cause: "timed out".into() };
+            node.authentication.failing_backends = vec![failing("postgres"), failing("http_acl")];
+        },
+        "Critical auth_backend_failing node-1: The backend postgres is failing on node-1: timed out. The backend \
+         http_acl is failing on node-1: timed out.",
+    ),
+    (
+        |node| _ = crl(node, 720, 72),
+        "Warning crl_expiring node-1: A revocation list in ca.crl on node-1 expires within 3 days.",
+    ),
+    (
+        |node| crl(node, 24, 2).rejects_when_expired = true,
+        "Warning crl_expiring node-1: A revocation list in ca.crl on node-1 expires within 2 hours.",
+    ),
+    (
+        |node| _ = crl(node, 24, 0),
+        "Warning crl_expiring node-1: A revocation list in ca.crl on node-1 has expired, and is still enforced.",
+    ),
+    (
+        |node| {
+            crl(node, 24, 0);
+            crl(node, 24, 0).rejects_when_expired = true;
+        },
+        "Critical crl_expiring node-1: A revocation list in ca.crl on node-1 has expired, so client certificates are \
+         rejected.",
+    ),
+    (
+        |node| crl(node, 24, 24).load_error = Some("it is empty".into()),
+        "Warning crl_reload_failed node-1: node-1 failed to reload ca.crl, so new revocations have no effect: it is empty.",
+    ),
+    (
         |node| node.problems = vec!["users: no such file".into(), "another".into()],
         "Warning configuration_problem node-1: node-1 has a configuration problem: users: no such file (and 1 more).",
     ),
@@ -270,6 +314,9 @@ const QUIET: &[(Change, &str)] = &[
     (|node| syncs(node, 1_000, 10), "less than one percent of slow syncs"),
     (|node| node.observed.pending_sync = Duration::from_millis(4_999), "a sync that may still complete"),
     (|node| certificate(node, NOW_MS + 14 * DAY_MS + 1), "a certificate with more than 14 days"),
+    (|node| _ = crl(node, 24, 3), "a daily revocation list with three hours"),
+    (|node| _ = crl(node, 365 * 24, 14 * 24 + 1), "a yearly revocation list with more than 14 days"),
+    (|node| crl(node, 24, 0).next_update_s = None, "a revocation list that never expires"),
     (|node| rebuilt(node, false), "a completed rebuild"),
     (|node| node.storage.catching_up = true, "a new node"),
     (|node| (node.availability.replicas, node.availability.shards.one_failure_away) = (1, 16), "one replica"),

@@ -2,6 +2,7 @@
 //!
 //! It reads only local state and never waits. Start at [`View`]; the other files each write the metrics of one subject.
 
+mod access;
 mod clients;
 mod cluster;
 mod connectors;
@@ -22,11 +23,12 @@ use zwerm_api_types::{
     Alarm, DrainState, Levels, NodeId, NodeStatus, PastAlarm, Readiness, Sample, Sessions, Shards, ThisNode,
     Totals,
 };
+use zwerm_authn::Backends;
 use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Formed, Tasks};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
-use zwerm_gateway::{Counters, Gateway, MemoryPressure};
+use zwerm_gateway::{Counters, Gateway, MemoryPressure, RevocationLists};
 use zwerm_inspect::alarms::{self, AlarmHistory, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
 use zwerm_transport::ReloadHandle;
@@ -57,6 +59,8 @@ pub(crate) struct View {
     start_time: SystemTime,
     gateway: Arc<Counters>,
     files: ReloadHandle,
+    backends: Backends,
+    revocation: RevocationLists,
     headroom: Arc<MemoryPressure>,
     peers: PeerSecurity,
     storage: StorageView,
@@ -94,6 +98,8 @@ impl View {
             start_time,
             gateway: gateway.counters(),
             files: gateway.files(),
+            backends: gateway.logins().backends().clone(),
+            revocation: gateway.revocation(),
             headroom: gateway.memory_pressure(),
             peers,
             storage,
@@ -158,6 +164,7 @@ impl View {
             memory_pressure: self.headroom.is_high().then(|| self.headroom.bytes()),
             problems: self.files.unusable().into_iter().chain(self.peers.problems()).collect(),
             connectors: FailingConnectors::of(&self.connectors),
+            authentication: access::condition(&self.backends, &self.revocation),
             observed,
         };
         let mut alarms = alarms::evaluate(&state);
@@ -268,6 +275,9 @@ impl NodeView for View {
         clients::metrics(&self.broker, &self.gateway, out);
         clients::memory_metrics(&self.headroom, &self.gateway, out);
         clients::certificate_metrics(&state.observed.certificates, out);
+        access::backend_metrics(&self.backends, out);
+        access::revocation_metrics(&self.revocation, out);
+        access::rejection_metrics(self.broker.counters(), out);
         messages::metrics(&self.broker, &self.gateway, out);
         self.peers.metrics(out);
         cluster::metrics(&cluster, shards, out);

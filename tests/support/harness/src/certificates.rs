@@ -43,6 +43,15 @@ impl Certificates {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         fs::write(dir.join("ca.pem"), params.self_signed(&key)?.pem())?;
         let issuer = Issuer::new(params, key);
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2120, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        fs::write(dir.join("crl.pem"), list.signed_by(&issuer)?.pem()?)?;
         let signed = [
             ("server", server, "node", ExtendedKeyUsagePurpose::ServerAuth),
             ("client", &[], CLIENT_NAME, ExtendedKeyUsagePurpose::ClientAuth),
@@ -65,6 +74,12 @@ impl Certificates {
     #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.file("ca.pem")
+    }
+
+    /// Returns the path of the CA's revocation list, which is empty.
+    #[must_use]
+    pub fn crl(&self) -> PathBuf {
+        self.file("crl.pem")
     }
 
     /// Returns the paths of the server certificate and its key.

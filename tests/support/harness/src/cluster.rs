@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{Certificates, DEADLINE, Node, PortBlock, send_signal};
+use crate::{Certificates, DEADLINE, Node, PortBlock, Transport, send_signal};
 
 /// The number of lines of each node's log that a failed test prints.
 const LOG_TAIL_LINES: usize = 40;
@@ -55,6 +55,31 @@ impl Cluster {
         }
         cluster.run().await?;
         Ok((cluster, certificates))
+    }
+
+    /// Starts a cluster that exports the metrics of certificates, revocation lists and authentication backends. Its
+    /// clients must be anonymous, because nothing listens at the backend's address.
+    ///
+    /// # Errors
+    /// Fails if a node does not become ready.
+    pub async fn start_with_optional_metrics(nodes: u16, settings: &[&str]) -> Result<Self> {
+        let mut cluster = Self::configure(nodes, settings)?;
+        let certificates = Certificates::generate(cluster.dir.path())?;
+        let (cert, key) = certificates.server();
+        let files = format!(
+            "cert = {cert:?}\nkey = {key:?}\nclient_ca = {:?}\ncrl = {:?}",
+            certificates.ca(),
+            certificates.crl()
+        );
+        for node in &cluster.nodes {
+            // Two listeners share the files, which must not result in duplicate samples.
+            for address in [node.address(Transport::Tls), node.address(Transport::Wss)] {
+                node.append_config(&format!("[[listener]]\nkind = 'mqtts'\nbind = '{address}'\n{files}"))?;
+            }
+            node.append_config(&format!("[auth.http]\nurl = 'http://{}/'", node.address(Transport::Ws)))?;
+        }
+        cluster.run().await?;
+        Ok(cluster)
     }
 
     /// Configures the nodes without starting them, so that a test can add files to their directories.

@@ -155,6 +155,15 @@ impl Node {
         Ok(fs::write(self.config_path(), config)?)
     }
 
+    /// Appends TOML tables to the configuration, from the next start on.
+    ///
+    /// # Errors
+    /// Fails if the configuration cannot be written.
+    pub fn append_config(&self, tables: &str) -> Result<()> {
+        let config = fs::read_to_string(self.config_path())?;
+        Ok(fs::write(self.config_path(), format!("{config}\n{tables}\n"))?)
+    }
+
     /// Returns the address for a transport. It requires [`Node::enable_all_transports`].
     #[must_use]
     pub fn address(&self, transport: Transport) -> SocketAddr {
