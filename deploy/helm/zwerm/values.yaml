@@ -43,13 +43,35 @@ auth:
   # can connect until you create a user with `zwerm ctl user add NAME` in any pod.
   allowAnonymous: false
   # The access control policy, in the format of `zwerm ctl policy show`, in keys that end with .toml. Use a ConfigMap, a
-  # Secret (for users and their credentials), or both. Changes take effect without a restart.
+  # Secret (for users and their credentials), or both. Changes take effect without a restart. The policy also has the
+  # limits and mount points of roles.
   policyConfigMap: ""
   policySecret: ""
   # A Secret with the users file that `zwerm passwd` writes. It is reloaded without a restart.
   usersSecret:
     name: ""
     key: users
+  # The Secrets for config.authPostgres; see docs/guides/postgresql-authentication.md.
+  postgres:
+    passwordSecret:
+      name: ""
+      key: password
+    # The CAs that sign the server's certificate. If the name is empty, the image's public CAs are trusted.
+    caSecret:
+      name: ""
+      key: ca.crt
+    # A client certificate, in tls.crt and tls.key.
+    certificateSecret:
+      name: ""
+  # The Secrets for config.authHttp; see docs/guides/http-authorization.md.
+  http:
+    # The bearer token that is sent to the service.
+    tokenSecret:
+      name: ""
+      key: token
+    caSecret:
+      name: ""
+      key: ca.crt
 
 # The listeners for clients. Each one is a port of the pods and of the client Service.
 listeners:
@@ -59,18 +81,26 @@ listeners:
     maxConnections: 100000
     # Require a PROXY protocol header on every connection. Enable it only behind a load balancer that sends one.
     proxyProtocol: false
+    # The name by which ACL rules, config.authPostgres.listeners and config.authHttp.listeners refer to the listener.
+    name: ""
+    # A topic prefix for its clients, such as tenants/%u/. See docs/guides/mount-points.md.
+    mountPoint: ""
   # MQTT over TLS. It requires tls.secretName.
   mqtts:
     enabled: false
     port: 8883
     maxConnections: 100000
     proxyProtocol: false
+    name: ""
+    mountPoint: ""
   # MQTT over WebSocket.
   ws:
     enabled: false
     port: 8083
     maxConnections: 100000
     proxyProtocol: false
+    name: ""
+    mountPoint: ""
     # The only accepted URL path, which the Ingress also uses. If empty, any path is accepted and the Ingress uses
     # /mqtt.
     path: ""
@@ -83,6 +113,8 @@ listeners:
     port: 8084
     maxConnections: 100000
     proxyProtocol: false
+    name: ""
+    mountPoint: ""
     path: ""
     trustedProxies: []
 
@@ -100,6 +132,13 @@ tls:
     certificate: required
     # Use the name in the certificate as the client's user name.
     asUsername: false
+    # Certificate revocation lists in PEM or DER, from a ConfigMap or a Secret. Changes take effect without a restart.
+    crl:
+      configMap: ""
+      secretName: ""
+      key: ca.crl
+      # Reject the clients of a CA whose list has expired.
+      rejectExpired: false
 
 # The address that pods listen on: 0.0.0.0 for IPv4, or "[::]" for IPv6 (and for IPv4 if the kernel maps it).
 bindAddress: 0.0.0.0
@@ -119,6 +158,7 @@ config:
   auth: {}
   authJwt: {}            # [auth.jwt]
   authHttp: {}           # [auth.http]
+  authPostgres: {}       # [auth.postgres]
   socketio: {}
   storage: {}
   log:
@@ -248,8 +288,8 @@ networkPolicy:
   http: []
   # For namespaces that deny egress by default. A list allows DNS, the other pods, the Kubernetes API (any address on
   # ports 443 and 6443, if `serviceAccount` allows any request), and its own entries, in the format of
-  # NetworkPolicy.spec.egress. Add an entry for each system that a connector uses. With null, the policy does not cover
-  # egress.
+  # NetworkPolicy.spec.egress. Add an entry for each system that a connector uses, and for each authentication backend.
+  # With null, the policy does not cover egress.
   egress: null
 
 serviceMonitor:

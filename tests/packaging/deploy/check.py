@@ -1,7 +1,7 @@
 """Checks what is under deploy/ without Kubernetes, Docker or a running systemd.
 
 Usage: check.py chart|values|compose|unit|image --zwerm PROGRAM --files DIRECTORY
-PROGRAM checks the configurations that come out; DIRECTORY holds what they name: tls.crt, tls.key, ca.crt; users, token and secret are added here.
+PROGRAM checks the configurations that come out; DIRECTORY holds what they name: tls.crt, tls.key, ca.crt, ca.crl; users, token and secret are added here.
 Prints JSON lines, like the client programs. ZWERM_BLESS=1 writes rendered/zwerm.toml anew. Start at main.
 """
 
@@ -50,6 +50,12 @@ def render(*arguments):
     return Rendered([thing for thing in yaml.safe_load_all(text) if thing])
 
 
+def readme_example(language: str) -> str:
+    """Returns the first code block in this language from the README's section about accounts and tenants."""
+    section = (ROOT / "deploy/README.md").read_text().split("### Existing accounts and tenants\n")[1]
+    return section.split(f"```{language}\n")[1].split("```")[0]
+
+
 class Checks:
     """All checks of one part, and what they need."""
 
@@ -59,7 +65,10 @@ class Checks:
                        stdout=subprocess.DEVNULL, timeout=60)
         (files / "token").write_text("sixteen-or-more-letters\n")
         (files / "secret").write_text("thirty-two-or-more-letters-that-nobody-guesses\n")
-        (files / "policy.toml").write_text("version = 1\n")
+        (files / "policy.toml").write_text(readme_example("toml"))
+        shutil.copy(files / "token", files / "postgres-password")
+        for name in ("postgres-ca.crt", "postgres-tls.crt", "postgres-tls.key", "http-token", "http-ca.crt"):
+            shutil.copy(files / name.partition("-")[2], files / name)
 
     def accepted(self, config, environment):
         """Raises unless zwerm takes the configuration, with the files of its Secrets in place; its effective form."""
@@ -89,6 +98,32 @@ class Checks:
         self.report.check("the Gateway routes lead to the listeners", self._gateway)
         self.report.check("the user ID can be chosen, or left to the platform", self._user_ids)
         self.report.check("extra settings reach the pods and the Service", self._extras)
+        self.report.check("the files of backends and revocation lists come from their Secrets", self._identity)
+        self.report.check("the README's values for existing accounts render", self._readme)
+
+    def _identity(self) -> None:
+        rendered = render("-f", CHART / "ci/identity-values.yaml")
+        # A mount with subPath would not be updated.
+        mounts = {mount["name"]: mount["mountPath"] for mount in rendered.container["volumeMounts"] if "subPath" not in mount}
+        origins = {f"{mounts[volume['name']]}/{item['path']}": f"{kind} {source['name']} {item['key']}"
+                   for volume in rendered.pod["spec"]["volumes"] for entry in volume.get("projected", {}).get("sources", [])
+                   for kind, source in entry.items() for item in source.get("items", [])}
+        config = tomllib.loads(rendered.config)
+        postgres, service, listener = config["auth"]["postgres"], config["auth"]["http"], config["listener"][1]
+        if origins != {
+            postgres["password_file"]: "secret devices-db broker", postgres["ca"]: "secret devices-db-ca ca.crt",
+            postgres["cert"]: "secret devices-db-client tls.crt", postgres["key"]: "secret devices-db-client tls.key",
+            service["token_file"]: "secret acl-service token", service["ca"]: "secret acl-service ca.crt",
+            listener["crl"]: "configMap mqtt-revoked lists.pem",
+        }:
+            refuse(f"the files are {origins}")
+        if (listener["name"], listener["mount_point"], listener["crl_reject_expired"]) != ("devices", "tenants/%u/", True):
+            refuse(f"the listener is {listener}")
+
+    def _readme(self) -> None:
+        values = self.files / "readme-values.yaml"
+        values.write_text(readme_example("yaml") + "cluster: {secretName: zwerm-cluster}\n")
+        self._objects(values)
 
     def _gateway(self):
         parents = [{"name": "public"}]
@@ -164,7 +199,7 @@ class Checks:
             refuse("the environment had no effect")
         said = yaml.safe_load(path.read_text()).get("config", {})
         parsed = tomllib.loads(rendered.config)
-        parsed |= {f"auth{name.title()}": parsed.get("auth", {}).get(name) for name in ("jwt", "http")}
+        parsed |= {f"auth{name.title()}": parsed.get("auth", {}).get(name) for name in ("jwt", "http", "postgres")}
         for section, keys in said.items():
             for key, value in keys.items():
                 if parsed[section][key] != value:
@@ -188,6 +223,8 @@ class Checks:
         if template(*token) != template(*token, "--set", "connectors.definitions=x"):
             refuse("changing the connectors would restart the pods")
         template("--set", "connectors=null,gateway=null")  # as after `helm upgrade --reuse-values`
+        if three != template("--set", "auth.postgres=null,auth.http=null,tls.clients.crl=null,config.authPostgres=null"):
+            refuse("the values of an earlier release would render other pods")
         if three == template("--set", "config.mqtt.max_qos=1"):
             refuse("a changed configuration would not reach the pods")
 
@@ -497,6 +534,14 @@ WRONG = [
     ("--set connectors.definitions=x", "connectors.definitions requires http.tokenSecret"),
     ("--set connectors.secretName=x,cluster.secretName=x", "a Secret of their own"),
     ("--set connectors.secretName=x,http.tokenSecret.name=x", "a Secret of their own"),
+    ("--set connectors.secretName=x,auth.postgres.passwordSecret.name=x,config.authPostgres.url=x", "a Secret of their own"),
+    ("--set auth.postgres.passwordSecret.name=x", "set config.authPostgres"),
+    ("--set auth.http.caSecret.name=x,config.authHttp.ca=x", "config.authHttp.ca are mutually exclusive"),
+    ("--set config.authPostgres.url=x --set-json networkPolicy.egress=[]", "no entry for the authentication backend"),
+    ("--set tls.clients.crl.configMap=x", "tls.clients.crl requires client certificates"),
+    ("--set tls.clients.crl.configMap=x,tls.clients.crl.secretName=x", "mutually exclusive"),
+    ("--set tls.clients.crl.rejectExpired=true", "has no effect without a list"),
+    ("--set listeners.mqtt.mountPoint=tenants/%u", "does not match pattern"),
     ("--set replicas=0", "minimum: got 0, want 1"),
     ("--set-string replicas=3", "got string, want null or integer"),
     ("--set listeners.mqtt.port=70000", "maximum: got 70,000, want 65,535"),

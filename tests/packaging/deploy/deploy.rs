@@ -33,7 +33,9 @@ async fn check(part: &str, tools: &[&str]) -> Result<()> {
     let files = TempDir::with_prefix("zwerm-deploy-")?;
     let certificates = Certificates::generate(files.path())?;
     let (cert, key) = certificates.server();
-    for (from, to) in [(cert, "tls.crt"), (key, "tls.key"), (certificates.ca(), "ca.crt")] {
+    for (from, to) in
+        [(cert, "tls.crt"), (key, "tls.key"), (certificates.ca(), "ca.crt"), (certificates.crl(), "ca.crl")]
+    {
         fs::copy(from, files.path().join(to))?;
     }
     let zwerm = zwerm_binary()?.display().to_string();

@@ -22,6 +22,8 @@ tls:
     caSecretName: mqtt-clients
     certificate: optional
     asUsername: true
+    crl:
+      secretName: mqtt-clients
 http:
   tokenSecret:
     name: mqtt-token

@@ -15,6 +15,33 @@
 {{- if and .Values.tls.clients.caSecretName (not $encrypted) -}}
 {{- fail "tls.clients.caSecretName has no effect without TLS: enable listeners.mqtts or listeners.wss" -}}
 {{- end -}}
+{{- with .Values.tls.clients.crl -}}
+{{- if and .configMap .secretName -}}
+{{- fail "tls.clients.crl.configMap and tls.clients.crl.secretName are mutually exclusive: set only one" -}}
+{{- end -}}
+{{- if and .rejectExpired (not (or .configMap .secretName)) -}}
+{{- fail "tls.clients.crl.rejectExpired has no effect without a list: set tls.clients.crl.configMap or tls.clients.crl.secretName" -}}
+{{- end -}}
+{{- if and (or .configMap .secretName) (not $.Values.tls.clients.caSecretName) -}}
+{{- fail "tls.clients.crl requires client certificates: set tls.clients.caSecretName to the Secret with their CA" -}}
+{{- end -}}
+{{- end -}}
+{{- $backendFiles := include "zwerm.backendFiles" . | fromJsonArray -}}
+{{- range $backendFiles -}}
+{{- $section := printf "auth%s" (title .backend) -}}
+{{- $keys := get $.Values.config $section -}}
+{{- if not $keys -}}
+{{- fail (printf "auth.%s.%s has no effect without its backend: set config.%s" .backend .value $section) -}}
+{{- end -}}
+{{- if hasKey $keys .setting -}}
+{{- fail (printf "auth.%s.%s and config.%s.%s are mutually exclusive: set only one" .backend .value $section .setting) -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.networkPolicy -}}
+{{- if and .enabled (kindIs "slice" .egress) (empty .egress) (or $.Values.config.authPostgres ($.Values.config.authHttp).acl_url) -}}
+{{- fail "networkPolicy.egress has no entry for the authentication backend: add one, or the pods cannot reach it" -}}
+{{- end -}}
+{{- end -}}
 {{- if and .Values.ingress.enabled (not $listeners.ws.enabled) -}}
 {{- fail "ingress requires a WebSocket listener: enable listeners.ws" -}}
 {{- end -}}
@@ -71,6 +98,7 @@
 {{- end -}}
 {{- with include "zwerm.connectorSecret" . -}}
 {{- $own := list $.Values.cluster.secretName $.Values.cluster.certificateSecret $.Values.http.tokenSecret.name (include "zwerm.httpsSecret" $) $.Values.tls.secretName $.Values.auth.usersSecret.name $.Values.auth.policySecret -}}
+{{- range $backendFiles }}{{ if ne .setting "ca" }}{{ $own = append $own .name }}{{ end }}{{ end -}}
 {{- if has . $own -}}
 {{- fail "connectors.secretName also holds credentials of the cluster, which a connector could send to another system: give the connectors a Secret of their own" -}}
 {{- end -}}

@@ -32,6 +32,12 @@ shutdown_grace = {{ int .Values.shutdown.graceSeconds }}
 kind = {{ $kind | quote }}
 bind = {{ printf "%s:%d" $.Values.bindAddress (int $listener.port) | quote }}
 max_connections = {{ int $listener.maxConnections }}
+{{- with $listener.name }}
+name = {{ . | toJson }}
+{{- end }}
+{{- with $listener.mountPoint }}
+mount_point = {{ . | toJson }}
+{{- end }}
 {{- if $listener.proxyProtocol }}
 proxy_protocol = true
 {{- end }}
@@ -50,6 +56,10 @@ tls_min_version = {{ $.Values.tls.minVersion | quote }}
 client_ca = "/etc/zwerm/clients/ca.crt"
 client_certificate = {{ .certificate | quote }}
 certificate_as_username = {{ .asUsername }}
+{{- if include "zwerm.crlSource" $ }}
+crl = "/etc/zwerm/crl/ca.crl"
+crl_reject_expired = {{ .crl.rejectExpired | default false }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -86,10 +96,17 @@ policy_file = "/etc/zwerm/policy"
 [auth.jwt]
 {{- include "zwerm.keys" .Values.config.authJwt }}
 {{- end }}
-{{- if .Values.config.authHttp }}
+{{- range $backend, $keys := dict "http" .Values.config.authHttp "postgres" .Values.config.authPostgres }}
+{{- if $keys }}
 
-[auth.http]
-{{- include "zwerm.keys" .Values.config.authHttp }}
+[auth.{{ $backend }}]
+{{- include "zwerm.keys" $keys }}
+{{- range include "zwerm.backendFiles" $ | fromJsonArray }}
+{{- if eq .backend $backend }}
+{{ .setting }} = "/etc/zwerm/backends/{{ .path }}"
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- if .Values.config.limits }}
 

@@ -228,6 +228,17 @@ spec:
               mountPath: /etc/zwerm/clients
               readOnly: true
             {{- end }}
+            {{- if include "zwerm.crlSource" . }}
+            # Kubernetes does not update a file that is mounted with subPath, so this is a directory.
+            - name: revocation-lists
+              mountPath: /etc/zwerm/crl
+              readOnly: true
+            {{- end }}
+            {{- if include "zwerm.backendFiles" . | fromJsonArray }}
+            - name: auth-backends
+              mountPath: /etc/zwerm/backends
+              readOnly: true
+            {{- end }}
             {{- if include "zwerm.connectorSecret" . }}
             # Connectors can read every file in this directory, so no other Secret may be mounted below it.
             - name: connector-secrets
@@ -309,6 +320,26 @@ spec:
               - key: {{ .caKey }}
                 path: ca.crt
         {{- end }}
+        {{- end }}
+        {{- with include "zwerm.crlSource" . }}
+        - name: revocation-lists
+          projected:
+            defaultMode: 0440
+            sources:
+              - {{ . }}
+        {{- end }}
+        {{- with include "zwerm.backendFiles" . | fromJsonArray }}
+        - name: auth-backends
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- range . }}
+              - secret:
+                  name: {{ .name | quote }}
+                  items:
+                    - key: {{ .key | quote }}
+                      path: {{ .path }}
+              {{- end }}
         {{- end }}
         {{- with include "zwerm.connectorSecret" . }}
         - name: connector-secrets
