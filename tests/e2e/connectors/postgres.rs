@@ -4,7 +4,7 @@ mod bench;
 mod devices;
 mod exactly_once;
 mod guide;
-mod pooler;
+pub(crate) mod pooler;
 pub(crate) mod server;
 mod tables;
 mod urls;

@@ -11,14 +11,14 @@ use super::server::{Postgres, output_of, unprivileged};
 use crate::connectors::harness::{ConnectorCluster, Counters, numbered_payload};
 
 /// A pool with one connection, so that each client finds whatever another has left in the session.
-struct PgBouncer<'a> {
+pub(crate) struct PgBouncer<'a> {
     postgres: &'a Postgres,
     _process: Child,
     ports: PortBlock,
 }
 
 impl<'a> PgBouncer<'a> {
-    async fn start(postgres: &'a Postgres) -> Result<Self> {
+    pub(crate) async fn start(postgres: &'a Postgres) -> Result<Self> {
         let directory = postgres.directory();
         let ports = PortBlock::reserve()?;
         let configuration = format!(
@@ -43,7 +43,11 @@ impl<'a> PgBouncer<'a> {
         Ok(pooler)
     }
 
-    async fn sql(&self, sql: &str) -> Result<String> {
+    pub(crate) fn port(&self) -> u16 {
+        self.ports.port(0)
+    }
+
+    pub(crate) async fn sql(&self, sql: &str) -> Result<String> {
         output_of(self.postgres.psql().args(["-p", &self.ports.port(0).to_string(), "-c", sql])).await
     }
 

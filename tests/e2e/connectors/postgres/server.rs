@@ -18,19 +18,20 @@ use zwerm_harness::{Certificates, PortBlock, Signal, repository, send_signal, un
 use crate::connectors::harness::{CONNECTOR_DEADLINE, ConnectorCluster};
 
 /// The password of the role `zwerm`, which starts without any privileges.
-pub(super) const PASSWORD: &str = "pg-s3cret-7f1d";
+pub(crate) const PASSWORD: &str = "pg-s3cret-7f1d";
 /// The user and group that run the server if the tests run as root, which PostgreSQL refuses.
 const NOBODY: u32 = 65_534;
 const ACCESS_RULES: &str = "host all postgres 127.0.0.1/32 trust
 hostssl all zwerm 127.0.0.1/32 scram-sha-256
 hostssl all +certified 127.0.0.1/32 trust clientcert=verify-ca
 host sensors ingest 127.0.0.1/32 scram-sha-256
+host devices broker 127.0.0.1/32 scram-sha-256
 ";
 
 /// A server with its own data directory. Dropping it stops it.
 pub(crate) struct Postgres {
     /// The directory of the programs.
-    pub(super) bin: PathBuf,
+    pub(crate) bin: PathBuf,
     pub(crate) certificates: Certificates,
     ports: PortBlock,
     server: Option<Child>,
@@ -131,7 +132,7 @@ impl Postgres {
     }
 
     /// Returns a directory that the server's user can read.
-    pub(super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
     }
 
@@ -147,7 +148,7 @@ impl Postgres {
     }
 
     /// Returns the variables with which `psql` connects as the superuser.
-    pub(super) fn environment(&self) -> [(&'static str, String); 5] {
+    pub(crate) fn environment(&self) -> [(&'static str, String); 5] {
         [
             ("PGHOST", "127.0.0.1".to_owned()),
             ("PGPORT", self.port().to_string()),

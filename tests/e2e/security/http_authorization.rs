@@ -1,0 +1,12 @@
+//! Logins and per-topic decisions by an HTTP service that was written for EMQX or mosquitto-go-auth.
+
+mod decisions;
+mod deliveries;
+mod outages;
+mod requests;
+pub(super) mod service;
+
+#[tokio::test]
+async fn the_guide_lets_a_service_decide() -> anyhow::Result<()> {
+    super::backends::run_guide("http-authorization.md", None).await
+}

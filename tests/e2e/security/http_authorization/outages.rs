@@ -1,0 +1,98 @@
+//! A service that is down, frozen or returns invalid responses.
+
+use anyhow::{Result, ensure};
+use zwerm_harness::raw::{Connect, Connection, PUBREC, Publish, try_connect};
+use zwerm_harness::{Cluster, QoS, Version};
+
+use super::service::{Answer, Service};
+use crate::security::backends::{
+    Device, OK, UNAVAILABLE, UNDECIDED, check_socketio, expect_alarm, expect_ctl, expect_recovery, login,
+    start, will,
+};
+
+const SETTINGS: &str =
+    "url = 'URL/auth'\nacl_url = 'URL/acl'\ntimeout = 1\nacl_wait = 2\ncache = 0\nacl_cache = 3600";
+
+#[tokio::test]
+async fn a_failure_raises_an_alarm_and_is_never_cached() -> Result<()> {
+    let mut service = Service::start("emqx").await?;
+    let cluster = start(1, &service.config(SETTINGS)).await?;
+    let connect = async || try_connect(cluster.mqtt(1), &login("newcomer")).await;
+    let mut resident = Device::connect(cluster.mqtt(1), &login("resident")).await?;
+    assert_eq!(resident.publish("cached").await?, OK);
+    for (fault, cause) in [
+        (Some(Answer::Raw(500, r#"{"result": "allow"}"#)), "500"),
+        (Some(Answer::Raw(200, "<html>")), "JSON"),
+        (Some(Answer::Hold), "timed out"),
+        (None, "refused"),
+    ] {
+        match fault {
+            Some(answer) => service.answer("", answer),
+            None => service.stop().await?,
+        }
+        expect_alarm(&cluster, "http_acl", cause, async || {
+            ensure!(tokio::try_join!(connect(), resident.publish(cause))? == (UNAVAILABLE, UNDECIDED));
+            Ok(())
+        })
+        .await?;
+        expect_alarm(&cluster, "http", cause, async || Ok(())).await?;
+        assert_eq!(resident.publish("cached").await?, OK);
+        match fault {
+            Some(_) => service.answer("", Answer::Allow),
+            None => service.listen().await?,
+        }
+        expect_recovery(&cluster, async || Ok(connect().await?.max(resident.publish(cause).await?))).await?;
+    }
+    cluster.finish().await
+}
+
+/// Connects, and publishes to a topic for which the service fails.
+async fn publish_undecided(cluster: &Cluster, version: Version, qos: QoS) -> Result<Connection> {
+    let name = format!("{version:?}{qos:?}");
+    let mut connection = Connection::connect(cluster.mqtt(1), &Connect { version, ..login(&name) }).await?;
+    connection.send(&Publish::new("plant/broken", b"1", qos, 1).encode(version)).await?;
+    Ok(connection)
+}
+
+#[tokio::test]
+async fn nothing_undecided_is_accepted() -> Result<()> {
+    let service = Service::start("emqx").await?;
+    let cluster = start(1, &service.config(SETTINGS)).await?;
+    let node = cluster.mqtt(1);
+    let mut reader = Device::connect(node, &login("reader")).await?;
+    let persistent = login("sleeper").durable();
+    let mut sleeper = Device::connect(node, &persistent).await?;
+    assert_eq!([reader.subscribe("plant/#").await?, sleeper.subscribe("broken").await?], [OK; 2]);
+    sleeper.disconnect().await?;
+    assert_eq!(reader.publish("broken").await?, OK);
+    service.answer("broken", Answer::Raw(503, ""));
+    check_socketio(&cluster, &["--undecided"]).await?;
+
+    let before = cluster.node(1).metric("zwerm_acl_undecided_total").await?;
+    let mut unacknowledged = publish_undecided(&cluster, Version::V311, QoS::Zero).await?;
+    let mut rejected = publish_undecided(&cluster, Version::V5, QoS::Two).await?;
+    for mut closed in [
+        publish_undecided(&cluster, Version::V311, QoS::One).await?,
+        publish_undecided(&cluster, Version::V311, QoS::Two).await?,
+    ] {
+        assert_eq!(closed.until_closed().await?, []);
+    }
+    assert_eq!(rejected.expect(PUBREC).await?.reason_code()?, UNDECIDED);
+    unacknowledged.send(&Publish::new("plant/fence", b"1", QoS::Zero, 0).encode(Version::V311)).await?;
+    assert_eq!(reader.receive().await?, "plant/fence");
+    assert_eq!(cluster.node(1).metric("zwerm_acl_undecided_total").await? - before, 4.0);
+
+    let mortal = Connect { will: will("broken"), ..login("mortal") };
+    let codes = tokio::try_join!(
+        reader.subscribe("broken"),
+        try_connect(node, &mortal),
+        try_connect(node, &persistent)
+    )?;
+    assert_eq!(codes, (UNDECIDED, UNAVAILABLE, UNAVAILABLE));
+    expect_ctl(&cluster, "acl test reader publish broken", false, "503").await?;
+
+    // The session has lost nothing.
+    service.answer("broken", Answer::Allow);
+    assert_eq!(Device::connect(node, &persistent).await?.receive().await?, "broken");
+    cluster.finish().await
+}
