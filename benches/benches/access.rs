@@ -18,7 +18,7 @@ fn acl(rules: usize) -> ClientAcl {
     let mut policy = Policy::default();
     if rules > 0 {
         let rules = (0..rules).map(rule).collect::<Result<_, _>>().expect("valid rules");
-        policy.roles.insert("everyone".into(), Arc::new(Role { rules, from_file: false }));
+        policy.roles.insert("everyone".into(), Arc::new(Role { rules, ..Role::default() }));
     }
     AclCompiler::new(Arc::new(policy)).compile(&Client { client_id: "pump-7", ..Client::default() })
 }

@@ -9,7 +9,7 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::compiler::{CompiledRules, Source};
+use crate::compiler::{CompiledRules, Source, SourceKind};
 use crate::coverage::{Coverage, Denial, RulePattern};
 use crate::filter::normalize;
 use crate::pattern::Values;
@@ -77,6 +77,7 @@ impl ClientAcl {
     #[inline]
     pub fn may_receive(&self, topic: &TopicName) -> bool {
         self.compiled.receives.unwrap_or_else(|| allows(self.first_match(Operation::Receive, topic)))
+            && self.reading().is_none_or(|reading| allows(reading.first_match(Operation::Receive, topic)))
     }
 
     /// Returns the decision for a subscription to `filter`.
@@ -97,6 +98,38 @@ impl ClientAcl {
             _ => false,
         };
         !filter.is_shared() && !filter.is_exclusive() && !is_denied_by_text()
+    }
+
+    /// Returns whether the client's login or ACL rows decide a PUBLISH, so that no authorization service is asked.
+    #[must_use]
+    pub fn decides_publish(&self, topic: &TopicName, retain: bool) -> bool {
+        self.has_own_rules() && self.publish_rule(topic, retain).is_some_and(is_own)
+    }
+
+    /// Like [`decides_publish`](Self::decides_publish), for a delivery.
+    #[must_use]
+    pub fn decides_receive(&self, topic: &TopicName) -> bool {
+        self.has_own_rules() && self.first_match(Operation::Receive, topic).is_some_and(is_own)
+    }
+
+    /// Like [`decides_publish`](Self::decides_publish), for all topics of a filter.
+    #[must_use]
+    pub fn decides_subscription(&self, filter: &TopicFilter) -> bool {
+        let own = self.compiled.rules.iter().take_while(|rule| is_own(rule));
+        let own = own.filter(|(_, rule)| rule.applies_to(Operation::Receive));
+        let topics = own.flat_map(|(_, rule)| rule.topics(&self.values));
+        let topics: Vec<Vec<_>> = topics.map(|topic| topic.levels(&self.values).collect()).collect();
+        let patterns = topics.iter().map(|levels| RulePattern { rule: 0, allows: true, levels });
+        let requested = normalize(filter.parts().filter);
+        Coverage::evaluate(&requested, patterns.collect(), false).denied.is_none()
+    }
+
+    fn has_own_rules(&self) -> bool {
+        self.compiled.rules.first().is_some_and(is_own)
+    }
+
+    pub(crate) fn reading(&self) -> Option<&Self> {
+        self.compiled.reading.as_ref()
     }
 
     fn cached_verdict(&mut self, topic: &str, retain: bool) -> bool {
@@ -136,7 +169,11 @@ impl ClientAcl {
         let is_plain = !filter.is_shared() && !filter.is_exclusive();
         let filters = is_plain && self.compiled.wide == WideSubscriptions::Filter;
         match &coverage.denied {
-            None => Verdict::Allowed,
+            None if self.reading().is_none_or(|reading| reading.coverage(filter).denied.is_none()) => {
+                Verdict::Allowed
+            }
+            None if is_plain => Verdict::Filtered,
+            None => Verdict::Denied,
             Some(Denial::Part { .. }) if coverage.allowed.is_empty() => Verdict::Denied,
             Some(_) if filters => Verdict::Filtered,
             Some(_) => Verdict::Denied,
@@ -171,6 +208,11 @@ impl ClientAcl {
         }
         extent
     }
+}
+
+/// Returns whether a rule comes from the client's login or its ACL rows.
+fn is_own((source, _): &LocatedRule) -> bool {
+    matches!(source.kind, SourceKind::Login | SourceKind::Row | SourceKind::NoRow)
 }
 
 fn allows(rule: Option<&LocatedRule>) -> bool {

@@ -7,9 +7,10 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::client_acl::ClientAcl;
+use crate::client_acl::{ClientAcl, LocatedRule};
+use crate::external::ExternalRules;
 use crate::pattern::{Placeholder, Values};
-use crate::policy::{ANONYMOUS, EVERYONE, Policy, WideSubscriptions};
+use crate::policy::{Policy, WideSubscriptions};
 use crate::rule::{Action, Caller, Effect, Operation, Patterns, Rule};
 
 /// The identity of a client, as seen by the rules.
@@ -17,7 +18,7 @@ use crate::rule::{Action, Caller, Effect, Operation, Patterns, Rule};
 pub struct Client<'a> {
     /// The user name, or `None` for an anonymous client.
     pub user: Option<&'a str>,
-    /// The client ID, which the broker may have assigned.
+    /// The client's own ID, without a mount point. The broker may have assigned it.
     pub client_id: &'a str,
     /// The IP address, or `None` if it is unknown, as on a Unix socket.
     pub address: Option<IpAddr>,
@@ -68,10 +69,22 @@ const MIN_CACHE_SIZE: usize = 64;
 /// The location of a rule.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Source {
-    /// The role, or `None` for a rule from the token.
-    pub(crate) role: Option<Arc<str>>,
+    pub(crate) kind: SourceKind,
     /// The 1-based position of the rule.
     pub(crate) number: usize,
+}
+
+/// The list that a rule comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum SourceKind {
+    /// The client's token, or the response to its login.
+    Login,
+    Row,
+    /// The default after the last ACL row.
+    NoRow,
+    /// The authorization service's decisions about subscriptions.
+    Service,
+    Role(Arc<str>),
 }
 
 /// A compiled rule list, in evaluation order.
@@ -84,6 +97,8 @@ pub(crate) struct CompiledRules {
     /// for every topic.
     pub(crate) publishes: Option<bool>,
     pub(crate) receives: Option<bool>,
+    /// A second ACL that must also allow each delivery; see [`AclRows::readable`](crate::AclRows::readable).
+    pub(crate) reading: Option<ClientAcl>,
 }
 
 impl AclCompiler {
@@ -96,43 +111,35 @@ impl AclCompiler {
 
     /// Builds the effective ACL for a client.
     pub fn compile(&mut self, client: &Client<'_>) -> ClientAcl {
-        let rules = self.rules(client);
-        let compiled = if client.token.rules.is_empty() {
-            self.shared(rules)
-        } else {
-            Arc::new(CompiledRules::new(rules, self.policy.settings.wide_subscriptions))
-        };
-        let values = compiled.placeholders.iter().map(|placeholder| {
-            let text = client.text(placeholder).filter(|text| Values::is_safe(text));
-            (placeholder.clone(), text.map(Box::from))
-        });
-        let values = Values(values.collect());
-        ClientAcl::new(compiled, values)
+        self.compile_with(client, &ExternalRules::default())
     }
 
-    fn rules(&self, client: &Client<'_>) -> Vec<(Source, Arc<Rule>)> {
+    /// Builds the effective ACL for a client that may have rules from other sources.
+    pub fn compile_with(&mut self, client: &Client<'_>, external: &ExternalRules<'_>) -> ClientAcl {
         let caller = Caller {
             address: client.address.filter(|_| !client.address_is_local_proxy),
             listener: client.listener,
             user: client.user,
             client_id: client.client_id,
         };
-        let own = match client.user {
-            Some(name) => self.policy.users.get(name).map_or(&[][..], |user| &user.roles),
-            None => &[],
+        let mut rules = external.before_roles(client.token.rules);
+        let reading = external.reading(client.token.rules);
+        let is_shareable = rules.is_empty() && reading.is_none();
+        for (name, role) in self.policy.roles_of(client) {
+            let matching = role.rules.iter().zip(1..).filter(|(rule, _)| rule.matches_client(&caller));
+            rules.extend(matching.map(|(rule, number)| {
+                (Source { kind: SourceKind::Role(Arc::clone(name)), number }, Arc::clone(rule))
+            }));
+        }
+        if is_shareable {
+            return client.acl(self.shared(rules));
+        }
+        let compile = |mut rules: Vec<LocatedRule>| {
+            rules.retain(|(_, rule)| rule.matches_client(&caller));
+            CompiledRules::new(rules, self.policy.settings.wide_subscriptions)
         };
-        let anonymous = client.user.is_none().then_some(ANONYMOUS);
-        let names =
-            client.token.roles.iter().chain(own).map(String::as_str).chain(anonymous).chain([EVERYONE]);
-        let roles = names.filter_map(|name| self.policy.roles.get_key_value(name));
-        let token = client.token.rules.iter().enumerate().map(|(at, rule)| (None, at, rule));
-        let role_rules = roles.flat_map(|(name, role)| {
-            role.rules.iter().enumerate().map(move |(at, rule)| (Some(name), at, rule))
-        });
-        let matching = token.chain(role_rules).filter(|(_, _, rule)| rule.matches_client(&caller));
-        let located = matching
-            .map(|(role, at, rule)| (Source { role: role.cloned(), number: at + 1 }, Arc::clone(rule)));
-        located.collect()
+        let reading = reading.map(|rules| client.acl(Arc::new(compile(rules))));
+        client.acl(Arc::new(CompiledRules { reading, ..compile(rules) }))
     }
 
     fn shared(&mut self, rules: Vec<(Source, Arc<Rule>)>) -> Arc<CompiledRules> {
@@ -151,6 +158,19 @@ impl AclCompiler {
 }
 
 impl Client<'_> {
+    fn acl(&self, compiled: Arc<CompiledRules>) -> ClientAcl {
+        let values = self.values(compiled.placeholders.iter());
+        ClientAcl::new(compiled, values)
+    }
+
+    pub(crate) fn values<'a>(&self, placeholders: impl Iterator<Item = &'a Placeholder>) -> Values {
+        let values = placeholders.map(|placeholder| {
+            let text = self.text(placeholder).filter(|text| Values::is_safe(text));
+            (placeholder.clone(), text.map(Box::from))
+        });
+        Values(values.collect())
+    }
+
     fn text(&self, placeholder: &Placeholder) -> Option<&str> {
         let attribute =
             |name: &str| self.token.attributes.iter().find(|(own, _)| own == name).map(|(_, text)| &**text);
@@ -181,7 +201,7 @@ impl CompiledRules {
         }
         let publishes = constant_verdict(&rules, Operation::Publish);
         let receives = constant_verdict(&rules, Operation::Receive);
-        Self { rules: rules.into(), wide, placeholders, publishes, receives }
+        Self { rules: rules.into(), wide, placeholders, publishes, receives, reading: None }
     }
 }
 

@@ -7,6 +7,7 @@ use std::fmt;
 use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::client_acl::{ClientAcl, LocatedRule, Verdict};
+use crate::compiler::SourceKind;
 use crate::coverage::Denial;
 use crate::rule::Effect;
 
@@ -39,7 +40,10 @@ impl Explanation {
         let source = rule.map(|(source, _)| source);
         Self {
             verdict,
-            role: source.and_then(|source| source.role.as_deref()).map(str::to_owned),
+            role: source.and_then(|source| match &source.kind {
+                SourceKind::Role(name) => Some(name.to_string()),
+                _ => None,
+            }),
             rule: source.map(|source| source.number),
             reason,
         }
@@ -53,9 +57,18 @@ impl ClientAcl {
         let Some(rule) = self.publish_rule(topic, retain) else {
             return Explanation::new(Verdict::Denied, None, "no rule allows it".to_owned());
         };
+        if rule.0.kind == SourceKind::NoRow {
+            return self.explain_missing_row(Verdict::Denied, "acc 2 (write)");
+        }
         let allows = rule.1.effect == Effect::Allow;
         let verdict = if allows { Verdict::Allowed } else { Verdict::Denied };
         Explanation::new(verdict, Some(rule), format!("{}: {}", location(rule), rule.1))
+    }
+
+    /// `access` names the kind of row that mosquitto-go-auth's format needs.
+    fn explain_missing_row(&self, verdict: Verdict, access: &str) -> Explanation {
+        let kind = self.reading().map(|_| format!(" with {access}")).unwrap_or_default();
+        Explanation::new(verdict, None, format!("no ACL row{kind} in the database allows it"))
     }
 
     /// Explains whether the client may subscribe to `filter`.
@@ -66,6 +79,10 @@ impl ClientAcl {
         let rule_at = |at: usize| self.rule(at);
         let requested = filter.parts().filter;
         match extent.denied {
+            None if verdict != Verdict::Allowed => {
+                let reason = "the ACL rows allow subscribing, but those with acc 1 (read) do not allow receiving all of it";
+                Explanation::new(verdict, None, reason.to_owned())
+            }
             None => {
                 let mut rules = extent.allowed.iter().filter_map(|at| rule_at(*at));
                 match (rules.next(), rules.next()) {
@@ -83,6 +100,9 @@ impl ClientAcl {
             Some(Denial::Part { rule, part }) => {
                 let rule = rule.and_then(rule_at);
                 let reason = match rule {
+                    Some((source, _)) if source.kind == SourceKind::NoRow => {
+                        return self.explain_missing_row(verdict, "acc 4 (subscribe)");
+                    }
                     Some(rule) if part == requested => format!("{}: {}", location(rule), rule.1),
                     Some(rule) => format!("{} denies {part}, which the filter includes", location(rule)),
                     None if part != requested => {
@@ -98,8 +118,10 @@ impl ClientAcl {
 }
 
 fn location((source, _): &LocatedRule) -> String {
-    match &source.role {
-        Some(role) => format!("role {role}, rule {}", source.number),
-        None => format!("rule {} of the token", source.number),
+    match &source.kind {
+        SourceKind::Role(role) => format!("role {role}, rule {}", source.number),
+        SourceKind::Login => format!("rule {} of the token", source.number),
+        SourceKind::Row | SourceKind::NoRow => format!("rule {} of the ACL rows", source.number),
+        SourceKind::Service => "the authorization service".to_owned(),
     }
 }

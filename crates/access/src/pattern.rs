@@ -113,6 +113,22 @@ impl Pattern {
         Self { text: "".into(), parts: [Part::Rest].into(), has_placeholders: false }
     }
 
+    /// Returns the pattern below a literal prefix that ends with `/`.
+    pub(crate) fn under(&self, prefix: &str) -> Self {
+        if self.is_everything() {
+            return self.clone();
+        }
+        let names = prefix.split_terminator('/');
+        // A leading `#` is stored as `+/#`, which would not cover a subscription to `prefix/#`.
+        let drops_plus = *self.parts == [Part::Any, Part::Rest] && !needs_leading_plus(names.clone());
+        let own = self.parts.iter().skip(usize::from(drops_plus)).cloned();
+        Self {
+            text: (prefix.replace('%', "%%") + &self.text).into(),
+            parts: names.map(|name| Part::Name(name.into())).chain(own).collect(),
+            has_placeholders: self.has_placeholders,
+        }
+    }
+
     pub(crate) fn is_everything(&self) -> bool {
         self.text.is_empty()
     }

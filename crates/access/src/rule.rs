@@ -13,6 +13,7 @@ use thiserror::Error;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use crate::filter::covers;
+use crate::mount::Mount;
 use crate::pattern::{NamePattern, Pattern, PatternError, Values};
 
 /// The maximum number of topics in a rule.
@@ -150,6 +151,23 @@ impl Rule {
         let topics = topics.into_iter().map(pattern).collect::<Result<Vec<_>, _>>()?;
         let subject = Patterns::topics(if topics.is_empty() { vec![Pattern::everything()] } else { topics })?;
         Ok(Self { effect, action, subject, conditions: Conditions::default() })
+    }
+
+    pub(crate) fn for_everything(effect: Effect, action: Action) -> Self {
+        let subject = Patterns::Topics([Pattern::everything()].into());
+        Self { effect, action, subject, conditions: Conditions::default() }
+    }
+
+    /// Returns the rule with a prefix added to its topics.
+    pub(crate) fn under(&self, mount: Mount<'_>) -> Self {
+        let prefix = mount.as_str();
+        let subject = match &self.subject {
+            Patterns::Topics(topics) => {
+                Patterns::Topics(topics.iter().map(|topic| topic.under(prefix)).collect())
+            }
+            Patterns::Filter(filter) => Patterns::Filter(filter.under(prefix)),
+        };
+        Self { subject, conditions: self.conditions.clone(), ..*self }
     }
 
     /// Returns whether the conditions match this client. An unknown address matches a deny rule but not an allow rule.

@@ -8,18 +8,18 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
-use zwerm_access::Change;
+use zwerm_access::{Change, RoleLimits};
 use zwerm_cluster::level::RESUME_ONLY;
 use zwerm_cluster::{
     AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, OutboxMessage, ShardError, Tasks,
 };
 use zwerm_wire::{Connect, ReasonCode};
 
-use crate::access::{AclDenial, Identity, PolicyGate, release_client_ids};
+use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};
 use crate::callbacks::ClusterCallbacks;
 use crate::client::{
     Attached, Claims, ClientContext, Clients, Detach, Interruptions, TokenKeys, disconnect_all_withdrawn,
-    review, run_housekeeping,
+    review, review_decisions, run_housekeeping,
 };
 use crate::config::Config;
 use crate::connector_drops::ConnectorDrops;
@@ -91,6 +91,7 @@ impl Broker {
             tasks,
             interruptions: Interruptions::new(Instant::now()),
             token_keys: OnceLock::new(),
+            user_connections: UserConnections::default(),
             queue: config.queue,
             validate_payload_format: config.validate_payload_format,
             queue_qos0: config.queue_qos0,
@@ -189,9 +190,32 @@ impl Broker {
         &self.context.local.rules.gate
     }
 
-    /// Disconnects the clients whose login is no longer valid. Call it after a users file has changed.
+    /// Disconnects the clients whose login is no longer valid. Call it after a users file or ACL rows have changed.
     pub fn review_logins(&self) {
         self.context.local.rules.review_logins();
+    }
+
+    /// Forgets the authorization service's decisions, and asks it again about all subscriptions. Returns the number of clients
+    /// for which it did not answer, and whose subscriptions stay as they are.
+    pub async fn clear_decisions(&self) -> usize {
+        review_decisions(&self.context).await
+    }
+
+    /// Waits for CONNECTs that need the connection counts of the other nodes. Each must get a reply. Cancel safe.
+    pub async fn count_requests(&self) -> Vec<CountRequest> {
+        self.context.user_connections.next_requests().await
+    }
+
+    /// Returns, for the key of each [`CountRequest`], how many connections its user has to this node with other client IDs.
+    #[must_use]
+    pub fn count_connections(&self, keys: &[(u64, u64)]) -> Vec<u32> {
+        self.context.user_connections.count(keys)
+    }
+
+    /// Returns the limits of a client that is connected to this node, if its roles set any.
+    #[must_use]
+    pub fn role_limits(&self, client_id: &str) -> Option<RoleLimits> {
+        self.context.clients.get(client_id)?.permissions().limits.as_deref().copied()
     }
 
     /// Changes the access policy like [`Cluster::change_access`], and then releases the client IDs of the users that it deleted.

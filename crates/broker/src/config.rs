@@ -19,6 +19,8 @@ pub struct Config {
     pub ignore_unauthorized_will: bool,
     /// Grant subscriptions that are not authorized. They deliver only the messages that the client may read.
     pub grant_unauthorized_subscriptions: bool,
+    /// Whether the rules of logins, ACL rows and the authorization service see topics with the mount point.
+    pub include_mount_point: bool,
     /// How the receiving member of a shared subscription is chosen.
     pub shared_strategy: SharedStrategy,
     /// How long a CONNECT waits for ownership of its client ID to be decided.
@@ -38,6 +40,7 @@ impl Default for Config {
             queue_qos0: false,
             ignore_unauthorized_will: false,
             grant_unauthorized_subscriptions: false,
+            include_mount_point: false,
             shared_strategy: SharedStrategy::Local,
             attach_timeout: Duration::from_secs(10),
             partition_timeout: Duration::from_secs(12),

@@ -58,6 +58,14 @@ pub struct Counters {
     pub denied_will: Counter,
     /// Topics and messages that matched a subscription whose client may not read them.
     pub withheld: Counter,
+    /// Messages, subscriptions and CONNECTs rejected because the authorization service did not decide in time.
+    pub undecided: Counter,
+    /// CONNECTs rejected because their user had reached the connection limit of its role.
+    pub limited_connections: Counter,
+    /// Subscriptions rejected because their session had reached the limit of its role.
+    pub limited_subscriptions: Counter,
+    /// CONNECTs, topics and filters rejected because they could not be mounted.
+    pub mount_refused: Counter,
     /// Messages that were rejected because a shard was out of disk space.
     pub rejected_no_space: Counter,
     /// Messages with no match anywhere.

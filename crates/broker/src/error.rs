@@ -1,6 +1,7 @@
 //! The errors of attaching a client, grouped by what the client can do about them.
 
 use thiserror::Error;
+use zwerm_access::MountError;
 use zwerm_wire::ReasonCode;
 
 /// The reason for rejecting a CONNECT.
@@ -22,8 +23,10 @@ pub enum AttachError {
     /// The will has a reserved topic, which only the broker publishes to.
     #[error("the will topic is reserved, such as $SYS, so clients may not publish to it")]
     ReservedWill,
-    /// The client ID is reserved for connectors.
-    #[error("client IDs that start with $connector/ are reserved")]
+    /// The client ID is reserved for connectors or mounted clients.
+    #[error(
+        "client IDs that start with $connector/ are reserved, as are those of the form $mount/PREFIX//ID"
+    )]
     ReservedClientId,
     /// The client ID belongs to another user.
     #[error("the client ID belongs to another user")]
@@ -43,6 +46,21 @@ pub enum AttachError {
     /// The shard rejected the claim, because the client ID or the will exceeds a limit.
     #[error("the client ID or the will exceeds a limit")]
     Rejected,
+    /// The client or its will cannot be mounted.
+    #[error(transparent)]
+    Mount(#[from] MountError),
+    /// An older node would let any client take over the session of a mounted one.
+    #[error("mount points need feature level 5; upgrade all nodes first")]
+    MountUnsupported,
+    /// The user has as many connections as its role allows.
+    #[error("the user has reached the max_connections limit of its role")]
+    ConnectionLimit,
+    /// The will is larger than a message that the client may publish.
+    #[error("the will exceeds the max_packet_size limit of the client's role")]
+    WillTooLarge,
+    /// The authorization service did not decide about the will or the subscriptions of the session.
+    #[error("the authorization service (auth.http.acl_url) is unavailable")]
+    Undecided,
 }
 
 impl AttachError {
@@ -50,10 +68,18 @@ impl AttachError {
     #[must_use]
     pub fn reason(self) -> ReasonCode {
         match self {
-            Self::Unavailable | Self::Partitioned | Self::NoPolicy => ReasonCode::ServerUnavailable,
+            Self::Unavailable
+            | Self::Partitioned
+            | Self::NoPolicy
+            | Self::MountUnsupported
+            | Self::Undecided => ReasonCode::ServerUnavailable,
             Self::TakenOver => ReasonCode::ServerBusy,
-            Self::ReservedWill | Self::WillDenied | Self::Excluded => ReasonCode::NotAuthorized,
+            Self::ReservedWill | Self::WillDenied | Self::Excluded | Self::Mount(_) => {
+                ReasonCode::NotAuthorized
+            }
             Self::Banned => ReasonCode::Banned,
+            Self::ConnectionLimit => ReasonCode::QuotaExceeded,
+            Self::WillTooLarge => ReasonCode::PacketTooLarge,
             Self::NotOwner | Self::ReservedClientId => ReasonCode::ClientIdentifierNotValid,
             Self::NoSession | Self::Rejected => ReasonCode::ImplementationSpecificError,
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use tokio::time::Instant;
+use zwerm_access::Mount;
 use zwerm_routing::Matches;
 use zwerm_wire::{Protocol, SubscribeOptions, TopicFilter, TopicName};
 
@@ -209,6 +210,10 @@ impl Broker {
             local
                 .tracer
                 .record(Observation::of_client(Step::Disconnected, (client_id, address)).detail(&detail));
+        }
+        // A rejected client may have no session, through which an operator could find its full ID.
+        if let (Some(_), own) = Mount::split_client_id(client_id) {
+            local.history.record(&ByteString::from(own), event.clone());
         }
         if !client_id.is_empty() {
             local.history.record(client_id, event);

@@ -26,8 +26,9 @@ mod sys;
 mod trace;
 
 pub use access::{
-    AclDecision, AclDenial, DeniedOperation, Fingerprint, Grant, Identity, LocalUsers, PolicyGate, Proof,
-    user_hash,
+    AclDecision, AclDenial, AclProbe, AuthorizationService, CountRequest, Decision, DeniedOperation,
+    External, Fingerprint, Grant, Identity, LocalUsers, Operation, PolicyGate, Proof, Question, RowSource,
+    ServiceSettings, user_hash,
 };
 pub use broker::{Broker, ClientDrain, UnstartedBroker};
 pub use client::{Accepted, Admission, Attached, Attachment, Detach, TokenKeys};
@@ -50,6 +51,7 @@ pub use publish::BarrierGuard;
 pub use rejections::RejectedPublish;
 pub use sys::{SysPublisher, SysScope};
 pub use trace::{Excess, Record, Selection, Step, Trace, TraceParent, Tracer};
+pub use zwerm_access::AclRows;
 pub use zwerm_routing::EventKind;
 pub use zwerm_state_machine::presence::DisconnectReason;
 pub use zwerm_state_machine::{CONNECTOR_PREFIX, is_connector};

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::Attachment;
 use zwerm_transport::{AnyLink, Peer};
-use zwerm_wire::Publish;
+use zwerm_wire::{Publish, TopicName};
 
 use crate::connections::Connections;
 use crate::listeners::handshake::Router;
@@ -30,6 +30,11 @@ pub trait Extension: Debug + Clone + Send + Sync + 'static {
     /// The connection waits at such a message while this node has no lease, because its rules may be outdated (P11).
     fn is_request(&self, _publish: &Publish) -> bool {
         false
+    }
+
+    /// Returns the topic of a request, and those that it publishes to on behalf of its client.
+    fn request_topics(&self, _request: &Publish) -> Vec<TopicName> {
+        Vec::new()
     }
 
     /// Creates the sequencer for one connection.

@@ -28,6 +28,8 @@ fn own_secrets(config: &Config) -> Vec<PathBuf> {
         &auth.policy_file,
         &auth.jwt.secret_file,
         &auth.http.token_file,
+        &auth.postgres.password_file,
+        &auth.postgres.key,
     ];
     let of_listeners = listeners.iter().flat_map(|listener| [&listener.key, &listener.users_file]);
     files.into_iter().chain(of_listeners).flatten().chain([&node.data_dir]).cloned().collect()

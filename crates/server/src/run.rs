@@ -13,7 +13,7 @@ use crate::{policy_file, settings, span_export};
 /// # Errors
 /// Fails if a certificate, a key, a token, the users file or the policy file cannot be used.
 pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
-    zwerm_gateway::Gateway::check(&settings::gateway(config)?)?;
+    let listener_warnings = zwerm_gateway::Gateway::check(&settings::gateway(config)?)?;
     span_export::collector(config)?;
     settings::socketio(&config.socketio)?;
     settings::http(&config.http)?;
@@ -21,6 +21,7 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         .iter()
         .map(|warning| format!("warning: auth.policy_file: {}", one_line(warning)))
         .collect();
+    warnings.extend(listener_warnings.iter().map(|warning| format!("warning: {warning}")));
     warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
     // This is only a warning, because the configuration is still valid for a node from a release without peer
     // authentication.

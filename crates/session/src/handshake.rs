@@ -3,6 +3,8 @@
 //! The caller handles authentication and session takeover, in response to `Output::Authenticate` and `Output::Attach`.
 //! Start at `Session::connect`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use zwerm_wire::{
@@ -37,6 +39,14 @@ impl Session {
             Some(method) => self.authenticate(method, data, connect),
             None => self.emit(Output::Attach(connect)),
         }
+    }
+
+    /// Lowers the limits for an authenticated client. Call it before [`Input::Attached`](crate::Input::Attached), so that
+    /// CONNACK advertises them.
+    pub fn restrict(&mut self, max_packet_size: u32, session_expiry_maximum: u32) {
+        let limits = Arc::make_mut(&mut self.limits);
+        limits.max_packet_size = limits.max_packet_size.min(max_packet_size);
+        limits.session_expiry_maximum = limits.session_expiry_maximum.min(session_expiry_maximum);
     }
 
     pub(crate) fn attached(&mut self, mut attached: Attached) {

@@ -8,7 +8,7 @@ use zwerm_wire::QoS;
 /// The largest packet that MQTT can encode: the fixed header plus 268,435,455 bytes (section 2.1.4).
 const MAX_PACKET_SIZE: u32 = 5 + 268_435_455;
 
-/// The limits of one session, fixed when its connection is opened.
+/// The limits of one session, fixed when CONNACK is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// The time allowed between opening the connection and CONNECT.

@@ -138,6 +138,11 @@ impl Decoder {
         Self { revision, max_bytes, encoding: None, partial: None }
     }
 
+    /// Lowers the maximum size of the packets that follow.
+    pub fn limit_size(&mut self, max_bytes: usize) {
+        self.max_bytes = self.max_bytes.min(max_bytes);
+    }
+
     /// Sets the client's encoding instead of detecting it.
     #[must_use]
     pub fn with_encoding(self, dialect: PacketEncoding) -> Self {
@@ -161,6 +166,9 @@ impl Decoder {
     /// # Errors
     /// Fails if the message is not valid Socket.IO or the packet is too large.
     pub fn decode(&mut self, message: Data) -> Result<Option<Packet>, Malformed> {
+        if message.len() > self.max_bytes {
+            return Err(Malformed);
+        }
         let is_packed = matches!(message, Data::Binary(_)) && self.revision == Revision::Four;
         let first = if is_packed { PacketEncoding::MessagePack } else { PacketEncoding::Text };
         if *self.encoding.get_or_insert(first) == PacketEncoding::MessagePack {

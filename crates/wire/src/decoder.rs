@@ -58,6 +58,11 @@ impl Decoder {
         self.protocol = Some(protocol);
     }
 
+    /// Lowers the maximum size of the packets that follow.
+    pub fn limit_packet_size(&mut self, max: u32) {
+        self.max_packet_size = self.max_packet_size.min(max as usize);
+    }
+
     /// Returns the protocol version, once known. After a rejected CONNECT this is the version in which to send CONNACK;
     /// `None` then means that the input is not MQTT, and the caller should close without responding.
     #[must_use]

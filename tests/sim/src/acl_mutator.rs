@@ -105,7 +105,7 @@ fn policy_change(denies: bool, version: u64) -> ChangeAccess {
     let denial = Rule::new(Effect::Deny, Action::All, [GUARDED_TOPIC]);
     let all = Rule::new(Effect::Allow, Action::All, []);
     let rules = denial.into_iter().filter(|_| denies).chain(all).map(Arc::new).collect();
-    let role = Role { rules, from_file: false };
+    let role = Role { rules, ..Role::default() };
     ChangeAccess {
         changes: vec![Change::Role(EVERYONE.into(), Some(Arc::new(role)))],
         base: version,

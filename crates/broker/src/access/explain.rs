@@ -5,10 +5,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use zwerm_access::{AclCompiler, Client, ClientAcl, ClientIds, Verdict};
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_access::{AclCompiler, Client, ClientAcl, ClientIds, Mount, Verdict, strip_delay_prefix};
+use zwerm_wire::{QoS, TopicFilter, TopicName};
 
+use super::external::{Decision, Operation};
 use super::owner::claim_owner;
+use super::service::SERVICE_DENIES;
 use crate::broker::Broker;
 use crate::message::reserved;
 
@@ -19,6 +21,8 @@ pub struct AclDecision {
     pub user: Option<String>,
     /// Whether the operation is allowed.
     pub is_allowed: bool,
+    /// Whether the authorization service gave no decision. The operation is then not allowed.
+    pub is_undecided: bool,
     /// The deciding rule, such as `role plant, rule 1: deny all home/safe/#`, or a note that no rule matched.
     pub reason: String,
 }
@@ -26,21 +30,13 @@ pub struct AclDecision {
 impl Broker {
     /// Returns whether a client may receive a topic, given the identity and the token of its connection. Returns `None`
     /// if it is not connected to this node, or is about to be disconnected because it has lost its access.
-    #[must_use]
-    pub fn explain_receive(&self, client_id: &str, topic: &TopicName) -> Option<AclDecision> {
-        self.explain(client_id, |acl| decide_receive(acl, topic))
+    pub async fn explain_receive(&self, client_id: &str, topic: &TopicName) -> Option<AclDecision> {
+        self.explain(client_id, Operation::Receive, topic).await
     }
 
-    /// Like [`explain_receive`](Self::explain_receive), but for publishing to the topic without the retain flag.
-    #[must_use]
-    pub fn explain_publish(&self, client_id: &str, topic: &TopicName) -> Option<AclDecision> {
-        self.explain(client_id, |acl| match reserved(client_id, topic) {
-            Some(reason) => (false, reason.to_owned()),
-            None => {
-                let explanation = acl.explain_publish(topic, false);
-                (explanation.verdict == Verdict::Allowed, explanation.reason)
-            }
-        })
+    /// Like [`explain_receive`](Self::explain_receive), but for publishing to the topic with QoS 1 and without the retain flag.
+    pub async fn explain_publish(&self, client_id: &str, topic: &TopicName) -> Option<AclDecision> {
+        self.explain(client_id, Operation::Publish { qos: QoS::AtLeastOnce, retain: false }, topic).await
     }
 
     /// Estimates whether an offline client may receive a topic, from the hash of the user name that its shard stores.
@@ -64,24 +60,46 @@ impl Broker {
             0 => None,
             _ => Some(policy.users.keys().map(|name| &**name).find(is_owner)?),
         };
+        let (_, client_id) = Mount::split_client_id(client_id);
         let client = Client { user, client_id, address, ..Client::default() };
         let (is_allowed, reason) =
             decide_receive(&AclCompiler::new(Arc::clone(&policy)).compile(&client), topic);
-        Some(AclDecision { user: user.map(str::to_owned), is_allowed, reason })
+        Some(AclDecision { user: user.map(str::to_owned), is_allowed, is_undecided: false, reason })
     }
 
-    fn explain(
-        &self,
-        client_id: &str,
-        decide: impl FnOnce(&ClientAcl) -> (bool, String),
-    ) -> Option<AclDecision> {
+    async fn explain(&self, client_id: &str, operation: Operation, topic: &TopicName) -> Option<AclDecision> {
         let mailbox = self.context.clients.get(client_id)?;
         let permissions = mailbox.permissions();
+        let rules = &self.context.local.rules;
         // The copy keeps the evaluation outside the lock that deliveries take.
-        let acl = permissions.query(&self.context.local.rules, |acl| acl.clone())?;
-        let (is_allowed, reason) = decide(&acl);
+        let acl = permissions.query(rules, |acl| acl.clone())?;
+        let service = permissions.service();
+        let (is_allowed, reason, service) = if operation == Operation::Receive {
+            let (is_allowed, reason) = decide_receive(&acl, topic);
+            let is_open = is_allowed && !acl.decides_receive(topic);
+            (is_allowed, reason, service.filter(|service| is_open && service.settings.checks_deliveries))
+        } else if let Some(reason) = reserved(client_id, topic) {
+            (false, reason.to_owned(), None)
+        } else {
+            let explanation = acl.explain_publish(topic, false);
+            let service = service.filter(|_| !acl.decides_publish(topic, false));
+            (explanation.verdict == Verdict::Allowed, explanation.reason, service)
+        };
+        let topic = strip_delay_prefix(topic);
+        let decision = match service.map(|service| (service, service.cached(rules, operation, topic))) {
+            None => Ok(Decision::Ignore),
+            Some((_, Some(cached))) => Ok(cached.decision),
+            Some((service, None)) => service.ask(rules.include_mount_point, operation, topic).await,
+        };
+        let is_undecided = decision.is_err();
+        let (is_allowed, reason) = match decision {
+            Ok(Decision::Ignore) => (is_allowed, reason),
+            Ok(Decision::Allow) => (true, "the authorization service allows it".to_owned()),
+            Ok(Decision::Deny) => (false, SERVICE_DENIES.to_owned()),
+            Err(problem) => (false, format!("the authorization service gave no decision: {problem}")),
+        };
         let user = permissions.identity().user.as_deref().map(str::to_owned);
-        Some(AclDecision { user, is_allowed, reason })
+        Some(AclDecision { user, is_allowed, is_undecided, reason })
     }
 }
 

@@ -4,8 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use zwerm_access::{CertificateNames, Rule};
+use zwerm_access::{Certificate, CertificateNames, Client, MountError, Policy, Rule, Token};
 
+use super::external::External;
 use super::proof::{LocalUsers, Proof};
 
 /// The attributes that authentication established for a client. ACL rules can refer to them.
@@ -27,8 +28,57 @@ pub struct Identity {
     pub certificate: Option<Box<CertificateNames>>,
     /// The permissions that the client's token grants. Boxed because few clients have one.
     pub token: Option<Box<Grant>>,
+    /// Its ACL rows, its authorization service and the mount point of its listener, if it has any of them.
+    pub external: Option<Box<External>>,
     /// The connection is one that the broker makes to serve a request, so it produces no presence events.
     pub is_internal: bool,
+}
+
+impl Identity {
+    /// Returns the client as the rules see it. `client_id` is its own ID, without a mount point.
+    pub(crate) fn client<'a>(&'a self, client_id: &'a str) -> Client<'a> {
+        let certificate = self.certificate.as_deref().map(|names| Certificate {
+            common_name: names.common_name.as_deref(),
+            organization: names.organization.as_deref(),
+            unit: names.unit.as_deref(),
+        });
+        let token = self.token.as_deref().map(|grant| Token {
+            rules: &grant.rules,
+            roles: &grant.roles,
+            attributes: &grant.attributes,
+        });
+        Client {
+            user: self.user.as_deref(),
+            client_id,
+            address: self.address,
+            address_is_local_proxy: self.address_is_local_proxy,
+            listener: self.listener.as_deref(),
+            certificate: certificate.unwrap_or_default(),
+            token: token.unwrap_or_default(),
+        }
+    }
+
+    /// Returns the ID under which the broker knows a client that sent `client_id`, or `None` if it has no mount point.
+    ///
+    /// # Errors
+    /// The client cannot be mounted, and must be rejected.
+    pub fn mounted_id(&self, client_id: &str, policy: &Policy) -> Result<Option<String>, MountError> {
+        if self.is_internal {
+            return Ok(None);
+        }
+        let of_listener = self.external.as_ref().and_then(|external| external.mount_point.as_ref());
+        policy.mounted_id(&self.client(client_id), of_listener)
+    }
+
+    /// Returns whether anything but the policy authorizes the client.
+    #[must_use]
+    pub fn has_own_rules(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| !token.rules.is_empty())
+            || self
+                .external
+                .as_ref()
+                .is_some_and(|external| external.rows.is_some() || external.service.is_some())
+    }
 }
 
 /// The rules, roles and attributes that a token grants to a client.

@@ -4,7 +4,7 @@
 
 use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
-use zwerm_access::{Certificate, Client, ClientAcl, Token, Verdict};
+use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, Verdict};
 #[cfg(feature = "sabotage")]
 use zwerm_sabotage::Rule;
 use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
@@ -12,6 +12,8 @@ use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
 use super::denials::DeniedOperation;
 use super::identity::Identity;
 use super::rules::{CachedAcl, Rules};
+use super::service::ServiceClient;
+use super::user_connections::CountedConnection;
 use crate::message::reserved;
 
 /// A client's identity and its cached permissions.
@@ -21,11 +23,53 @@ pub(crate) struct ClientPermissions {
     identity: Identity,
     /// `None` until the first check, which may never happen in a cluster without rules.
     cached_acl: Mutex<Option<CachedAcl>>,
+    /// The limits that its roles set when it connected, if any.
+    pub(crate) limits: Option<Box<RoleLimits>>,
+    service: Option<Box<ServiceClient>>,
+    /// Set while the connection counts toward the limit of its user.
+    pub(crate) counted: Mutex<Option<Box<CountedConnection>>>,
 }
 
 impl ClientPermissions {
     pub(crate) fn new(client_id: ByteString, identity: Identity) -> Self {
-        Self { client_id, identity, cached_acl: Mutex::default() }
+        let service = identity.external.as_ref().and_then(|external| external.service.clone());
+        let service = service.map(|service| Box::new(ServiceClient::new(service, client_id.clone())));
+        Self {
+            client_id,
+            identity,
+            cached_acl: Mutex::default(),
+            limits: None,
+            service,
+            counted: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn mount(&self) -> Option<Mount<'_>> {
+        Mount::split_client_id(&self.client_id).0
+    }
+
+    /// Returns the client's authorization service, if it has one.
+    #[inline]
+    pub(crate) fn service(&self) -> Option<&ServiceClient> {
+        self.service.as_deref()
+    }
+
+    /// Makes the next query see the service's latest decisions about subscriptions.
+    pub(crate) fn invalidate(&self) {
+        // The version of a node with such a client is at least 1.
+        self.cached_acl.lock().iter_mut().for_each(|cached| cached.version = 0);
+    }
+
+    /// Builds the client's ACL from all its sources.
+    pub(super) fn compile(&self, compiler: &mut AclCompiler, include_mount_point: bool) -> ClientAcl {
+        let rows =
+            self.identity.external.as_ref().and_then(|external| Some(external.rows.as_ref()?.current()));
+        let external = ExternalRules {
+            rows: rows.as_deref(),
+            subscriptions: &self.service().map(ServiceClient::subscription_rules).unwrap_or_default(),
+            mount: self.mount().filter(|_| !include_mount_point),
+        };
+        compiler.compile_with(&self.client(), &external)
     }
 
     pub(crate) fn client_id(&self) -> &ByteString {
@@ -58,7 +102,7 @@ impl ClientPermissions {
         };
         if cached.as_ref().is_none_or(|cached| cached.version < version) {
             let was_user = cached.as_ref().is_some_and(|cached| cached.is_user);
-            *cached = rules.evaluate(&self.client(), &self.identity, was_user);
+            *cached = rules.evaluate(self, was_user);
         }
         cached
     }
@@ -88,7 +132,6 @@ impl ClientPermissions {
 
     /// Counts and records a denied or revoked subscription.
     pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter) {
-        rules.counters.denied_subscribe.add(1);
         let explain = || self.query(rules, |acl| acl.explain_subscription(filter).reason);
         self.record_denial(rules, now_ms, DeniedOperation::Subscribe, filter.as_str(), explain);
     }
@@ -102,8 +145,6 @@ impl ClientPermissions {
         topic: &TopicName,
         retain: bool,
     ) {
-        let counters = &rules.counters;
-        if what == DeniedOperation::Will { &counters.denied_will } else { &counters.denied_publish }.add(1);
         let explain = || match reserved(&self.client_id, topic) {
             Some(reason) => Some(reason.to_owned()),
             None => self.query(rules, |acl| acl.explain_publish(topic, retain).reason),
@@ -111,7 +152,8 @@ impl ClientPermissions {
         self.record_denial(rules, now_ms, what, topic, explain);
     }
 
-    fn record_denial(
+    /// Counts and records a denial, whose reason `explain` returns.
+    pub(crate) fn record_denial(
         &self,
         rules: &Rules,
         now_ms: u64,
@@ -119,6 +161,11 @@ impl ClientPermissions {
         topic: &str,
         explain: impl FnOnce() -> Option<String>,
     ) {
+        match operation {
+            DeniedOperation::Publish => rules.counters.denied_publish.add(1),
+            DeniedOperation::Subscribe => rules.counters.denied_subscribe.add(1),
+            DeniedOperation::Will => rules.counters.denied_will.add(1),
+        }
         rules.denials.record(
             now_ms,
             rules.policy_version(),
@@ -130,26 +177,7 @@ impl ClientPermissions {
         );
     }
 
-    fn client(&self) -> Client<'_> {
-        let Identity { user, address, listener, certificate, token, .. } = &self.identity;
-        let certificate = certificate.as_deref().map(|names| Certificate {
-            common_name: names.common_name.as_deref(),
-            organization: names.organization.as_deref(),
-            unit: names.unit.as_deref(),
-        });
-        let token = token.as_deref().map(|grant| Token {
-            rules: &grant.rules,
-            roles: &grant.roles,
-            attributes: &grant.attributes,
-        });
-        Client {
-            user: user.as_deref(),
-            client_id: &self.client_id,
-            address: *address,
-            address_is_local_proxy: self.identity.address_is_local_proxy,
-            listener: listener.as_deref(),
-            certificate: certificate.unwrap_or_default(),
-            token: token.unwrap_or_default(),
-        }
+    pub(crate) fn client(&self) -> Client<'_> {
+        self.identity.client(Mount::split_client_id(&self.client_id).1)
     }
 }

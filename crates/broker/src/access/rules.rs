@@ -1,7 +1,7 @@
 //! The access policy as applied on this node: the latest rules and bans, their compiled form, and the history of
 //! denials.
 //!
-//! Version 0 means that no rules were ever written, no token carried any, and no users file has changed. Everything is
+//! Version 0 means that no rules were ever written, no client brought any, and no users file has changed. Everything is
 //! then allowed, and the checks are skipped. Each client queries the policy through its [`ClientPermissions`](super::ClientPermissions).
 //! Start at [`Rules::version`].
 
@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use zwerm_access::{AclCompiler, Client, ClientAcl, Policy, RefusedPublish};
+use zwerm_access::{AclCompiler, ClientAcl, Policy, RefusedPublish};
 use zwerm_cluster::NodeContext;
 use zwerm_state_machine::is_connector;
 use zwerm_wire::ReasonCode;
@@ -18,6 +18,7 @@ use zwerm_wire::ReasonCode;
 use super::denials::DenialHistory;
 use super::gate::PolicyGate;
 use super::identity::Identity;
+use super::rights::ClientPermissions;
 use crate::counters::Counters;
 
 /// The rules for the clients of this node.
@@ -36,6 +37,10 @@ pub(crate) struct Rules {
     pub(crate) gate: PolicyGate,
     /// Whether the warning about partly allowed subscriptions of persistent sessions has been logged.
     has_warned: AtomicBool,
+    /// See [`Config::include_mount_point`](crate::Config::include_mount_point).
+    pub(super) include_mount_point: bool,
+    /// Incremented to invalidate all decisions of the authorization service.
+    decision_generation: AtomicU64,
 }
 
 /// One version of the policy in compiled form.
@@ -57,8 +62,8 @@ pub(super) struct CachedAcl {
 }
 
 impl Rules {
-    pub(crate) fn new(counters: Arc<Counters>) -> Self {
-        Self { counters, ..Self::default() }
+    pub(crate) fn new(counters: Arc<Counters>, include_mount_point: bool) -> Self {
+        Self { counters, include_mount_point, ..Self::default() }
     }
 
     /// Starts following the policy of this node's cluster.
@@ -76,17 +81,27 @@ impl Rules {
         self.node.get().map_or(0, |node| node.control.access_version())
     }
 
-    /// Enables ACL checks if the client's token carries rules. Call it before acting on behalf of the client.
-    pub(crate) fn enable_token_rules(&self, identity: &Identity) {
-        if identity.token.as_ref().is_some_and(|token| !token.rules.is_empty()) {
+    /// Enables ACL checks if the client has rules of its own. Call it before acting on behalf of the client.
+    pub(crate) fn enable_own_rules(&self, identity: &Identity) {
+        if identity.has_own_rules() {
             self.local_version.fetch_max(1, Ordering::AcqRel);
         }
     }
 
-    /// Invalidates the cached permissions of all clients, because a users file has changed.
+    /// Invalidates the cached permissions of all clients, because something outside the policy has changed.
     pub(crate) fn review_logins(&self) {
         self.local_version.fetch_add(1, Ordering::AcqRel);
         self.users_changed.notify_one();
+    }
+
+    pub(super) fn decision_generation(&self) -> u64 {
+        self.decision_generation.load(Ordering::Acquire)
+    }
+
+    /// Invalidates the authorization service's cached decisions, and the responses that are in flight.
+    pub(crate) fn clear_decisions(&self) {
+        self.decision_generation.fetch_add(1, Ordering::AcqRel);
+        self.review_logins();
     }
 
     /// Returns whether a denied PUBLISH closes the connection.
@@ -111,18 +126,15 @@ impl Rules {
     /// Computes a client's permissions, or returns `None` before the cluster has started. `was_user` is true if its
     /// name previously belonged to a user of the cluster. That distinguishes a deleted user from a name that comes from
     /// another source.
-    pub(super) fn evaluate(
-        &self,
-        client: &Client<'_>,
-        identity: &Identity,
-        was_user: bool,
-    ) -> Option<CachedAcl> {
+    pub(super) fn evaluate(&self, permissions: &ClientPermissions, was_user: bool) -> Option<CachedAcl> {
         let node = self.node.get()?;
         let control = &node.control;
+        let client = &permissions.client();
+        let identity = permissions.identity();
         // Read the version before the policy. Rules newer than their version are merely recomputed, but older ones
         // would stay cached.
         let version = self.version();
-        if is_connector(client.client_id) {
+        if is_connector(permissions.client_id()) {
             // An administrator has defined what a connector reads and writes. The default policy allows everything.
             let acl = Ok(AclCompiler::new(Arc::default()).compile(client));
             return Some(CachedAcl { version, is_user: false, acl });
@@ -136,12 +148,17 @@ impl Rules {
         let CompiledPolicy { version, policy, programs } = compiled.as_mut()?;
         let user = client.user.and_then(|name| policy.users.get(name));
         let is_revoked = |name| !identity.proof.is_valid(name, identity.users_file.as_deref(), policy);
-        let is_excluded = client.user.is_some_and(is_revoked)
+        let mounted_id = permissions.mount().map(|_| &**permissions.client_id());
+        let keeps_mount =
+            identity.mounted_id(client.client_id, policy).is_ok_and(|id| id.as_deref() == mounted_id);
+        let is_excluded = !keeps_mount
+            || client.user.is_some_and(is_revoked)
             || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
-        let acl = match policy.find_ban(client.client_id, client.user, client.address, node.now_ms()) {
+        let find_ban = |client_id| policy.find_ban(client_id, client.user, client.address, node.now_ms());
+        let acl = match find_ban(client.client_id).or_else(|| mounted_id.and_then(find_ban)) {
             Some(_) => Err(ReasonCode::Banned),
             None if is_excluded => Err(ReasonCode::NotAuthorized),
-            None => Ok(programs.compile(client)),
+            None => Ok(permissions.compile(programs, self.include_mount_point)),
         };
         Some(CachedAcl { version: *version, is_user: user.is_some(), acl })
     }

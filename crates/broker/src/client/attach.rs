@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
-use zwerm_access::ClientAcl;
+use zwerm_access::{ClientAcl, Mount};
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::ACCESS;
 use zwerm_cluster::{ShardError, TakeoverResult};
@@ -25,8 +25,11 @@ use super::attachment::Attachment;
 use super::clients::{Clients, Registered};
 use super::context::ClientContext;
 use super::teardown::{ConnectionIds, Detach, Ownership};
+use super::tenancy::{Tenancy, permissions_of};
 use super::token_keys::disconnect_if_withdrawn;
-use crate::access::{ClaimOwner, ClientPermissions, DeniedOperation, Identity, Proof, claim_owner};
+use crate::access::{
+    ClaimOwner, ClientPermissions, Decision, DeniedOperation, Identity, Proof, SERVICE_DENIES, claim_owner,
+};
 use crate::config::{Config, QueueFull, SessionQueue};
 use crate::delivery::Mailbox;
 use crate::durable::{Durable, packet_id_of};
@@ -92,7 +95,7 @@ impl Claims {
         identity: Identity,
         resume_only: bool,
     ) -> Result<Attached, AttachError> {
-        if is_connector(&connect.client_id) {
+        if is_connector(&connect.client_id) || Mount::split_client_id(&connect.client_id).0.is_some() {
             return Err(AttachError::ReservedClientId);
         }
         self.attach_any(connect, identity, resume_only).await
@@ -135,10 +138,17 @@ impl Claims {
         let assigned_client_id = connect.client_id.is_empty().then(assign_client_id);
         // Copy the ID, because a slice of the packet would keep the whole read buffer alive.
         let client_id = assigned_client_id.clone().unwrap_or_else(|| ByteString::from(&*connect.client_id));
-        let permissions = ClientPermissions::new(client_id.clone(), identity);
-        context.local.rules.enable_token_rules(permissions.identity());
-        let will = self.effective_will(connect, &permissions)?;
-        self.admit(&permissions, will)?;
+        let permissions = permissions_of(context, client_id, identity)?;
+        let client_id = permissions.client_id().clone();
+        context.local.rules.enable_own_rules(permissions.identity());
+        let tenancy = match Tenancy::applies_to(&permissions) {
+            true => Some(Box::pin(self.resolve_tenancy(connect, &permissions)).await?),
+            false => None,
+        };
+        let (connect, decision) =
+            tenancy.as_ref().map_or((connect, Decision::Ignore), |tenancy| (&tenancy.connect, tenancy.will));
+        let will = self.effective_will(connect, &permissions, decision)?;
+        self.admit(&permissions, will, decision)?;
         context.clients.begin_attach(&client_id);
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
@@ -158,7 +168,8 @@ impl Claims {
         // predecessor.
         let taken_over = close_previous(context, &client_id, &claimed);
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        let mailbox = Arc::new(Mailbox::new(context.queue, Notifier::new()).with_client(permissions, key));
+        let queue = context.queue.within(permissions.limits.as_deref());
+        let mailbox = Arc::new(Mailbox::new(queue, Notifier::new()).with_client(permissions, key));
         match guard.attach(claimed.epoch, claim_guard.is_awaited(), &mailbox) {
             Registered::Superseded => return Err(AttachError::TakenOver),
             Registered::Active => {}
@@ -187,13 +198,23 @@ impl Claims {
             attached = Box::pin(self.complete_attach(attached, taken_over.into(), resume_only)).await?;
         }
         // A policy change reviews only registered clients, so check again in case it changed before registration.
-        match self.admit(attached.attachment.permissions(), will) {
+        match self.admit(attached.attachment.permissions(), will, decision) {
             Ok(()) => Ok(attached),
             Err(error) => {
                 Box::pin(attached.attachment.detach(Detach::default())).await;
                 Err(error)
             }
         }
+    }
+
+    async fn resolve_tenancy(
+        &self,
+        connect: &Connect,
+        permissions: &ClientPermissions,
+    ) -> Result<Box<Tenancy>, AttachError> {
+        let tenancy = Tenancy::resolve(&self.context, connect, permissions, self.timeout).await?;
+        // The lease may have ended during the wait.
+        self.wait_caught_up().await.map(|()| tenancy)
     }
 
     /// Builds the connection's state from the shard's reply.
@@ -211,7 +232,7 @@ impl Claims {
                 user,
                 mailbox.notifier(),
                 &resumed,
-                self.session_queue,
+                self.session_queue.within(mailbox.permissions().limits.as_deref()),
             ))
         });
         let is_durable = durable.is_some();
@@ -256,8 +277,14 @@ impl Claims {
         })
     }
 
-    /// Checks that the policy allows the client to connect and to set its will.
-    fn admit(&self, permissions: &ClientPermissions, will: Option<&Will>) -> Result<(), AttachError> {
+    /// Checks that the policy allows the client to connect and to set its will, about which its authorization
+    /// service has made `decision`.
+    fn admit(
+        &self,
+        permissions: &ClientPermissions,
+        will: Option<&Will>,
+        decision: Decision,
+    ) -> Result<(), AttachError> {
         let rules = &self.context.local.rules;
         if !rules.gate.is_open() && !is_connector(permissions.client_id()) {
             return Err(AttachError::NoPolicy);
@@ -269,8 +296,9 @@ impl Claims {
         }
         // The will that announces a closed socket comes from the broker, not the client, and needs no permission.
         let will = will.filter(|will| !is_socket_event_topic(&will.topic));
-        let is_allowed =
-            |acl: &mut ClientAcl| will.is_none_or(|will| acl.may_have_will(&will.topic, will.retain));
+        let is_allowed = |acl: &mut ClientAcl| {
+            will.is_none_or(|will| decision.allows(|| acl.may_have_will(&will.topic, will.retain)))
+        };
         match permissions.query(rules, is_allowed) {
             Some(true) => Ok(()),
             None if permissions.disconnect_reason(rules) == Some(ReasonCode::Banned) => {
@@ -278,15 +306,25 @@ impl Claims {
             }
             None => Err(AttachError::Excluded),
             Some(false) => {
-                will.iter().for_each(|will| self.record_denied_will(will, permissions));
+                will.iter().for_each(|will| self.record_denied_will(will, permissions, decision));
                 Err(AttachError::WillDenied)
             }
         }
     }
 
-    fn record_denied_will(&self, will: &Will, permissions: &ClientPermissions) {
+    fn record_denied_will(&self, will: &Will, permissions: &ClientPermissions, decision: Decision) {
         let ClientContext { local, cluster, .. } = &*self.context;
         local.counters.rejected.add(1);
+        if decision == Decision::Deny {
+            let reason = || Some(SERVICE_DENIES.to_owned());
+            return permissions.record_denial(
+                &local.rules,
+                cluster.now_ms(),
+                DeniedOperation::Will,
+                &will.topic,
+                reason,
+            );
+        }
         permissions.record_denied_topic(
             &local.rules,
             cluster.now_ms(),
@@ -343,7 +381,8 @@ impl Claims {
             // 0 selects the largest window, because the owner reopens the client's window before the shard sees the
             // acknowledgements.
             window: 0,
-            queue: may_be_durable.then(|| queue_limit(self.session_queue)),
+            queue: may_be_durable
+                .then(|| queue_limit(self.session_queue.within(permissions.limits.as_deref()))),
             user: owner.user,
             ignore_owner: owner.ignore_owner,
             continues: resume_only,
@@ -380,15 +419,17 @@ impl Claims {
         &self,
         connect: &'a Connect,
         permissions: &ClientPermissions,
+        decision: Decision,
     ) -> Result<Option<&'a Will>, AttachError> {
         let Some(will) = connect.will.as_ref() else { return Ok(None) };
         let ignores = self.context.ignore_unauthorized_will;
         if reserved(permissions.client_id(), &will.topic).is_none() {
             // `admit` counts and logs the refusal.
-            let is_discarded = ignores && self.admit(permissions, Some(will)) == Err(AttachError::WillDenied);
+            let is_discarded =
+                ignores && self.admit(permissions, Some(will), decision) == Err(AttachError::WillDenied);
             return Ok((!is_discarded).then_some(will));
         }
-        self.record_denied_will(will, permissions);
+        self.record_denied_will(will, permissions, decision);
         if connect.protocol == Protocol::V5 && !ignores { Err(AttachError::ReservedWill) } else { Ok(None) }
     }
 
@@ -402,15 +443,15 @@ impl Claims {
     ) -> Result<Attached, AttachError> {
         let subscriptions = &attached.subscriptions;
         let resuming = (!subscriptions.is_empty()).then(|| attached.attachment.resume(subscriptions));
-        let resumed = async { OptionFuture::from(resuming).await.unwrap_or(true) };
+        let resumed = async { OptionFuture::from(resuming).await.unwrap_or(Ok(())) };
         let completed = async { tokio::join!(taken_over, resumed).1 };
-        if tokio::time::timeout(self.timeout, completed).await == Ok(true) {
-            return Ok(attached);
-        }
-        self.context.local.counters.attach_failed.add(1);
+        let result = tokio::time::timeout(self.timeout, completed).await;
+        let Err(error) = result.unwrap_or(Err(AttachError::Unavailable)) else { return Ok(attached) };
+        let counters = &self.context.local.counters;
+        if error == AttachError::Undecided { &counters.undecided } else { &counters.attach_failed }.add(1);
         let (fire_will, session_expiry) = abandoned_attach_outcome(attached.session_present, resume_only);
         attached.attachment.detach(Detach { fire_will, session_expiry, ..Detach::default() }).await;
-        Err(AttachError::Unavailable)
+        Err(error)
     }
 }
 

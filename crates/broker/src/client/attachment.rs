@@ -3,6 +3,9 @@
 //! The connection's task owns it, and other tasks reach only its mailbox. A message that arrives without a lease is
 //! neither authorized nor routed until the lease is back; `publish/pipeline.rs` explains why. Start at [`Attachment::publish`].
 
+mod authorization;
+mod mounting;
+
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -10,6 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, Instant};
+use zwerm_access::RoleLimits;
 use zwerm_cluster::Lease;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
@@ -17,12 +21,14 @@ use zwerm_state_machine::records::Subscription;
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName, Unsubscribe};
 
 use super::ack_timer::AckTimer;
+use super::delivery_check::DeliveryCheck;
 use super::permission::{PublishAuthorizer, PublishDecision};
 use super::review::disconnect_if_excluded;
 use super::teardown::{Detach, Ownership};
-use crate::access::{ClientPermissions, Identity};
+use crate::access::{ClientPermissions, Decision, Identity, Waiter};
 use crate::delivery::{ConnectionMonitor, Delivery, Mailbox, ReassignRequest};
 use crate::durable::{Durable, Stage};
+use crate::error::AttachError;
 use crate::message::{Delayed, Message, is_socket};
 use crate::presence::PendingChange;
 use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
@@ -73,8 +79,10 @@ pub struct Attachment {
 struct Publisher {
     authorizer: PublishAuthorizer,
     timer: AckTimer,
-    /// Whether the pipeline has messages that arrived without a lease and are not authorized yet.
+    /// Whether the pipeline has messages that wait for the lease or the authorization service.
     has_unauthorized: bool,
+    /// The authorization service's decisions about the topics of the current request.
+    request: Vec<(TopicName, Decision)>,
 }
 
 fn is_serving(lease: &Lease, incarnation: u64, mailbox: &Mailbox) -> bool {
@@ -108,12 +116,10 @@ impl Attachment {
         self.permissions().identity()
     }
 
-    /// Returns whether the ACL allows the client to publish to a topic.
+    /// Returns the limits that the client's roles set, if any. The caller enforces the rates and the packet size.
     #[must_use]
-    pub fn may_publish(&self, topic: &TopicName) -> bool {
-        let rules = &self.ownership.context.local.rules;
-        rules.version() == 0
-            || self.permissions().query(rules, |acl| acl.may_publish(topic, false)) == Some(true)
+    pub fn limits(&self) -> Option<&RoleLimits> {
+        self.permissions().limits.as_deref()
     }
 
     pub(super) fn permissions(&self) -> &ClientPermissions {
@@ -167,7 +173,8 @@ impl Attachment {
         let Ownership { context, mailbox, .. } = &self.ownership;
         let is_traced =
             context.local.tracer.is_active() && context.local.monitor(mailbox).published(&message);
-        let Publisher { authorizer, timer, has_unauthorized } = &mut **self.publisher.get_or_insert_default();
+        let Publisher { authorizer, timer, has_unauthorized, .. } =
+            &mut **self.publisher.get_or_insert_default();
         if let Some(packet_id) = token {
             timer.start(qos, packet_id, now);
         }
@@ -179,62 +186,24 @@ impl Attachment {
                 must_wait && (is_broken(Rule::AuthorizeWithLease) || is_broken(Rule::RouteWithLease));
             (must_wait && !is_early, is_traced || is_early)
         };
-        if must_wait {
-            *has_unauthorized = true;
-            self.pipeline().admit_unauthorized(message, token, is_resent);
-            return self.admission();
-        }
-        match authorizer.check(context, mailbox, &message) {
+        let decision =
+            if must_wait { PublishDecision::Wait } else { authorizer.check(context, mailbox, &message, now) };
+        match decision {
             PublishDecision::Allow => self.publish_allowed(message, token, qos, is_resent, is_traced),
-            PublishDecision::Deny => self.reject(&message, token, ReasonCode::NotAuthorized),
-            PublishDecision::Disconnect => {
-                self.record_rejection(&message, ReasonCode::NotAuthorized);
+            PublishDecision::Wait => {
+                *has_unauthorized = true;
+                self.pipeline().admit_unauthorized(message, token, is_resent);
                 self.admission()
             }
+            _ => self.refuse(&message, token, decision),
         }
     }
 
-    /// Authorizes the messages that arrived without a lease, if it is back.
+    /// Authorizes the messages that have waited, if this node holds its lease.
     #[inline(always)]
     fn authorize_waiting(&mut self) {
         if self.publisher.as_ref().is_some_and(|publisher| publisher.has_unauthorized) && self.is_serving() {
             self.authorize_all();
-        }
-    }
-
-    #[cold]
-    fn authorize_all(&mut self) {
-        self.publisher.get_or_insert_default().has_unauthorized = false;
-        let Some(mut pipeline) = self.pipeline.take() else { return };
-        pipeline
-            .authorize(|message, token, is_resent| self.authorize_late(message, token.copied(), is_resent));
-        self.pipeline = Some(pipeline);
-    }
-
-    /// Decides on a message that has waited in the pipeline; see [`Pipeline::authorize`].
-    fn authorize_late(
-        &mut self,
-        message: &Arc<Message>,
-        token: Option<PacketId>,
-        is_resent: bool,
-    ) -> Option<Result<(), ReasonCode>> {
-        let Ownership { context, mailbox, .. } = &self.ownership;
-        let decision = self.publisher.get_or_insert_default().authorizer.check(context, mailbox, message);
-        let rejection = match decision {
-            PublishDecision::Allow => self.rejection_reason(message),
-            PublishDecision::Deny | PublishDecision::Disconnect => Some(ReasonCode::NotAuthorized),
-        };
-        let result =
-            rejection.map_or(Ok(()), Err).inspect_err(|reason| self.record_rejection(message, *reason));
-        match (&mut self.durable, message.qos(), token) {
-            _ if decision == PublishDecision::Disconnect => None,
-            (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
-                let arrival = result.map(|()| Arc::clone(message));
-                let when_full = self.when_full.for_message(is_resent);
-                durable.receive(packet_id, arrival, &self.ownership.context.local, when_full);
-                None
-            }
-            _ => Some(result),
         }
     }
 
@@ -591,22 +560,28 @@ impl Attachment {
             self.reassign(None);
         }
         let Ownership { context, mailbox, .. } = &self.ownership;
-        let Some(durable) = &mut self.durable else {
-            return context.local.take(mailbox, max, into);
+        let check = DeliveryCheck::of(context, mailbox);
+        let take = |max, into: &mut Vec<Delivery>| match check {
+            None => context.local.take(mailbox, max, into),
+            Some(check) => check.take(max, into),
         };
+        let Some(durable) = &mut self.durable else { return take(max, into) };
         // Give each source half of the budget so that neither starves. Either may use what the other leaves.
         let before = into.len();
-        context.local.take(mailbox, max.div_ceil(2), into);
+        take(max.div_ceil(2), into);
         let rules = &*context.local.rules;
         let may_receive = |topic: &TopicName| {
             let allowed = mailbox.permissions().check_receive(topic, rules);
             if allowed.is_none() {
                 disconnect_if_excluded(mailbox, rules);
             }
-            allowed
+            match check {
+                Some(check) if allowed == Some(true) => check.may_receive(Waiter::PersistentQueue, topic),
+                _ => allowed,
+            }
         };
         durable.take(max - (into.len() - before), may_receive, into);
-        context.local.take(mailbox, max - (into.len() - before), into);
+        take(max - (into.len() - before), into);
         self.ownership.sent = durable.finish();
     }
 
@@ -622,8 +597,12 @@ impl Attachment {
     /// The future resolves with one reason code per filter when every node routes to this client (P4) and the retained
     /// messages have been read (P5). Those follow as deliveries. Nothing happens unless it is polled, concurrently with
     /// other such futures. It may be dropped.
-    pub fn subscribe(&mut self, subscribe: Subscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
-        let is_exclusive = subscribe.filters.iter().any(|entry| entry.filter.is_exclusive());
+    pub fn subscribe(&mut self, mut subscribe: Subscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
+        let mounted = self.mount_subscribe(&mut subscribe);
+        // A decision takes time, in which the next SUBSCRIBE must not overtake this one.
+        let asks_since = self.permissions().service().map(|_| Instant::now());
+        let is_exclusive =
+            asks_since.is_some() || subscribe.filters.iter().any(|entry| entry.filter.is_exclusive());
         let barrier =
             self.pipeline().reserve_barrier(if is_exclusive { Change::Exclusive } else { Change::Subscribe });
         let subscribing = self.subscribing();
@@ -631,15 +610,19 @@ impl Attachment {
             self.watch_change(EventKind::Subscribed, subscribe.filters.iter().map(|entry| &entry.filter));
         let reply = async move {
             let guard = barrier.wait().await;
-            let reasons = subscribing.subscribe_allowed(subscribe, guard).await;
+            let reasons = match asks_since {
+                Some(since) => Box::pin(subscribing.subscribe_decided(subscribe, guard, since)).await,
+                None => subscribing.subscribe_allowed(subscribe, Vec::new(), guard).await,
+            };
             change.inspect(|change| change.report(&reasons));
-            reasons
+            mounted.merge(reasons, ReasonCode::NotAuthorized)
         };
         self.when_serving(reply)
     }
 
     /// Unsubscribes, with the same ordering as `subscribe`. The future resolves with one reason code per filter.
-    pub fn unsubscribe(&mut self, unsubscribe: Unsubscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
+    pub fn unsubscribe(&mut self, mut unsubscribe: Unsubscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
+        let mounted = self.mount_unsubscribe(&mut unsubscribe);
         let is_exclusive = unsubscribe.filters.iter().any(TopicFilter::is_exclusive);
         let barrier = self.pipeline().reserve_barrier(if is_exclusive {
             Change::Exclusive
@@ -653,10 +636,10 @@ impl Attachment {
             let reasons = if is_exclusive {
                 subscribing.unsubscribe_exclusive(unsubscribe).await
             } else {
-                subscribing.unsubscribe(unsubscribe.filters).await
+                subscribing.unsubscribe_any(unsubscribe.filters).await
             };
             change.inspect(|change| change.report(&reasons));
-            reasons
+            mounted.merge(reasons, ReasonCode::NoSubscriptionExisted)
         };
         self.when_serving(reply)
     }
@@ -697,14 +680,14 @@ impl Attachment {
         .boxed()
     }
 
-    /// Activates the subscriptions of a resumed session. Resolves to false if not all of them could be routed.
+    /// Activates the subscriptions of a resumed session. It fails unless all of them are decided and routed.
     ///
     /// Replies to a Socket.IO socket depend on this node's routes and are not queued, so its publishes wait for the
     /// routes, as they would after a SUBSCRIBE.
     pub(super) fn resume<'a>(
         &mut self,
         subscriptions: &'a [Subscription],
-    ) -> impl Future<Output = bool> + use<'a> {
+    ) -> impl Future<Output = Result<(), AttachError>> + use<'a> {
         let barrier = is_socket(self.ownership.mailbox.client_id())
             .then(|| self.pipeline().reserve_barrier(Change::Subscribe));
         let subscribing = self.subscribing();
@@ -716,7 +699,7 @@ impl Attachment {
         let new_semaphore = || Arc::new(Semaphore::new(Subscribing::MAX_REPLAYS));
         Subscribing {
             cluster: context.cluster.clone(),
-            subscriptions: Arc::clone(&context.local.subscriptions),
+            local: Arc::clone(&context.local),
             retained: Arc::clone(&context.retained),
             rules: Arc::clone(&context.local.rules),
             tasks: context.tasks.clone(),

@@ -8,6 +8,7 @@ use zwerm_cluster::{Cluster, Tasks};
 use super::clients::Clients;
 use super::interruptions::Interruptions;
 use super::token_keys::TokenKeys;
+use crate::access::UserConnections;
 use crate::config::QueueLimits;
 use crate::delivery::LocalSessions;
 use crate::presence::SubscriptionEvents;
@@ -23,6 +24,7 @@ pub(crate) struct ClientContext {
     pub(crate) subscription_events: SubscriptionEvents,
     pub(crate) tasks: Tasks,
     pub(crate) interruptions: Interruptions,
+    pub(crate) user_connections: UserConnections,
     /// Empty if this node accepts no tokens.
     pub(crate) token_keys: OnceLock<Arc<dyn TokenKeys>>,
     /// The limits of each client's mailbox.

@@ -2,10 +2,15 @@
 //!
 //! Start at [`PublishAuthorizer::check`].
 
-use zwerm_wire::ReasonCode;
+use std::sync::Arc;
+use std::task::Poll;
+
+use tokio::time::Instant;
+use zwerm_access::strip_delay_prefix;
+use zwerm_wire::{QoS, ReasonCode};
 
 use super::context::ClientContext;
-use crate::access::DeniedOperation;
+use crate::access::{Answer, Decision, DeniedOperation, Operation, SERVICE_DENIES, ServiceClient, Waiter};
 use crate::delivery::Mailbox;
 use crate::message::{Message, reserved};
 
@@ -18,6 +23,18 @@ pub(super) struct PublishAuthorizer {
     last: AllowedTopic,
     /// Set when a denied message has closed the connection. Later messages are dropped.
     is_closed: bool,
+    /// `None` until the authorization service is asked.
+    asked: Option<Box<Asked>>,
+}
+
+/// The state of a publisher that has an authorization service.
+#[derive(Debug, Default)]
+struct Asked {
+    /// The topic that was last allowed, and the QoS and expiry time of that decision.
+    last: AllowedTopic,
+    validity: Option<(QoS, Instant)>,
+    /// When a message last timed out. Those that had waited long enough by then are not asked about, one after another.
+    timed_out_at: Option<Instant>,
 }
 
 /// A topic that the client may publish to.
@@ -38,15 +55,21 @@ pub(super) enum PublishDecision {
     Deny,
     /// The message is dropped, and the connection is closed.
     Disconnect,
+    /// The authorization service has not answered yet. The connection is woken when it has.
+    Wait,
+    /// The authorization service did not answer in time.
+    Undecided,
 }
 
 impl PublishAuthorizer {
     /// Decides whether a message may be published. This is nearly free while the client may publish to every topic.
+    /// `since` is when the message arrived.
     pub(super) fn check(
         &mut self,
         context: &ClientContext,
-        mailbox: &Mailbox,
+        mailbox: &Arc<Mailbox>,
         message: &Message,
+        since: Instant,
     ) -> PublishDecision {
         let version = context.local.rules.version();
         if truncate_version(version) == self.allow_all_version
@@ -61,7 +84,7 @@ impl PublishAuthorizer {
         let decision = if self.is_closed {
             PublishDecision::Disconnect
         } else {
-            self.check_rules(version, context, mailbox, message)
+            self.check_rules(version, context, mailbox, message, since)
         };
         if decision == PublishDecision::Disconnect && !std::mem::replace(&mut self.is_closed, true) {
             mailbox.kick(
@@ -79,25 +102,55 @@ impl PublishAuthorizer {
         &mut self,
         version: u64,
         context: &ClientContext,
-        mailbox: &Mailbox,
+        mailbox: &Arc<Mailbox>,
         message: &Message,
+        since: Instant,
     ) -> PublishDecision {
         let rules = &*context.local.rules;
         let permissions = mailbox.permissions();
         let topic = message.topic();
         let retain = message.retain();
+        if self.asked.as_ref().is_some_and(|asked| asked.allows(version, message, since)) {
+            return PublishDecision::Allow;
+        }
         if reserved(mailbox.client_id(), topic).is_none() {
-            let result = permissions
-                .query(rules, |acl| (acl.may_publish(topic, retain), acl.may_publish_everything()));
+            let service = permissions.service();
+            let result = permissions.query(rules, |acl| {
+                let service = service.filter(|_| !acl.decides_publish(topic, retain));
+                (acl.may_publish(topic, retain), acl.may_publish_everything(), service)
+            });
             // The client is no longer allowed to be connected.
-            let Some((allowed, allows_all)) = result else { return PublishDecision::Disconnect };
-            if allows_all {
-                self.allow_all_version = truncate_version(version);
-            }
-            if allowed {
-                if !allows_all {
-                    self.last.set(version, message);
+            let Some((allowed, allows_all, service)) = result else { return PublishDecision::Disconnect };
+            if let Some(service) = service {
+                let asked = self.asked.get_or_insert_default();
+                let Poll::Ready(answer) = asked.poll(service, context, mailbox, message, since) else {
+                    return PublishDecision::Wait;
+                };
+                let Some(Answer { decision, expires_at, .. }) = answer else {
+                    return PublishDecision::Undecided;
+                };
+                if decision.allows(|| allowed) {
+                    asked.last.set(version, message);
+                    asked.validity =
+                        (!service.settings.cache_ttl.is_zero()).then_some((message.qos(), expires_at));
+                    return PublishDecision::Allow;
                 }
+                if decision == Decision::Deny {
+                    let reason = || Some(SERVICE_DENIES.to_owned());
+                    permissions.record_denial(
+                        rules,
+                        context.cluster.now_ms(),
+                        DeniedOperation::Publish,
+                        topic,
+                        reason,
+                    );
+                    return PublishDecision::denial(context);
+                }
+            } else if allows_all {
+                self.allow_all_version = truncate_version(version);
+                return PublishDecision::Allow;
+            } else if allowed {
+                self.last.set(version, message);
                 return PublishDecision::Allow;
             }
         }
@@ -108,7 +161,46 @@ impl PublishAuthorizer {
             topic,
             retain,
         );
-        if rules.disconnects_on_denial() { PublishDecision::Disconnect } else { PublishDecision::Deny }
+        PublishDecision::denial(context)
+    }
+
+    /// Closes the connection, and drops its later messages.
+    pub(super) fn close(&mut self, mailbox: &Mailbox, reason: ReasonCode) {
+        self.is_closed = true;
+        mailbox.kick(reason);
+    }
+}
+
+impl PublishDecision {
+    pub(super) fn denial(context: &ClientContext) -> Self {
+        if context.local.rules.disconnects_on_denial() { Self::Disconnect } else { Self::Deny }
+    }
+}
+
+impl Asked {
+    fn allows(&self, version: u64, message: &Message, since: Instant) -> bool {
+        self.validity.is_some_and(|(qos, until)| qos == message.qos() && since < until)
+            && self.last.matches(version, message)
+    }
+
+    fn poll(
+        &mut self,
+        service: &ServiceClient,
+        context: &ClientContext,
+        mailbox: &Arc<Mailbox>,
+        message: &Message,
+        since: Instant,
+    ) -> Poll<Option<Answer>> {
+        let operation = Operation::Publish { qos: message.qos(), retain: message.retain() };
+        let topic = strip_delay_prefix(message.topic());
+        if self.timed_out_at.is_some_and(|at| since + service.settings.wait <= at) {
+            return Poll::Ready(service.cached(&context.local.rules, operation, topic));
+        }
+        let answer = service.poll(context, mailbox, Waiter::Pipeline, (operation, topic), since);
+        if matches!(answer, Poll::Ready(None)) {
+            self.timed_out_at = Some(Instant::now());
+        }
+        answer
     }
 }
 

@@ -4,14 +4,22 @@
 //! disconnects clients that may no longer be connected, or may no longer have a shared or exclusive subscription. It
 //! also marks fully allowed subscriptions, so that delivery can skip their checks. Start at [`review`].
 
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
 use tokio::task::yield_now;
+use zwerm_access::Policy;
+use zwerm_state_machine::is_connector;
 
 use super::context::ClientContext;
-use crate::access::Rules;
+use crate::access::{Rules, UserConnections};
 use crate::delivery::Mailbox;
+use crate::subscribe::reauthorize;
 
 /// The number of clients or subscriptions reviewed before yielding to other tasks.
 const BATCH_SIZE: usize = 1_000;
+/// The number of clients about which the authorization service is asked at once.
+const CONCURRENT_CLIENTS: usize = 16;
 
 /// Reviews all clients at every change, until the cluster stops.
 pub(crate) async fn review(context: &ClientContext) {
@@ -36,8 +44,10 @@ pub(super) fn disconnect_if_excluded(mailbox: &Mailbox, rules: &Rules) {
 
 async fn review_clients(context: &ClientContext) {
     for clients in context.clients.live().chunks(BATCH_SIZE) {
+        let policy = Arc::clone(&context.cluster.control.access().policy);
         for mailbox in clients {
             disconnect_if_excluded(mailbox, &context.local.rules);
+            count_if_limited(context, &policy, mailbox);
         }
         yield_now().await;
     }
@@ -53,4 +63,35 @@ async fn review_subscriptions(context: &ClientContext) {
         next = rest;
         yield_now().await;
     }
+}
+
+/// Counts a connection that was opened before its role had a connection limit.
+fn count_if_limited(context: &ClientContext, policy: &Policy, mailbox: &Arc<Mailbox>) {
+    let client = mailbox.permissions();
+    let is_exempt = client.identity().is_internal || is_connector(client.client_id());
+    let is_counted = client.counted.lock().is_some();
+    if is_exempt || is_counted || policy.limits_of(&client.client()).max_connections.is_none() {
+        return;
+    }
+    context.user_connections.add(client, u32::MAX);
+    // The connection may have closed meanwhile, and would then never be removed.
+    if !context.clients.get(client.client_id()).is_some_and(|live| Arc::ptr_eq(&live, mailbox)) {
+        UserConnections::remove(client);
+    }
+}
+
+/// See [`Broker::clear_decisions`](crate::Broker::clear_decisions).
+pub(crate) async fn review_decisions(context: &ClientContext) -> usize {
+    let rules = &context.local.rules;
+    rules.clear_decisions();
+    let now_ms = context.cluster.now_ms();
+    let clients = context.clients.matching(|mailbox| mailbox.permissions().service().is_some());
+    let reviews = stream::iter(clients).map(|mailbox: Arc<Mailbox>| async move {
+        let subscriptions = mailbox.permissions().service().map(|service| service.subscriptions());
+        reauthorize(mailbox.permissions(), rules, now_ms, subscriptions.unwrap_or_default()).await
+    });
+    let results: Vec<_> = reviews.buffer_unordered(CONCURRENT_CLIENTS).collect().await;
+    // Publishers and mailboxes have cached what the subscriptions allowed.
+    rules.review_logins();
+    results.iter().filter(|result| result.is_err()).count()
 }

@@ -10,6 +10,7 @@ use zwerm_state_machine::records::Release;
 use zwerm_wire::{ReasonCode, TopicFilter};
 
 use super::context::ClientContext;
+use crate::access::UserConnections;
 use crate::delivery::{Delivery, Mailbox, Redispatch};
 use crate::presence::release_details;
 use crate::subscribe::{holder, release_exclusive, remove_revoked, revoked, route};
@@ -83,6 +84,7 @@ impl Ownership {
         context.local.counters.dropped_with_session.add(queued.dropped);
         context.local.connector_drops.count_for_mailbox(self.mailbox.client_id(), queued.dropped);
         context.clients.detach(self.mailbox.client_id(), self.epoch);
+        UserConnections::remove(self.mailbox.permissions());
         // Unsubscribe before redispatching, so that this member is not picked again.
         let filters = context.local.subscriptions.remove_all(self.mailbox.key());
         let revoked = self.revoked(&filters);

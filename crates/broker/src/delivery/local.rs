@@ -25,7 +25,7 @@ use super::redispatch::{Redispatch, RedispatchQueue};
 use super::shared::Picker;
 use super::subscriptions::Subscriptions;
 use super::targets::{LocalTarget, Resolver, Targets};
-use crate::access::Rules;
+use crate::access::{Rules, Waiter};
 use crate::config::{Config, Overlapping, SharedStrategy};
 use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
@@ -64,7 +64,7 @@ impl LocalSessions {
     pub(crate) fn new(config: &Config, counters: Arc<Counters>) -> Self {
         Self {
             subscriptions: Arc::default(),
-            rules: Arc::new(Rules::new(Arc::clone(&counters))),
+            rules: Arc::new(Rules::new(Arc::clone(&counters), config.include_mount_point)),
             counters,
             tracer: Arc::default(),
             history: Box::default(),
@@ -347,6 +347,10 @@ impl LocalSessions {
     /// how much of the time since an instant does not count against a client.
     pub(crate) fn kick_slow(&self, now: Instant, lost_time: impl Fn(Instant) -> Duration) {
         self.congested.lock().retain(|mailbox| {
+            // Waiting for the authorization service is not the client's fault.
+            if mailbox.permissions().service().is_some_and(|service| service.is_asking(Waiter::Mailbox)) {
+                mailbox.touch();
+            }
             let Some(since) = mailbox.idle_since() else { return false };
             let idle = now.saturating_duration_since(since);
             let too_long = idle >= self.stall_timeout && idle >= self.stall_timeout + lost_time(since);

@@ -400,6 +400,17 @@ impl Mailbox {
         allowed_by
     }
 
+    /// Returns deliveries that were just taken to the front of the queue.
+    pub(crate) fn put_back(&self, deliveries: impl DoubleEndedIterator<Item = Delivery>) {
+        let mut queue = self.queue.lock();
+        queue.allowed_by = 0;
+        for delivery in deliveries.rev() {
+            let size = delivery.message.size();
+            queue.bytes += size;
+            queue.items.push_front(Queued { delivery, size, ack_guard: None });
+        }
+    }
+
     /// Records that the client is making progress on messages that it has already taken.
     pub(crate) fn touch(&self) {
         self.queue.lock().touch();

@@ -108,8 +108,8 @@ impl Durable {
     }
 
     /// Takes up to `max` messages from the queue in order, or fewer while many acknowledgements are uncommitted. A
-    /// message that the client may not receive counts as completed. If `may_receive` returns `None`, the client may not
-    /// be connected at all, and the messages stay queued.
+    /// message that the client may not receive counts as completed. If `may_receive` returns `None`, there is no decision
+    /// yet or the client may not be connected at all, and the messages stay queued.
     pub(crate) fn take(
         &mut self,
         max: usize,

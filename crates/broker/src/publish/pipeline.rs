@@ -28,6 +28,7 @@
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytestring::ByteString;
 use tokio::time::Instant;
@@ -128,6 +129,8 @@ pub(crate) struct Pipeline<T> {
     space_wait: Option<SpaceWait>,
     /// Set while a message waits for the lease.
     waits_for_lease: bool,
+    /// Set while a message is not authorized yet.
+    waits_for_authorization: bool,
     /// Set when a message was dropped unacknowledged, so that its publisher will resend it. All later messages are
     /// dropped too, because they would overtake it (P9).
     is_aborted: bool,
@@ -167,6 +170,7 @@ impl<T> Pipeline<T> {
             when_full: WhenFull::Store,
             space_wait: None,
             waits_for_lease: false,
+            waits_for_authorization: false,
             is_aborted: false,
             traced: None,
         }
@@ -228,31 +232,37 @@ impl<T> Pipeline<T> {
         self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
     }
 
-    /// Keeps the place of a message that arrived without a lease. Nothing after it proceeds until
+    /// Keeps the place of a message that waits for the lease or the authorization service. Nothing after it proceeds until
     /// [`authorize`](Self::authorize) is called.
     pub(crate) fn admit_unauthorized(&mut self, message: Message, token: Option<T>, is_resent: bool) {
         let size = message.size();
-        let stage = Stage::ToAuthorize(Arc::new(message));
+        let stage = Stage::ToAuthorize(Box::new((Arc::new(message), Instant::now())));
+        self.waits_for_authorization = true;
         self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
     }
 
-    /// Passes each unauthorized message to `decide` in order, with its token and whether it is a retransmission. The
-    /// result is its authorization, or `None` if this pipeline must neither publish nor acknowledge it.
+    /// Passes each unauthorized message to `decide` in order, with its arrival time, its token and whether it is a
+    /// retransmission. The result is its authorization, or `None` if this pipeline must neither publish nor acknowledge it.
+    /// This stops at the first message that has to keep waiting.
     pub(crate) fn authorize(
         &mut self,
-        mut decide: impl FnMut(&Arc<Message>, Option<&T>, bool) -> Option<Result<(), ReasonCode>>,
-    ) {
+        mut decide: impl FnMut(&Arc<Message>, Instant, Option<&T>, bool) -> Poll<Option<Result<(), ReasonCode>>>,
+    ) -> Poll<()> {
         for pending in self.pending.iter_mut().skip(self.routed) {
-            let Stage::ToAuthorize(message) = &pending.stage else { continue };
-            pending.stage = match decide(message, pending.token.as_ref(), pending.is_resent) {
-                Some(Ok(())) => Stage::new(Arc::clone(message)),
-                Some(Err(reason)) => Stage::done(reason),
-                None => {
-                    pending.token = None;
-                    Stage::done(ReasonCode::Success)
-                }
-            };
+            let Stage::ToAuthorize(waiting) = &pending.stage else { continue };
+            let (message, since) = &**waiting;
+            pending.stage =
+                match std::task::ready!(decide(message, *since, pending.token.as_ref(), pending.is_resent)) {
+                    Some(Ok(())) => Stage::new(Arc::clone(message)),
+                    Some(Err(reason)) => Stage::done(reason),
+                    None => {
+                        pending.token = None;
+                        Stage::done(ReasonCode::Success)
+                    }
+                };
         }
+        self.waits_for_authorization = false;
+        Poll::Ready(())
     }
 
     /// Returns whether the next message can be routed immediately.
@@ -389,7 +399,8 @@ impl<T> Pipeline<T> {
     pub(crate) fn is_busy(&self) -> bool {
         self.full.is_some()
             || self.pending.len() >= MAX_PENDING
-            || (self.bytes >= MAX_WAITING_BYTES && (self.space_wait.is_some() || self.waits_for_lease))
+            || (self.bytes >= MAX_WAITING_BYTES
+                && (self.space_wait.is_some() || self.waits_for_lease || self.waits_for_authorization))
     }
 
     /// Returns the pending bytes if a slow local subscriber is delaying a message, and 0 otherwise.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
 use zwerm_state_machine::records::Refusal;
 use zwerm_wire::{ReasonCode, TopicFilter};
@@ -16,8 +17,8 @@ use crate::message::{Delayed, Malformed, Message};
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// A message that arrived without a lease, and is authorized once the lease is back.
-    ToAuthorize(Arc<Message>),
+    /// A message that waits for the lease or the authorization service, and the time at which it arrived.
+    ToAuthorize(Box<(Arc<Message>, Instant)>),
     /// A retained message to submit to the shard of its topic.
     ToStore(Arc<Message>),
     /// A delayed message to submit to the shard of its target topic.

@@ -1,32 +1,89 @@
-//! Authorization of SUBSCRIBE. A denied filter gets an error code and has no other effect.
+//! Authorization of SUBSCRIBE, and the limit on subscriptions. A denied filter gets an error code and has no other effect.
 //!
 //! Start at [`Subscribing::subscribe_allowed`].
 
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
 use zwerm_access::{ClientAcl, Verdict};
 use zwerm_wire::{ReasonCode, Subscribe, TopicFilter};
 
 use super::exclusive::merge_reasons;
 use super::subscribing::Subscribing;
+use crate::delivery::FilterOutcome;
 use crate::publish::BarrierGuard;
 
 impl Subscribing {
-    /// Subscribes to the filters that the ACL allows, and returns a reason code for every filter.
+    /// Like [`subscribe_allowed`](Self::subscribe_allowed), for a client with an authorization service. `since` is when the
+    /// packet arrived.
+    pub(crate) async fn subscribe_decided(
+        self,
+        subscribe: Subscribe,
+        guard: BarrierGuard,
+        since: Instant,
+    ) -> Vec<ReasonCode> {
+        let rejections = self.ask_service(&subscribe.filters, since).await;
+        let filters: Vec<_> = subscribe.filters.iter().map(|entry| entry.filter.clone()).collect();
+        let reasons = self.clone().subscribe_allowed(subscribe, rejections, guard).await;
+        self.forget_decisions(&filters);
+        reasons
+    }
+
+    /// Subscribes to the filters that the ACL and the limit allow, and returns a reason code for every filter. `rejections`
+    /// has those that are already known, by position.
     pub(crate) async fn subscribe_allowed(
         self,
         mut subscribe: Subscribe,
+        mut rejections: Vec<Option<ReasonCode>>,
         guard: BarrierGuard,
     ) -> Vec<ReasonCode> {
-        let allowed: Vec<bool> =
-            subscribe.filters.iter().map(|entry| self.may_subscribe(&entry.filter)).collect();
+        rejections.resize(subscribe.filters.len(), None);
+        for (entry, rejection) in subscribe.filters.iter().zip(&mut rejections) {
+            if rejection.is_none() && !self.may_subscribe(&entry.filter) {
+                *rejection = Some(ReasonCode::NotAuthorized);
+            }
+        }
+        self.apply_limit(&subscribe, &mut rejections);
+        let allowed: Vec<bool> = rejections.iter().map(Option::is_none).collect();
         let mut decisions = allowed.iter();
         subscribe.filters.retain(|_| decisions.next() == Some(&true));
-        let denied = vec![ReasonCode::NotAuthorized; allowed.len() - subscribe.filters.len()];
+        let denied: Vec<_> = rejections.into_iter().flatten().collect();
         let reasons = if subscribe.filters.iter().any(|entry| entry.filter.is_exclusive()) {
             self.subscribe_exclusive(subscribe, guard).await
         } else {
             self.subscribe_any(subscribe, guard).await
         };
         if denied.is_empty() { reasons } else { merge_reasons(&allowed, reasons, denied) }
+    }
+
+    /// Rejects the new filters that exceed the limit of the client's role. Replacing a subscription is always possible.
+    fn apply_limit(&self, subscribe: &Subscribe, rejections: &mut [Option<ReasonCode>]) {
+        let limits = self.mailbox.permissions().limits.as_ref();
+        let Some(limit) = limits.and_then(|limits| limits.max_subscriptions) else { return };
+        let subscriptions = &self.local.subscriptions;
+        let free = (limit as usize).saturating_sub(subscriptions.count_of(self.key));
+        let mut added = BTreeSet::new();
+        for (filter, rejection) in subscribe.filters.iter().map(|entry| &entry.filter).zip(rejections) {
+            if rejection.is_some()
+                || added.contains(filter.as_str())
+                || subscriptions.is_recorded(filter, self.key)
+            {
+                continue;
+            }
+            if added.len() < free {
+                added.insert(filter.as_str());
+            } else {
+                self.local.counters.limited_subscriptions.add(1);
+                *rejection = Some(self.reject(filter, ReasonCode::QuotaExceeded));
+            }
+        }
+    }
+
+    /// Records a filter that was rejected although nothing denies it.
+    pub(super) fn reject(&self, filter: &TopicFilter, reason: ReasonCode) -> ReasonCode {
+        self.local.rejections.record(self.client_id(), filter.as_str(), reason);
+        self.mailbox.activity().note_filter(filter.as_str(), Some(FilterOutcome::Rejected(reason)));
+        reason
     }
 
     fn may_subscribe(&self, filter: &TopicFilter) -> bool {

@@ -87,7 +87,7 @@ impl Subscribing {
         let is_acquired: Vec<bool> = rejections.iter().map(Option::is_none).collect();
         let mut acquired = is_acquired.iter();
         subscribe.filters.retain(|_| acquired.next() == Some(&true));
-        let had = |entry: &SubscribeFilter| self.subscriptions.has(&entry.filter, self.key);
+        let had = |entry: &SubscribeFilter| self.local.subscriptions.has(&entry.filter, self.key);
         let new: Vec<TopicFilter> =
             subscribe.filters.iter().filter(|entry| !had(entry)).map(|entry| entry.filter.clone()).collect();
         let filters: Vec<TopicFilter> = subscribe.filters.iter().map(|entry| entry.filter.clone()).collect();
@@ -140,13 +140,13 @@ impl Subscribing {
         }
     }
 
-    fn unsubscribe_any(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
+    pub(crate) fn unsubscribe_any(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
         if filters.is_empty() { ready(Vec::new()).boxed() } else { self.unsubscribe(filters) }
     }
 }
 
 /// Merges two lists of reason codes, taking from `first` where `order` is true and from `second` otherwise.
-pub(super) fn merge_reasons(
+pub(crate) fn merge_reasons(
     order: &[bool],
     first: Vec<ReasonCode>,
     second: Vec<ReasonCode>,

@@ -24,8 +24,12 @@ use zwerm_wire::{
 use super::exclusive::holder;
 use super::replay::{Budget, Head, Replay, ReplayGuard, Retained, WantedReplay, wants_replay};
 use super::revoked::{remove_revoked, revoked};
+use super::service_check::reauthorize;
 use crate::access::Rules;
-use crate::delivery::{FilterOutcome, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied};
+use crate::delivery::{
+    FilterOutcome, LocalSessions, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied,
+};
+use crate::error::AttachError;
 use crate::message::{is_socket, is_sys};
 use crate::publish::{BarrierGuard, BarrierSlot};
 
@@ -51,8 +55,7 @@ pub(crate) async fn route(
 #[derive(Debug, Clone)]
 pub(crate) struct Subscribing {
     pub(crate) cluster: Cluster,
-    /// The subscription table of the whole node.
-    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) local: Arc<LocalSessions>,
     pub(crate) retained: Arc<Retained>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) tasks: Tasks,
@@ -106,7 +109,7 @@ impl Subscribing {
             ));
             // Start tracking before live messages of the subscription can arrive.
             let replay_guard = wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox));
-            let is_new = self.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
+            let is_new = self.local.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
             // A socket joins its rooms without retained messages, and expects none.
             if (is_new || filter.options.retain_handling == RetainHandling::Send)
                 && !is_socket(self.client_id())
@@ -251,7 +254,7 @@ impl Subscribing {
     async fn route(&self, filters: Vec<TopicFilter>) -> Vec<bool> {
         let mut sent: Vec<Option<Routed>> = Vec::with_capacity(filters.len());
         for filter in &filters {
-            sent.push(route(&self.cluster, &self.subscriptions, filter).await);
+            sent.push(route(&self.cluster, &self.local.subscriptions, filter).await);
         }
         let mut routed = Vec::with_capacity(sent.len());
         for sent in sent {
@@ -270,9 +273,21 @@ impl Subscribing {
         join_all(wanted.map(|(filter, since)| cluster.routed.wait(shard, filter, since))).await
     }
 
-    /// Activates the subscriptions of a resumed session on this node. Returns false if not all are routed to its shard.
+    /// Activates the subscriptions of a resumed session on this node. It fails unless all are routed to its shard.
     /// `barrier` is held until every node routes here, which may be after this returns.
-    pub(crate) async fn resume(&self, subscriptions: &[Subscription], barrier: Option<BarrierSlot>) -> bool {
+    pub(crate) async fn resume(
+        &self,
+        subscriptions: &[Subscription],
+        barrier: Option<BarrierSlot>,
+    ) -> Result<(), AttachError> {
+        let client = self.mailbox.permissions();
+        if client.service().is_some() {
+            let parse = |record: &Subscription| {
+                Some((TopicFilter::new(record.filter.as_str()).ok()?, options(record).qos))
+            };
+            let filters = subscriptions.iter().filter_map(parse).collect();
+            reauthorize(client, &self.rules, self.cluster.now_ms(), filters).boxed().await?;
+        }
         let mut filters = Vec::with_capacity(subscriptions.len());
         let revoked = self.remove_revoked(subscriptions).await;
         for record in subscriptions {
@@ -286,7 +301,7 @@ impl Subscribing {
                 identifier,
                 record.queues_qos0 && !filter.is_shared(),
             ));
-            self.subscriptions.add(&filter, Arc::clone(&subscriber));
+            self.local.subscriptions.add(&filter, Arc::clone(&subscriber));
             subscriber.update_coverage(&filter, &self.rules);
             filters.push((filter, record.since));
         }
@@ -294,7 +309,7 @@ impl Subscribing {
             self.route_with_timeout(filters.iter().map(|(filter, _)| filter.clone()).collect(), barrier);
         let shard = self.wait_shard_routes(filters.iter().map(|(filter, since)| (filter, *since)));
         let ((), shard) = tokio::join!(local, shard);
-        shard.into_iter().all(|routed| routed)
+        if shard.contains(&false) { Err(AttachError::Unavailable) } else { Ok(()) }
     }
 
     /// Removes and returns the subscriptions that were revoked while the session was offline.
@@ -322,14 +337,15 @@ impl Subscribing {
 
     /// See [`Attachment::unsubscribe`](crate::Attachment::unsubscribe).
     pub(crate) fn unsubscribe(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
-        let remove = |filter: &TopicFilter| self.subscriptions.remove(filter, self.key);
+        let remove = |filter: &TopicFilter| self.local.subscriptions.remove(filter, self.key);
         let existed: Vec<bool> = filters.iter().map(remove).collect();
         self.mailbox.cancel_replays(&filters);
+        self.forget_decisions(&filters);
         async move {
             let mut existed = existed;
             for (filter, _) in filters.iter().zip(&existed).filter(|(_, existed)| **existed) {
                 // Local delivery has already stopped, so there is no need to wait for the route.
-                drop(route(&self.cluster, &self.subscriptions, filter).await);
+                drop(route(&self.cluster, &self.local.subscriptions, filter).await);
             }
             if self.is_durable {
                 let client_id = self.client_id().to_string();

@@ -26,6 +26,7 @@ mod owners;
 mod presence;
 mod queued_qos0;
 mod retained;
+mod service;
 mod shared;
 mod steady;
 mod suspension;

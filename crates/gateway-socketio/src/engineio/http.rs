@@ -492,8 +492,10 @@ impl<M: AppFactory> EngineIo<M> {
                 self.factory.admit().await;
                 let (entry, calls) = self.hub.registry.register().ok_or(RequestError::Full)?;
                 let (answer, response_rx) = oneshot::channel();
+                // The connection ends with the certificate that opened it, whichever links carry its later requests.
+                let certificate = introduction.peer.tracked_certificate();
+                let stop = certificate.map_or(&self.hub.stop, |certificate| certificate.stop()).child_token();
                 let driver = self.driver(introduction, false, entry, calls).with_poll(answer);
-                let stop = self.hub.stop.child_token();
                 let abort = self.hub.abort.clone();
                 self.hub
                     .tasks

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, join_all, select_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Duration, Instant};
 use zwerm_cluster::MovedConnection;
-use zwerm_gateway::{RateLimiter, TokenBucket};
+use zwerm_gateway::{ClientRate, RateLimiter, TokenBucket};
 use zwerm_socketio::engine::{CloseReason, Data, Engine, Revision};
 use zwerm_socketio::event::{Command, CommandError};
 use zwerm_socketio::packet::{self, Body, Decoder, Event, Namespace, Packet, PacketEncoding, quoted};
@@ -64,6 +64,8 @@ pub(crate) struct Client {
     queue: Option<FuturesUnordered<BoxFuture<'static, Wakeup>>>,
     /// The deadline for connecting to a namespace, or `None` once the client has done so.
     until: Option<Instant>,
+    /// The lowest limits of the node and of the roles of its sockets.
+    rate: ClientRate,
     rates: Option<RateLimiter>,
     direct_emits: TokenBucket,
     /// The time until which reading is paused by the limit on events to other clients.
@@ -103,6 +105,7 @@ impl Client {
             joining: Vec::new(),
             queue: None,
             until: Some(now + context.shared.limits.connect_timeout),
+            rate: context.shared.config.client_rate,
             rates: RateLimiter::new(context.shared.config.client_rate, now),
             direct_emits: TokenBucket::new(DIRECT_EMIT_RATE.0, DIRECT_EMIT_RATE.1, now.into_std()),
             throttled_until: None,
@@ -115,6 +118,18 @@ impl Client {
             client.join(Namespace::main(), ByteString::new());
         }
         client
+    }
+
+    /// Applies the limits of a new socket to the whole connection.
+    fn apply_limits(&mut self, socket: &Socket, now: Instant) {
+        let Some(limits) = socket.attachment.limits() else { return };
+        self.decoder.limit_size(limits.max_packet_size.map_or(usize::MAX, |max| max as usize));
+        let rate = self.rate.within(limits);
+        // A new limiter has a full allowance, which a client must not get by connecting to another namespace.
+        if rate != self.rate {
+            self.rate = rate;
+            self.rates = RateLimiter::new(rate, now);
+        }
     }
 
     /// Restores a connection that migrated from another node.
@@ -418,6 +433,7 @@ impl Application for Client {
                 self.remove_joining(&socket.namespace);
                 let now_ms = self.context.shared.broker.cluster().now_ms();
                 socket.dialect = self.decoder.encoding();
+                self.apply_limits(&socket, now);
                 socket.describe(&self.introduction, self.context.recovery(&self.introduction), engine);
                 socket.begin(&self.context, now_ms, engine, now);
                 self.sockets.push(socket);
@@ -471,7 +487,9 @@ impl Application for Client {
         let has_no_pending_ops =
             self.joining.is_empty() && self.queue.as_ref().is_none_or(|queue| queue.is_empty());
         let has_sockets = !self.sockets.is_empty() && self.sockets.iter().all(|socket| socket.is_idle());
-        has_no_pending_ops && has_sockets && self.decoder.is_idle()
+        // Only this node would notice the revocation of the certificate that opened the connection.
+        let is_pinned = self.introduction.peer.tracked_certificate().is_some();
+        !is_pinned && has_no_pending_ops && has_sockets && self.decoder.is_idle()
     }
 
     fn hand_over(&mut self, engine: &mut Engine, now: Instant) -> MovedConnection {
@@ -486,16 +504,21 @@ impl Application for Client {
     }
 
     async fn leave(self, closed: CloseReason) {
+        let peer = &self.introduction.peer;
+        let mut reason = LeaveReason::Closed(closed);
+        if let Some(revocation) = peer.revocation() {
+            let id = self.sockets.first().map_or("", |socket| &*socket.id);
+            let client = zwerm_gateway::event_log::Client { id, peer };
+            self.context.shared.event_log.log(client, "client disconnected by the broker", revocation);
+            reason = LeaveReason::Kicked;
+        }
         let Self { sockets, queue, .. } = self;
         // Finish the pending operations, and close any socket that completes its connect meanwhile.
         let left = queue.unwrap_or_default().for_each_concurrent(None, |woken| async move {
             if let Wakeup::Joined(ConnectOutcome::Connected(socket)) = woken {
-                socket.leave(LeaveReason::Closed(closed)).await;
+                socket.leave(reason).await;
             }
         });
-        tokio::join!(
-            join_all(sockets.into_iter().map(|socket| socket.leave(LeaveReason::Closed(closed)))),
-            left
-        );
+        tokio::join!(join_all(sockets.into_iter().map(|socket| socket.leave(reason))), left);
     }
 }

@@ -277,7 +277,10 @@ impl PendingSocket {
         self.context.shared.event_log.log(client, "Socket.IO client rejected", &error);
         let address = self.introduction.peer.address().map(|address| address.ip());
         self.context.shared.broker.record_rejection(&id.into(), address, &error.to_string());
-        ConnectError::from_reason(error.reason(), "not authorized")
+        match error {
+            AttachError::Mount(_) | AttachError::ConnectionLimit => error.to_string().as_str().into(),
+            _ => ConnectError::from_reason(error.reason(), "not authorized"),
+        }
     }
 
     /// Makes the default subscriptions of a socket, and requests connect authorization from a back end if that is

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zwerm_authn::{Login, LoginChain};
+use zwerm_authn::LoginChain;
 use zwerm_broker::{Fingerprint, Grant, Proof};
 use zwerm_cluster::{MovedSocket, TokenGrant, token_grant};
 use zwerm_socketio::engine::Engine;
@@ -29,8 +29,7 @@ const MAX_DRAINED: usize = 512;
 impl Socket {
     /// Returns whether the socket can migrate: nothing is pending, and all of its state can be transferred.
     pub(super) fn is_idle(&self) -> bool {
-        let token = self.attachment.identity().token.as_deref();
-        let is_transferable = token.is_none_or(|grant| grant.rules.is_empty());
+        let is_transferable = !self.attachment.identity().has_own_rules();
         let waits = !self.awaited.is_empty() || !self.pending_acks.is_empty() || !self.inflight.is_empty();
         self.recovery.is_some() && is_transferable && !waits && !self.is_busy() && !self.has_backlog()
     }
@@ -118,7 +117,7 @@ impl IncomingMigration {
         let left_ms = moved.until_ms.saturating_sub(shared.broker.cluster().now_ms());
         let until = Instant::now().checked_add(Duration::from_millis(left_ms)).filter(|_| moved.until_ms > 0);
         let proof = proof_of(&moved, &shared.logins, &introduction.peer)?;
-        let login = Login { proof, grant: moved.token.map(decode_grant).map(Box::new), until };
+        let login = shared.logins.transferred(proof, moved.token.map(decode_grant).map(Box::new), until)?;
         let identity = shared.logins.identity(Some(&moved.user), login, &introduction.peer);
         let user = identity.user.clone();
         let connect = socket_connect(&topics, &moved.id, false, Some(moved.recovery_s));

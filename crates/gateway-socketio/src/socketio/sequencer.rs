@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use zwerm_broker::{Attachment, Broker, is_recoverable_socket, is_socket};
 use zwerm_gateway::PublishSequencer;
 use zwerm_socketio::event::SocketOperation;
-use zwerm_wire::{Publish, QoS};
+use zwerm_wire::{Publish, QoS, TopicName};
 
 use super::confirmation::{Confirmation, Outcome};
 use super::directory::SocketDirectory;
@@ -95,6 +95,12 @@ impl Sequencer {
     #[inline]
     pub(crate) fn is_needed_for(publish: &Publish) -> bool {
         publish.topic.as_ref().is_some_and(|topic| topic.starts_with("$io/"))
+    }
+
+    /// Returns the topics that a client must be allowed to publish to for a request.
+    pub(crate) fn request_topics(publish: &Publish) -> Vec<TopicName> {
+        let messages = api_request(publish).and_then(|request| request.ok()?.messages(0)).unwrap_or_default();
+        std::iter::once(publish).chain(&messages).filter_map(|message| message.topic.clone()).collect()
     }
 
     /// Returns true if the message takes the same path as the commands for its only receiver, so that it need not wait for them.

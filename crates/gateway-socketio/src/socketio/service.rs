@@ -13,7 +13,7 @@ use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{RelayPiece, RelayedRequest};
 use zwerm_gateway::{Config, Connections, Extension, Gateway, HttpHandler, Router, StartError};
 use zwerm_transport::{AnyLink, Link, Peer};
-use zwerm_wire::Publish;
+use zwerm_wire::{Publish, TopicName};
 
 use super::context::ListenerContext;
 use super::directory::SocketDirectory;
@@ -60,6 +60,10 @@ impl Extension for SocketIo {
     #[inline]
     fn needs_sequencer(&self, publish: &Publish) -> bool {
         Sequencer::is_needed_for(publish) && self.enabled.is_some()
+    }
+
+    fn request_topics(&self, request: &Publish) -> Vec<TopicName> {
+        Sequencer::request_topics(request)
     }
 
     fn is_request(&self, publish: &Publish) -> bool {

@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use zwerm_access::RoleLimits;
 
 use super::bucket::TokenBucket;
 
@@ -21,6 +22,18 @@ pub struct ClientRate {
     /// Bytes per second in all packets, or `None` for no limit. A single packet may be larger, which causes a longer
     /// pause.
     pub bytes: Option<NonZeroU32>,
+}
+
+impl ClientRate {
+    /// Returns the lower of these limits and those of a client's roles.
+    #[must_use]
+    pub fn within(self, role: &RoleLimits) -> Self {
+        let least = |node: Option<NonZeroU32>, role: Option<u32>| {
+            node.into_iter().chain(role.and_then(NonZeroU32::new)).min()
+        };
+        let bytes = role.max_publish_bytes_rate.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
+        Self { messages: least(self.messages, role.max_publish_rate), bytes: least(self.bytes, bytes) }
+    }
 }
 
 /// The rate limit state of one client. The default is unlimited.

@@ -3,10 +3,12 @@
 //! Start at [`ColdState`].
 
 use tokio::time::Instant;
+use zwerm_broker::AttachError;
 use zwerm_wire::{Packet, Publish};
 
 use super::monitoring::TracedInFlight;
 use super::stall::Stall;
+use super::tenancy::Mounted;
 use super::unacked_shared::UnackedShared;
 use crate::limits::rates::RateLimiter;
 
@@ -17,7 +19,7 @@ pub(super) struct ColdState<S> {
     pub(super) unacked_shared: Option<UnackedShared>,
     /// QoS 2 replies that wait until this node holds its lease again.
     pub(super) deferred: Vec<Packet>,
-    /// A request to the extension that waits until this node holds its lease again. Nothing is read meanwhile.
+    /// A request to the extension that waits for the lease or the authorization service. Nothing is read meanwhile.
     pub(super) waiting_request: Option<Box<Publish>>,
     /// The time up to which this node's interruptions have been added to the keep alive.
     pub(super) extended_at: Option<Instant>,
@@ -28,6 +30,10 @@ pub(super) struct ColdState<S> {
     /// Set once the client has published to the extension.
     pub(super) sequencer: Option<Box<S>>,
     pub(super) traced: TracedInFlight,
+    /// Set if the client has a mount point.
+    pub(super) mounted: Option<Box<Mounted>>,
+    /// The cause of a rejection, if CONNACK should name it.
+    pub(super) rejection: Option<AttachError>,
 }
 
 impl<S> Default for ColdState<S> {
@@ -40,6 +46,8 @@ impl<S> Default for ColdState<S> {
             rates: None,
             stall: None,
             sequencer: None,
+            mounted: None,
+            rejection: None,
             traced: TracedInFlight::default(),
         }
     }

@@ -5,8 +5,8 @@
 
 use tokio::time::Instant;
 use tracing::warn;
-use zwerm_access::{Ban, BanTarget};
-use zwerm_broker::is_socket;
+use zwerm_access::{Ban, BanTarget, Mount};
+use zwerm_broker::{Identity, is_socket};
 use zwerm_session::Input;
 use zwerm_transport::Link;
 use zwerm_wire::{Connect, ReasonCode};
@@ -24,21 +24,33 @@ impl<L: Link, E: Extension> Driver<L, E> {
             .or_else(|| check_connect_rate(self))
     }
 
-    /// Rejects client IDs that are reserved for Socket.IO, so that no MQTT client can take over or impersonate a
-    /// socket.
+    /// Rejects client IDs that are reserved for Socket.IO or mounted clients, so that no client can take over or
+    /// impersonate one of those.
     fn check_reserved_id(&mut self, client_id: &str) -> Option<Input> {
-        if !is_socket(client_id) {
+        let owner = match Mount::split_client_id(client_id) {
+            (Some(_), _) => "clients with a mount point",
+            _ if is_socket(client_id) => "Socket.IO",
+            _ => return None,
+        };
+        self.log_event("client rejected", &format_args!("the client ID is reserved for {owner}"));
+        Some(Input::Refused(ReasonCode::ClientIdentifierNotValid))
+    }
+
+    /// Checks the connect rate of a client with a mount point, whose full ID is known only after authentication.
+    pub(super) fn check_mounted_id(&mut self, client_id: &str, identity: &Identity) -> Option<Input> {
+        let control = &self.shared.broker.cluster().control;
+        if client_id.is_empty() || (identity.external.is_none() && control.access_version() == 0) {
             return None;
         }
-        self.log_event("client rejected", &"the client ID is reserved for Socket.IO");
-        Some(Input::Refused(ReasonCode::ClientIdentifierNotValid))
+        let mounted_id = identity.mounted_id(client_id, &control.access().policy).ok()??;
+        self.log_state.get_or_insert_default().id = mounted_id.as_str().into();
+        self.check_connect_rate(&mounted_id)
     }
 
     /// Records a successful connect, and logs a warning if the client is flapping.
     pub(super) fn record_connect(&self, client_id: &str, is_takeover: bool) {
         let flapping = &self.shared.flapping;
-        // A client without an ID is assigned a new one each time.
-        if !client_id.is_empty() && flapping.record(client_id, is_takeover, Instant::now().into_std()) {
+        if flapping.record(client_id, is_takeover, Instant::now().into_std()) {
             let client = truncate(client_id);
             let peer = &self.peer;
             warn!(client, %peer, "client is flapping; two clients may be using the same client ID");

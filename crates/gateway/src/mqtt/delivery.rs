@@ -1,8 +1,8 @@
 //! The outbound path: encodes deliveries from the broker as PUBLISH packets.
 //!
 //! A message with no per-client fields is copied from a frame that all receivers share, or encoded directly if there is
-//! only one receiver. With subscription identifiers, a topic alias or a reduced expiry interval, it is encoded
-//! separately for the client. Start at `Driver::take_deliveries`.
+//! only one receiver. With subscription identifiers, a topic alias, a mount point or a reduced expiry interval, it is
+//! encoded separately for the client. Start at `Driver::take_deliveries`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,9 @@ use tracing::{debug, error};
 use zwerm_broker::{Delivery, DropReason, Expiry, Stage, Turn};
 use zwerm_session::AliasUse;
 use zwerm_transport::Link;
-use zwerm_wire::{MessageProperties, Packet, PacketId, Protocol, Publish, QoS, encode, encoded_len};
+use zwerm_wire::{
+    MessageProperties, Packet, PacketId, Protocol, Publish, QoS, TopicName, encode, encoded_len,
+};
 
 use super::driver::Driver;
 use super::unacked_shared::UnackedShared;
@@ -32,6 +34,8 @@ enum Unsent {
     Dropped(DropReason),
     /// Its packet ID is already in flight, which is a bug in the broker.
     PacketIdInUse,
+    /// Its topic is not below the client's mount point, so it was never meant for the client.
+    OutsideMount,
 }
 
 impl From<DropReason> for Unsent {
@@ -120,8 +124,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let published = delivery.message.properties().and_then(|properties| properties.message_expiry);
         let is_per_client = protocol == Protocol::V5
             && (!delivery.subscription_ids.is_empty() || left != published || self.session.uses_aliases());
-        if is_per_client {
-            self.encode_per_client(delivery, left)
+        if is_per_client || self.is_mounted() {
+            self.encode_per_client(delivery, protocol, left)
         } else {
             self.encode_shared(delivery, protocol)
         }
@@ -150,10 +154,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn encode_per_client(
         &mut self,
         delivery: &Delivery,
+        protocol: Protocol,
         left: Option<u32>,
     ) -> Result<Option<PacketId>, Unsent> {
-        let mut packet = Packet::Publish(build_publish(delivery, left));
-        let size = encoded_len(&packet, Protocol::V5).map_err(|_| DropReason::Unencodable)?;
+        let topic = delivery.message.topic();
+        let topic =
+            if self.is_mounted() { self.unmount(topic).ok_or(Unsent::OutsideMount)? } else { topic.clone() };
+        let mut packet = Packet::Publish(build_publish(delivery, topic, left));
+        let size = encoded_len(&packet, protocol).map_err(|_| DropReason::Unencodable)?;
         self.check_size(size)?;
         let packet_id = self.assign_packet_id(delivery)?;
         if let Packet::Publish(publish) = &mut packet {
@@ -169,7 +177,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 }
             }
         }
-        encode(&packet, Protocol::V5, self.output.tail()).map_err(|_| DropReason::Unencodable)?;
+        encode(&packet, protocol, self.output.tail()).map_err(|_| DropReason::Unencodable)?;
         Ok(packet_id)
     }
 
@@ -196,6 +204,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn drop_delivery(&mut self, delivery: &Delivery, unsent: Unsent) {
         let counters = &self.shared.counters;
         let topic = delivery.message.topic();
+        if unsent == Unsent::OutsideMount {
+            return self.acknowledge_unsent(delivery);
+        }
         let Unsent::Dropped(reason) = unsent else {
             // The packet ID belongs to another message in flight, which only the client may acknowledge.
             error!(peer = %self.peer, %topic, packet_id = ?delivery.packet_id, "packet ID is already in flight");
@@ -211,7 +222,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
         let Some(attachment) = &mut self.attachment else { return };
         attachment.monitor().dropped(reason, 1, &delivery.message);
-        if let Some(packet_id) = delivery.packet_id {
+        self.acknowledge_unsent(delivery);
+    }
+
+    fn acknowledge_unsent(&mut self, delivery: &Delivery) {
+        if let Some((attachment, packet_id)) = self.attachment.as_mut().zip(delivery.packet_id) {
             attachment.acknowledged(packet_id, Stage::Done);
         }
     }
@@ -229,8 +244,8 @@ fn left(expiry: Expiry, dup: bool) -> Result<Option<u32>, DropReason> {
     }
 }
 
-/// Builds the PUBLISH for an MQTT 5.0 client. Its packet ID is a placeholder of the right size.
-fn build_publish(delivery: &Delivery, left: Option<u32>) -> Publish {
+/// Builds the PUBLISH for one client. Its packet ID is a placeholder of the right size.
+fn build_publish(delivery: &Delivery, topic: TopicName, left: Option<u32>) -> Publish {
     let message = &delivery.message;
     let with_left = |properties: &MessageProperties| {
         Box::new(MessageProperties { message_expiry: left, ..properties.clone() })
@@ -240,7 +255,7 @@ fn build_publish(delivery: &Delivery, left: Option<u32>) -> Publish {
         qos: delivery.qos,
         retain: delivery.retain,
         packet_id: (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN),
-        topic: Some(message.topic().clone()),
+        topic: Some(topic),
         topic_alias: None,
         subscription_ids: delivery.subscription_ids.to_vec(),
         properties: message.properties().map(with_left),

@@ -24,7 +24,7 @@ use zwerm_authn::{Login, Scram};
 use zwerm_broker::{AttachError, Attachment, Detach};
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
 use zwerm_transport::{Link, Output, Peer, linger};
-use zwerm_wire::{Connect, Decoder, ReasonCode, Role};
+use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
 
 use super::closing::{Closing, disconnect_reason, wait_flushed};
 use super::cold_state::ColdState;
@@ -34,7 +34,7 @@ use super::stall::Stall;
 use crate::connections::{Connections, Shared};
 use crate::counters::LocalCounts;
 use crate::extension::Extension;
-use crate::limits::rates::RateLimiter;
+
 use crate::{Counters, event_log};
 
 /// The number of pending SUBSCRIBE and UNSUBSCRIBE packets at which reading pauses.
@@ -194,8 +194,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
             }
             if let Some(connect) = self.connect.take() {
                 Box::pin(self.attach(connect)).await;
+                self.close_if_revoked();
             } else if self.has_work() {
                 tokio::task::yield_now().await;
+                // A client that keeps sending never lets this task wait for `stop`.
+                self.close_if_revoked();
             } else {
                 let deadline = self.session.deadline().map(|(at, _)| at.into());
                 let deadlines = [deadline, self.throttled_until(), self.stall().map(|stall| stall.retry_at)];
@@ -280,6 +283,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
     pub(super) fn feed(&mut self, input: Input, now: Instant) {
         self.session.handle(input, now.into_std());
         self.run_outputs(now);
+    }
+
+    /// Disconnects the client if its certificate has been revoked, which also cancels the stop token.
+    fn close_if_revoked(&mut self) {
+        if let Some(revocation) = self.peer.revocation().cloned() {
+            self.log_event("client disconnected by the broker", &revocation);
+            self.feed(Input::Kicked(ReasonCode::NotAuthorized), Instant::now());
+        }
     }
 
     fn handle_kick(&mut self, now: Instant) {
@@ -417,13 +428,17 @@ impl<L: Link, E: Extension> Driver<L, E> {
     async fn claim(&mut self, connect: &Connect, login: Login) -> Input {
         let expires_at = login.until.map(Instant::into_std);
         let identity = self.shared.logins.identity(connect.username.as_deref(), login, &self.peer);
+        if let Some(refused) = self.check_mounted_id(&connect.client_id, &identity) {
+            return refused;
+        }
         match self.shared.broker.attach(connect, identity).await {
             Ok(attached) => {
-                self.record_connect(&connect.client_id, attached.waited_for_previous);
-                self.attachment = Some(attached.attachment);
-                if let Some(rates) = RateLimiter::new(self.shared.config.client_rate, Instant::now()) {
-                    self.cold.get_or_insert_default().rates = Some(rates);
+                // A client without an ID is assigned a new one each time.
+                if attached.assigned_client_id.is_none() {
+                    self.record_connect(attached.attachment.client_id(), attached.waited_for_previous);
                 }
+                self.apply_tenancy(connect, &attached.attachment);
+                self.attachment = Some(attached.attachment);
                 self.log_state = None;
                 self.has_deliveries = true;
                 let is_requested = connect.properties.request_response_information == Some(true);
@@ -440,6 +455,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 })
             }
             Err(error) => {
+                if connect.protocol == Protocol::V5
+                    && matches!(
+                        error,
+                        AttachError::Mount(_) | AttachError::ConnectionLimit | AttachError::WillTooLarge
+                    )
+                {
+                    self.cold.get_or_insert_default().rejection = Some(error);
+                }
                 if error == AttachError::Banned {
                     self.shared.counters.connects_banned_total.increment();
                 }
@@ -476,6 +499,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn handle_wake(&mut self, wake: Wake, timer: &mut DeadlineTimer<'_>) {
         let now = Instant::now();
         match wake {
+            Wake::Stop if self.peer.revocation().is_some() => self.close_if_revoked(),
             Wake::Stop => self.feed(Input::Kicked(ReasonCode::ServerShuttingDown), now),
             Wake::Readable => self.readable = true,
             Wake::Broker => self.has_deliveries = true,

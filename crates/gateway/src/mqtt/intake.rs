@@ -3,6 +3,7 @@
 //! The MQTT protocol rules are in the session. Start at `Driver::take_packets`.
 
 use std::io;
+use std::task::Poll;
 
 use tokio::time::Instant;
 use tracing::debug;
@@ -129,7 +130,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
         // A 3.x client gets no reason code and sees only a lost connection, so the log must explain the cause.
         let description = match (&error, self.session.protocol()) {
             (DecodeError::TooLarge { size, limit }, _) => {
-                format!("packet of {size} bytes exceeds mqtt.max_packet_size ({limit})")
+                let of_role =
+                    self.attachment.as_ref().and_then(|attachment| attachment.limits()?.max_packet_size);
+                let is_of_role = of_role.is_some_and(|max| max < self.shared.config.limits.max_packet_size);
+                let key = if is_of_role { "the role's max_packet_size" } else { "mqtt.max_packet_size" };
+                format!("packet of {size} bytes exceeds {key} ({limit})")
             }
             (_, None) => event_log::protocol_hint(self.input.bytes())
                 .map_or_else(|| error.to_string(), ToOwned::to_owned),
@@ -152,6 +157,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 Output::Unsubscribe(unsubscribe) => self.unsubscribe(unsubscribe),
                 Output::Send(mut packet) => {
                     self.add_server_reference(&mut packet);
+                    if self.cold.is_some() {
+                        self.add_reason_string(&mut packet);
+                    }
                     self.send_or_defer(packet, now);
                 }
                 Output::Acknowledged { packet_id, stage } => self.acknowledged(packet_id, stage),
@@ -201,12 +209,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     fn publish(&mut self, mut publish: Publish, now: Instant) {
-        let has_sequencer = self.cold.as_ref().is_some_and(|cold| cold.sequencer.is_some());
-        if has_sequencer || self.shared.extension.needs_sequencer(&publish) {
-            if self.shared.extension.is_request(&publish) && !self.has_lease() {
-                return self.defer_request(publish);
-            }
-            self.sequence(&mut publish, now);
+        let is_special =
+            self.cold.as_ref().is_some_and(|cold| cold.sequencer.is_some() || cold.mounted.is_some());
+        if is_special || self.shared.extension.needs_sequencer(&publish) {
+            let Some(prepared) = self.prepare_publish(publish, now) else { return };
+            publish = prepared;
         }
         let Some(attachment) = &mut self.attachment else { return };
         self.busy = attachment.publish_in_batch(publish, now, &mut self.has_seen_lease) == Admission::Busy;
@@ -216,7 +223,33 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    /// Stops reading at a request to the extension, until the lease is back. A fenced connection drops all its input.
+    /// Mounts a message, or passes it to the extension, which mounted clients cannot reach. Returns it unless it is refused
+    /// or has to wait.
+    #[inline(never)]
+    fn prepare_publish(&mut self, mut publish: Publish, now: Instant) -> Option<Publish> {
+        if self.is_mounted() {
+            return self.mount_publish(publish);
+        }
+        let is_decided = match self.shared.extension.is_request(&publish) {
+            true if !self.has_lease() => Poll::Pending,
+            true => self.attachment.as_mut()?.poll_request(|| self.shared.extension.request_topics(&publish)),
+            false => Poll::Ready(true),
+        };
+        match is_decided {
+            Poll::Pending => self.defer_request(publish),
+            Poll::Ready(false) => {
+                self.busy = self.attachment.as_mut()?.reject_request(publish) == Admission::Busy
+            }
+            Poll::Ready(true) => {
+                self.sequence(&mut publish, now);
+                self.attachment.as_mut()?.end_request();
+                return Some(publish);
+            }
+        }
+        None
+    }
+
+    /// Stops reading at a request to the extension, until it can be authorized. A fenced connection drops all its input.
     #[cold]
     fn defer_request(&mut self, request: Publish) {
         if !self.attachment.as_ref().is_some_and(Attachment::is_fenced) {
@@ -225,7 +258,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    /// Retries the request that waits for the lease.
+    /// Retries the request that waits to be authorized.
     pub(super) fn retry_request(&mut self, now: Instant) {
         if let Some(request) = self.cold.as_mut().and_then(|cold| cold.waiting_request.take()) {
             self.publish(*request, now);
@@ -247,6 +280,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     fn subscribe(&mut self, subscribe: Subscribe) {
+        self.note_unmountable(&subscribe);
         let Some(attachment) = &mut self.attachment else { return };
         let packet_id = subscribe.packet_id;
         let reasons = attachment.subscribe(subscribe);
@@ -330,7 +364,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
             attachment.take_accepted(&mut accepted);
         }
         for Accepted { packet_id, reason } in accepted {
-            if let Some(ack) = self.session.accepted(packet_id, reason) {
+            if let Some(mut ack) = self.session.accepted(packet_id, reason) {
+                if reason == ReasonCode::NotAuthorized {
+                    self.add_reason_string(&mut ack);
+                }
                 self.send_or_defer(ack, now);
             }
             if self.session.has_output() {

@@ -12,4 +12,5 @@ mod intake;
 mod monitoring;
 mod notes;
 mod stall;
+mod tenancy;
 mod unacked_shared;

@@ -15,8 +15,8 @@ use crate::extension::Extension;
 /// The logging state of a connection.
 #[derive(Debug, Default)]
 pub(super) struct LogState {
-    /// The client ID from its CONNECT.
-    id: ByteString,
+    /// The client ID from its CONNECT, with its mount point once that is known.
+    pub(super) id: ByteString,
     /// The first problem of the connection, which has been logged.
     problem: Option<String>,
 }

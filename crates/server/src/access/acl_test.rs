@@ -1,53 +1,163 @@
 //! ACL tests: decides whether a client may perform an operation, possibly from incomplete information.
 //!
 //! Missing inputs (address, listener, client ID) are evaluated twice, first in the worst case for the client and then
-//! in the best case. The result is definite only if both agree. Start at [`answer`].
+//! in the best case. The result is definite only if both agree. Start at [`with_backends`].
+
+mod missing_inputs;
 
 use std::sync::Arc;
 
-use serde_json::Value;
 use zwerm_access::{
-    ANONYMOUS, AclCompiler, Client, EVERYONE, Explanation, Policy, Role, Rule, Verdict as Judged,
+    ClientAcl, EVERYONE, Explanation, Mount, MountError, Policy, Verdict as Judged, strip_delay_prefix,
 };
 use zwerm_admin::ControlError;
-use zwerm_api_types::{AclTestAction, AclTestRequest, AclTestResponse, RuleObject, Verdict};
-use zwerm_broker::reserved;
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_api_types::{AclTestAction, AclTestRequest, AclTestResponse, Verdict};
+use zwerm_broker::{AclProbe, Broker, Decision, Identity, Operation, reserved};
+use zwerm_gateway::Logins;
+use zwerm_wire::{QoS, TopicFilter, TopicName};
 
-use super::show;
+use self::missing_inputs::MissingInputs;
+use super::blocking::run_blocking;
 
-/// Evaluates an ACL test against a policy.
+/// Evaluates an ACL test as the client's listener would, with its ACL rows and its authorization service. The service is
+/// asked about QoS 1.
 ///
 /// # Errors
-/// Fails if the topic name or filter is invalid.
-pub(super) fn answer(
-    policy: &Arc<Policy>,
-    request: &AclTestRequest,
+/// Fails if the topic name or filter is invalid, or a backend is unavailable.
+pub(super) async fn with_backends(
+    broker: &Broker,
+    logins: &Logins,
+    request: AclTestRequest,
 ) -> Result<AclTestResponse, ControlError> {
-    let topic = Topic::new(request)?;
-    let reserved = match &topic {
-        Topic::Publish(topic, _) => reserved(request.client_id.as_deref().unwrap_or_default(), topic),
-        Topic::Subscribe(_) => None,
+    let topic = Topic::new(&request)?;
+    let chain = logins.of_listener(request.listener.as_deref());
+    let client_id = request.client_id.as_deref().unwrap_or_default();
+    let identity = chain
+        .probe(request.user.as_deref(), client_id, request.from)
+        .await
+        .map_err(ControlError::Unavailable)?;
+    let policy = Arc::clone(&broker.cluster().control.access().policy);
+    let mut test = match Test::new(Some(broker), &policy, request, identity, topic) {
+        Ok(test) => test,
+        Err(reason) => return Ok(without_rule(Verdict::Refused, reason, Vec::new())),
     };
-    if let Some(reason) = reserved.map(str::to_owned).or_else(|| connect_rejection(policy, request)) {
-        return Ok(AclTestResponse {
-            verdict: Verdict::Refused,
-            role: None,
-            rule: None,
-            reason,
-            notes: Vec::new(),
-        });
+    if chain.has_backends() && test.request.client_id.is_none() {
+        test.notes.push("the database or service was asked with an empty client ID".to_owned());
     }
-    let notes = notes(policy, request);
-    let unmodified = topic.evaluate(Arc::clone(policy), request);
-    let missing = MissingInputs::new(policy, request);
+    let undecided =
+        |problem| ControlError::Unavailable(format!("the authorization service gave no decision: {problem}"));
+    match test.ask_service().await.map_err(undecided)? {
+        Some((verdict, reason)) => {
+            Ok(without_rule(verdict, format!("the authorization service {reason}"), test.notes))
+        }
+        None => run_blocking(move || Ok(evaluate(test))).await,
+    }
+}
+
+/// Evaluates an ACL test against a policy alone.
+#[cfg(test)]
+pub(super) fn answer(policy: &Policy, request: &AclTestRequest) -> Result<AclTestResponse, ControlError> {
+    let identity = Identity {
+        user: request.user.as_deref().map(Into::into),
+        address: request.from,
+        ..Identity::default()
+    };
+    let test = Test::new(None, policy, request.clone(), identity, Topic::new(request)?);
+    Ok(test.map_or_else(|reason| without_rule(Verdict::Refused, reason, Vec::new()), evaluate))
+}
+
+/// A request whose client can connect, with its full topic.
+struct Test {
+    /// It also assigns the roles of the client's login to its user.
+    policy: Arc<Policy>,
+    request: AclTestRequest,
+    client: AclProbe,
+    topic: Topic,
+    notes: Vec<String>,
+}
+
+impl Test {
+    /// Fails with the reason if the operation is denied regardless of the rules.
+    fn new(
+        broker: Option<&Broker>,
+        policy: &Policy,
+        request: AclTestRequest,
+        mut identity: Identity,
+        topic: Topic,
+    ) -> Result<Self, String> {
+        let now_ms = broker.map_or(0, |broker| broker.cluster().now_ms());
+        connect_rejection(policy, &request, now_ms).map_or(Ok(()), Err)?;
+        let mut policy = policy.clone();
+        if let Some((name, grant)) = request.user.as_deref().zip(identity.token.as_mut()) {
+            let user = Arc::make_mut(policy.users.entry(name.into()).or_default());
+            user.roles.splice(..0, grant.roles.drain(..));
+        }
+        let mut notes = if identity.has_own_rules() { Vec::new() } else { notes(&policy, &request) };
+        identity.listener = request.listener.as_deref().map(Into::into);
+        let client_id = request.client_id.as_deref().unwrap_or_default();
+        let client =
+            AclProbe::new(broker, &policy, client_id, identity).map_err(|error| error.to_string())?;
+        notes.extend(
+            client.mount().map(|mount| format!("the mount point {} is added to the topic", mount.as_str())),
+        );
+        let topic = topic.mounted(client.mount()).map_err(|error| error.to_string())?;
+        if let Topic::Publish(topic, _) = &topic
+            && let Some(reason) = reserved(client_id, topic)
+        {
+            return Err(reason.to_owned());
+        }
+        Ok(Self { policy: Arc::new(policy), request, client, topic, notes })
+    }
+
+    /// Returns the verdict of the authorization service and what it did, or `None` if rules decide.
+    async fn ask_service(&self) -> Result<Option<(Verdict, &'static str)>, String> {
+        const DENIED: Option<(Verdict, &str)> = Some((Verdict::Refused, "denies it"));
+        let acl = self.client.acl(Arc::clone(&self.policy));
+        let qos = QoS::AtLeastOnce;
+        Ok(match &self.topic {
+            Topic::Publish(topic, retain) if !acl.decides_publish(topic, *retain) => {
+                match self
+                    .client
+                    .ask(Operation::Publish { qos, retain: *retain }, strip_delay_prefix(topic))
+                    .await?
+                {
+                    Decision::Allow => Some((Verdict::Allowed, "allows it")),
+                    Decision::Deny => DENIED,
+                    Decision::Ignore => None,
+                }
+            }
+            Topic::Subscribe(filter) if !acl.decides_subscription(filter) => {
+                let topic = filter.parts().filter;
+                match self.client.ask(Operation::Subscribe(qos), topic).await? {
+                    Decision::Allow => self.client.allow_subscription(filter),
+                    Decision::Deny => return Ok(DENIED),
+                    Decision::Ignore => return Ok(None),
+                }
+                let is_withheld = !filter.has_wildcard()
+                    && self.client.ask(Operation::Receive, topic).await? == Decision::Deny;
+                is_withheld.then_some((
+                    Verdict::Filtered,
+                    "allows subscribing, but denies acc 1 (read), so nothing is delivered",
+                ))
+            }
+            _ => None,
+        })
+    }
+}
+
+fn without_rule(verdict: Verdict, reason: String, notes: Vec<String>) -> AclTestResponse {
+    AclTestResponse { verdict, role: None, rule: None, reason, notes }
+}
+
+/// Evaluates the rules.
+fn evaluate(Test { policy, request, client, topic, notes }: Test) -> AclTestResponse {
+    let unmodified = topic.explain(&client.acl(Arc::clone(&policy)));
+    let missing = MissingInputs::new(&policy, &request);
     if missing.0.is_empty() {
-        return Ok(to_answer(unmodified, notes));
+        return to_answer(unmodified, notes);
     }
-    let taken = |favored: &[&str]| {
-        let policy = Arc::new(missing.assume(policy, request, favored));
-        topic.evaluate(policy, request)
-    };
+    let taken =
+        |favored: &[&str]| topic.explain(&client.acl(Arc::new(missing.assume(&policy, &request, favored))));
     let worst = taken(&[]);
     let best = taken(&missing.0);
     if worst.verdict != best.verdict {
@@ -57,10 +167,10 @@ pub(super) fn answer(
         };
         let keys: Vec<&str> = missing.0.iter().filter(matters).copied().collect();
         let reason = format!("depends on unspecified inputs: {}", keys.join(", "));
-        return Ok(AclTestResponse { verdict: Verdict::Depends, role: None, rule: None, reason, notes });
+        return without_rule(Verdict::Depends, reason, notes);
     }
     // Prefer the explanation from the unmodified rules, because it quotes them as the user wrote them.
-    Ok(to_answer(if unmodified.verdict == worst.verdict { unmodified } else { worst }, notes))
+    to_answer(if unmodified.verdict == worst.verdict { unmodified } else { worst }, notes)
 }
 
 /// The operation to test. The `bool` is the retain flag.
@@ -81,18 +191,18 @@ impl Topic {
         })
     }
 
-    fn evaluate(&self, policy: Arc<Policy>, request: &AclTestRequest) -> Explanation {
-        let client = Client {
-            user: request.user.as_deref(),
-            client_id: request.client_id.as_deref().unwrap_or_default(),
-            address: request.from,
-            listener: request.listener.as_deref(),
-            ..Client::default()
-        };
-        let permit = AclCompiler::new(policy).compile(&client);
+    fn mounted(self, mount: Option<Mount<'_>>) -> Result<Self, MountError> {
+        let Some(mount) = mount else { return Ok(self) };
+        Ok(match self {
+            Self::Publish(topic, retain) => Self::Publish(mount.topic(&topic)?, retain),
+            Self::Subscribe(filter) => Self::Subscribe(mount.filter(&filter)?),
+        })
+    }
+
+    fn explain(&self, acl: &ClientAcl) -> Explanation {
         match self {
-            Self::Publish(topic, retain) => permit.explain_publish(topic, *retain),
-            Self::Subscribe(filter) => permit.explain_subscription(filter),
+            Self::Publish(topic, retain) => acl.explain_publish(topic, *retain),
+            Self::Subscribe(filter) => acl.explain_subscription(filter),
         }
     }
 }
@@ -107,11 +217,11 @@ fn to_answer(explanation: Explanation, notes: Vec<String>) -> AclTestResponse {
     AclTestResponse { verdict, role, rule, reason, notes }
 }
 
-/// Returns why the client cannot connect at all, regardless of the rules. The policy must not contain expired bans.
-fn connect_rejection(policy: &Policy, request: &AclTestRequest) -> Option<String> {
+/// Returns why the client cannot connect at all, regardless of the rules.
+fn connect_rejection(policy: &Policy, request: &AclTestRequest, now_ms: u64) -> Option<String> {
     let AclTestRequest { client_id, user, from, .. } = request;
     if let Some((banned, _)) =
-        policy.find_ban(client_id.as_deref().unwrap_or_default(), user.as_deref(), *from, 0)
+        policy.find_ban(client_id.as_deref().unwrap_or_default(), user.as_deref(), *from, now_ms)
     {
         return Some(format!("{banned} is banned"));
     }
@@ -132,109 +242,4 @@ fn notes(policy: &Policy, request: &AclTestRequest) -> Vec<String> {
         )
     };
     unknown.map(note).into_iter().collect()
-}
-
-/// Returns the roles that apply to the client.
-fn roles<'a>(
-    policy: &'a Policy,
-    request: &'a AclTestRequest,
-) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Role>)> {
-    let own = match &request.user {
-        Some(name) => policy.users.get(name.as_str()).map_or(&[][..], |user| &user.roles),
-        None => &[],
-    };
-    let anonymous = request.user.is_none().then_some(ANONYMOUS);
-    let names = own.iter().map(String::as_str).chain(anonymous).chain([EVERYONE]);
-    names.filter_map(|name| policy.roles.get_key_value(name))
-}
-
-const CLIENT_ID: &str = "client_id";
-
-/// The inputs that the rules depend on but the request omits, as rule keys. `client_id` also covers `%c`.
-struct MissingInputs(Vec<&'static str>);
-
-impl MissingInputs {
-    fn new(policy: &Policy, request: &AclTestRequest) -> Self {
-        let rules = roles(policy, request).flat_map(|(_, role)| &role.rules);
-        let rules: Vec<RuleObject> = rules.map(|rule| show::object(rule)).collect();
-        let depends_on = |key: &str| {
-            let in_topics =
-                |rule: &RuleObject| key == CLIENT_ID && topics(rule).any(has_client_id_placeholder);
-            rules.iter().any(|rule| rule.contains_key(key) || in_topics(rule))
-        };
-        let missing = [
-            ("from", request.from.is_none()),
-            ("listener", request.listener.is_none()),
-            (CLIENT_ID, request.client_id.is_none()),
-        ];
-        Self(missing.into_iter().filter(|(key, is)| *is && depends_on(key)).map(|(key, _)| key).collect())
-    }
-
-    /// Rewrites the policy so that the inputs in `favored` take the best case for the client, and the other missing
-    /// inputs the worst case.
-    fn assume(&self, policy: &Policy, request: &AclTestRequest, favored: &[&str]) -> Policy {
-        // Restricting a rule to a different user disables it for this client without renumbering the rules.
-        let other = if request.user.as_deref() == Some("-") { "--" } else { "-" };
-        let taken = |rule: &Arc<Rule>| {
-            let mut object = show::object(rule);
-            let allows = object.contains_key("allow");
-            let (matching, failing): (Vec<_>, Vec<_>) =
-                self.0.iter().copied().partition(|key| favored.contains(key) == allows);
-            widen(&mut object, &matching);
-            if !narrow(&mut object, &failing) {
-                object.insert("user".to_owned(), other.into());
-            }
-            show::rule(&object).map_or_else(|_| Arc::clone(rule), Arc::new)
-        };
-        let roles = roles(policy, request).map(|(name, role)| {
-            let rules = role.rules.iter().map(taken).collect();
-            (Arc::clone(name), Arc::new(Role { rules, ..Role::clone(role) }))
-        });
-        Policy { roles: roles.collect(), ..policy.clone() }
-    }
-}
-
-/// Changes a rule so that it matches wherever it could match for some value of `keys`.
-fn widen(rule: &mut RuleObject, keys: &[&str]) {
-    for key in keys {
-        rule.remove(*key);
-    }
-    if keys.contains(&CLIENT_ID) {
-        set_topics(rule, |topic| {
-            let levels =
-                topic.split('/').map(|level| if has_client_id_placeholder(level) { "+" } else { level });
-            Some(levels.collect::<Vec<_>>().join("/"))
-        });
-    }
-}
-
-/// Changes a rule so that it matches only where it matches for every value of `keys`. Returns `false` if that is
-/// nowhere.
-fn narrow(rule: &mut RuleObject, keys: &[&str]) -> bool {
-    if keys.contains(&CLIENT_ID) {
-        set_topics(rule, |topic| (!has_client_id_placeholder(topic)).then(|| topic.to_owned()));
-    }
-    !keys.iter().any(|key| rule.contains_key(*key)) && rule.get("topics") != Some(&Value::Array(Vec::new()))
-}
-
-/// Returns whether the text contains the placeholder `%c`, as opposed to the escaped `%%c`.
-fn has_client_id_placeholder(topic: &str) -> bool {
-    topic.replace("%%", "").contains("%c")
-}
-
-fn topics(rule: &RuleObject) -> impl Iterator<Item = &str> {
-    let one = ["topic", "filter"].into_iter().filter_map(|key| rule.get(key)?.as_str());
-    let many = rule.get("topics").and_then(Value::as_array).into_iter().flatten();
-    one.chain(many.filter_map(Value::as_str))
-}
-
-/// Maps the topics of a rule, if it has any, and drops those for which `other` returns `None`.
-fn set_topics(rule: &mut RuleObject, other: impl Fn(&str) -> Option<String>) {
-    if rule.contains_key("filter") {
-        return;
-    }
-    let now: Vec<Value> = topics(rule).filter_map(|topic| other(topic).map(Value::from)).collect();
-    if rule.remove("topic").or_else(|| rule.remove("topics")).is_some() {
-        rule.insert("topics".to_owned(), now.into());
-    }
 }

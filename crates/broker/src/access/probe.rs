@@ -1,0 +1,67 @@
+//! The permissions that a client would have if it connected, for `zwerm ctl acl test`. Nothing is cached or counted.
+
+use std::sync::Arc;
+
+use zwerm_access::{AclCompiler, ClientAcl, Mount, MountError, Policy};
+use zwerm_wire::{QoS, TopicFilter};
+
+use super::external::{Decision, Operation};
+use super::identity::Identity;
+use super::rights::ClientPermissions;
+use crate::broker::Broker;
+
+/// A client that is not connected.
+#[derive(Debug)]
+pub struct AclProbe {
+    permissions: ClientPermissions,
+    include_mount_point: bool,
+}
+
+impl AclProbe {
+    /// Creates a client with its own ID. `broker` supplies the settings, which otherwise have their defaults.
+    ///
+    /// # Errors
+    /// The client cannot be mounted.
+    pub fn new(
+        broker: Option<&Broker>,
+        policy: &Policy,
+        client_id: &str,
+        identity: Identity,
+    ) -> Result<Self, MountError> {
+        let client_id = identity.mounted_id(client_id, policy)?.unwrap_or_else(|| client_id.to_owned());
+        let include_mount_point = broker.is_some_and(|broker| broker.context.local.rules.include_mount_point);
+        Ok(Self { permissions: ClientPermissions::new(client_id.into(), identity), include_mount_point })
+    }
+
+    /// Returns its topic prefix.
+    #[must_use]
+    pub fn mount(&self) -> Option<Mount<'_>> {
+        self.permissions.mount()
+    }
+
+    /// Returns its ACL under a policy.
+    #[must_use]
+    pub fn acl(&self, policy: Arc<Policy>) -> ClientAcl {
+        self.permissions.compile(&mut AclCompiler::new(policy), self.include_mount_point)
+    }
+
+    /// Asks its authorization service about a full topic. The decision is [`Decision::Ignore`] if the broker would not ask.
+    ///
+    /// # Errors
+    /// The reason why the service did not decide.
+    pub async fn ask(&self, operation: Operation, topic: &str) -> Result<Decision, String> {
+        match self.permissions.service() {
+            Some(service) if operation != Operation::Receive || service.settings.checks_deliveries => {
+                service.ask(self.include_mount_point, operation, topic).await
+            }
+            _ => Ok(Decision::Ignore),
+        }
+    }
+
+    /// Adds a subscription that the service has allowed to its ACL.
+    pub fn allow_subscription(&self, filter: &TopicFilter) {
+        if let Some(service) = self.permissions.service() {
+            service.set_subscription(filter, QoS::AtLeastOnce, Some(Decision::Allow));
+        }
+    }
+}

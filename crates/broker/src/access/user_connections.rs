@@ -1,0 +1,148 @@
+//! Counts the connections of users whose role limits them.
+//!
+//! A CONNECT asks the other nodes for their counts, and then takes its place here. The limit is therefore exact on one node,
+//! and can be exceeded only by CONNECTs on several nodes at once. Exchanging all counts periodically would cost a message
+//! with every limited user, and would reject a device that moves to another node. Start at [`UserConnections::admit`].
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::owner::user_hash;
+use super::rights::ClientPermissions;
+use crate::error::AttachError;
+
+/// The most requests in one round.
+const MAX_BATCH: usize = 1_024;
+/// The most requests that wait for a round. Further CONNECTs are rejected, and counted as failed attaches.
+const MAX_WAITING: usize = 16 * MAX_BATCH;
+
+/// The hashes of a user name and a client ID.
+type Key = (u64, u64);
+
+/// A CONNECT that waits for the number of its user's connections to other nodes.
+#[derive(Debug)]
+pub struct CountRequest {
+    /// What to pass to [`Broker::count_connections`](crate::Broker::count_connections) on each of them.
+    pub key: (u64, u64),
+    reply: oneshot::Sender<u32>,
+}
+
+impl CountRequest {
+    /// Answers with the sum of their counts.
+    pub fn reply(self, total_on_other_nodes: u32) {
+        // The receiver is gone if the CONNECT has timed out.
+        let _ = self.reply.send(total_on_other_nodes);
+    }
+}
+
+/// The number of connections by user and client ID. A client ID has two during a takeover, which count as one.
+#[derive(Debug, Default)]
+struct Counts(HashMap<u64, HashMap<u64, u32, RandomState>, RandomState>);
+
+impl Counts {
+    /// Returns the number of the user's other client IDs, so that a client can reconnect at the limit.
+    fn others(&self, (user, client): Key) -> u32 {
+        let others = self.0.get(&user).map_or(0, |ids| ids.len() - usize::from(ids.contains_key(&client)));
+        u32::try_from(others).unwrap_or(u32::MAX)
+    }
+}
+
+/// A connection that counts until this is dropped.
+#[derive(Debug)]
+pub(crate) struct CountedConnection {
+    counts: Arc<Mutex<Counts>>,
+    key: Key,
+}
+
+impl Drop for CountedConnection {
+    fn drop(&mut self) {
+        let (user, client) = self.key;
+        let Counts(users) = &mut *self.counts.lock();
+        let Some(ids) = users.get_mut(&user) else { return };
+        match ids.get_mut(&client) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(ids.remove(&client)),
+        }
+        if ids.is_empty() {
+            users.remove(&user);
+        }
+    }
+}
+
+/// The counts of this node, and its questions to the others.
+#[derive(Debug, Default)]
+pub(crate) struct UserConnections {
+    counts: Arc<Mutex<Counts>>,
+    requests: Mutex<VecDeque<CountRequest>>,
+    requested: Notify,
+}
+
+impl UserConnections {
+    /// Counts a new connection, unless its user has reached `limit`. Cancel safe.
+    pub(crate) async fn admit(&self, client: &ClientPermissions, limit: u32) -> Result<(), AttachError> {
+        let key = key_of(client);
+        if self.counts.lock().others(key) >= limit {
+            return Err(AttachError::ConnectionLimit);
+        }
+        let elsewhere = self.request(key).await.map_err(|_| AttachError::Unavailable)?;
+        if self.add(client, limit.saturating_sub(elsewhere)) {
+            Ok(())
+        } else {
+            Err(AttachError::ConnectionLimit)
+        }
+    }
+
+    /// Counts a connection if its user has fewer than `limit` others on this node, and returns whether it did.
+    pub(crate) fn add(&self, client: &ClientPermissions, limit: u32) -> bool {
+        let key = key_of(client);
+        {
+            let mut counts = self.counts.lock();
+            if counts.others(key) >= limit {
+                return false;
+            }
+            *counts.0.entry(key.0).or_default().entry(key.1).or_default() += 1;
+        }
+        let counted = Box::new(CountedConnection { counts: Arc::clone(&self.counts), key });
+        let _previous = client.counted.lock().replace(counted);
+        true
+    }
+
+    /// Stops counting a connection.
+    pub(crate) fn remove(client: &ClientPermissions) {
+        let _counted = client.counted.lock().take();
+    }
+
+    fn request(&self, key: Key) -> oneshot::Receiver<u32> {
+        let (reply, count) = oneshot::channel();
+        let mut requests = self.requests.lock();
+        if requests.len() < MAX_WAITING {
+            requests.push_back(CountRequest { key, reply });
+            self.requested.notify_one();
+        }
+        count
+    }
+
+    /// See [`Broker::count_requests`](crate::Broker::count_requests).
+    pub(crate) async fn next_requests(&self) -> Vec<CountRequest> {
+        while self.requests.lock().is_empty() {
+            self.requested.notified().await;
+        }
+        let mut requests = self.requests.lock();
+        let count = requests.len().min(MAX_BATCH);
+        requests.drain(..count).collect()
+    }
+
+    /// See [`Broker::count_connections`](crate::Broker::count_connections).
+    pub(crate) fn count(&self, keys: &[Key]) -> Vec<u32> {
+        let counts = self.counts.lock();
+        keys.iter().map(|key| counts.others(*key)).collect()
+    }
+}
+
+fn key_of(client: &ClientPermissions) -> Key {
+    (client.identity().user.as_deref().map_or(0, user_hash), user_hash(client.client_id()))
+}

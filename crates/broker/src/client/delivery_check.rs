@@ -1,0 +1,76 @@
+//! Asks a client's authorization service about each topic that it receives, if the service expects that.
+//!
+//! The check runs where the subscriber takes its deliveries, so no publisher waits for it. An undecided message stays at the
+//! front of its queue for as long as it takes.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use tokio::time::Instant;
+use zwerm_wire::TopicName;
+
+use super::context::ClientContext;
+use crate::access::{Decision, Operation, ServiceClient, Waiter};
+use crate::delivery::{Delivery, Mailbox};
+
+/// The check for one client.
+#[derive(Clone, Copy)]
+pub(super) struct DeliveryCheck<'a> {
+    context: &'a ClientContext,
+    mailbox: &'a Arc<Mailbox>,
+    service: &'a ServiceClient,
+}
+
+impl<'a> DeliveryCheck<'a> {
+    /// Returns `None` if the client's deliveries need no decision.
+    #[inline]
+    pub(super) fn of(context: &'a ClientContext, mailbox: &'a Arc<Mailbox>) -> Option<Self> {
+        let service = mailbox.permissions().service().filter(|service| service.settings.checks_deliveries)?;
+        Some(Self { context, mailbox, service })
+    }
+
+    /// Returns whether the client may receive a topic that its ACL allows, or `None` if the message has to wait.
+    pub(super) fn may_receive(self, waiter: Waiter, topic: &TopicName) -> Option<bool> {
+        let Self { context, mailbox, service } = self;
+        if mailbox.permissions().query(&context.local.rules, |acl| acl.decides_receive(topic))? {
+            return Some(true);
+        }
+        let answer = loop {
+            match service.poll(context, mailbox, waiter, (Operation::Receive, topic), Instant::now()) {
+                Poll::Ready(Some(answer)) => break answer,
+                // The next poll starts another series of requests.
+                Poll::Ready(None) => {}
+                Poll::Pending => return None,
+            }
+        };
+        let is_denied = answer.decision == Decision::Deny;
+        context.local.counters.withheld.add(u64::from(is_denied));
+        Some(!is_denied)
+    }
+
+    /// Takes up to `max` allowed deliveries from the mailbox.
+    pub(super) fn take(self, max: usize, into: &mut Vec<Delivery>) {
+        if self.service.is_asking(Waiter::Mailbox) {
+            return;
+        }
+        let mut taken = Vec::new();
+        self.context.local.take(self.mailbox, max, &mut taken);
+        let mut taken = taken.into_iter();
+        let mut allowed = None;
+        while let Some(delivery) = taken.next() {
+            // Consecutive messages often have the same topic.
+            let topic = delivery.message.topic();
+            let is_repeat =
+                allowed == Some(true) && into.last().is_some_and(|last| last.message.topic() == topic);
+            if !is_repeat {
+                allowed = self.may_receive(Waiter::Mailbox, topic);
+            }
+            match allowed {
+                Some(true) => into.push(delivery),
+                // Wake the connection, which would otherwise take the short batch to mean that the mailbox is empty.
+                Some(false) => self.mailbox.notifier().notify(),
+                None => return self.mailbox.put_back(std::iter::once(delivery).chain(taken)),
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Tests of the limits of roles on one node.
+
+use zwerm_fixture::until;
+use zwerm_gateway::Config;
+use zwerm_gateway_socketio::SocketIoConfig;
+use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode, Subscribe};
+
+use crate::acl::set_policy;
+use crate::authentication::connack_reason;
+use crate::browser::Browser;
+use crate::client::{Client, Server, durable, publish, subscription, transient};
+use crate::mounts::{as_user, will};
+
+async fn set_limits(server: &Server, limits: &str) {
+    set_policy(
+        &server.broker(),
+        &format!("[role.everyone]\nrules = [{{ allow = \"all\" }}]\nlimits = {{ {limits} }}"),
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn connections_are_limited_per_user() {
+    let server = Server::start().await;
+    let broker = server.broker();
+    let other_node = tokio::spawn(async move {
+        loop {
+            broker.count_requests().await.into_iter().for_each(|request| request.reply(1));
+        }
+    });
+    let connect = |user, id| as_user(user, transient(Protocol::V5, id));
+    let earlier = Client::connect(&server, connect("ann", "a")).await;
+    set_limits(&server, "max_connections = 3").await;
+    let is_counted = || server.broker().count_connections(&[(zwerm_broker::user_hash("ann"), 0)]) == [1];
+    until("the earlier connection counts", is_counted).await;
+    let _second = Client::connect(&server, connect("ann", "b")).await;
+    assert_eq!(connack_reason(&server, connect("ann", "c")).await, ReasonCode::QuotaExceeded);
+    assert_eq!(connack_reason(&server, connect("bob", "d")).await, ReasonCode::Success);
+    let _takeover = Client::connect(&server, connect("ann", "b")).await;
+    drop(earlier);
+    until("the closed connection no longer counts", is_counted).await;
+    assert_eq!(connack_reason(&server, connect("ann", "c")).await, ReasonCode::Success);
+    other_node.abort();
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_session_is_limited_in_subscriptions_expiry_and_queue_size() {
+    use ReasonCode::{GrantedQoS1, QuotaExceeded};
+    for queue in ["max_queued_messages = 2", "max_queued_bytes = 2500"] {
+        let server = Server::start().await;
+        set_limits(&server, &format!("max_subscriptions = 2, max_session_expiry = 600, {queue}")).await;
+        for (filters, reasons) in [
+            (["a", "b", "c"], [GrantedQoS1, GrantedQoS1, QuotaExceeded]),
+            (["c", "a", "a"], [QuotaExceeded, GrantedQoS1, GrantedQoS1]),
+        ] {
+            let (mut client, connack) = Client::connect(&server, durable(Protocol::V5, "c")).await;
+            assert_eq!(connack.properties.session_expiry, Some(600));
+            let filters =
+                filters.map(|filter| subscription(filter, QoS::AtLeastOnce).filters.remove(0)).into();
+            client
+                .send(Packet::Subscribe(Subscribe { filters, ..subscription("a", QoS::AtLeastOnce) }))
+                .await;
+            let Packet::SubAck(suback) = client.next().await else { panic!("expected SUBACK") };
+            assert_eq!(suback.reasons, reasons);
+        }
+        server.wait_for_connections(0).await;
+        let (mut publisher, _) = Client::connect(&server, transient(Protocol::V5, "p")).await;
+        for number in 1..=4 {
+            publisher.publish("a", &number.to_string().repeat(1_000)).await;
+        }
+        let (mut client, _) = Client::connect(&server, durable(Protocol::V5, "c")).await;
+        assert_eq!(client.next_publish().await.payload[0], b'3', "{queue}");
+        server.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn packets_and_wills_are_limited_in_size() {
+    let server = Server::start_with_socketio(Config::default(), Some(SocketIoConfig::default())).await;
+    set_limits(&server, "max_packet_size = 100").await;
+    let large = "x".repeat(100);
+    let with_will = Connect { will: Some(will("t", &large)), ..transient(Protocol::V5, "c") };
+    assert_eq!(connack_reason(&server, with_will).await, ReasonCode::PacketTooLarge);
+    let (mut client, connack) = Client::connect(&server, transient(Protocol::V5, "c")).await;
+    assert_eq!(connack.properties.maximum_packet_size, 100.try_into().ok());
+    client.send(Packet::Publish(publish("t", &large, QoS::AtMostOnce, 0))).await;
+    assert!(
+        matches!(client.next().await, Packet::Disconnect(end) if end.reason == ReasonCode::PacketTooLarge)
+    );
+    let mut browser = Browser::open(&server);
+    browser.send("40");
+    assert!(browser.received(Some("40{")).await.contains("40{"));
+    browser.send(&format!("42[\"{large}\"]"));
+    until("the socket is closed", || server.broker().connections() == 0).await;
+    browser.close().await;
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn publishing_is_throttled_without_loss() {
+    for limit in ["max_publish_rate = 2", "max_publish_bytes_rate = 16"] {
+        let server = Server::start().await;
+        set_limits(&server, limit).await;
+        let (mut client, _) = Client::connect(&server, transient(Protocol::V5, "c")).await;
+        client.send_all((1..=4).map(|id| Packet::Publish(publish("t", "", QoS::AtLeastOnce, id)))).await;
+        for id in 1..=4 {
+            assert!(matches!(client.next().await, Packet::PubAck(ack) if ack.packet_id.get() == id));
+        }
+        assert!(server.connections.counters().clients_held_total.get() > 0, "{limit}");
+        server.shutdown().await;
+    }
+}
