@@ -92,6 +92,7 @@ declare namespace Api {
 
   interface Client {
     id: string;
+    mount_point?: string | null;
     protocol: "mqtt" | "socketio" | "connector";
     node: { name: string } | null;
     connected: boolean;
@@ -118,6 +119,7 @@ declare namespace Api {
     in_per_s: number;
     out_per_s: number;
     drops: { reason: string; count: number }[];
+    limits?: Limits;
     socket: { id: string; namespace: string; rooms: string[] } | null;
   }
   interface ClientDetail extends Client {
@@ -231,7 +233,9 @@ declare namespace Api {
   interface ConnectorTest { node: { name: string }; steps: string[]; warnings: string[]; error: string | null }
 
   type Rule = Record<string, string | string[]>;
-  interface AclRole { name: string; rules: Rule[]; of_file: boolean }
+  type Limits = Record<string, number>;
+  interface AclRole { name: string; rules: Rule[]; mount_point?: string; limits?: Limits; of_file: boolean }
+  interface ClearedCaches { cleared: string[]; failed: { node: string; error: string }[]; missing: Missing[] }
   interface Roles { version: number; roles: AclRole[] }
   interface User {
     name: string;

@@ -17,5 +17,6 @@ mod prometheus;
 mod reverse_proxy;
 mod schemathesis;
 mod sys_topics;
+mod tenants;
 mod tracing;
 mod why;

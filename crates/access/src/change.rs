@@ -217,11 +217,9 @@ impl Policy {
             changes.push(Change::Settings(to.settings));
         }
         for (name, role) in &to.roles {
-            if self
-                .roles
-                .get(name)
-                .is_none_or(|current| current.rules != role.rules || role.from_file && !current.from_file)
-            {
+            if self.roles.get(name).is_none_or(|current| {
+                !current.eq_ignoring_origin(role) || role.from_file && !current.from_file
+            }) {
                 changes.push(Change::Role(Arc::clone(name), Some(Arc::clone(role))));
             }
         }
@@ -251,6 +249,13 @@ impl Policy {
     pub fn is_initial(&self) -> bool {
         let is_role = |change: &Change| matches!(change, Change::Role(..));
         self.users.is_empty() && !Self::default().changes_to(self, true).iter().any(is_role)
+    }
+}
+
+impl Role {
+    fn eq_ignoring_origin(&self, other: &Self) -> bool {
+        let Self { rules, limits, mount_point, from_file: _ } = self;
+        *rules == other.rules && *limits == other.limits && *mount_point == other.mount_point
     }
 }
 

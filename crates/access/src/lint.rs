@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use crate::mount::MountPoint;
 use crate::pattern::{NamePattern, Pattern};
 use crate::rule::{Patterns, Rule};
 
@@ -25,10 +26,6 @@ impl Rule {
     /// Returns the problems of this rule.
     #[must_use]
     pub fn lints(&self) -> Vec<Lint> {
-        let topics = match &self.subject {
-            Patterns::Topics(topics) => &**topics,
-            Patterns::Filter(filter) => std::slice::from_ref(filter),
-        };
         let conditions = &self.conditions;
         let names = conditions.listener.iter().chain(&conditions.user).chain(&conditions.client_id);
         // The address of an IPv4 client is compared in its IPv4 form, also on an IPv6 listener.
@@ -41,14 +38,44 @@ impl Rule {
                 "the range {range} matches no client: write it in IPv4 form, beginning with {address}"
             ))
         });
-        let topics = topics.iter().map(Pattern::as_str).filter_map(lint_topic);
+        let topics = self.written_topics().filter_map(lint_topic);
         topics.chain(names.filter_map(NamePattern::lint)).chain(mapped).collect()
+    }
+
+    fn written_topics(&self) -> impl Iterator<Item = &str> {
+        let topics = match &self.subject {
+            Patterns::Topics(topics) => &**topics,
+            Patterns::Filter(filter) => std::slice::from_ref(filter),
+        };
+        topics.iter().map(Pattern::as_str)
     }
 
     /// Returns the names of the listeners that the rule is limited to.
     #[must_use]
     pub fn listeners(&self) -> &[NamePattern] {
         &self.conditions.listener
+    }
+}
+
+impl MountPoint {
+    /// Returns the problem of this template, if it has one. Another broker's placeholder would give all tenants the
+    /// same prefix.
+    #[must_use]
+    pub fn lint(&self) -> Option<Lint> {
+        lint_topic(self.as_str())
+    }
+
+    /// Returns a warning if a rule of the same role appears to be written without the prefix.
+    #[must_use]
+    pub fn lint_rule(&self, rule: &Rule) -> Option<Lint> {
+        let first = self.as_str().split('/').next()?;
+        // The mount point of a listener may precede this one, so the level can be anywhere.
+        let topic = rule
+            .written_topics()
+            .find(|topic| !topic.starts_with(['+', '#']) && !topic.split('/').any(|level| level == first))?;
+        Some(Lint::Warning(format!(
+            "{topic:?} appears to be outside the mount point: the rules of roles see full topics, which begin with {self}"
+        )))
     }
 }
 

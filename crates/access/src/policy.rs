@@ -10,6 +10,8 @@ use imbl::OrdMap;
 use serde::Deserialize;
 
 use crate::ban::{Ban, BanTarget};
+use crate::limits::RoleLimits;
+use crate::mount::{MountPoint, MountPointError};
 use crate::pattern::NamePattern;
 use crate::rule::{Action, Effect, Rule, list, quoted};
 
@@ -99,13 +101,34 @@ pub enum ClientIds {
     Free,
 }
 
-/// A named, ordered list of rules.
+/// A named, ordered list of rules, with the limits and the mount point of its clients.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Role {
     /// The rules. The first match wins.
     pub rules: Vec<Arc<Rule>>,
+    /// The limits of its clients. For each limit, the first role of a client that sets it wins.
+    pub limits: RoleLimits,
+    /// The topic prefix of its clients. The first role of a client that has one wins.
+    pub mount_point: Option<MountPoint>,
     /// Whether the policy file manages this role. If so, only the file can change it.
     pub from_file: bool,
+}
+
+impl Role {
+    /// Sets the mount point from its template. The text `none` removes it.
+    ///
+    /// # Errors
+    /// The template is invalid.
+    pub fn set_mount_point(&mut self, text: &str) -> Result<(), MountPointError> {
+        self.mount_point = if text == "none" { None } else { Some(text.parse()?) };
+        Ok(())
+    }
+
+    /// Returns whether the role has a mount point or any limit.
+    #[must_use]
+    pub fn is_confining(&self) -> bool {
+        self.mount_point.is_some() || !self.limits.is_empty()
+    }
 }
 
 /// A user account.
@@ -146,7 +169,7 @@ impl User {
 impl Default for Policy {
     fn default() -> Self {
         let all = Rule::new(Effect::Allow, Action::All, []).map(Arc::new);
-        let everyone = Role { rules: all.into_iter().collect(), from_file: false };
+        let everyone = Role { rules: all.into_iter().collect(), ..Role::default() };
         let roles = [(EVERYONE, Arc::new(everyone)), (ANONYMOUS, Arc::default())];
         let roles = roles.into_iter().map(|(name, role)| (Arc::from(name), role)).collect();
         Self { settings: Settings::default(), roles, users: OrdMap::new(), bans: OrdMap::new() }
@@ -211,7 +234,14 @@ impl Policy {
             text.push_str("unverified_names = \"refuse\"\n");
         }
         for (name, role) in &self.roles {
-            text.push_str(&format!("\n[role.{}]\nrules = [", key(name)));
+            text.push_str(&format!("\n[role.{}]\n", key(name)));
+            if let Some(mount_point) = &role.mount_point {
+                text.push_str(&format!("mount_point = {}\n", quoted(mount_point.as_str())));
+            }
+            if !role.limits.is_empty() {
+                text.push_str(&format!("limits = {}\n", role.limits.to_toml()));
+            }
+            text.push_str("rules = [");
             for rule in &role.rules {
                 text.push_str(&format!("\n  {},", rule.to_toml()));
             }

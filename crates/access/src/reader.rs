@@ -106,6 +106,49 @@ impl File<'_> {
         }
     }
 
+    fn role(&self, location: &str, value: Spanned<DeValue<'_>>) -> Result<Role, PolicyError> {
+        let mut role = Role::default();
+        for (key, value) in self.table(location, value)? {
+            match &**key.get_ref() {
+                "rules" => role.rules = self.rules(location, &value)?,
+                "mount_point" => role
+                    .set_mount_point(&self.value::<String>(location, value)?)
+                    .map_err(|error| self.error(key.span(), location, error.to_string()))?,
+                "limits" => {
+                    for (name, value) in self.table(&format!("{location}, limits"), value)? {
+                        let set = role.limits.set_from_toml(name.get_ref(), value.get_ref());
+                        set.map_err(|reason| self.error(name.span(), location, reason))?;
+                    }
+                }
+                other => {
+                    let reason = format!("unknown key {other:?}: expected rules, mount_point or limits");
+                    return Err(self.error(key.span(), location, reason));
+                }
+            }
+        }
+        Ok(role)
+    }
+
+    fn rules(&self, location: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<Arc<Rule>>, PolicyError> {
+        let DeValue::Array(rules) = value.get_ref() else {
+            let reason = "rules must be a list, such as rules = [{ allow = \"all\" }]";
+            return Err(self.error(value.span(), location, reason));
+        };
+        if rules.len() > MAX_RULES {
+            let reason = format!(
+                "too many rules: {}, the maximum per role is {MAX_RULES}; split the role",
+                rules.len()
+            );
+            return Err(self.error(value.span(), location, reason));
+        }
+        let numbered = rules.iter().zip(1_usize..);
+        numbered
+            .map(|(rule, number)| {
+                self.value(&format!("{location}, rule {number}"), rule.clone()).map(Arc::new)
+            })
+            .collect()
+    }
+
     /// Parses a user key by key, because serde's errors quote the offending value, which may be a credential.
     fn user(&self, location: &str, value: Spanned<DeValue<'_>>) -> Result<User, PolicyError> {
         let mut user = User::default();
@@ -239,31 +282,7 @@ impl<'a> Reader<'a> {
         value: Spanned<DeValue<'_>>,
     ) -> Result<(), PolicyError> {
         let span = value.span();
-        let mut role = Role::default();
-        for (key, value) in file.table(location, value)? {
-            if key.get_ref() != "rules" {
-                let reason = format!("unknown key {:?}: expected rules", key.get_ref());
-                return Err(file.error(key.span(), location, reason));
-            }
-            let DeValue::Array(rules) = value.get_ref() else {
-                return Err(file.error(
-                    value.span(),
-                    location,
-                    "rules must be a list, such as rules = [{ allow = \"all\" }]",
-                ));
-            };
-            if rules.len() > MAX_RULES {
-                let reason = format!(
-                    "too many rules: {}, the maximum per role is {MAX_RULES}; split the role",
-                    rules.len()
-                );
-                return Err(file.error(value.span(), location, reason));
-            }
-            for (at, rule) in rules.iter().enumerate() {
-                let location = format!("{location}, rule {}", at + 1);
-                role.rules.push(Arc::new(file.value::<Rule>(&location, rule.clone())?));
-            }
-        }
+        let role = file.role(location, value)?;
         let name: Arc<str> = name.into();
         if !self.parsed.roles.insert(Arc::clone(&name)) {
             return Err(file.error(

@@ -28,6 +28,12 @@ pub trait NodeAccess: Send + Sync + 'static {
     /// Evaluates whether a client may perform an operation, and explains why.
     fn test(&self, request: AclTestRequest) -> ControlFuture<'_, AclTestResponse>;
 
+    /// Clears what this node has cached from the database and the HTTP service, and checks its clients again.
+    fn clear_caches(&self) -> ControlFuture<'_, ()>;
+
+    /// Describes each database or HTTP service for logins and authorization that is failing on this node.
+    fn backend_problems(&self) -> Vec<String>;
+
     /// Returns the audit log of recent changes to the policy and the API tokens.
     fn audit(&self) -> Audit;
 

@@ -5,10 +5,11 @@
 use futures::stream::BoxStream;
 use serde_json::Value;
 use zwerm_api_types::{
-    Action, Alarm, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport, DeletedRetained,
-    Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm,
-    Published, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery,
-    Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceItem, TraceQuery, WhyQuery,
+    Action, Alarm, ClearedCaches, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport,
+    DeletedRetained, Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page,
+    PastAlarm, Published, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow,
+    RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceItem,
+    TraceQuery, WhyQuery,
 };
 
 use crate::ControlFuture;
@@ -83,6 +84,8 @@ pub trait ClusterView: Send + Sync + 'static {
     fn past_alarms(&self) -> ControlFuture<'_, Page<PastAlarm>>;
     /// Returns the recent ACL denials of all nodes, oldest first.
     fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>>;
+    /// Clears the cached logins and authorization decisions of all nodes.
+    fn clear_access_caches(&self) -> ControlFuture<'_, ClearedCaches>;
     /// Counts the messages in the queue of a persistent session, and deletes them if `is_confirmed`.
     fn purge_queue(&self, id: String, is_confirmed: bool) -> ControlFuture<'_, u64>;
     /// Returns the recent administrative actions of all nodes, oldest first.

@@ -2,6 +2,7 @@
 //!
 //! Rules are opaque here: each is a JSON object with the same keys as in a policy file. Start at [`AccessPolicy`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::access_schemas::{self, RuleSchema};
-use crate::{BanRow, BanSubject, NewBan};
+use crate::{BanRow, BanSubject, Missing, NewBan};
 
 /// A rule, such as `{"allow": "subscribe", "topic": "home/#"}`.
 pub type RuleObject = Map<String, Value>;
@@ -56,6 +57,12 @@ pub struct RoleRow {
     /// The rules. The first match wins.
     #[schema(value_type = Vec<RuleSchema>)]
     pub rules: Vec<RuleObject>,
+    /// The topic prefix of its clients, such as `tenants/%u/`. It is omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount_point: Option<String>,
+    /// The limits that it sets, by the names that `set_role` takes. Sizes are in bytes, and durations in seconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, u64>,
     /// Whether the role is managed by `auth.policy_file` and can be changed only there.
     pub of_file: bool,
 }
@@ -107,6 +114,8 @@ pub enum PolicyChange {
     AddRule(NewRule),
     /// Removes a rule from a role.
     DropRule(RuleNumber),
+    /// Sets the mount point and the limits of a role, creating the role if needed.
+    SetRole(RoleChange),
     /// Deletes a role, which must not be assigned to any user.
     RemoveRole(Named),
     /// Adds a ban.
@@ -151,6 +160,31 @@ pub struct UserChange {
     pub disabled: Option<bool>,
 }
 
+/// The settings to change in a role. Those that are omitted keep their values, and the text `none` removes one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RoleChange {
+    /// The role name.
+    pub name: String,
+    /// The topic prefix of its clients, such as `tenants/%u/`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount_point: Option<String>,
+    /// Any of `max_connections`, `max_subscriptions`, `max_publish_rate`, `max_publish_bytes_rate`, `max_packet_size`,
+    /// `max_queued_messages`, `max_queued_bytes` and `max_session_expiry`.
+    #[serde(default)]
+    pub limits: BTreeMap<String, LimitValue>,
+}
+
+/// The new value of a limit, as in a policy file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "a limit must be a whole number, or text such as 256KiB, 7d or none")]
+pub enum LimitValue {
+    /// A count, bytes or seconds.
+    Number(u64),
+    /// A value with a unit, such as `256KiB` or `7d`, or `none`.
+    Text(String),
+}
+
 /// A rule to add, and its position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -189,7 +223,8 @@ pub struct PolicyTexts {
     pub prune: bool,
 }
 
-/// One policy file, in TOML. A user without a `credentials` key keeps their existing credentials.
+/// One policy file, in TOML. A user without a `credentials` key keeps their existing credentials, and a role
+/// without `mount_point` or `limits` keeps those.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyText {
@@ -283,7 +318,7 @@ pub struct AclTestRequest {
     pub user: Option<String>,
     /// The operation.
     pub action: AclTestAction,
-    /// The topic, or the filter for a subscription.
+    /// The topic, or the filter for a subscription, as the client would send it: without its mount point.
     pub topic: String,
     /// Whether the message has the retain flag.
     #[serde(default)]
@@ -340,6 +375,26 @@ pub enum Verdict {
     Refused,
     /// The decision depends on inputs that the request omits.
     Depends,
+}
+
+/// The response of `POST /access/cache/clear`. It is complete only if `failed` and `missing` are empty.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ClearedCaches {
+    /// The names of the nodes that cleared their caches and checked their clients again.
+    pub cleared: Vec<String>,
+    /// The nodes on which earlier permissions may still apply.
+    pub failed: Vec<NodeFailure>,
+    /// The nodes that did not respond.
+    pub missing: Vec<Missing>,
+}
+
+/// A node on which an operation failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeFailure {
+    /// The name of the node.
+    pub node: String,
+    /// The cause.
+    pub error: String,
 }
 
 /// The audit log of changes to the access policy and the API tokens. The cluster keeps the last 1,000.

@@ -1,5 +1,7 @@
 //! Clients, their subscriptions and their event history.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -52,8 +54,10 @@ pub struct ClientsQuery {
 /// A connected client, or a persistent session whose client is offline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClientRow {
-    /// The client ID.
+    /// The client ID. With a mount point, it has the form `$mount/tenants/acme//pump-7`.
     pub id: String,
+    /// The prefix that is added to the client's topics, or `null` if there is none. The API shows topics with it.
+    pub mount_point: Option<String>,
     /// The protocol.
     pub protocol: ClientProtocol,
     /// The node that holds, or last held, the connection, or `null` if it has left the cluster.
@@ -115,6 +119,9 @@ pub struct Connection {
     pub out_per_s: f64,
     /// The messages for this client that were dropped during this connection.
     pub drops: Vec<Drops>,
+    /// The limits that the client's roles set when it connected. Sizes are in bytes, and durations in seconds.
+    #[serde(default)]
+    pub limits: BTreeMap<String, u64>,
     /// The details of a Socket.IO client.
     pub socket: Option<Socket>,
 }

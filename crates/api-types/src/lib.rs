@@ -25,9 +25,9 @@ mod why;
 
 pub use access::{
     AccessPolicy, AclTestAction, AclTestRequest, AclTestResponse, Audit, AuditRow, ChangeKind, ChangeOutcome,
-    ChangeRequest, CtlCommand, DenialLog, DenialRow, Difference, Named, NewRule, NodeDenial, PolicyChange,
-    PolicyPage, PolicyQuery, PolicySettings, PolicyText, PolicyTexts, Redacted, RoleRow, Roles, RuleNumber,
-    RuleObject, UserChange, UserRow, Verdict,
+    ChangeRequest, ClearedCaches, CtlCommand, DenialLog, DenialRow, Difference, LimitValue, Named, NewRule,
+    NodeDenial, NodeFailure, PolicyChange, PolicyPage, PolicyQuery, PolicySettings, PolicyText, PolicyTexts,
+    Redacted, RoleChange, RoleRow, Roles, RuleNumber, RuleObject, UserChange, UserRow, Verdict,
 };
 pub use alarm::{Alarm, PastAlarm, Severity};
 pub use ban::{BanRow, BanSubject, NewBan};

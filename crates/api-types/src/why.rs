@@ -10,7 +10,8 @@ use crate::Missing;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct WhyQuery {
-    /// The topic name of the message, without wildcards.
+    /// The topic name of the message, without wildcards. It includes any mount point, which may be omitted if the client
+    /// is named by the ID that it sent.
     pub topic: String,
     /// The client ID of the publisher, if it is known. It enables the checks of the publisher.
     pub publisher: Option<String>,
@@ -38,7 +39,8 @@ pub struct Explanation {
 /// One step of an explanation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Check {
-    /// What was checked: `session`, `subscription`, `authorization`, `nodes`, `publisher`, `queue` or `drops`.
+    /// What was checked: `mount_point`, `session`, `subscription`, `authorization`, `nodes`, `publisher`, `queue` or
+    /// `drops`.
     pub name: String,
     /// The result.
     pub result: CheckResult,
@@ -121,6 +123,16 @@ pub enum Cause {
     Unacknowledged,
     /// The cluster or some of its shards have lost their quorum.
     QuorumLost,
+    /// The topic is outside the mount point of the client or of the publisher.
+    OutsideMountPoint,
+    /// The client ID is in use under mount points, and the question does not say which client is meant.
+    AmbiguousClientId,
+    /// The database or the HTTP service for logins or authorization is failing.
+    BackendUnavailable,
+    /// A limit of a role keeps the client or the publisher from connecting, or slows the publisher down.
+    RoleLimit,
+    /// The certificate of the client or of the publisher was revoked.
+    CertificateRevoked,
     /// A cause that a later version has added. The answer describes it.
     #[serde(other)]
     Other,

@@ -9,7 +9,7 @@ use thiserror::Error;
 use tokio::time::timeout;
 use zwerm_access::{Change, ChangeError, Origin};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::ACCESS;
+use zwerm_state_machine::level::{ACCESS, ROLE_SETTINGS};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlReply, Refusal, SetAccess};
@@ -61,6 +61,9 @@ pub enum AccessError {
     /// A node does not support the required feature level yet.
     #[error("cannot change the access policy yet: {0}")]
     Level(#[from] LevelTooLow),
+    /// The same, for a change that sets limits or a mount point.
+    #[error("cannot give a role limits or a mount point yet: {0}")]
+    RoleSettings(LevelTooLow),
     /// The control group did not respond, so the outcome is unknown.
     #[error(
         "the control group is not responding, so the outcome of the change is unknown; make sure that a majority of \
@@ -91,7 +94,8 @@ pub async fn change_access(
     let set = SetAccess { by: by.clone(), ..set };
     let bytes = set.encoded_len();
     let level = set.required_level();
-    wait_for_level(control, level).await?;
+    let too_low = if level == ROLE_SETTINGS { AccessError::RoleSettings } else { AccessError::Level };
+    wait_for_level(control, level).await.map_err(too_low)?;
     if bytes > MAX_COMMAND_BYTES {
         return Err(AccessError::TooLarge { bytes });
     }

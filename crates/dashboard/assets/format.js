@@ -98,6 +98,23 @@ export function dateTime(ms) {
  */
 export const words = (name) => name.charAt(0).toUpperCase() + name.slice(1).replaceAll("_", " ");
 
+/** @type {Record<string, (value: number) => string>} */
+const LIMIT_FORMATS = {
+  max_publish_rate: (value) => `${count(value)}/s`,
+  max_publish_bytes_rate: (value) => `${bytes(value)}/s`,
+  max_packet_size: bytes,
+  max_queued_bytes: bytes,
+  max_session_expiry: (value) => `${count(value)} s`,
+};
+
+/**
+ * Returns the label and the value of each limit of a role or client.
+ * @param {Api.Limits} [limits]
+ * @returns {[string, string][]}
+ */
+export const roleLimits = (limits = {}) =>
+  Object.entries(limits).map(([name, value]) => [words(name), (LIMIT_FORMATS[name] ?? count)(value)]);
+
 /** @param {string} address */
 export const withoutPort = (address) => address.replace(/^\[(.*)\]:\d+$|^([\d.]+):\d+$/, "$1$2");
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use zwerm_access::Mount;
 use zwerm_admin::ControlError;
 use zwerm_api_types::{
     ClientDetail, ClientProtocol, ClientRow, ClientsQuery, Disconnected, Missing, NodeId, NodeRef, Page,
@@ -151,6 +152,7 @@ fn row(control: &Control, client: Registered, live: Option<LiveClient>) -> Clien
         connection.as_ref().map_or((0, 0), |live| (live.mailbox_messages, live.mailbox_bytes));
     ClientRow {
         protocol: protocol_of(&client.id),
+        mount_point: Mount::split_client_id(&client.id).0.map(|mount| mount.as_str().to_owned()),
         id: client.id,
         node: control.node(client.node.0).map(|node| NodeRef { id: client.node, name: node.name.clone() }),
         connected: client.connected,

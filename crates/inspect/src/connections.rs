@@ -82,6 +82,7 @@ fn describe(local: &Local, connection: &LiveConnection) -> Connection {
     let totals = connection.totals();
     let rates = connection.rates(false);
     let backlog = connection.backlog();
+    let limits = local.broker.role_limits(connection.client_id()).unwrap_or_default();
     let address = identity.address.map(|address| match info.map_or(0, |info| info.port) {
         0 => address.to_canonical().to_string(),
         port => SocketAddr::new(address.to_canonical(), port).to_string(),
@@ -111,6 +112,7 @@ fn describe(local: &Local, connection: &LiveConnection) -> Connection {
         in_per_s: rates.received,
         out_per_s: rates.sent,
         drops: drops.collect(),
+        limits: limits.entries().map(|(name, value)| (name.to_owned(), value)).collect(),
         socket: None,
     }
 }

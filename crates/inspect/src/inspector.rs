@@ -8,18 +8,19 @@ use zwerm_admin::{
     ClusterConnectors, ClusterView, ControlFuture, Credential, NodeOperation, SecretHash, Trace,
 };
 use zwerm_api_types::{
-    Action, Alarm, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport, ConnectorChange,
-    ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeletedRetained, Disconnected,
-    Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm, Published,
-    QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery,
-    Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceQuery, WhyQuery,
+    Action, Alarm, ClearedCaches, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport,
+    ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeletedRetained,
+    Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm,
+    Published, QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow,
+    RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceQuery,
+    WhyQuery,
 };
 
 use crate::connectors::changes::{self, control_error};
 use crate::local::Local;
 use crate::{
-    actions, clients, connectors, denials, events, forwarding, nodes, publish, purge, queue, retained,
-    retained_tree, serve, subscriptions, top, trace, why,
+    access_caches, actions, clients, connection_counts, connectors, denials, events, forwarding, nodes,
+    publish, purge, queue, retained, retained_tree, serve, subscriptions, top, trace, why,
 };
 
 /// Inspects the whole cluster from this node, and answers the queries of the other nodes.
@@ -33,9 +34,10 @@ impl Inspector {
         Self(Arc::new(local))
     }
 
-    /// Answers the queries of other nodes until `stop` is cancelled.
+    /// Answers the queries of other nodes, and counts their connections for the broker, until `stop` is cancelled.
     pub async fn serve(self, stop: CancellationToken) {
-        serve::serve(self.0, stop).await;
+        let counting = stop.run_until_cancelled(connection_counts::run(&self.0));
+        tokio::join!(serve::serve(Arc::clone(&self.0), stop.clone()), counting);
     }
 }
 
@@ -126,6 +128,10 @@ impl ClusterView for Inspector {
 
     fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>> {
         Box::pin(denials::denials(&self.0))
+    }
+
+    fn clear_access_caches(&self) -> ControlFuture<'_, ClearedCaches> {
+        Box::pin(access_caches::clear(&self.0))
     }
 
     fn purge_queue(&self, id: String, is_confirmed: bool) -> ControlFuture<'_, u64> {

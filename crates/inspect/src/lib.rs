@@ -4,10 +4,12 @@
 //! does not respond is reported as missing, and the rest is returned. Start at [`Inspector`]; `query.rs` describes how
 //! nodes ask each other.
 
+mod access_caches;
 mod actions;
 pub mod alarms;
 mod backlogs;
 mod clients;
+mod connection_counts;
 mod connections;
 mod connectors;
 mod denials;

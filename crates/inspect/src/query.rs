@@ -31,10 +31,15 @@ pub(crate) trait Query: Clone + Serialize + DeserializeOwned + Send + Sync + 'st
     /// The answer, which must not exceed 1 MiB as JSON.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Returns how long the caller waits for the answer. A query with a longer timeout than the default is assumed to
-    /// sleep for most of it, and does not count towards the limit on concurrent queries.
+    /// Returns how long the caller waits for the answer.
     fn timeout(&self) -> Duration {
         DEFAULT_TIMEOUT
+    }
+
+    /// Returns whether the query counts towards the limit on concurrent queries. One with a longer timeout than the
+    /// default is assumed to sleep for most of it.
+    fn needs_slot(&self) -> bool {
+        self.timeout() <= DEFAULT_TIMEOUT
     }
 
     /// Answers on the node that was asked.
@@ -125,11 +130,7 @@ async fn open<Q: StreamQuery>(
 
 /// Answers a query on this node once it has a slot. Returns `None` if no slot becomes free in time.
 pub(crate) async fn answer_in_turn<Q: Query>(local: &Arc<Local>, query: Q) -> Option<Q::Reply> {
-    let _slot = if query.timeout() > DEFAULT_TIMEOUT {
-        None
-    } else {
-        Some(local.cluster().inspections.slot().await?)
-    };
+    let _slot = if query.needs_slot() { Some(local.cluster().inspections.slot().await?) } else { None };
     Some(query.answer(local).await)
 }
 

@@ -14,6 +14,7 @@ use crate::replicas::ReadShards;
 
 /// The queries that this node answers.
 const QUERIES: &[Handler] = &[
+    query::<crate::access_caches::ClearAccessCaches>(),
     query::<crate::actions::Actions>(),
     query::<crate::clients::Disconnect>(),
     query::<ReadShards<crate::backlogs::LongestQueues>>(),
@@ -25,6 +26,7 @@ const QUERIES: &[Handler] = &[
     query::<ReadShards<crate::stored_queue::ListQueue>>(),
     query::<ReadShards<crate::stored_queue::SearchQueue>>(),
     query::<ReadShards<crate::subscriptions::ScanSubscriptions>>(),
+    query::<crate::connection_counts::CountConnections>(),
     query::<crate::connections::Connections>(),
     query::<crate::connections::LiveSubscriptions>(),
     query::<crate::connections::MailboxMessages>(),

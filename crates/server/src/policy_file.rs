@@ -327,6 +327,21 @@ mod tests {
     }
 
     #[test]
+    fn the_files_alone_decide_the_settings_of_their_roles() {
+        let mut policy = Policy::default();
+        for (keys, expected) in [
+            ("", (false, None)),
+            ("mount_point = 't/'", (true, None)),
+            ("mount_point = 't/', limits.max_connections = 3", (true, Some(3))),
+            ("", (false, None)),
+        ] {
+            policy = applied(&policy, &format!("role.a = {{ {keys} }}"));
+            let role = &policy.roles["a"];
+            assert_eq!((role.mount_point.is_some(), role.limits.max_connections), expected);
+        }
+    }
+
+    #[test]
     fn directory_is_read_as_one_policy_and_errors_name_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = PolicyFile::new(

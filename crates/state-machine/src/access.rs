@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use zwerm_access::{
-    Change, ClientIds, NamePattern, Origin, Policy, RefusedPublish, Role, Rule, Settings, UnverifiedNames,
-    User, WideSubscriptions,
+    Change, ClientIds, NamePattern, Origin, Policy, RefusedPublish, Role, RoleLimits, Rule, Settings,
+    UnverifiedNames, User, WideSubscriptions,
 };
 
 use crate::audit::{AuditLog, summaries};
@@ -23,6 +23,10 @@ use crate::records::{
     AccessBan, AccessChange, AccessChanged, AccessHead, AccessRole, AccessSettings, AccessUser, Refusal,
     SetAccess, SetCredentials,
 };
+
+/// The last "rule" of a stored role with limits or a mount point. Older versions cannot parse it, so they reject a backup
+/// with such a role instead of restoring it without the fields that they do not know.
+const SETTINGS_MARKER: &str = "requires feature level 5";
 
 /// The versioned access policy. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
@@ -233,13 +237,27 @@ fn settings_from_record(record: &AccessSettings) -> Settings {
 }
 
 fn role_record(name: &str, role: &Role) -> AccessRole {
-    let rules = role.rules.iter().map(|rule| rule.to_toml()).collect();
-    AccessRole { name: name.to_owned(), rules, of_file: role.from_file }
+    let Role { rules, limits, mount_point, from_file } = role;
+    let marker = role.is_confining().then(|| SETTINGS_MARKER.to_owned());
+    AccessRole {
+        name: name.to_owned(),
+        rules: rules.iter().map(|rule| rule.to_toml()).chain(marker).collect(),
+        of_file: *from_file,
+        mount_point: mount_point.as_ref().map(ToString::to_string).unwrap_or_default(),
+        limits: if limits.is_empty() { String::new() } else { limits.to_toml() },
+    }
 }
 
+/// Returns `None` if any part is invalid, because a role without that part would allow more.
 fn role_from_record(record: &AccessRole) -> Option<Role> {
-    let rules = record.rules.iter().map(|rule| rule.parse::<Rule>().ok().map(Arc::new));
-    Some(Role { rules: rules.collect::<Option<_>>()?, from_file: record.of_file })
+    let AccessRole { rules, of_file, mount_point, limits, name: _ } = record;
+    let rules = rules.iter().filter(|rule| *rule != SETTINGS_MARKER);
+    Some(Role {
+        rules: rules.map(|rule| rule.parse::<Rule>().ok().map(Arc::new)).collect::<Option<_>>()?,
+        limits: if limits.is_empty() { RoleLimits::default() } else { RoleLimits::from_toml(limits)? },
+        mount_point: if mount_point.is_empty() { None } else { Some(mount_point.parse().ok()?) },
+        from_file: *of_file,
+    })
 }
 
 fn user_record(name: &str, user: &User) -> AccessUser {

@@ -120,7 +120,9 @@ impl Control {
                 Some(Record::CompactRoutes(record)) => compact.push(record),
                 Some(Record::Access(head)) => access = Access::from_head(&head),
                 Some(Record::AccessRole(role)) => {
-                    access.restore_role(&role).ok_or(SnapshotError::Damaged("invalid ACL rule"))?;
+                    access
+                        .restore_role(&role)
+                        .ok_or(SnapshotError::Damaged("invalid ACL rule, limit or mount point"))?;
                 }
                 Some(Record::AccessUser(user)) => access.restore_user(&user),
                 Some(Record::AccessBan(ban)) => {

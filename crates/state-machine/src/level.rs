@@ -68,7 +68,7 @@ pub const FEATURES: &[(Level, &str)] = &[
         5,
         "suspended nodes: `Suspend`, `Resume`, `DeferKick`, `Heartbeat.condition`, `Probe`; dead letters and \
          drop counts of connectors: `Message.moved`, `ListQueued`, `RemoveQueued`, `CountDrops`; message IDs in \
-         backups: `KeptIds`",
+         backups: `KeptIds`; limits and mount points of roles: `AccessRole.limits`, `AccessRole.mount_point`",
     ),
 ];
 
@@ -171,6 +171,9 @@ pub const DEAD_LETTERS: Level = 5;
 
 /// Bans on names that are stored in abbreviated form (`BanTarget::stored_name`).
 pub const ABBREVIATED_BANS: Level = 5;
+
+/// The level at which roles can have limits and a mount point, which an older node would not enforce.
+pub const ROLE_SETTINGS: Level = 5;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -280,10 +283,18 @@ impl SetAccess {
     /// Returns the level that its changes need.
     #[must_use]
     pub fn required_level(&self) -> Level {
-        let verifies_names = self.changes.iter().any(|change| {
-            matches!(&change.change, Some(access_change::Change::Settings(settings)) if settings.refuses_unverified_names)
+        let levels = self.changes.iter().map(|change| match &change.change {
+            Some(access_change::Change::Settings(settings)) if settings.refuses_unverified_names => {
+                VERIFIED_NAMES
+            }
+            Some(access_change::Change::Role(role))
+                if !role.mount_point.is_empty() || !role.limits.is_empty() =>
+            {
+                ROLE_SETTINGS
+            }
+            _ => ACCESS,
         });
-        if verifies_names { VERIFIED_NAMES } else { ACCESS }
+        levels.max().unwrap_or(ACCESS)
     }
 }
 

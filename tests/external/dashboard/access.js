@@ -18,6 +18,8 @@ export async function checkAccess(tab) {
   await scenario("access: a user can get a new password, be disabled and be removed", () => users(tab));
   await scenario("access: a ban keeps a client out until it is removed", () => bans(tab, "pump-*"));
   await scenario("access: a long ID with a line break can be banned", () => bans(tab, `pump-*\n${"7".repeat(300)}`));
+  await scenario("access: a role and its client show their mount point and limits", () => tenant(tab));
+  await scenario("access: clearing the cache names the nodes on which it failed", () => clearCache(tab));
 }
 
 async function roleAndUser(tab) {
@@ -125,4 +127,40 @@ async function bans(tab, id) {
   await tab.confirm("Remove ban", "pump-");
   await tab.sees("Nobody is banned");
   await (await connect(3, id)).endAsync();
+}
+
+/** @param {import("./browser.js").Tab} tab */
+async function tenant(tab) {
+  const limits = { max_connections: 1200, max_packet_size: "64KiB" };
+  await changePolicy({ set_role: { name: "tenant", mount_point: "tenants/%u/", limits } });
+  await changePolicy({ add_user: { name: "acme", password: "password of acme", roles: ["tenant"] } });
+  await tab.go("roles");
+  await tab.button("Add rule to tenant").click();
+  await tab.applyChange({ Topics: "tenants/%u/#" }, "Add rule", "allow all tenants/%u/#");
+  await tab.rows("Rules of tenant", "tenants/%u/#").waitFor();
+  for (const text of [/^tenants\/%u\/$/, "1,200", "64 KiB"]) await tab.sees(text, tab.card("tenant"));
+
+  const client = await connect(2, "mixer", { username: "acme", password: "password of acme" });
+  await client.subscribeAsync("speed");
+  await tab.go("clients?user=acme");
+  const row = tab.rows("Clients", "$mount/tenants/acme//mixer");
+  assert.equal(await row.locator('[data-label="Mount point"]').textContent(), "tenants/acme/");
+  tab.expectFailedRequests(/404.*mixer/);
+  await row.getByRole("link").click();
+  for (const text of ["tenants/acme/", "Max connections", "64 KiB"]) await tab.sees(text, tab.card("Session"));
+  await tab.fill(tab.main, { Topic: "speed" });
+  await tab.button("Explain").click();
+  await tab.sees("outside its mount point");
+  await client.endAsync();
+}
+
+/** @param {import("./browser.js").Tab} tab */
+async function clearCache(tab) {
+  await tab.go("roles");
+  const json = { cleared: ["node-1", "node-3"], failed: [{ node: "node-2", error: "timed out" }], missing: [] };
+  await tab.page.route("**/access/cache/clear", (route) => route.fulfill({ json }), { times: 1 });
+  await tab.button("Clear cache").click();
+  await tab.button("Clear cache", tab.dialog).click();
+  await tab.confirm("Clear cache", "may still apply on node-2 (timed out)");
+  await tab.sees("The cache was cleared on 3 nodes.");
 }

@@ -10,6 +10,8 @@ mod mosquitto;
 #[cfg(test)]
 mod policies;
 #[cfg(test)]
+mod role_settings;
+#[cfg(test)]
 mod verdicts;
 
 use std::sync::Arc;

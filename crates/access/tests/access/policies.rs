@@ -82,7 +82,10 @@ fn other_errors_include_their_location() {
         ("version = 2", "line 1: unsupported policy version: expected version = 1"),
         ("version = 1\nroles = 3", "line 2: unknown key \"roles\": expected version, settings, role or user"),
         ("version = 1\nrole = 3", "line 2, role: expected a table, found integer"),
-        ("version = 1\n[role.a]\nrule = []", "line 3, role a: unknown key \"rule\": expected rules"),
+        (
+            "version = 1\n[role.a]\nrule = []",
+            "line 3, role a: unknown key \"rule\": expected rules, mount_point or limits",
+        ),
         (
             "version = 1\n[role.a]\nrules = 3",
             "line 3, role a: rules must be a list, such as rules = [{ allow = \"all\" }]",
@@ -256,7 +259,7 @@ fn policies() -> impl Strategy<Value = Policy> {
         let mut policy = Policy::default();
         for (name, rules) in roles {
             let rules = rules.iter().filter_map(|rule| rule.parse::<Rule>().ok()).map(Arc::new).collect();
-            let role = zwerm_access::Role { rules, from_file: false };
+            let role = zwerm_access::Role { rules, ..Default::default() };
             policy.roles.insert(name.into(), Arc::new(role));
         }
         let roles: Vec<_> = policy.roles.keys().map(ToString::to_string).collect();

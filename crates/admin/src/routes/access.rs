@@ -3,8 +3,8 @@
 use axum::Json;
 use zwerm_api_types::{
     AccessPolicy, AclTestRequest, AclTestResponse, ApiRole, Audit, BanRow, BanSubject, ChangeOutcome,
-    ChangeRequest, DenialLog, NewBan, NodeDenial, Page, PolicyChange, PolicyPage, PolicyQuery, Roles,
-    UserRow,
+    ChangeRequest, ClearedCaches, DenialLog, NewBan, NodeDenial, Page, PolicyChange, PolicyPage, PolicyQuery,
+    Roles, UserRow,
 };
 
 use super::call::{Call, Reply};
@@ -93,6 +93,7 @@ fn subject(change: &PolicyChange) -> String {
         PolicyChange::RemoveUser(user) => format!("user {}", user.name),
         PolicyChange::AddRule(rule) => format!("role {}", rule.role),
         PolicyChange::DropRule(rule) => format!("role {}", rule.role),
+        PolicyChange::SetRole(role) => format!("role {}", role.name),
         PolicyChange::RemoveRole(role) => format!("role {}", role.name),
         PolicyChange::AddBan(ban) => format!("ban on {}", ban.on),
         PolicyChange::RemoveBan(on) => format!("ban on {on}"),
@@ -101,11 +102,28 @@ fn subject(change: &PolicyChange) -> String {
 }
 
 /// Tests whether a client may publish or subscribe, and returns the ACL rule that decides. Changes nothing.
+///
+/// The node also asks the database and the authorization service of the listener, and adds any mount point to the topic.
 #[utoipa::path(post, path = "/api/v1/access/test", request_body = AclTestRequest, responses(
     (status = 200, description = "The test result.", body = AclTestResponse),
 ))]
 pub(super) async fn test_acl(call: &Call) -> Reply<AclTestResponse> {
     Ok(Json(call.node().access.test(call.json()?).await?))
+}
+
+/// Clears the cached logins, ACL rows and decisions of the authorization service on all nodes.
+///
+/// Each node then checks its connected clients again. The response names the nodes that failed or did not respond.
+#[utoipa::path(post, path = "/api/v1/access/cache/clear", responses(
+    (status = 200, description = "The outcome on each node.", body = ClearedCaches),
+))]
+pub(super) async fn clear_caches(call: &mut Call) -> Reply<ClearedCaches> {
+    call.no_query()?;
+    let outcome = call.node().cluster.clear_access_caches().await?;
+    let cleared = outcome.cleared.len();
+    call.object =
+        Some(format!("{cleared} of {} nodes", cleared + outcome.failed.len() + outcome.missing.len()));
+    Ok(Json(outcome))
 }
 
 /// Returns the last 1,000 changes to the access policy and to API tokens. They are the same on every node.

@@ -162,6 +162,7 @@ routes! {
     GET    "/api/v1/access/roles"             Read    NONE    access::list_roles;
     POST   "/api/v1/access/change"            Operate CHANGE  access::change_policy;
     POST   "/api/v1/access/test"              Read    NONE    access::test_acl;
+    POST   "/api/v1/access/cache/clear"       Operate CHANGE  access::clear_caches;
     GET    "/api/v1/access/audit"             Read    NONE    access::policy_changes;
     GET    "/api/v1/access/denials"           Read    NONE    access::list_denials;
     GET    "/api/v1/access/refusals"          Read    NONE    access::denials;

@@ -191,6 +191,13 @@ impl ClusterView for FakeCluster {
         self.reply((), page(&with(alarm(), json!({ "ended_ms": 2 }))))
     }
 
+    fn clear_access_caches(&self) -> ControlFuture<'_, ClearedCaches> {
+        self.reply(
+            (),
+            json!({"cleared": ["node-1"], "failed": [{"node": "node-2", "error": "e"}], "missing": []}),
+        )
+    }
+
     fn denials(&self) -> ControlFuture<'_, Page<NodeDenial>> {
         let denial = json!({
             "node": "node-2", "at_ms": 1, "times": 1, "what": "publish", "client_id": "pump", "topic": "a", "reason": "r",

@@ -201,7 +201,13 @@ impl NodeAccess for FakeNode {
             client_ids: "owned".into(),
             unverified_names: Some("admit".into()),
         };
-        let roles = vec![RoleRow { name: "plant".into(), rules, of_file: true }];
+        let roles = vec![RoleRow {
+            name: "plant".into(),
+            rules,
+            mount_point: None,
+            limits: Default::default(),
+            of_file: true,
+        }];
         let on = BanSubject::ClientId("pump-7".into());
         let bans = vec![BanRow { on, until_ms: Some(1), reason: "floods".into() }];
         Box::pin(async { Ok(AccessPolicy { version: 7, settings, roles, users: vec![user], bans }) })
@@ -251,6 +257,14 @@ impl NodeAccess for FakeNode {
     fn audit(&self) -> Audit {
         let what = vec!["user anna: new".into()];
         Audit { changes: vec![AuditRow { at_ms: 1, version: 2, by: "local".into(), what }] }
+    }
+
+    fn clear_caches(&self) -> ControlFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn backend_problems(&self) -> Vec<String> {
+        Vec::new()
     }
 
     fn denials(&self) -> DenialLog {

@@ -58,9 +58,12 @@ async fn an_operator_can_change_only_bans() {
     let bans = r#"{"add_ban":{"on":{"user":"a"}}},{"remove_ban":{"user":"b"}}"#;
     let (_, outcome) = node.post(path, OPERATOR, &format!(r#"{{"changes":[{bans}]}}"#)).await;
     assert_eq!(outcome["changed"][0]["name"], "token operator from 127.0.0.1");
-    for other in
-        [r#"{"add_user":{"name":"a"}}"#, r#"{"remove_role":{"name":"a"}}"#, r#"{"apply":{"files":[]}}"#]
-    {
+    for other in [
+        r#"{"add_user":{"name":"a"}}"#,
+        r#"{"set_role":{"name":"a"}}"#,
+        r#"{"remove_role":{"name":"a"}}"#,
+        r#"{"apply":{"files":[]}}"#,
+    ] {
         let body = format!(r#"{{"changes":[{bans},{other}]}}"#);
         node.call("POST", path, OPERATOR, &body).await.assert_error(403, "requires the role admin");
         assert_eq!(node.call("POST", path, ADMIN, &body).await.status, 200);

@@ -39,6 +39,7 @@ GET    /api/v1/access/audit                     read
 GET    /api/v1/access/refusals                  read
 POST   /api/v1/access/test                      read     {"action":"publish","topic":"a"}
 POST   /api/v1/access/change                    operate  {"changes":[{"add_ban":{"on":{"user":"a"}}}]}
+POST   /api/v1/access/cache/clear               operate
 POST   /api/v1/node/drain                       operate  {"for_good":true}
 POST   /api/v1/node/undrain                     operate
 POST   /api/v1/node/verify                      operate

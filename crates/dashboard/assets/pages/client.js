@@ -2,7 +2,7 @@
 
 import { find, get } from "../api.js";
 import { h, render } from "../dom.js";
-import { age, bytes, count, dateTime, decimal, duration, expiry, plural, sum, words } from "../format.js";
+import { age, bytes, count, dateTime, decimal, duration, expiry, plural, roleLimits, sum, words } from "../format.js";
 import { href } from "../route.js";
 import { button } from "../widgets/form.js";
 import {
@@ -182,6 +182,7 @@ function sessionCard(client) {
             (connection ? lifetime(connection.session_expiry_s) : !client.connected && expiry(client.expires_ms)),
         ],
         ["User", connection && (connection.user === null ? "Anonymous" : code(connection.user))],
+        ["Mount point", client.mount_point && code(client.mount_point)],
         ["Address", connection?.address && code(connection.address)],
         ["Transport", connection?.transport],
         ["Keep alive", connection && (connection.keep_alive_s ? `${connection.keep_alive_s} s` : "None")],
@@ -189,6 +190,7 @@ function sessionCard(client) {
         ["Namespace", connection?.socket && code(connection.socket.namespace)],
         ["Will topic", client.will_topic !== null && code(client.will_topic)],
         ["Shard", `${client.shard}`],
+        ...roleLimits(connection?.limits),
       ]),
     ),
   );

@@ -129,6 +129,11 @@ function clientTable(clients) {
     clients,
     [
       ["Client ID", (client) => clientLink(client.id), "literal"],
+      clients.some((client) => client.mount_point) && [
+        "Mount point",
+        (client) => (client.mount_point ? code(client.mount_point) : muted(UNKNOWN)),
+        "literal",
+      ],
       ["State", (client) => [connectionState(client), client.since_ms !== null && muted(` ${age(client.since_ms)}`)]],
       ["Protocol", (client) => PROTOCOLS[client.protocol]],
       ["User", (client) => (client.connection?.user ? code(client.connection.user) : muted(UNKNOWN)), "literal"],

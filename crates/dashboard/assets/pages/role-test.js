@@ -37,7 +37,7 @@ export function testCard() {
   }
 
   return card(
-    { title: "Test the rules", hint: "See which rule decides, without connecting a client" },
+    { title: "Test the rules", hint: "See which rule, ACL row or service decides, without connecting a client" },
     padded(
       form(test, [
         row(
@@ -50,7 +50,7 @@ export function testCard() {
               ["subscribe", "Subscribe"],
             ]),
           ),
-          field("Topic", input("topic", { required: true })),
+          field("Topic", input("topic", { required: true, placeholder: "As the client sends it" })),
           submitButton("Test"),
         ),
         h(

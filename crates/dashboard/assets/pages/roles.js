@@ -1,11 +1,25 @@
-// The Roles page: the ACL rules of each role, a form to test them, recent denials and the audit log.
+// The Roles page: the rules and settings of each role, a form to test them, recent denials and the audit log.
 
-import { get } from "../api.js";
+import { get, post } from "../api.js";
 import { h, render } from "../dom.js";
-import { count, dateTime, words } from "../format.js";
+import { count, dateTime, plural, roleLimits, words } from "../format.js";
 import { can } from "../session.js";
+import { confirmAction } from "../widgets/dialog.js";
 import { button, iconButton } from "../widgets/form.js";
-import { actions, card, chips, clientLink, code, empty, heading, muted, region, stack } from "../widgets/layout.js";
+import {
+  actions,
+  card,
+  chips,
+  clientLink,
+  code,
+  empty,
+  facts,
+  heading,
+  muted,
+  padded,
+  region,
+  stack,
+} from "../widgets/layout.js";
 import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
 import { CONDITIONS, listOf, roleEditor, addRole } from "./role-editor.js";
@@ -38,6 +52,7 @@ export function rolesPage({ refresh }) {
       heading(
         "Roles",
         "The first rule that matches decides. An operation that no rule allows is denied.",
+        can("operate") && button("Clear cache", () => clearCache(refresh)),
         can("admin") && button("Add role", () => addRole(refresh), { kind: "primary", symbol: "add" }),
       ),
       roles,
@@ -55,6 +70,26 @@ export function rolesPage({ refresh }) {
         get("access/audit").then((log) => render(audit, auditTable(log))),
       ]),
   };
+}
+
+/** @param {() => unknown} done */
+function clearCache(done) {
+  confirmAction({
+    action: "Clear cache",
+    target: "All nodes",
+    consequence: "The nodes ask the database and the HTTP service again about every connected client.",
+    async run() {
+      /** @type {Api.ClearedCaches} */
+      const { cleared, failed, missing } = await post("access/cache/clear");
+      const others = [
+        ...failed.map(({ node, error }) => `${node} (${error})`),
+        ...missing.map(({ name, reason }) => `${name} (${words(reason).toLowerCase()})`),
+      ];
+      if (others.length > 0) throw new Error(`Earlier permissions may still apply on ${others.join(", ")}.`);
+      return `The cache was cleared on ${plural(cleared.length, "node")}.`;
+    },
+    done,
+  });
 }
 
 /** @param {Api.Rule} rule */
@@ -76,17 +111,20 @@ const conditionsOf = (rule) =>
  * @param {() => unknown} done
  */
 function roleCard(role, version, done) {
-  const { name, rules } = role;
+  const { name, rules, mount_point: prefix, limits } = role;
   const editor = can("admin") && !role.of_file && roleEditor(role, version, done);
   const tools = editor && [
     button("Add rule", editor.addRule, { name: `Add rule to ${name}` }),
     !BUILT_IN.has(name) && button("Remove", editor.removeRole, { kind: "danger", name: `Remove role ${name}` }),
   ];
   const hint = role.of_file ? "Managed by the policy file" : BUILT_IN.get(name);
-  if (rules.length === 0)
-    return card({ title: name, hint, tools, key: name }, h("div", { class: "card-footer" }, "This role has no rules."));
+  const header = { title: name, hint, tools, key: name };
+  const settings =
+    (prefix || limits) && padded(facts([["Mount point", prefix && code(prefix)], ...roleLimits(limits)]));
+  if (rules.length === 0) return card(header, settings, h("div", { class: "card-footer" }, "This role has no rules."));
   return card(
-    { title: name, hint, tools, key: name },
+    header,
+    settings,
     h(
       "div",
       { class: "rules" },

@@ -9,7 +9,8 @@ use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::argument;
 use super::{
-    absence, authorization, availability, backlog, connector, drops, publishers, session, subscription,
+    absence, authorization, availability, backlog, connector, drops, mount_point, publishers, session,
+    subscription,
 };
 
 /// Turns the facts into an explanation.
@@ -50,15 +51,20 @@ fn run_checks(facts: &Facts) -> Vec<(&'static str, Finding)> {
 
 fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let detail = facts.subscriber.detail();
+    let reachable = detail.filter(|_| !mount_point::excludes_topic(facts));
     vec![
+        ("mount_point", mount_point::check(facts)),
         ("session", session::check(facts)),
         ("session", detail.map(|detail| absence::check(facts, detail)).unwrap_or_default()),
-        ("subscription", Vec::from_iter(detail.map(|detail| subscription::check(facts, detail)))),
+        ("subscription", Vec::from_iter(reachable.map(|detail| subscription::check(facts, detail)))),
         (
             "subscription",
             Vec::from_iter(detail.and_then(|detail| subscription::without_retained(facts, detail))),
         ),
-        ("authorization", Vec::from_iter(detail.map(|detail| authorization::check(facts, &detail.client)))),
+        (
+            "authorization",
+            Vec::from_iter(reachable.map(|detail| authorization::check(facts, &detail.client))),
+        ),
         ("nodes", availability::check(facts)),
         ("publisher", publishers::check(facts)),
         ("queue", Vec::from_iter(detail.map(|detail| backlog::check(facts, &detail.client)))),
@@ -76,6 +82,7 @@ fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
         findings
     });
     vec![
+        ("mount_point", mount_point::check(facts)),
         ("session", connector::session(facts)),
         (
             "subscription",

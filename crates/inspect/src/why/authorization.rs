@@ -7,6 +7,9 @@ use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::{argument, quote};
 
+pub(super) const REPAIR_THE_BACKEND: &str =
+    "Repair the database or the HTTP service. `zwerm ctl alarms` names the cause.";
+
 pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
     let name = facts.quoted_client();
     let topic = facts.quoted_topic();
@@ -22,12 +25,16 @@ pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
             argument(&facts.topic, "TOPIC")
         ));
     };
+    if decision.is_undecided {
+        return undecided(&format!("{name} may receive {topic}"), decision);
+    }
     let who = identity(decision);
     let reason = &decision.reason;
     let caveat = if client.connected {
         ""
     } else {
-        " The client is offline, so rules that depend on its token, certificate or listener were not considered."
+        " The client is offline, so rules that depend on its token, certificate or listener were not considered, and neither \
+         were ACL rows or an authorization service."
     };
     if decision.is_allowed {
         return Finding::fine(format!("The ACL allows {who} to receive the topic ({reason}).{caveat}"));
@@ -48,6 +55,15 @@ pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
         .remedy(remedy(facts, "subscribe", reason))
 }
 
+/// Reports that the authorization service has not answered `question`.
+pub(super) fn undecided(question: &str, decision: &Decision) -> Finding {
+    let summary = format!(
+        "It is undecided whether {question} ({}). Whatever needs a new decision of the authorization service waits or fails.",
+        decision.reason
+    );
+    Finding::new(Weight::Likely, Cause::BackendUnavailable, summary).remedy(REPAIR_THE_BACKEND)
+}
+
 /// Names the user that a decision is about.
 pub(super) fn identity(decision: &Decision) -> String {
     decision
@@ -56,9 +72,21 @@ pub(super) fn identity(decision: &Decision) -> String {
         .map_or_else(|| "this anonymous client".to_owned(), |user| format!("user {}", quote(user)))
 }
 
+/// Names what decided, if that was the database or the authorization service.
+pub(super) fn backend_of(reason: &str) -> Option<&'static str> {
+    // The topics of a rule follow the colon.
+    let source = reason.split(':').next()?;
+    [("ACL row", "the rows in the database"), ("authorization service", "the answer of the service")]
+        .into_iter()
+        .find_map(|(words, name)| source.contains(words).then_some(name))
+}
+
 /// Returns the remedy for a denial. `action` is `subscribe` or `publish`.
 pub(super) fn remedy(facts: &Facts, action: &str, reason: &str) -> String {
-    // The reason is either `rule 1 of the token...` or `role plant, rule 1...`, and no role can override a token.
+    if let Some(source) = backend_of(reason) {
+        return format!("If this is not intended, change {source}, and run `zwerm ctl acl clear-cache`.");
+    }
+    // Any other reason is either `rule 1 of the token...` or `role plant, rule 1...`, and no role can override a token.
     if reason.starts_with("rule ") {
         return "The rule comes from the client's JWT or from the HTTP authentication backend. If it is not intended, \
                 change it there, and reconnect the client."

@@ -1,7 +1,8 @@
-//! The check `nodes`: whether the cluster has its quorum, and whether its nodes work.
+//! The check `nodes`: whether the cluster has its quorum, and whether its nodes and their backends work.
 
 use zwerm_api_types::{Cause, MissingReason};
 
+use super::authorization::REPAIR_THE_BACKEND;
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::{count, list, quote};
@@ -31,7 +32,20 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     if findings.is_empty() {
         findings.push(Finding::fine("All nodes are up."));
     }
+    findings.extend(failing_backend(facts));
     findings
+}
+
+fn failing_backend(facts: &Facts) -> Option<Finding> {
+    let (_, problem) = facts.backend_problems.first()?;
+    let mut nodes: Vec<String> = facts.backend_problems.iter().map(|(node, _)| node.clone()).collect();
+    nodes.dedup();
+    let summary = format!(
+        "{} cannot use a backend for logins or authorization ({problem}), so clients may be unable to connect, \
+         subscribe or publish.",
+        list(&nodes)
+    );
+    Some(Finding::new(Weight::Background, Cause::BackendUnavailable, summary).remedy(REPAIR_THE_BACKEND))
 }
 
 /// Returns a clause such as `node-3 went down 2 minutes ago`, if any node is down.

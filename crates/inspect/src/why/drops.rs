@@ -3,12 +3,13 @@
 //! A connection knows the number of its drops and the topic of the last one, the event history has the topic of the
 //! first one, and the shard knows only that a persistent queue has overflowed.
 
+use zwerm_access::RoleLimits;
 use zwerm_api_types::{Cause, ClientDetail, ClientEvent, ClientEventKind, ClientRow};
 use zwerm_broker::{AclDenial, QueueLoss};
 
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
-use super::wording::{count, number, quote};
+use super::wording::{count, list, number, quote};
 
 /// A reason for which a connection drops messages.
 struct Reason {
@@ -139,7 +140,28 @@ fn dropped(facts: &Facts, reason: &Reason) -> Option<Finding> {
             ),
         ),
     };
-    Some(Finding::new(weight, reason.cause, summary).detail(detail).remedy(reason.remedy))
+    let role = if reason.cause == Some(Cause::MailboxFull) { role_limits(facts) } else { String::new() };
+    Some(
+        Finding::new(weight, reason.cause, summary).detail(detail).remedy(format!("{}{role}", reason.remedy)),
+    )
+}
+
+/// Returns a sentence, with a leading space, if a role limits the client's queue or may do so.
+fn role_limits(facts: &Facts) -> String {
+    let party = &facts.subscriber;
+    let describe = |name| Some(quote(&RoleLimits::describe(name, party.role_limit(name)?)));
+    let limits: Vec<String> =
+        ["max_queued_messages", "max_queued_bytes"].into_iter().filter_map(describe).collect();
+    match party.connection() {
+        None => {
+            " A role of the client can set a lower `max_queued_messages` or `max_queued_bytes`.".to_owned()
+        }
+        Some(_) if limits.is_empty() => String::new(),
+        Some(_) => format!(
+            " Its role also sets {}; change that with `zwerm ctl role set`, and reconnect the client.",
+            list(&limits)
+        ),
+    }
 }
 
 fn full_queue(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
@@ -183,10 +205,11 @@ fn full_queue(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
         ),
         (None, None) => return None,
     };
-    Some(Finding::new(weight, Cause::QueueFull, summary).remedy(
+    Some(Finding::new(weight, Cause::QueueFull, summary).remedy(format!(
         "Let the client catch up, or raise `mqtt.session_queue_messages` and `mqtt.session_queue_bytes`. \
-         `mqtt.session_queue_full` decides whether the oldest or the newest message is dropped.",
-    ))
+         `mqtt.session_queue_full` decides whether the oldest or the newest message is dropped.{}",
+        role_limits(facts)
+    )))
 }
 
 fn purged(facts: &Facts) -> Option<Finding> {

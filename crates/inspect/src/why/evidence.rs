@@ -1,14 +1,19 @@
 //! The query for what only single nodes know about a missing message: ACL decisions, rejections and queue overflows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use zwerm_broker::{AclDecision, AclDenial, DeniedOperation, FilterOutcome};
 use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
 
 use crate::events::MAX_EVENTS;
 use crate::local::Local;
 use crate::query::Query;
+
+/// How long the authorization service may take. The rest of the evidence must still arrive within the query's timeout.
+const DECISION_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 /// Asks a node what it knows about a subscriber, a topic and optionally a publisher.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -38,6 +43,8 @@ pub(crate) struct Evidence {
     pub(super) is_published_with_qos0: bool,
     /// Whether a matching subscription of the subscriber queues QoS 0 messages.
     pub(super) queues_qos0: bool,
+    /// The name of the node and the problem, for each database or HTTP service that is failing.
+    pub(super) backend_problems: Vec<(String, String)>,
 }
 
 impl Evidence {
@@ -56,6 +63,7 @@ impl Evidence {
             filter_notes: [self.filter_notes, other.filter_notes].concat(),
             is_published_with_qos0: self.is_published_with_qos0 || other.is_published_with_qos0,
             queues_qos0: self.queues_qos0 || other.queues_qos0,
+            backend_problems: [self.backend_problems, other.backend_problems].concat(),
         }
     }
 }
@@ -65,12 +73,15 @@ impl Evidence {
 pub(super) struct Decision {
     pub(super) user: Option<String>,
     pub(super) is_allowed: bool,
+    /// Whether the authorization service failed to decide. The reason then says why.
+    #[serde(default)]
+    pub(super) is_undecided: bool,
     pub(super) reason: String,
 }
 
 impl From<AclDecision> for Decision {
-    fn from(AclDecision { user, is_allowed, reason }: AclDecision) -> Self {
-        Self { user, is_allowed, reason }
+    fn from(AclDecision { user, is_allowed, is_undecided, reason }: AclDecision) -> Self {
+        Self { user, is_allowed, is_undecided, reason }
     }
 }
 
@@ -118,6 +129,11 @@ impl Query for FindEvidence {
         let broker = &local.broker;
         let id = self.client_id.as_str();
         let publisher = self.publisher.as_deref();
+        let (receive, publish) = tokio::join!(
+            decide(broker.explain_receive(id, &topic)),
+            decide(async { broker.explain_publish(publisher?, &topic).await }),
+        );
+        let problems = local.access.backend_problems().into_iter();
         let denials = broker.denials();
         let is_by = |denial: &AclDenial, id: &str| denial.client_id == AclDenial::truncate(id);
         let denied_subscription = latest(&denials, DeniedOperation::Subscribe, |denial| {
@@ -136,8 +152,8 @@ impl Query for FindEvidence {
             session.subscriptions().any(|(filter, options)| options.queues_qos0 && filter.matches(&topic))
         });
         Evidence {
-            receive: broker.explain_receive(id, &topic).map(Decision::from),
-            publish: publisher.and_then(|id| broker.explain_publish(id, &topic)).map(Decision::from),
+            receive,
+            publish,
             denied_subscription,
             denied_publish,
             user_hash: replica.and_then(|view| view.state().owner(id).map(|entry| entry.user().unwrap_or(0))),
@@ -148,8 +164,17 @@ impl Query for FindEvidence {
             filter_notes: filter_notes(local, id, &topic),
             is_published_with_qos0: broker.has_routed_qos0(&topic),
             queues_qos0,
+            backend_problems: problems.map(|problem| (local.name().to_owned(), problem)).collect(),
         }
     }
+}
+
+async fn decide(decision: impl Future<Output = Option<AclDecision>>) -> Option<Decision> {
+    let Ok(decision) = timeout(DECISION_TIMEOUT, decision).await else {
+        let reason = format!("no response within {} ms", DECISION_TIMEOUT.as_millis());
+        return Some(Decision { user: None, is_allowed: false, is_undecided: true, reason });
+    };
+    decision.map(Decision::from)
 }
 
 fn latest(
@@ -185,6 +210,7 @@ fn rejected_publish(local: &Local, topic: &str, publisher: Option<&str>) -> Opti
         ReasonCode::PayloadFormatInvalid => "its payload was declared as UTF-8 but was not",
         ReasonCode::TopicNameInvalid => "its topic was not a valid `$delayed/SECONDS/TOPIC`",
         ReasonCode::QuotaExceeded => "a shard was out of disk space",
+        ReasonCode::UnspecifiedError => "the authorization service did not decide in time",
         _ => "it was invalid",
     };
     let reason = format!("{reason} (reason code 0x{:02X})", found.reason as u8);
@@ -195,13 +221,23 @@ fn filter_notes(local: &Local, id: &str, topic: &TopicName) -> Vec<FilterNote> {
     let mut notes =
         local.broker.connection(id).map(|connection| connection.filter_notes()).unwrap_or_default();
     notes.retain(|note| TopicFilter::new(note.filter.as_str()).is_ok_and(|filter| filter.matches(topic)));
+    let is_limited = local.broker.role_limits(id).is_some_and(|limits| limits.max_subscriptions.is_some());
     let describe = |note: zwerm_broker::FilterNote| {
         let rejection = match note.outcome {
             FilterOutcome::NoRetained => None,
+            FilterOutcome::Rejected(ReasonCode::QuotaExceeded) if is_limited => {
+                Some(if note.filter.starts_with("$exclusive/") {
+                    "another client held the exclusive subscription, or the session was at the `max_subscriptions` of its role"
+                } else {
+                    "the session was at the `max_subscriptions` of its role"
+                })
+            }
             FilterOutcome::Rejected(ReasonCode::QuotaExceeded) => {
                 Some("another client held the exclusive subscription, or there were too many of them")
             }
-            FilterOutcome::Rejected(ReasonCode::UnspecifiedError) => Some("its shard did not respond"),
+            FilterOutcome::Rejected(ReasonCode::UnspecifiedError) => {
+                Some("its shard or the authorization service did not respond")
+            }
             FilterOutcome::Rejected(_) => Some("the configuration disables this kind of subscription"),
         };
         FilterNote {

@@ -4,9 +4,10 @@ use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientEventKind, Connection, ConnectorRow, Missing, QueuedMessage, RetainedRow,
 };
 use zwerm_broker::QueueLoss;
-use zwerm_wire::TopicName;
+use zwerm_wire::{TopicFilter, TopicName};
 
 use super::evidence::{Decision, Denial, FilterNote, QueueOverflow};
+use super::question::mount_of;
 use super::wording;
 
 /// For how long a past event, such as a drop, can be the answer. Older ones are only mentioned.
@@ -17,6 +18,10 @@ const RECENT_MS: u64 = 3_600_000;
 pub(super) struct Facts {
     pub(super) now_ms: u64,
     pub(super) topic: TopicName,
+    /// Whether the caller gave the topic without the subscriber's mount point.
+    pub(super) is_topic_translated: bool,
+    /// The name of each node on which a database or HTTP service is failing, and the problem.
+    pub(super) backend_problems: Vec<(String, String)>,
     pub(super) subscriber: Party,
     /// The publisher, if the caller named one.
     pub(super) publisher: Option<Party>,
@@ -57,6 +62,17 @@ impl Facts {
         wording::quote(&self.topic)
     }
 
+    /// Returns a topic or filter as the subscriber would send it, for use in a sentence.
+    pub(super) fn quoted_as_sent(&self, full: &str) -> String {
+        let prefix = mount_of(&self.subscriber.id).map_or("", |mount| mount.as_str());
+        let parsed = TopicFilter::new(full).ok();
+        let tail = parsed.as_ref().map_or(full, |filter| filter.parts().filter);
+        wording::quote(
+            &[full.strip_suffix(tail).unwrap_or_default(), tail.strip_prefix(prefix).unwrap_or(tail)]
+                .concat(),
+        )
+    }
+
     /// Describes a time in the past, such as `3 minutes ago`.
     pub(super) fn ago(&self, at_ms: u64) -> String {
         wording::ago(self.now_ms.saturating_sub(at_ms))
@@ -93,6 +109,8 @@ pub(super) struct ClusterState {
 #[derive(Debug, Clone)]
 pub(super) struct Party {
     pub(super) id: String,
+    /// The full IDs of the mounted clients that the caller may have meant instead.
+    pub(super) namesakes: Vec<String>,
     pub(super) session: Session,
     /// Its events, oldest first.
     pub(super) events: Vec<ClientEvent>,
@@ -114,6 +132,11 @@ impl Party {
 
     pub(super) fn connection(&self) -> Option<&Connection> {
         self.detail()?.client.connection.as_ref()
+    }
+
+    /// Returns a limit that its roles set, if it is connected.
+    pub(super) fn role_limit(&self, name: &str) -> Option<u64> {
+        self.connection()?.limits.get(name).copied()
     }
 
     /// Returns the event that ended its latest connection that has ended.

@@ -7,13 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
+use zwerm_access::Mount;
 use zwerm_admin::ControlError;
-use zwerm_api_types::{ClientDetail, ClientRow, Missing, connector_of};
+use zwerm_api_types::{ClientDetail, ClientEvent, ClientEventKind, ClientRow, Missing, connector_of};
 use zwerm_wire::{TopicFilter, TopicName};
 
 use super::delayed::SearchDelayed;
 use super::evidence::{Decision, Evidence, FindEvidence, Login};
 use super::facts::{ActiveBan, Backlog, BlockedUser, ClusterState, Facts, Party, Session};
+use super::lockout::is_connection_limit;
+use super::question::{Question, Subject};
+use super::session::ROUNDING_MS;
 use crate::alarms::kinds::QUORUM_LOST;
 use crate::connections::Connections;
 use crate::local::Local;
@@ -29,19 +33,19 @@ const ACK_WATCH: Duration = Duration::from_secs(1);
 const FIRST_INCARNATION: u64 = 1 << 20;
 
 /// Collects the facts about a subscriber, a topic and optionally a publisher.
-pub(super) async fn gather(
-    local: &Arc<Local>,
-    client_id: String,
-    topic: TopicName,
-    publisher: Option<String>,
-) -> Result<Facts, ControlError> {
-    let query =
-        FindEvidence { client_id: client_id.clone(), topic: topic.to_string(), publisher: publisher.clone() };
-    let delayed = SearchDelayed { topic: topic.to_string(), publisher: publisher.clone() };
+pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Facts, ControlError> {
+    let Question { subscriber, publisher, topic, is_topic_translated } = question;
+    let publisher_id = publisher.as_ref().map(|publisher| publisher.id.clone());
+    let query = FindEvidence {
+        client_id: subscriber.id.clone(),
+        topic: topic.to_string(),
+        publisher: publisher_id.clone(),
+    };
+    let delayed = SearchDelayed { topic: topic.to_string(), publisher: publisher_id };
     let mut coverage = Coverage::default();
     let (subscriber, publisher, found, retained, delayed, cluster) = tokio::join!(
-        party(local, client_id),
-        OptionFuture::from(publisher.map(|id| party(local, id))),
+        party(local, subscriber),
+        OptionFuture::from(publisher.map(|subject| party(local, subject))),
         ask_all(local, query),
         retained::retained_message(local, topic.to_string()),
         read_one(local, &topic, delayed, &mut coverage),
@@ -81,6 +85,8 @@ pub(super) async fn gather(
     Ok(Facts {
         now_ms: local.cluster().now_ms(),
         topic,
+        is_topic_translated,
+        backend_problems: evidence.backend_problems,
         subscriber,
         publisher,
         denied_subscription: evidence.denied_subscription,
@@ -131,10 +137,12 @@ async fn withholds_acks(local: &Arc<Local>, client: &ClientRow) -> bool {
 }
 
 /// Reads the session and the events of a client.
-async fn party(local: &Arc<Local>, id: String) -> Result<(Party, Vec<Missing>), ControlError> {
+async fn party(local: &Arc<Local>, subject: Subject) -> Result<(Party, Vec<Missing>), ControlError> {
+    let Subject { id, namesakes } = subject;
     let (detail, history) =
         tokio::join!(clients::client(local, id.clone()), events::events(local, id.clone()));
-    let (events, mut missing) = history.map(|page| (page.items, page.missing))?;
+    let (mut events, mut missing) = history.map(|page| (page.items, page.missing))?;
+    events.extend(failed_login(local, &id, events.last()).await);
     let session = match detail {
         Ok(detail) => {
             missing.extend(detail.missing.iter().cloned());
@@ -148,7 +156,24 @@ async fn party(local: &Arc<Local>, id: String) -> Result<(Party, Vec<Missing>), 
         Some(name) => connectors::find(local, name).await,
         None => None,
     };
-    Ok((Party { id, session, events, ban: None, blocked_user: None, decision: None, connector }, missing))
+    Ok((
+        Party { id, namesakes, session, events, ban: None, blocked_user: None, decision: None, connector },
+        missing,
+    ))
+}
+
+/// Returns a rejection of a mounted client after its `last` event. A login fails before the mount point is known, so only
+/// the address tells the client from those of other tenants with the same ID.
+async fn failed_login(local: &Arc<Local>, id: &str, last: Option<&ClientEvent>) -> Option<ClientEvent> {
+    let (mount, own_id) = Mount::split_client_id(id);
+    let last = mount.and(last).filter(|last| last.kind != ClientEventKind::Connected)?;
+    events::events(local, own_id.to_owned()).await.ok()?.items.into_iter().rfind(|event| {
+        // The limit is checked after the login, so the full ID has its own record of that.
+        event.kind == ClientEventKind::Rejected
+            && !is_connection_limit(event)
+            && event.at_ms + ROUNDING_MS >= last.at_ms
+            && event.address == last.address
+    })
 }
 
 /// Adds the ACL decision, the state of its last user, and any ban on the client ID, that user or its last address. None
@@ -164,15 +189,14 @@ fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: O
     let access = local.cluster().control.access();
     let user = decision.as_ref().and_then(|decision| decision.user.as_deref());
     let user = user.or_else(|| login?.user.as_deref());
+    let (_, own_id) = Mount::split_client_id(&party.id);
     let blocked_user = user.and_then(|name| match access.policy.users.get(name) {
         Some(user) if user.disabled => Some(BlockedUser::Disabled(name.to_owned())),
-        Some(user) => {
-            (!user.allows_client_id(&party.id)).then(|| BlockedUser::WrongClientId(name.to_owned()))
-        }
+        Some(user) => (!user.allows_client_id(own_id)).then(|| BlockedUser::WrongClientId(name.to_owned())),
         None => login?.is_cluster_user.then(|| BlockedUser::Deleted(name.to_owned())),
     });
-    let found = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster().now_ms());
-    let ban = found.map(|(target, ban)| ActiveBan {
+    let find_ban = |id| access.policy.find_ban(id, user, last_address(&party), local.cluster().now_ms());
+    let ban = find_ban(own_id).or_else(|| find_ban(&party.id)).map(|(target, ban)| ActiveBan {
         target: target.to_string(),
         until_ms: ban.until_ms,
         reason: ban.reason.clone(),

@@ -1,8 +1,8 @@
 //! Explains why a client does or does not receive a topic.
 //!
-//! `gather.rs` collects the facts from the cluster, with the queries in `evidence.rs` and `delayed.rs`. Everything else is
-//! pure: each check turns the facts into findings, and `answer.rs` chooses the finding that explains the most.
-//! Start at [`why`].
+//! `question.rs` finds the clients that are meant, and `gather.rs` collects the facts from the cluster, with the queries
+//! in `evidence.rs` and `delayed.rs`. Everything else is pure: each check turns the facts into findings, and `answer.rs`
+//! chooses the finding that explains the most. Start at [`why`].
 
 mod absence;
 mod answer;
@@ -17,8 +17,10 @@ mod facts;
 mod finding;
 mod gather;
 mod lockout;
+mod mount_point;
 mod near_miss;
 mod publishers;
+mod question;
 mod session;
 mod subscription;
 #[cfg(test)]
@@ -42,6 +44,6 @@ pub(crate) async fn why(
     query: WhyQuery,
 ) -> Result<Explanation, ControlError> {
     let WhyQuery { topic, publisher } = query;
-    let topic = parse_topic(&topic)?;
-    Ok(answer::explain(&gather::gather(local, id, topic, publisher).await?))
+    let question = question::resolve(local, &id, parse_topic(&topic)?, publisher.as_deref()).await;
+    Ok(answer::explain(&gather::gather(local, question).await?))
 }

@@ -6,7 +6,8 @@ use zwerm_broker::{is_socket, reserved};
 use super::availability::{RESTORE_THE_NODE, outage};
 use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
-use super::wording::{argument, duration, quote};
+use super::question::mount_of;
+use super::wording::{argument, count, duration, quote};
 use super::{authorization, connector, lockout, session};
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
@@ -15,6 +16,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         let who = format!("The publisher {}", quote(&publisher.id));
         findings.extend(lockout::check(facts, &who, publisher));
         findings.extend(interrupted(facts, &who, publisher));
+        findings.extend(throttled(&who, publisher));
         findings.push(match &publisher.session {
             _ if connector_of(&publisher.id).is_some() => connector::state(publisher, Weight::Likely),
             Session::Present(detail) if detail.client.connected => {
@@ -59,12 +61,18 @@ fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
         );
         return Finding::new(Weight::Unknown, None, summary);
     };
+    if decision.is_undecided {
+        return authorization::undecided(&format!("the publisher {name} may publish to {topic}"), decision);
+    }
     let who = authorization::identity(decision);
     let reason = &decision.reason;
     if !decision.is_allowed {
         let summary = format!("The publisher {name} is not allowed to publish to {topic} ({reason}).");
         let remedy = match reserved(&publisher.id, &facts.topic) {
             Some(_) => "Publish to a topic that is not reserved.".to_owned(),
+            None if mount_of(&publisher.id).is_some_and(|mount| mount.strip(&facts.topic).is_none()) => {
+                "Publish from a client whose mount point includes the topic.".to_owned()
+            }
             None => authorization::remedy(facts, "publish", reason),
         };
         return Finding::new(Weight::Blocking, Cause::AclDenied, summary)
@@ -83,6 +91,17 @@ fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
     Finding::fine(format!(
         "The publisher {name} connected {since}, to {node}, and may publish to the topic ({reason})."
     ))
+}
+
+/// Reports that a publisher sends about as fast as its role allows.
+fn throttled(who: &str, publisher: &Party) -> Option<Finding> {
+    let limit = publisher.role_limit("max_publish_rate")?;
+    (publisher.connection()?.in_per_s >= 0.9 * limit as f64).then(|| {
+        let summary = format!("{who} is at its role's limit of {} per second, so its messages may be late.", count(limit, "message"));
+        Finding::new(Weight::Possible, Cause::RoleLimit, summary).remedy(
+            "Publish less, or raise the limit with `zwerm ctl role set ROLE --max-publish-rate N` and reconnect the client.",
+        )
+    })
 }
 
 fn disconnected(facts: &Facts, publisher: &Party) -> Finding {
@@ -192,7 +211,7 @@ fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
             && event.detail != zwerm_broker::ClientEvent::ORDERLY_END
             && facts.is_recent(event.at_ms)
     };
-    let is_oversized = |event: &ClientEvent| event.detail.contains("mqtt.max_packet_size");
+    let is_oversized = |event: &ClientEvent| event.detail.contains("max_packet_size");
     let ends = publisher.events.iter().filter(is_abnormal);
     let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !is_socket(&publisher.id))?;
     let ended = format!("{who} was disconnected {}.", session::circumstances(facts, end));
@@ -200,7 +219,7 @@ fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
         |weight, outcome| Finding::new(weight, Cause::PublisherDisconnected, format!("{ended} {outcome}"));
     Some(if is_oversized(end) {
         finding(Weight::Likely, "That packet was discarded.")
-            .remedy("Publish smaller messages, or raise `mqtt.max_packet_size`.")
+            .remedy("Publish smaller messages, or raise `mqtt.max_packet_size` and any `max_packet_size` of its role.")
     } else {
         finding(Weight::Possible, "Its unacknowledged messages may be lost, unless it sent them again.").remedy(format!(
             "Publish with QoS 1 or 2 from a persistent session. `zwerm ctl client events {}` lists the disconnections.",

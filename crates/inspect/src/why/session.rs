@@ -12,11 +12,13 @@ use super::wording::{argument, count, duration};
 const MIN_FLAPPING_TAKEOVERS: usize = 3;
 /// The tolerance when the time of an event is compared with a time that the shard recorded.
 pub(super) const CLOCK_TOLERANCE_MS: u64 = 500;
+/// The error of converting a node's instant to cluster time, for comparisons in which a wider tolerance would mislead.
+pub(super) const ROUNDING_MS: u64 = 2;
 
 pub(super) const USE_A_PERSISTENT_SESSION: &str = "To keep messages while the client is offline, connect it with a persistent \
     session (Clean Session 0, or a Session Expiry Interval in MQTT 5), and use QoS 1 or 2.";
 pub(super) const RAISE_THE_EXPIRY: &str = "The client must subscribe again after it connects. To survive longer outages, raise \
-    its Session Expiry Interval, which `mqtt.session_expiry_maximum` limits.";
+    its Session Expiry Interval, which `mqtt.session_expiry_maximum` and any `max_session_expiry` of its role limit.";
 pub(super) const FIND_THE_DELETION: &str =
     "Look for a deletion with `zwerm ctl audit --all`. The client must subscribe again after it connects.";
 const NEW_SOCKET_ID: &str = "A Socket.IO client gets a new socket ID when it reconnects without recovering its session. \

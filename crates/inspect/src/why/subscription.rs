@@ -3,9 +3,11 @@
 use zwerm_api_types::{Cause, ClientDetail, ClientRow, Socket, Subscription};
 use zwerm_wire::TopicFilter;
 
+use super::authorization;
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::near_miss::{Miss, closest};
+use super::session::{CLOCK_TOLERANCE_MS, ROUNDING_MS};
 use super::wording::{argument, count, list, number, quote};
 
 pub(super) fn check(facts: &Facts, detail: &ClientDetail) -> Finding {
@@ -105,7 +107,7 @@ fn shared(facts: &Facts, client: &ClientRow, filter: &TopicFilter, matches: &str
         .remedy(format!(
             "If the client needs every message, subscribe it to {} or give it a group of its own. `mqtt.shared_strategy` \
              decides which member is chosen.",
-            quote(filter.parts().filter)
+            facts.quoted_as_sent(filter.parts().filter)
         ))
 }
 
@@ -137,7 +139,8 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
         .as_ref()
         .filter(|_| !client.persistent)
         .map_or(0, |connection| connection.connected_ms);
-    let denial = facts.denied_subscription.as_ref().filter(|denial| denial.at_ms >= start_ms)?;
+    let denial =
+        facts.denied_subscription.as_ref().filter(|denial| denial.at_ms + CLOCK_TOLERANCE_MS >= start_ms)?;
     let filter = quote(&denial.topic);
     let when = facts.ago(denial.at_ms);
     // Only these are removed when the rules change.
@@ -150,7 +153,9 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
         facts.quoted_topic(),
         denial.reason
     );
-    let remedy = if facts.subscriber.decision.as_ref().is_some_and(|decision| decision.is_allowed) {
+    let remedy = if authorization::backend_of(&denial.reason).is_some() {
+        "Allow the filter there, run `zwerm ctl acl clear-cache`, and then make the client subscribe again."
+    } else if facts.subscriber.decision.as_ref().is_some_and(|decision| decision.is_allowed) {
         "The ACL allows the topic itself. Make the client subscribe again, with a filter that the ACL allows entirely."
     } else {
         "Change the ACL so that it allows the filter, and then make the client subscribe again."
@@ -170,7 +175,14 @@ fn rejected(facts: &Facts) -> Option<Finding> {
         facts.ago(note.at_ms),
         note.rejection.as_ref()?
     );
-    Some(Finding::new(Weight::Blocking, Cause::SubscriptionRejected, summary).remedy(format!(
+    let finding = Finding::new(Weight::Blocking, Cause::SubscriptionRejected, summary);
+    if note.rejection.as_ref()?.contains("max_subscriptions") {
+        return Some(finding.remedy(
+            "Use fewer filters, or raise the limit with `zwerm ctl role set ROLE --max-subscriptions N` and reconnect \
+             the client.",
+        ));
+    }
+    Some(finding.remedy(format!(
         "Make the client check the SUBACK, and subscribe again later or with another filter. `zwerm ctl subscriptions \
          --topic {}` lists the current subscribers.",
         argument(&facts.topic, "TOPIC")
@@ -184,7 +196,10 @@ pub(super) fn without_retained(facts: &Facts, detail: &ClientDetail) -> Option<F
         detail.subscriptions.iter().filter_map(|entry| TopicFilter::new(entry.filter.as_str()).ok());
     let matching: Vec<_> = filters.filter(|filter| filter.matches(&facts.topic)).collect();
     let has_missed = |filter: &TopicFilter| {
-        facts.filter_notes.iter().any(|note| note.filter == filter.as_str() && note.at_ms >= published_ms)
+        facts
+            .filter_notes
+            .iter()
+            .any(|note| note.filter == filter.as_str() && note.at_ms + ROUNDING_MS >= published_ms)
     };
     let filter = matching.first().filter(|_| matching.iter().all(has_missed))?;
     let (reason, remedy) = if filter.is_shared() {
@@ -232,7 +247,7 @@ fn no_subscriptions(facts: &Facts, client: &ClientRow) -> Finding {
              report an existing session, for example in its connect callback."
                 .to_owned(),
         ),
-        None => (summary, format!("Subscribe the client to {}, and check the reason code in the SUBACK.", facts.quoted_topic())),
+        None => (summary, format!("Subscribe the client to {}, and check the reason code in the SUBACK.", facts.quoted_as_sent(&facts.topic))),
     };
     Finding::new(Weight::Blocking, Cause::NoMatchingFilter, summary).remedy(remedy)
 }
@@ -241,8 +256,10 @@ fn no_subscriptions(facts: &Facts, client: &ClientRow) -> Finding {
 fn describe(facts: &Facts, filter: &TopicFilter, miss: Miss<'_>) -> (String, String) {
     let levels =
         |levels: usize| if levels == 1 { "one level".to_owned() } else { count(levels as u64, "level") };
-    let correct =
-        format!("Subscribe the client to {}, or correct the topic in the publisher.", facts.quoted_topic());
+    let correct = format!(
+        "Subscribe the client to {}, or correct the topic in the publisher.",
+        facts.quoted_as_sent(&facts.topic)
+    );
     match miss {
         Miss::Dollar => (
             "starts with a wildcard, which never matches a topic that starts with `$`".to_owned(),
@@ -262,7 +279,7 @@ fn describe(facts: &Facts, filter: &TopicFilter, miss: Miss<'_>) -> (String, Str
             } else {
                 "a filter without `#` does not match the topics below it"
             };
-            let wider = quote(&format!("{}/#", filter.as_str()));
+            let wider = facts.quoted_as_sent(&format!("{}/#", filter.as_str()));
             (
                 format!("is {} too short: {rule}", levels(missing)),
                 format!("Subscribe to {wider}, which also matches all deeper levels."),

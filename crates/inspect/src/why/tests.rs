@@ -29,6 +29,7 @@ fn party(id: &str, node: &str) -> Party {
     };
     let client = ClientRow {
         id: id.into(),
+        mount_point: None,
         protocol: ClientProtocol::Mqtt,
         node: Some(NodeRef { id: NodeId(2), name: node.into() }),
         connected: true,
@@ -49,11 +50,16 @@ fn party(id: &str, node: &str) -> Party {
         queue_limit_bytes: None,
         missing: Vec::new(),
     };
-    let decision =
-        Some(Decision { user: Some("anna".into()), is_allowed: true, reason: "role plant, rule 2".into() });
+    let decision = Some(Decision {
+        user: Some("anna".into()),
+        is_allowed: true,
+        is_undecided: false,
+        reason: "role plant, rule 2".into(),
+    });
     Party {
         id: id.into(),
         session: Session::Present(Box::new(detail)),
+        namesakes: Vec::new(),
         events: Vec::new(),
         ban: None,
         blocked_user: None,
@@ -86,6 +92,8 @@ fn healthy() -> Case {
     Case(Facts {
         now_ms: NOW_MS,
         topic: TopicName::new(TOPIC).unwrap(),
+        is_topic_translated: false,
+        backend_problems: Vec::new(),
         subscriber: party("pump", "node-2"),
         publisher: None,
         denied_subscription: None,
@@ -573,4 +581,79 @@ fn the_history_and_the_user_of_a_publisher_are_checked() {
     ended(9, "the client sent DISCONNECT").gives(Ok, None, "Nothing prevents");
     let deleted = |party: &mut Party| party.blocked_user = Some(BlockedUser::Deleted("anna".into()));
     healthy().publisher("sensor", deleted).gives(Failed, Cause::UserDisabled, "`anna` was deleted");
+}
+
+#[test]
+fn mount_points_confine_both_clients_and_remedies_use_their_topics() {
+    use Cause::{AmbiguousClientId, FilterTooShort, NoMatchingFilter, NoSession, OutsideMountPoint};
+    let mounted =
+        |prefix: &str| healthy().facts(|facts| facts.subscriber.id = format!("$mount/{prefix}/pump"));
+    mounted("plant/").gives(Ok, None, "sees the topic as `4/line`");
+    mounted("plant/").filters(&[]).gives(Failed, NoMatchingFilter, "Subscribe the client to `4/line`");
+    mounted("plant/").filters(&["$share/plant/plant/4"]).gives(Failed, FilterTooShort, "`$share/plant/4/#`");
+    mounted("yard/").denied().gives(Failed, OutsideMountPoint, "is `yard/plant/4/line` for clients without");
+    healthy().publisher("$mount/yard//sensor", |_| {}).gives(Failed, OutsideMountPoint, "cannot publish to");
+    let shared_id =
+        || healthy().absent().facts(|facts| facts.subscriber.namesakes.push("$mount/a//pump".into()));
+    shared_id().gives(Failed, AmbiguousClientId, "`$mount/a//pump`");
+    shared_id().event(Disconnected, 3, Some(0)).gives(Failed, NoSession, "`$mount/a//pump`");
+}
+
+#[test]
+fn a_backend_that_fails_is_told_from_one_that_denies() {
+    use Cause::{AclDenied, BackendUnavailable};
+    let denied_by = |reason: &str| {
+        healthy().denied().facts(|facts| facts.subscriber.decision.as_mut().unwrap().reason = reason.into())
+    };
+    denied_by("no ACL row allows it").gives(Failed, AclDenied, "the rows in the database");
+    denied_by("the authorization service denies it").gives(Failed, AclDenied, "acl clear-cache");
+    let undecided = |party: &mut Party| party.decision.as_mut().unwrap().is_undecided = true;
+    denied_by("status 500").facts(|facts| undecided(&mut facts.subscriber)).gives(
+        Warning,
+        BackendUnavailable,
+        "(status 500)",
+    );
+    healthy().publisher("sensor", undecided).gives(Warning, BackendUnavailable, "`sensor` may publish");
+    healthy()
+        .facts(|facts| facts.backend_problems.push(("node-1".into(), "postgres: timed out".into())))
+        .gives(Warning, BackendUnavailable, "(postgres: timed out)");
+}
+
+#[test]
+fn the_limits_of_roles_are_named() {
+    healthy()
+        .connection(|connection| connection.limits = [("max_queued_bytes".into(), 2_048)].into())
+        .facts(|facts| facts.overflow = Some(QueueOverflow { last_ms: minutes_ago(1), count: 3 }))
+        .gives(Warning, Cause::QueueFull, r#"`max_queued_bytes = "2KiB"`"#);
+    let publishing = |rate| {
+        healthy().publisher("sensor", |party| {
+            let connection = detail(party).client.connection.as_mut().unwrap();
+            connection.limits.insert("max_publish_rate".into(), 10);
+            connection.in_per_s = rate;
+        })
+    };
+    publishing(9.8).gives(Warning, Cause::RoleLimit, "10 messages per second");
+    publishing(2.0).gives(Ok, None, "Nothing prevents");
+}
+
+#[test]
+fn the_last_refusal_explains_a_client_until_it_is_back() {
+    use zwerm_broker::AttachError::{ConnectionLimit, Undecided};
+    for (kind, text, cause) in [
+        (Rejected, ConnectionLimit.to_string(), Cause::RoleLimit),
+        (Rejected, Undecided.to_string(), Cause::BackendUnavailable),
+        (Disconnected, "certificate revoked: serial number 07".to_owned(), Cause::CertificateRevoked),
+    ] {
+        healthy().offline().described(kind, 9, &text).gives(Failed, cause, &text);
+        healthy().described(kind, 9, &text).gives(Ok, None, "Nothing prevents");
+    }
+}
+
+#[test]
+fn a_denial_at_the_moment_of_the_connect_belongs_to_that_connection() {
+    let denied_before = |ms: u64| {
+        healthy().denied_filter("plant/#", 5).connection(|connection| connection.connected_ms += ms)
+    };
+    denied_before(1).gives(Failed, Cause::AclDenied, "denied its subscription");
+    denied_before(5_000).gives(Failed, Cause::NoMatchingFilter, "has no subscriptions");
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use zwerm_access::{Change, NamePattern, Policy, Role, Rule, Settings, User};
+use zwerm_access::{Change, NamePattern, Policy, Role, RoleLimits, Rule, Settings, User};
 use zwerm_api_types::{ChangeKind, CtlCommand, Difference};
 
 use super::{bans, show};
@@ -20,7 +20,7 @@ fn difference(old: &Policy, change: &Change) -> Difference {
             (CtlCommand::Settings, String::new(), ChangeKind::Changed, settings(old.settings, *new))
         }
         Change::Role(name, new) => {
-            let (is, details) = classify_change(old.roles.get(name), new.as_ref(), rules);
+            let (is, details) = classify_change(old.roles.get(name), new.as_ref(), role);
             (CtlCommand::Role, name.to_string(), is, details)
         }
         Change::User(name, new) => {
@@ -58,6 +58,24 @@ pub(super) fn warnings(settings: Settings, changes: &[Change]) -> Vec<String> {
     part.unreachable_rules().map(|idle| idle.to_string()).collect()
 }
 
+fn role(old: &Role, new: &Role) -> Vec<String> {
+    let mut details = Vec::new();
+    if new.mount_point != old.mount_point {
+        details.extend(old.mount_point.iter().map(|old| format!("- mount point {old}")));
+        details.extend(new.mount_point.iter().map(|new| format!("+ mount point {new}")));
+        details.push("clients whose mount point changes are disconnected, and get new sessions".to_owned());
+    }
+    if new.limits != old.limits {
+        for (sign, limits, others) in [('-', old.limits, new.limits), ('+', new.limits, old.limits)] {
+            let own = limits.entries().filter(|entry| !others.entries().any(|other| other == *entry));
+            details.extend(own.map(|(name, value)| format!("{sign} {}", RoleLimits::describe(name, value))));
+        }
+        details.push("limits apply from a client's next connection".to_owned());
+    }
+    details.extend(rules(old, new));
+    details
+}
+
 fn rules(old: &Role, new: &Role) -> Vec<String> {
     let lines = |rules: &[Arc<Rule>], others: &[Arc<Rule>], sign: char| {
         let own = rules.iter().enumerate().filter(|(_, rule)| !others.contains(rule));
@@ -65,7 +83,7 @@ fn rules(old: &Role, new: &Role) -> Vec<String> {
     };
     let mut details = lines(&old.rules, &new.rules, '-');
     details.extend(lines(&new.rules, &old.rules, '+'));
-    if details.is_empty() && !new.rules.is_empty() {
+    if details.is_empty() && new.rules != old.rules {
         details.push("rules reordered".to_owned());
     }
     details

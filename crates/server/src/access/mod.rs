@@ -1,7 +1,7 @@
 //! The access control API: shows, tests and changes the policy of the whole cluster over HTTP.
 //!
 //! `plan` applies a request to a policy, `difference` describes the result, `acl_test` evaluates an ACL test, and
-//! `show`, `bans` and `pages` convert to JSON. None of them performs I/O. `passwords` hashes the passwords in a request.
+//! `show`, `bans` and `pages` convert to JSON. Only `acl_test` performs I/O. `passwords` hashes the passwords in a request.
 //! This module proposes the changes to the cluster, and handles concurrent changes with optimistic concurrency control.
 //! Start at [`Access`].
 
@@ -29,7 +29,7 @@ use zwerm_api_types::{
     DenialLog, DenialRow, Difference, PolicyChange, PolicyPage, PolicyQuery, Roles, UserRow,
 };
 use zwerm_broker::{AclDenial, Broker};
-use zwerm_cluster::level::{ABBREVIATED_BANS, Level};
+use zwerm_cluster::level::{ABBREVIATED_BANS, Level, ROLE_SETTINGS};
 use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess, LevelTooLow};
 
 pub use bans::describe_expiry as ban_end;
@@ -40,6 +40,7 @@ pub(crate) use validate::validate;
 use blocking::run_blocking;
 use passwords::PasswordHasher;
 use zwerm_config::Config;
+use zwerm_gateway::Logins;
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const MAX_ATTEMPTS: u32 = 10;
@@ -50,14 +51,15 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Access {
     broker: Broker,
+    logins: Logins,
     /// The names of this node's listeners.
     listeners: Arc<[String]>,
     hasher: PasswordHasher,
 }
 
 impl Access {
-    pub(crate) fn new(broker: Broker, config: &Config) -> Self {
-        Self { broker, listeners: listener_names(config).into(), hasher: PasswordHasher::new() }
+    pub(crate) fn new(broker: Broker, logins: Logins, config: &Config) -> Self {
+        Self { broker, logins, listeners: listener_names(config).into(), hasher: PasswordHasher::new() }
     }
 
     async fn apply_request(&self, request: ChangeRequest, by: &str) -> Result<ChangeOutcome, ControlError> {
@@ -86,6 +88,15 @@ impl Access {
             })
             .await;
             let Plan { changed, warnings, changes } = planned?;
+            // A dry run is never proposed, but must fail where the change would.
+            if dry_run
+                && changes
+                    .iter()
+                    .any(|change| matches!(change, Change::Role(_, Some(role)) if role.is_confining()))
+            {
+                LevelTooLow::check(&self.broker.cluster().control.state(), ROLE_SETTINGS)
+                    .map_err(|error| to_control_error(&AccessError::RoleSettings(error)))?;
+            }
             if dry_run || changed.is_empty() {
                 return Ok(ChangeOutcome { version: now.version, changed, warnings });
             }
@@ -142,12 +153,19 @@ impl NodeAccess for Access {
         Box::pin(async move { self.apply_request(request, &by).await })
     }
 
-    fn test(&self, question: AclTestRequest) -> ControlFuture<'_, AclTestResponse> {
-        let now = self.broker.cluster().control.access();
-        let now_ms = self.broker.cluster().now_ms();
-        Box::pin(run_blocking(move || {
-            acl_test::answer(&Arc::new(now.policy.without_expired_bans(now_ms)), &question)
-        }))
+    fn test(&self, request: AclTestRequest) -> ControlFuture<'_, AclTestResponse> {
+        Box::pin(acl_test::with_backends(&self.broker, &self.logins, request))
+    }
+
+    fn clear_caches(&self) -> ControlFuture<'_, ()> {
+        Box::pin(async {
+            self.logins.of_listener(None).clear_caches().await.map_err(ControlError::Unavailable)
+        })
+    }
+
+    fn backend_problems(&self) -> Vec<String> {
+        let backends = self.logins.backends().status().into_iter();
+        backends.filter_map(|backend| Some(format!("{}: {}", backend.name, backend.problem?))).collect()
     }
 
     fn audit(&self) -> Audit {
@@ -195,14 +213,15 @@ impl Plan {
         level: Level,
         listeners: &[String],
     ) -> Result<Self, ControlError> {
-        let mut new = plan::planned(old, changes, now_ms)?;
+        let mut warnings = Vec::new();
+        let mut new = plan::planned(old, changes, now_ms, &mut warnings)?;
         let unverified = keep_names_verified(old, &mut new, level);
         let changes = old.changes_to(&new, true);
         // The state machine checks this too, but a dry run never reaches it.
         let allowed = old.with(changes.iter().cloned(), Origin::Api);
         allowed.map_err(|error| ControlError::Refused(error.to_string()))?;
         let changed = difference::differences(old, &changes);
-        let mut warnings = difference::warnings(new.settings, &changes);
+        warnings.extend(difference::warnings(new.settings, &changes));
         warnings.extend(validate(old, &new, &changes, listeners).map_err(ControlError::Invalid)?);
         warnings.extend(unverified);
         Ok(Self { changed, warnings, changes })

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use zwerm_access::{ANONYMOUS, EVERYONE, File, NamePattern, ParsedPolicy, Policy, PolicyError, Role, User};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{NewRule, PolicyChange, PolicyTexts, RuleNumber, UserChange};
+use zwerm_api_types::{LimitValue, NewRule, PolicyChange, PolicyTexts, RoleChange, RuleNumber, UserChange};
 
 use super::{bans, show};
 
-/// Returns the policy that results from applying `changes` in order.
+/// Returns the policy that results from applying `changes` in order, and adds to `warnings`.
 ///
 /// # Errors
 /// Fails if a change is invalid or refers to something that does not exist.
@@ -20,6 +20,7 @@ pub(super) fn planned(
     policy: &Policy,
     changes: &[PolicyChange],
     now_ms: u64,
+    warnings: &mut Vec<String>,
 ) -> Result<Policy, ControlError> {
     let mut policy = policy.clone();
     for change in changes {
@@ -32,10 +33,11 @@ pub(super) fn planned(
             }
             PolicyChange::AddRule(new) => add_rule(&policy, new)?,
             PolicyChange::DropRule(dropped) => drop_rule(&policy, dropped)?,
+            PolicyChange::SetRole(change) => set_role(&policy, change)?,
             PolicyChange::RemoveRole(named) => remove_role(policy, &named.name)?,
             PolicyChange::AddBan(new) => bans::ban(policy, new, now_ms)?,
             PolicyChange::RemoveBan(on) => bans::unban(policy, on)?,
-            PolicyChange::Apply(texts) => apply(&policy, texts)?,
+            PolicyChange::Apply(texts) => apply(&policy, texts, warnings)?,
         };
     }
     Ok(policy)
@@ -96,6 +98,22 @@ fn drop_rule(policy: &Policy, dropped: &RuleNumber) -> Result<Policy, ControlErr
     put_role(policy, name, role)
 }
 
+fn set_role(policy: &Policy, change: &RoleChange) -> Result<Policy, ControlError> {
+    let RoleChange { name, mount_point, limits } = change;
+    let mut role = policy.roles.get(name.as_str()).map(|role| Role::clone(role)).unwrap_or_default();
+    if let Some(text) = mount_point {
+        role.set_mount_point(text).map_err(|error| ControlError::Invalid(format!("{text:?}: {error}")))?;
+    }
+    for (limit, value) in limits {
+        let set = match value {
+            LimitValue::Number(number) => role.limits.set(limit, &number.to_string()),
+            LimitValue::Text(text) => role.limits.set(limit, text),
+        };
+        set.map_err(ControlError::Invalid)?;
+    }
+    put_role(policy, name, role)
+}
+
 fn put_role(policy: &Policy, name: &str, role: Role) -> Result<Policy, ControlError> {
     let roles = [(Arc::from(name), Arc::new(role))].into_iter().collect();
     merge(policy, &Policy { settings: policy.settings, roles, ..empty_policy() })
@@ -131,15 +149,14 @@ fn merge(policy: &Policy, part: &Policy) -> Result<Policy, ControlError> {
     Ok(read.map_err(to_error)?.policy)
 }
 
-fn apply(policy: &Policy, texts: &PolicyTexts) -> Result<Policy, ControlError> {
+fn apply(policy: &Policy, texts: &PolicyTexts, warnings: &mut Vec<String>) -> Result<Policy, ControlError> {
     let files: Vec<_> =
         texts.files.iter().map(|file| File { name: &file.name, text: &file.text.0 }).collect();
     let read = Policy::read(&files, policy).map_err(|error| ControlError::Invalid(error.to_string()))?;
     let ParsedPolicy { policy: mut new, roles, users } = read;
-    for name in without_credentials(&files) {
-        if let (Some(user), Some(old)) = (new.users.get_mut(name.as_str()), policy.users.get(name.as_str())) {
-            Arc::make_mut(user).credentials.clone_from(&old.credentials);
-        }
+    for document in files.iter().filter_map(|file| file.text.parse::<toml::Table>().ok()) {
+        keep_credentials(policy, &mut new, &document);
+        warnings.extend(keep_role_settings(policy, &mut new, &document));
     }
     if texts.prune {
         new = prune(new, &roles, &users);
@@ -147,15 +164,42 @@ fn apply(policy: &Policy, texts: &PolicyTexts) -> Result<Policy, ControlError> {
     Ok(new)
 }
 
-/// Returns the users that the files list without `credentials`. They keep their current ones, so that the output of
-/// `policy show`, which omits credentials, can be applied again.
-fn without_credentials(files: &[File<'_>]) -> BTreeSet<String> {
-    let tables = files.iter().filter_map(|file| file.text.parse::<toml::Table>().ok());
-    let users = tables.filter_map(|mut table| match table.remove("user") {
-        Some(toml::Value::Table(users)) => Some(users),
-        _ => None,
-    });
-    users.flatten().filter(|(_, user)| user.get("credentials").is_none()).map(|(name, _)| name).collect()
+/// Returns the roles or the users of a file, as they are written.
+fn definitions<'a>(
+    document: &'a toml::Table,
+    kind: &str,
+) -> impl Iterator<Item = (&'a str, &'a toml::Value)> {
+    let tables = document.get(kind).and_then(toml::Value::as_table);
+    tables.into_iter().flatten().map(|(name, table)| (name.as_str(), table))
+}
+
+/// Keeps the credentials that a file omits, so that the output of `policy show`, which has none, can be applied again.
+fn keep_credentials(old: &Policy, new: &mut Policy, document: &toml::Table) {
+    for (name, _) in definitions(document, "user").filter(|(_, user)| user.get("credentials").is_none()) {
+        if let (Some(user), Some(old)) = (new.users.get_mut(name), old.users.get(name)) {
+            Arc::make_mut(user).credentials.clone_from(&old.credentials);
+        }
+    }
+}
+
+/// Keeps the mount points and limits that a file omits, as the `policy show` of an older version does. Returns a warning
+/// for each.
+fn keep_role_settings(old: &Policy, new: &mut Policy, document: &toml::Table) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, written) in definitions(document, "role") {
+        let (Some(role), Some(old)) = (new.roles.get_mut(name), old.roles.get(name)) else { continue };
+        if written.get("mount_point").is_none() && old.mount_point.is_some() {
+            Arc::make_mut(role).mount_point.clone_from(&old.mount_point);
+            warnings.push(format!(
+                "role {name} keeps its mount point; to remove it, write mount_point = \"none\""
+            ));
+        }
+        if written.get("limits").is_none() && !old.limits.is_empty() {
+            Arc::make_mut(role).limits = old.limits;
+            warnings.push(format!("role {name} keeps its limits; to remove them, write limits = {{}}"));
+        }
+    }
+    warnings
 }
 
 /// Removes the roles and users that are not in `roles` and `users`. Built-in roles and entries managed by the policy

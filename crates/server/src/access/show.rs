@@ -10,7 +10,7 @@ use serde::de::IntoDeserializer;
 use serde::de::value::{Error as WordError, StrDeserializer};
 use serde_json::Value;
 use zwerm_access::{
-    ClientIds, NamePattern, Policy, RefusedPublish, Role, Rule, Settings, UnverifiedNames, User,
+    ClientIds, NamePattern, Policy, RefusedPublish, Role, RoleLimits, Rule, Settings, UnverifiedNames, User,
     WideSubscriptions,
 };
 use zwerm_api_types::{AccessPolicy, PolicySettings, RoleRow, Roles, RuleObject, UserRow};
@@ -30,6 +30,8 @@ pub(super) fn roles(policy: &Policy, version: u64) -> Roles {
     let role = |(name, role): (&Arc<str>, &Arc<Role>)| RoleRow {
         name: name.to_string(),
         rules: role.rules.iter().map(|rule| object(rule)).collect(),
+        mount_point: role.mount_point.as_ref().map(ToString::to_string),
+        limits: role.limits.entries().map(|(name, value)| (name.to_owned(), value)).collect(),
         of_file: role.from_file,
     };
     Roles { version, settings: settings(policy.settings), roles: policy.roles.iter().map(role).collect() }
@@ -88,6 +90,19 @@ pub fn rule(object: &RuleObject) -> Result<Rule, serde_json::Error> {
     Rule::deserialize(Value::Object(object.clone()))
 }
 
+fn role(row: &RoleRow) -> anyhow::Result<Role> {
+    let mut limits = RoleLimits::default();
+    for (name, value) in &row.limits {
+        limits.set(name, &value.to_string()).map_err(anyhow::Error::msg)?;
+    }
+    Ok(Role {
+        rules: row.rules.iter().map(|object| rule(object).map(Arc::new)).collect::<Result<_, _>>()?,
+        limits,
+        mount_point: row.mount_point.as_deref().map(str::parse).transpose()?,
+        from_file: row.of_file,
+    })
+}
+
 /// Rebuilds a policy from an API response, without passwords and bans.
 ///
 /// # Errors
@@ -112,9 +127,8 @@ pub fn policy(response: &AccessPolicy) -> anyhow::Result<Policy> {
     };
     let mut policy = Policy { settings, ..Policy::default() };
     for row in &response.roles {
-        let rules = row.rules.iter().map(|object| rule(object).map(Arc::new)).collect::<Result<_, _>>();
-        let rules = rules.with_context(|| format!("role {}", row.name))?;
-        policy.roles.insert(row.name.as_str().into(), Arc::new(Role { rules, from_file: row.of_file }));
+        let role = role(row).with_context(|| format!("role {}", row.name))?;
+        policy.roles.insert(row.name.as_str().into(), Arc::new(role));
     }
     for row in &response.users {
         let user = User {

@@ -221,6 +221,58 @@ fn applying_a_shown_policy_changes_nothing() {
     assert!(wrong.starts_with("policy.toml, line 2, user anna: unknown role \"x\""), "{wrong}");
 }
 
+fn with_tenant() -> Policy {
+    let limits = json!({ "max_connections": 2, "max_packet_size": "1KiB" });
+    let set = json!({ "set_role": { "name": "tenant", "mount_point": "t/%u/", "limits": limits } });
+    let add = json!({ "add_rule": { "role": "tenant", "rule": { "allow": "all", "topic": "t/%u/#" } } });
+    changed(&sample_policy(), json!([set, add])).unwrap().0
+}
+
+#[test]
+fn role_settings_are_changed_one_by_one() {
+    let old = with_tenant();
+    let set = |key: &str, value: Value| json!([{ "set_role": { "name": "tenant", key: value } }]);
+    assert_eq!(
+        descriptions(&old, set("limits", json!({ "max_connections": "none", "max_session_expiry": 60 })))
+            [1..],
+        [
+            "- max_connections = 2",
+            "+ max_session_expiry = \"1m\"",
+            "limits apply from a client's next connection"
+        ]
+    );
+    for (changes, last_line) in [
+        (set("mount_point", json!("none")), "are disconnected"),
+        (set("mount_point", json!("other/")), "rule 1: \"t/%u/#\" appears to be outside the mount point"),
+        (set("limits", json!({ "max_connections": 0 })), "a limit of zero"),
+        (json!([{ "remove_role": { "name": "tenant" } }]), "lose its mount point"),
+    ] {
+        let lines = descriptions(&old, changes);
+        assert!(lines.last().unwrap().contains(last_line), "{lines:?}");
+    }
+    assert!(refusal(&old, set("mount_point", json!("t/${username}/"))).contains("placeholder"));
+    assert!(refusal(&old, set("limits", json!({ "max_moons": 1 }))).contains("unknown limit"));
+}
+
+#[test]
+fn a_caller_that_knows_only_rules_keeps_role_settings() {
+    let old = with_tenant();
+    let apply = |text: &str| json!([{ "apply": { "files": [{ "name": "p", "text": text }] } }]);
+    let shown = policy(&show::rights(&old, 7)).unwrap();
+    assert_eq!(shown.roles, old.roles);
+    assert_eq!(changed(&old, apply(&shown.to_toml())).unwrap(), (old.clone(), Vec::new()));
+
+    let (dropped, _) = changed(&old, json!([{ "drop_rule": { "role": "tenant", "number": 1 } }])).unwrap();
+    let role = &dropped.roles["tenant"];
+    assert!(role.mount_point.is_some() && role.limits.max_packet_size == Some(1_024));
+    let (applied, lines) = changed(&old, apply("version = 1\nrole.tenant.rules = []")).unwrap();
+    assert_eq!(applied, dropped);
+    assert!(lines[2].contains("keeps its mount point") && lines[3].contains("keeps its limits"), "{lines:?}");
+
+    let explicit = apply("version = 1\nrole.tenant = { mount_point = 'none', limits = {} }");
+    assert!(!changed(&old, explicit).unwrap().0.roles["tenant"].is_confining());
+}
+
 #[test]
 fn entries_from_the_policy_file_are_read_only() {
     let all = sample_policy().changes_to(&Policy::default(), false);

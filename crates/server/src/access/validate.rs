@@ -24,6 +24,11 @@ pub(crate) fn validate(
         let lints = match change {
             Change::Role(name, Some(role)) => lint_role(name, role, old.roles.get(name), listeners),
             Change::User(name, Some(user)) => lint_user(name, user, old.users.get(name)),
+            Change::Role(name, None) if old.roles.get(name).is_some_and(|role| role.is_confining()) => {
+                let problem =
+                    "clients that get it from a token, database or service lose its mount point and limits";
+                vec![(format!("role {name}"), Lint::Warning(problem.to_owned()))]
+            }
             _ => continue,
         };
         for (location, lint) in lints {
@@ -55,7 +60,32 @@ fn lint_role(name: &str, role: &Role, old: Option<&Arc<Role>>, listeners: &[Stri
         });
         rule.lints().into_iter().chain(unknown).map(move |lint| (format!("role {name}, rule {number}"), lint))
     });
-    lints.collect()
+    lint_settings(name, role, old).into_iter().chain(lints).collect()
+}
+
+/// Checks the limits and the mount point of a role, and whether its rules fit the mount point.
+fn lint_settings(name: &str, role: &Role, old: Option<&Arc<Role>>) -> Vec<(String, Lint)> {
+    let mut lints = Vec::new();
+    // In the configuration of a node, 0 often means that there is no limit.
+    for (limit, _) in role.limits.entries().filter(|(_, value)| *value == 0) {
+        if old.is_none_or(|old| !old.limits.entries().any(|entry| entry == (limit, 0))) {
+            let problem = format!("{limit} = 0 is a limit of zero; for no limit, write \"none\"");
+            lints.push((format!("role {name}"), Lint::Warning(problem)));
+        }
+    }
+    let Some(mount_point) = &role.mount_point else { return lints };
+    let checked = old.filter(|old| old.mount_point == role.mount_point);
+    if checked.is_none() {
+        lints.extend(mount_point.lint().map(|lint| (format!("role {name}, mount_point"), lint)));
+    }
+    for (number, rule) in (1..).zip(&role.rules) {
+        if checked.is_none_or(|old| !old.rules.contains(rule)) {
+            lints.extend(
+                mount_point.lint_rule(rule).map(|lint| (format!("role {name}, rule {number}"), lint)),
+            );
+        }
+    }
+    lints
 }
 
 fn lint_user(name: &str, user: &User, old: Option<&Arc<User>>) -> Vec<(String, Lint)> {

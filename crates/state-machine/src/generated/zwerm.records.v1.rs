@@ -541,11 +541,18 @@ pub struct AccessRole {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The rules, each as an inline TOML table. The first match wins.
+    /// If the role has limits or a mount point, a marker follows that older versions reject.
     #[prost(string, repeated, tag = "2")]
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// In snapshots: true if the role comes from the policy file.
     #[prost(bool, tag = "3")]
     pub of_file: bool,
+    /// The template of the mount point, or empty if there is none. Feature level 5.
+    #[prost(string, tag = "4")]
+    pub mount_point: ::prost::alloc::string::String,
+    /// The limits as an inline TOML table, or empty if there are none. Feature level 5.
+    #[prost(string, tag = "5")]
+    pub limits: ::prost::alloc::string::String,
 }
 /// A user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

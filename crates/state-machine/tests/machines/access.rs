@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use zwerm_access::{Ban, BanTarget, Change, File, MAX_BANS, Origin, Policy, User};
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{ACCESS, REPLICAS};
+use zwerm_state_machine::level::{ACCESS, REPLICAS, ROLE_SETTINGS};
 use zwerm_state_machine::records::control_command::Command;
-use zwerm_state_machine::records::{Bootstrap, Refusal, SetAccess};
+use zwerm_state_machine::records::{Bootstrap, Refusal, SetAccess, access_change};
 
 use crate::commands::*;
 
@@ -157,4 +157,42 @@ fn audit_log_records_recent_changes_and_authors_but_no_credentials() {
     change(&mut control, "local", Control::set_access_command(&many, Origin::Api, 0, 5_000)).unwrap();
     let last = control.access().changes().last().unwrap();
     assert_eq!((last.what.len(), &*last.what[20]), (21, "30 more"));
+}
+
+#[test]
+fn limits_and_mount_points_need_their_level_and_survive_a_snapshot() {
+    for text in ["role.a.mount_point = 'tenants/%u/'", "role.a.limits.max_subscriptions = 0"] {
+        let wanted = policy(text);
+        let command = set(&Policy::default().changes_to(&wanted, true), Origin::Api, 0, 7);
+        assert_eq!(apply(&mut formed(ROLE_SETTINGS - 1), command.clone()), Err(Refusal::Level));
+        let mut control = formed(ROLE_SETTINGS);
+        apply(&mut control, command).unwrap();
+        let restored = Control::decode_snapshot(&control.encode_snapshot()).unwrap();
+        assert_eq!((&*restored.access().policy, restored.digest()), (&wanted, control.digest()));
+    }
+}
+
+#[test]
+fn a_role_with_an_unreadable_setting_is_rejected_whole() {
+    for (mount_point, limits) in
+        [("tenants", ""), ("", "{ max_moons = 1 }"), ("", "{ max_packet_size = 0 }"), ("", "7")]
+    {
+        let mut command = full_change();
+        for change in &mut command.changes {
+            if let Some(access_change::Change::Role(role)) = &mut change.change {
+                role.mount_point = mount_point.into();
+                role.limits = limits.into();
+            }
+        }
+        assert_eq!(apply(&mut formed(ROLE_SETTINGS), Command::SetAccess(command)), Err(Refusal::Invalid));
+    }
+}
+
+#[test]
+fn a_version_that_reads_only_rules_cannot_read_a_mounted_role() {
+    let changes = Policy::default().changes_to(&policy("role.a.mount_point = 't/'"), true);
+    let command = Control::set_access_command(&changes, Origin::Api, 0, 7);
+    let Some(access_change::Change::Role(role)) = &command.changes[0].change else { panic!("{command:?}") };
+    assert_eq!(role.rules, ["requires feature level 5"]);
+    assert!(role.rules[0].parse::<zwerm_access::Rule>().is_err());
 }

@@ -1,13 +1,15 @@
-//! `zwerm ctl acl`: tests whether a client may perform an operation, and shows the rule that decides it.
+//! `zwerm ctl acl`: tests whether a client may perform an operation, and clears cached decisions.
 //!
 //! Start at [`run`].
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, Subcommand, ValueEnum};
-use zwerm_api_types::{AclTestAction, AclTestRequest, AclTestResponse, Verdict};
+use zwerm_api_types::{
+    AclTestAction, AclTestRequest, AclTestResponse, ClearedCaches, MissingReason, Verdict,
+};
 use zwerm_terminal::{one_line, print, print_json};
 
 use super::target::Target;
@@ -19,17 +21,30 @@ Examples:
   zwerm ctl acl test anna subscribe 'home/#' --from 10.0.0.7 --client-id anna-phone
   zwerm ctl acl test '' publish home/door        test an anonymous client
 
-The exit code is 0 if the operation is allowed, 1 if it is denied, and 2 if the result cannot be determined, for
-example because a rule depends on the client's address and --from is missing.";
+Give the topic and the client ID that the client would send; the node adds any mount point. It also asks the database and
+the authorization service, if the listener has them. No password is checked.
 
-/// The request timeout.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+The exit code is 0 if the operation is allowed, 1 if it is denied, and 2 if the result cannot be determined, for
+example because a rule depends on the client's address and --from is missing, or a backend is down.";
+
+const CLEAR_CACHE_EXAMPLES: &str = "\
+Examples:
+  zwerm ctl acl clear-cache                      apply changes in the database or the HTTP service now
+
+Every node forgets its cached logins and decisions, loads the ACL rows again, and checks the existing subscriptions.
+Changes to zwerm's own users and roles do not need this. The exit code is 1 if a node fails or does not respond.";
+
+/// The request timeout. It is long because the nodes wait for the database and the authorization service.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Test whether a user may publish to a topic or subscribe to a filter, and show why
     #[command(after_help = EXAMPLES)]
     Test(TestArguments),
+    /// Clear what all nodes have cached from the database and the HTTP service
+    #[command(after_help = CLEAR_CACHE_EXAMPLES)]
+    ClearCache(Target),
 }
 
 #[derive(Debug, Args)]
@@ -38,7 +53,7 @@ pub(super) struct TestArguments {
     user: String,
     /// Operation to test
     action: Action,
-    /// Topic name, or topic filter for `subscribe`
+    /// Topic name, or topic filter for `subscribe`, without the mount point
     topic: String,
     /// Test a publish with the retain flag set
     #[arg(long)]
@@ -65,7 +80,42 @@ enum Action {
 }
 
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
-    let Command::Test(arguments) = command;
+    match command {
+        Command::Test(arguments) => test(arguments).await,
+        Command::ClearCache(target) => clear_cache(&target).await,
+    }
+}
+
+async fn clear_cache(target: &Target) -> anyhow::Result<()> {
+    let (node, _) = target.any().await?;
+    let outcome: ClearedCaches = node.send("/api/v1/access/cache/clear", &(), REQUEST_TIMEOUT).await?;
+    if target.json {
+        print_json(&outcome)?
+    } else {
+        print(&format_cleared(&outcome))?
+    }
+    ensure!(
+        outcome.failed.is_empty() && outcome.missing.is_empty(),
+        "earlier permissions may still apply on some nodes; check `zwerm ctl alarms`, and run the command again"
+    );
+    Ok(())
+}
+
+fn format_cleared(outcome: &ClearedCaches) -> String {
+    let cleared = outcome.cleared.iter().map(|node| format!("{node}: cleared"));
+    let failed = outcome.failed.iter().map(|failure| format!("{}: failed: {}", failure.node, failure.error));
+    let missing = outcome.missing.iter().map(|missing| {
+        let cause = match missing.reason {
+            MissingReason::Down => "is down",
+            MissingReason::OlderVersion => "runs an older version",
+            MissingReason::Unreachable | MissingReason::Busy => "did not respond",
+        };
+        format!("{}: not confirmed: the node {cause}", missing.name)
+    });
+    cleared.chain(failed).chain(missing).map(|line| one_line(&line) + "\n").collect()
+}
+
+async fn test(arguments: TestArguments) -> anyhow::Result<()> {
     let target = &arguments.target;
     let answer = send_test(target, &test_request(&arguments)).await.context(Undecided)?;
     if target.json {

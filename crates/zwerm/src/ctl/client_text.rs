@@ -5,7 +5,9 @@ use zwerm_terminal::size;
 
 use super::listing::table;
 use super::subscriptions::options;
-use super::values::{age, between, cell, count, fields, label, or_dash, payload_line, remaining, time};
+use super::values::{
+    age, between, cell, count, fields, label, or_dash, payload_line, remaining, role_limits, time,
+};
 use crate::status::table::{rate, uptime};
 
 /// The session expiry interval that means "never".
@@ -26,6 +28,8 @@ pub(super) fn headings(detail: bool) -> &'static [&'static str] {
         "<USER",
         "<ADDRESS",
         "<VERSION",
+        "<MOUNT POINT",
+        "<LIMITS",
     ];
     if detail { ALL } else { &ALL[..9] }
 }
@@ -49,6 +53,8 @@ pub(super) fn row(client: &ClientRow, detail: bool, now_ms: u64) -> Vec<String> 
             or_dash(connection.and_then(|connection| connection.user.as_ref())),
             or_dash(connection.and_then(|connection| connection.address.as_ref())),
             or_dash(connection.map(|connection| &connection.version)),
+            or_dash(client.mount_point.as_ref()),
+            or_dash(connection.map(|connection| role_limits(&connection.limits).join(", "))),
         ]);
     }
     cells
@@ -64,6 +70,7 @@ pub(super) fn describe(detail: &ClientDetail, now_ms: u64) -> String {
         ("Shard", detail.shard.to_string()),
         ("Queued", queued(detail)),
     ];
+    lines.extend(client.mount_point.clone().map(|prefix| ("Mount point", prefix)));
     lines.extend(detail.will_topic.clone().map(|topic| ("Will topic", topic)));
     lines.extend(client.connection.iter().flat_map(|connection| connection_fields(connection, now_ms)));
     let rows = detail.subscriptions.iter().map(|subscription| {
@@ -143,6 +150,7 @@ fn connection_fields(connection: &Connection, now_ms: u64) -> Vec<(&'static str,
             format!("{mailbox_messages} of {mailbox_limit} messages ({})", size(connection.mailbox_bytes)),
         ),
     ];
+    lines.extend(role_limits(&connection.limits).into_iter().map(|limit| ("Role limit", limit)));
     if connection.write_blocked {
         lines.push(("Blocked", "the client does not read fast enough".to_owned()));
     }

@@ -112,7 +112,7 @@ enum CtlCommand {
     /// Manage users, their passwords and their roles
     #[command(subcommand, after_help = user::EXAMPLES)]
     User(user::Command),
-    /// Manage roles and their ACL rules
+    /// Manage roles with their ACL rules, limits and mount points
     #[command(subcommand, after_help = role::EXAMPLES)]
     Role(role::Command),
     /// Ban client IDs, users or IP ranges
@@ -125,7 +125,7 @@ enum CtlCommand {
     Audit(audit::Arguments),
     /// Show recent ACL denials
     Refusals(refusals::Arguments),
-    /// Test the ACL rules for a client
+    /// Test the ACL rules for a client, or clear cached decisions
     #[command(subcommand, after_help = acl::EXAMPLES)]
     Acl(acl::Command),
     /// Manage the tokens of the HTTP API

@@ -23,7 +23,8 @@ Examples:
   zwerm ctl policy apply roles.toml users.toml --prune
                                                  also delete roles and users that are not in the files
 
-Passwords are never shown. A user without `credentials` in the file keeps their current password.";
+Passwords are never shown. A user without `credentials` in the file keeps their current password. A role without
+`mount_point` or `limits` keeps those too; to remove them, write `mount_point = \"none\"` or `limits = {}`.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {

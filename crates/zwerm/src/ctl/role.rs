@@ -1,16 +1,19 @@
-//! `zwerm ctl role`: manages roles and their ACL rules.
+//! `zwerm ctl role`: manages roles with their ACL rules, limits and mount points.
 //!
 //! Start at [`run`].
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::Value;
-use zwerm_api_types::{AccessPolicy, Named, NewRule, PolicyChange, RoleRow, RuleNumber, RuleObject};
+use zwerm_api_types::{
+    AccessPolicy, LimitValue, Named, NewRule, PolicyChange, RoleChange, RoleRow, RuleNumber, RuleObject,
+};
 use zwerm_server::access::rule;
 use zwerm_terminal::{one_line, print, print_json};
 
 use super::rights::{change, fetch_policy};
 use super::target::Target;
+use super::values::{fields, or_dash, role_limits};
 use crate::status::table::Table;
 
 pub(super) const EXAMPLES: &str = "\
@@ -27,6 +30,16 @@ An operation that no rule allows is denied. A user's roles are evaluated first, 
 applies to all clients. Clients without a user name have the role anonymous, followed by everyone. When the command
 returns, the change is in effect on all nodes, including for connected clients.";
 
+const SET_EXAMPLES: &str = "\
+Examples:
+  zwerm ctl role set tenant --mount-point 'tenants/%u/'    give each user its own topics and client IDs
+  zwerm ctl role set tenant --max-connections 100 --max-packet-size 64KiB --max-session-expiry 7d
+  zwerm ctl role set tenant --max-connections none         remove a limit
+
+Settings that are not given keep their values, and `none` removes any of them. For each setting, the first role of a
+client that has it wins. Limits only tighten those of the node, and apply from a client's next connection. A client whose
+mount point changes is disconnected.";
+
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Add an allow rule to a role, creating the role if necessary
@@ -38,10 +51,13 @@ pub(super) enum Command {
     /// Remove a rule from a role
     #[command(after_help = EXAMPLES)]
     Drop(DropArguments),
+    /// Set the mount point and the limits of a role, creating the role if necessary
+    #[command(after_help = SET_EXAMPLES)]
+    Set(SetArguments),
     /// List all roles
     #[command(after_help = EXAMPLES)]
     List(Target),
-    /// Show the rules of a role with their numbers
+    /// Show the mount point, the limits and the numbered rules of a role
     #[command(after_help = EXAMPLES)]
     Show(NameArguments),
     /// Delete a role that is not assigned to any user
@@ -103,6 +119,66 @@ pub(super) struct DropArguments {
 }
 
 #[derive(Debug, Args)]
+pub(super) struct SetArguments {
+    /// Name of the role
+    name: String,
+    #[command(flatten)]
+    settings: RoleSettings,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct RoleSettings {
+    /// Prefix for all topics of the role's clients, which ends with / and may contain %u for the user name
+    #[arg(long, value_name = "PREFIX")]
+    mount_point: Option<String>,
+    /// Connections per user, on all nodes together
+    #[arg(long, value_name = "N")]
+    max_connections: Option<String>,
+    /// Subscriptions per session
+    #[arg(long, value_name = "N")]
+    max_subscriptions: Option<String>,
+    /// Messages per second that one connection may publish
+    #[arg(long, value_name = "N")]
+    max_publish_rate: Option<String>,
+    /// Bytes per second that one connection may send, such as 64KiB
+    #[arg(long, value_name = "SIZE")]
+    max_publish_bytes_rate: Option<String>,
+    /// Largest packet that a client may send, such as 256KiB
+    #[arg(long, value_name = "SIZE")]
+    max_packet_size: Option<String>,
+    /// Messages that may wait for one client
+    #[arg(long, value_name = "N")]
+    max_queued_messages: Option<String>,
+    /// Size of the messages that may wait for one client, such as 16MiB
+    #[arg(long, value_name = "SIZE")]
+    max_queued_bytes: Option<String>,
+    /// Longest session expiry interval, in seconds or with a unit, such as 12h or 7d
+    #[arg(long, value_name = "DURATION")]
+    max_session_expiry: Option<String>,
+}
+
+impl RoleSettings {
+    fn into_change(self, name: String) -> RoleChange {
+        let limits = [
+            ("max_connections", self.max_connections),
+            ("max_subscriptions", self.max_subscriptions),
+            ("max_publish_rate", self.max_publish_rate),
+            ("max_publish_bytes_rate", self.max_publish_bytes_rate),
+            ("max_packet_size", self.max_packet_size),
+            ("max_queued_messages", self.max_queued_messages),
+            ("max_queued_bytes", self.max_queued_bytes),
+            ("max_session_expiry", self.max_session_expiry),
+        ];
+        let given =
+            limits.into_iter().filter_map(|(limit, text)| Some((limit.to_owned(), LimitValue::Text(text?))));
+        RoleChange { name, mount_point: self.mount_point, limits: given.collect() }
+    }
+}
+
+#[derive(Debug, Args)]
 pub(super) struct NameArguments {
     /// Name of the role
     name: String,
@@ -116,6 +192,9 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Deny(arguments) => add("deny", arguments).await,
         Command::Drop(DropArguments { role, number, target }) => {
             change(&target, PolicyChange::DropRule(RuleNumber { role, number })).await
+        }
+        Command::Set(SetArguments { name, settings, target }) => {
+            change(&target, PolicyChange::SetRole(settings.into_change(name))).await
         }
         Command::List(target) => list(&target, &fetch_policy(&target).await?),
         Command::Show(NameArguments { name, target }) => show(&target, &fetch_policy(&target).await?, &name),
@@ -156,7 +235,7 @@ fn list(target: &Target, rights: &AccessPolicy) -> anyhow::Result<()> {
     if target.json {
         return print_json(&rights.roles);
     }
-    let mut table = Table::new(&["<ROLE", ">RULES", ">USERS", "<MANAGED BY"]);
+    let mut table = Table::new(&["<ROLE", ">RULES", ">USERS", "<MANAGED BY", ">LIMITS", "<MOUNT POINT"]);
     for role in &rights.roles {
         let users = rights.users.iter().filter(|user| user.roles.contains(&role.name)).count();
         let managed_by = if role.of_file { "auth.policy_file" } else { "ctl" };
@@ -165,6 +244,8 @@ fn list(target: &Target, rights: &AccessPolicy) -> anyhow::Result<()> {
             role.rules.len().to_string(),
             users.to_string(),
             managed_by.to_owned(),
+            role.limits.len().to_string(),
+            or_dash(role.mount_point.as_ref()),
         ]);
     }
     print(&table.draw())
@@ -173,7 +254,12 @@ fn list(target: &Target, rights: &AccessPolicy) -> anyhow::Result<()> {
 fn show(target: &Target, rights: &AccessPolicy, name: &str) -> anyhow::Result<()> {
     let role = rights.roles.iter().find(|role| role.name == name);
     let role = role.with_context(|| format!("there is no role {name:?}; see `zwerm ctl role list`"))?;
-    if target.json { print_json(role) } else { print(&numbered(role)?) }
+    if target.json {
+        return print_json(role);
+    }
+    let mut settings = Vec::from_iter(role.mount_point.clone().map(|prefix| ("Mount point", prefix)));
+    settings.extend(role_limits(&role.limits).into_iter().map(|limit| ("Limit", limit)));
+    print(&(fields(&settings) + &numbered(role)?))
 }
 
 fn numbered(role: &RoleRow) -> anyhow::Result<String> {
@@ -200,7 +286,13 @@ mod tests {
             object(r#"{"deny":"all","topic":"home/safe/#"}"#),
             object(r#"{"allow":"subscribe","from":"10.0.0.0/8"}"#),
         ];
-        let role = RoleRow { name: "plant".to_owned(), rules, of_file: false };
+        let role = RoleRow {
+            name: "plant".to_owned(),
+            rules,
+            mount_point: None,
+            limits: Default::default(),
+            of_file: false,
+        };
         let wanted = "  1  deny all home/safe/#\n  2  allow subscribe, from 10.0.0.0/8\n";
         assert_eq!(numbered(&role).unwrap(), wanted);
         let newer = RoleRow { rules: vec![object(r#"{"allow":"all","moon":"full"}"#)], ..role };

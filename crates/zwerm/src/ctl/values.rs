@@ -1,5 +1,6 @@
 //! Formats the values that several `zwerm ctl` commands print, and parses those that several of them accept.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use anyhow::Context as _;
@@ -10,6 +11,7 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use zwerm_access::RoleLimits;
 use zwerm_api_types::Payload;
 use zwerm_terminal::one_line;
 
@@ -67,6 +69,11 @@ pub(super) fn remaining(at_ms: Option<u64>, now_ms: u64) -> String {
 /// Formats a number with a noun, such as `1 message` or `2 messages`.
 pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats the limits of a role or client, one string for each.
+pub(super) fn role_limits(limits: &BTreeMap<String, u64>) -> Vec<String> {
+    limits.iter().map(|(name, value)| RoleLimits::describe(name, *value)).collect()
 }
 
 /// Aligns the values of a description below each other, and escapes them.

@@ -15,7 +15,10 @@ Examples:
   zwerm ctl why pump-7 plant/4/setpoint --json | jq -r .cause
 
 The answer comes first, followed by the checks that led to it. It is based on the current state and on recent events, so
-nothing has to be enabled in advance. The exit code is 0 whenever there is an answer, whatever it says.";
+nothing has to be enabled in advance. The exit code is 0 whenever there is an answer, whatever it says.
+
+For a client with a mount point, give its full ID, such as '$mount/tenants/acme//pump-7', and the full topic. If no other
+client has the same ID, you can instead give the ID and the topic that the client itself uses.";
 
 /// Arguments of `zwerm ctl why`.
 #[derive(Debug, Args)]
