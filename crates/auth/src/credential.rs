@@ -136,6 +136,10 @@ impl Credential {
             .map(Self)
     }
 
+    pub(crate) fn from_imported(hash: ImportedHash) -> Self {
+        Self(StoredHash::Imported(hash))
+    }
+
     /// Returns whether `password` is correct. This is CPU-intensive; see also [`is_memory_hard`](Self::is_memory_hard).
     #[must_use]
     pub fn verify(&self, password: &[u8]) -> bool {

@@ -5,6 +5,7 @@
 //! * `$2a$…`, `$2b$…`, `$2y$…`: bcrypt, from EMQX.
 //! * `$sha256$prefix$salt$hash`: EMQX. SHA-256 of salt and password, or of password and salt with `suffix`; likewise
 //!   for `sha512`. The salt is literal and the hash is hexadecimal.
+//! * `$pbkdf2-sha512$i=…,l=…$salt$key`: mosquitto-go-auth, in base64 without padding; likewise for other hash functions.
 //!
 //! Start at [`ImportedHash::parse`].
 
@@ -14,8 +15,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bcrypt::HashParts;
 use subtle::ConstantTimeEq;
 
-use crate::Mechanism;
 use crate::credential::{CredentialError, MAX_SALT, check_len, decode_base64};
+use crate::{HashFunction, MAX_ITERATIONS, MIN_ITERATIONS};
 
 /// The maximum memory cost of argon2id, in KiB. Mosquitto uses 46 MiB.
 const MAX_ARGON2_MEMORY: u32 = 128 * 1024;
@@ -23,6 +24,8 @@ const MAX_ARGON2_MEMORY: u32 = 128 * 1024;
 const MAX_ARGON2_PASSES: u32 = 8;
 /// The maximum bcrypt cost. Each step doubles the time, and this one takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
+/// The maximum length of a PBKDF2 key in bytes.
+const MAX_PBKDF2_KEY: usize = 512;
 
 /// An imported hash and its parameters.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,9 +39,10 @@ pub(crate) struct ImportedHash {
 
 #[derive(Clone, PartialEq, Eq)]
 enum Scheme {
-    Digest { mechanism: Mechanism, is_salt_first: bool, salt: Vec<u8>, hash: Vec<u8> },
+    Digest { function: HashFunction, is_salt_first: bool, salt: Vec<u8>, hash: Vec<u8> },
     Argon2 { params: Params, salt: Vec<u8>, hash: Vec<u8> },
     Bcrypt,
+    Pbkdf2 { function: HashFunction, iterations: u32, salt: Vec<u8>, key: Vec<u8> },
 }
 
 impl ImportedHash {
@@ -50,19 +54,57 @@ impl ImportedHash {
             "6" => ("$6$", old_mosquitto(rest)?),
             "argon2id" => ("$argon2id$", argon2id(rest)?),
             "2a" | "2b" | "2y" => ("$2b$", bcrypt(text)?),
-            "sha256" => ("$sha256$", emqx(Mechanism::Sha256, rest)?),
-            "sha512" => ("$sha512$", emqx(Mechanism::Sha512, rest)?),
-            _ => return Err(CredentialError::Format),
+            "sha256" => ("$sha256$", emqx(HashFunction::Sha256, rest)?),
+            "sha512" => ("$sha512$", emqx(HashFunction::Sha512, rest)?),
+            _ => return pbkdf2(kind, rest),
         };
         Ok(Self { text: text.into(), kind, scheme })
+    }
+
+    /// Creates a salted digest. Its text can be parsed again only for SHA-256 and SHA-512.
+    pub(crate) fn digest(
+        function: HashFunction,
+        is_salt_first: bool,
+        salt: &str,
+        hash: Vec<u8>,
+    ) -> Result<Self, CredentialError> {
+        let length = function.hash_bytes();
+        let hash = check_len(hash, length..=length)?;
+        let position = if is_salt_first { "prefix" } else { "suffix" };
+        let mut text = format!("${}${position}${salt}$", function.name());
+        let digits = hash.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+        let scheme = Scheme::Digest { function, is_salt_first, salt: salt.into(), hash };
+        Ok(Self { text: text.into(), kind: function.name(), scheme })
+    }
+
+    /// Creates a PBKDF2 hash, whose key need not be as long as the digest.
+    pub(crate) fn pbkdf2(
+        function: HashFunction,
+        iterations: u32,
+        salt: Vec<u8>,
+        key: Vec<u8>,
+    ) -> Result<Self, CredentialError> {
+        if !(1..=MAX_ITERATIONS).contains(&iterations) {
+            return Err(CredentialError::Iterations { min: 1 });
+        }
+        let salt = check_len(salt, 0..=MAX_SALT)?;
+        let key = check_len(key, 1..=MAX_PBKDF2_KEY)?;
+        let encoded = [&salt, &key].map(|bytes| STANDARD_NO_PAD.encode(bytes)).join("$");
+        let text = format!("$pbkdf2-{}$i={iterations},l={}${encoded}", function.name(), key.len());
+        Ok(Self {
+            text: text.into(),
+            kind: "$pbkdf2$",
+            scheme: Scheme::Pbkdf2 { function, iterations, salt, key },
+        })
     }
 
     /// Returns whether `password` is correct. Its bytes are hashed without normalization.
     pub(crate) fn verify(&self, password: &[u8]) -> bool {
         match &self.scheme {
-            Scheme::Digest { mechanism, is_salt_first, salt, hash } => {
+            Scheme::Digest { function, is_salt_first, salt, hash } => {
                 let parts = if *is_salt_first { [salt, password] } else { [password, salt] };
-                mechanism.hash(&parts.concat()).ct_eq(hash).into()
+                function.hash(&parts.concat()).ct_eq(hash).into()
             }
             Scheme::Argon2 { params, salt, hash } => {
                 let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params.clone());
@@ -72,6 +114,9 @@ impl ImportedHash {
                 is_hashed && found.ct_eq(hash).into()
             }
             Scheme::Bcrypt => bcrypt::verify(password, &self.text).unwrap_or(false),
+            Scheme::Pbkdf2 { function, iterations, salt, key } => {
+                function.pbkdf2(password, salt, *iterations, key.len()).ct_eq(key).into()
+            }
         }
     }
 
@@ -80,23 +125,23 @@ impl ImportedHash {
         matches!(self.scheme, Scheme::Argon2 { .. })
     }
 
-    /// Returns whether a check is a single fast digest.
+    /// Returns whether a check is a single digest, or has few iterations.
     pub(crate) fn is_fast(&self) -> bool {
-        matches!(self.scheme, Scheme::Digest { .. })
+        matches!(self.scheme, Scheme::Digest { .. } | Scheme::Pbkdf2 { iterations: ..MIN_ITERATIONS, .. })
     }
 }
 
 fn old_mosquitto(text: &str) -> Result<Scheme, CredentialError> {
     let (salt, hash) = text.split_once('$').ok_or(CredentialError::Format)?;
     Ok(Scheme::Digest {
-        mechanism: Mechanism::Sha512,
+        function: HashFunction::Sha512,
         is_salt_first: false,
         salt: check_len(decode_base64(salt)?, 1..=MAX_SALT)?,
         hash: check_len(decode_base64(hash)?, 64..=64)?,
     })
 }
 
-fn emqx(mechanism: Mechanism, text: &str) -> Result<Scheme, CredentialError> {
+fn emqx(function: HashFunction, text: &str) -> Result<Scheme, CredentialError> {
     let (position, rest) = text.split_once('$').ok_or(CredentialError::Format)?;
     let is_salt_first = match position {
         "prefix" => true,
@@ -106,8 +151,8 @@ fn emqx(mechanism: Mechanism, text: &str) -> Result<Scheme, CredentialError> {
     // The salt is arbitrary text and may contain `$`.
     let (salt, hash) = rest.rsplit_once('$').ok_or(CredentialError::Format)?;
     let salt = check_len(salt.as_bytes().to_vec(), 0..=MAX_SALT)?;
-    let hash = check_len(hexadecimal(hash)?, mechanism.hash_bytes()..=mechanism.hash_bytes())?;
-    Ok(Scheme::Digest { mechanism, is_salt_first, salt, hash })
+    let hash = check_len(hexadecimal(hash)?, function.hash_bytes()..=function.hash_bytes())?;
+    Ok(Scheme::Digest { function, is_salt_first, salt, hash })
 }
 
 fn argon2id(text: &str) -> Result<Scheme, CredentialError> {
@@ -148,7 +193,21 @@ fn bcrypt(text: &str) -> Result<Scheme, CredentialError> {
     }
 }
 
-fn hexadecimal(text: &str) -> Result<Vec<u8>, CredentialError> {
+fn pbkdf2(kind: &str, text: &str) -> Result<ImportedHash, CredentialError> {
+    let function =
+        kind.strip_prefix("pbkdf2-").and_then(HashFunction::from_name).ok_or(CredentialError::Format)?;
+    let [costs, salt, key] = text.split('$').collect::<Vec<_>>()[..] else {
+        return Err(CredentialError::Format);
+    };
+    let costs = costs.strip_prefix("i=").and_then(|costs| costs.split_once(",l="));
+    let (iterations, length) = costs.ok_or(CredentialError::Format)?;
+    let length = length.parse().map_err(|_| CredentialError::Format)?;
+    let bytes = |text| STANDARD_NO_PAD.decode(text).map_err(|_| CredentialError::Bytes);
+    let key = check_len(bytes(key)?, length..=length)?;
+    ImportedHash::pbkdf2(function, iterations.parse().unwrap_or(0), bytes(salt)?, key)
+}
+
+pub(crate) fn hexadecimal(text: &str) -> Result<Vec<u8>, CredentialError> {
     let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     let bytes = pairs.iter().map(|&[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect::<Option<_>>();

@@ -53,15 +53,23 @@ pub enum Denial {
     HasPassword,
     /// The HTTP authentication backend did not respond.
     BackendUnavailable,
+    /// The database gave no usable result.
+    DatabaseUnavailable,
+    /// The ACL query cannot accept one of the client's values.
+    InvalidValue,
 }
 
 impl Denial {
     /// Returns the reason code with which the client is rejected.
     pub fn reason(self) -> ReasonCode {
         match self {
-            Self::Anonymous | Self::Disabled | Self::ClientId => ReasonCode::NotAuthorized,
+            Self::Anonymous | Self::Disabled | Self::ClientId | Self::InvalidValue => {
+                ReasonCode::NotAuthorized
+            }
             Self::BadCredentials | Self::NoUsers | Self::HasPassword => ReasonCode::BadUserNameOrPassword,
-            Self::Token(TokenDenial::NoKeys) | Self::BackendUnavailable => ReasonCode::ServerUnavailable,
+            Self::Token(TokenDenial::NoKeys) | Self::BackendUnavailable | Self::DatabaseUnavailable => {
+                ReasonCode::ServerUnavailable
+            }
             Self::Token(_) => ReasonCode::BadUserNameOrPassword,
             Self::Throttled => ReasonCode::ConnectionRateExceeded,
             Self::UsersUnavailable | Self::NoPolicy => ReasonCode::ServerUnavailable,
@@ -75,6 +83,8 @@ impl fmt::Display for Denial {
         f.write_str(match self {
             Self::Token(denial) => return write!(f, ", with a token: {denial}"),
             Self::BackendUnavailable => ": the auth.http backend did not respond; see the log for the cause",
+            Self::DatabaseUnavailable => ": auth.postgres gave no usable result; see the log for the cause",
+            Self::InvalidValue => ": a value of the client has the wrong type for auth.postgres.acl_query",
             Self::HasPassword => ", with a token for a user who has a password",
             Self::Anonymous | Self::BadCredentials => "",
             Self::NoUsers => ": no users are defined in auth.users_file or in the cluster",
@@ -92,7 +102,7 @@ impl fmt::Display for Denial {
 pub struct Authenticator {
     allow_anonymous: bool,
     users: Option<Arc<UserFile>>,
-    /// Whether tokens or an HTTP backend are configured, in which case names are verified even if no user has a
+    /// Whether tokens or a login backend are configured, in which case names are verified even if no user has a
     /// password.
     verifies_names: bool,
     checks: Arc<PasswordChecker>,
@@ -297,6 +307,11 @@ impl Authenticator {
             address,
             Instant::now().into_std(),
         )
+    }
+
+    /// Checks a password against a credential from a backend. Without one, the check takes the usual time and fails.
+    pub(crate) async fn verify(&self, name: &str, credentials: &[Credential], password: &[u8]) -> bool {
+        self.checks.verify(self.checks.passwords().attempt(name, credentials, password)).await
     }
 
     /// Records a failed login for a name that is in no list.

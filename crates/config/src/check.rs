@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use zwerm_access::PeerName;
+use zwerm_access::{MountPoint, PeerName};
 use zwerm_http_client::Url;
 use zwerm_socketio::event::RelayRule;
 use zwerm_state_machine::level::REPLICA_CHOICES;
@@ -28,7 +28,8 @@ pub(super) fn check(config: &Config, origins: &Origins) -> Result<(), ConfigErro
     validator.cluster()?;
     validator.peer_auth()?;
     validator.tokens()?;
-    validator.http_auth()?;
+    crate::check_backends::check(config)
+        .or_else(|invalid| validator.reject(&invalid.key, invalid.problem))?;
     validator.http()?;
     validator.telemetry()?;
     validator.listeners()?;
@@ -259,23 +260,6 @@ impl Validator<'_> {
         Ok(())
     }
 
-    /// Checks the URL of the HTTP authentication backend, and the keys that depend on it.
-    fn http_auth(&self) -> Result<(), ConfigError> {
-        let http = &self.config.auth.http;
-        let url = match http.url.as_deref().map(Url::parse).transpose() {
-            Ok(url) => url,
-            Err(problem) => return self.reject("auth.http.url", problem),
-        };
-        let has_tls = url.as_ref().is_some_and(Url::has_tls);
-        if http.ca.is_some() && !has_tls {
-            return self.reject("auth.http.ca", "has no effect without an https:// URL in auth.http.url");
-        }
-        if http.token_file.is_some() && url.is_none() {
-            return self.reject("auth.http.token_file", "has no effect without auth.http.url");
-        }
-        Ok(())
-    }
-
     /// Checks that HTTPS has both a certificate and a key. The files are read at startup.
     fn http(&self) -> Result<(), ConfigError> {
         let http = &self.config.http;
@@ -320,6 +304,9 @@ impl Validator<'_> {
                 }
             }
             self.files(index, listener)?;
+            if let Some(Err(problem)) = listener.mount_point.as_deref().map(str::parse::<MountPoint>) {
+                return self.reject(&key("mount_point"), problem.to_string());
+            }
             if let Some(path) = &listener.path
                 && (!path.starts_with('/') || path.contains(['?', '#', ' ']))
             {
@@ -375,11 +362,16 @@ impl Validator<'_> {
 
     /// Checks that a TLS listener has a certificate and a key. The files are read at startup.
     fn files(&self, index: usize, listener: &ListenerConfig) -> Result<(), ConfigError> {
-        let files = [("cert", &listener.cert), ("key", &listener.key), ("client_ca", &listener.client_ca)];
+        let files = [
+            ("cert", &listener.cert),
+            ("key", &listener.key),
+            ("client_ca", &listener.client_ca),
+            ("crl", &listener.crl),
+        ];
         for (name, file) in files {
             let key = format!("listener.{index}.{name}");
             match file {
-                None if listener.kind.has_tls() && name != "client_ca" => {
+                None if listener.kind.has_tls() && matches!(name, "cert" | "key") => {
                     let kind = listener.kind.as_str();
                     // The missing key has no origin, so point at the place where `kind` was set.
                     let origin = self.origins.origin(&format!("listener.{index}.kind"));

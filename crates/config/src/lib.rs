@@ -5,7 +5,10 @@
 //! at [`Config::load`].
 
 mod aliases;
+mod backends;
 mod check;
+mod check_backends;
+mod entries;
 mod error;
 mod jwt;
 mod keys;
@@ -22,12 +25,14 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use value::{Limits, Setting, Value, choices};
+use value::{Limits, Setting, Value, choices, named_values};
 
 pub use self::check::is_label;
 pub use zwerm_transport::Bind;
 
 pub use aliases::CurrentNames;
+pub use backends::{AclNoMatch, HttpAuthConfig, HttpRequestConfig, InvalidKey, PostgresAuthConfig};
+pub use entries::Entries;
 pub use error::{ConfigError, Origin};
 pub use jwt::{ANY_AUDIENCE, jwks_url};
 pub use load::{Override, Sources};
@@ -190,6 +195,12 @@ pub struct ListenerConfig {
     pub client_certificate: ClientCertificate,
     /// Whether the name in the client certificate is used as the user name.
     pub certificate_as_username: bool,
+    /// The file with certificate revocation lists.
+    pub crl: Option<PathBuf>,
+    /// Whether an expired list rejects all clients of its CA.
+    pub crl_reject_expired: bool,
+    /// The template of the clients' topic prefix. It is a valid `MountPoint`.
+    pub mount_point: Option<String>,
     /// Whether connections begin with a PROXY protocol header.
     pub proxy_protocol: bool,
     /// The reverse proxies whose forwarding headers are trusted.
@@ -416,31 +427,14 @@ pub struct AuthConfig {
     pub policy_file: Option<PathBuf>,
     /// Whether clients are rejected until the cluster has roles or users.
     pub require_policy: bool,
+    /// Whether rules from outside the policy see topics with the client's mount point.
+    pub include_mount_point: bool,
+    /// The PostgreSQL backend.
+    pub postgres: PostgresAuthConfig,
     /// JWT authentication.
     pub jwt: JwtConfig,
     /// The HTTP authentication backend.
     pub http: HttpAuthConfig,
-}
-
-/// The `[auth.http]` section.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpAuthConfig {
-    /// The URL of the backend.
-    pub url: Option<String>,
-    /// The request timeout in seconds.
-    pub timeout: u64,
-    /// How long a response is cached, in seconds.
-    pub cache: u64,
-    /// The file with the bearer token to send to the backend.
-    pub token_file: Option<PathBuf>,
-    /// The PEM file with the CAs for the backend's certificate. `None` means the system's CAs.
-    pub ca: Option<PathBuf>,
-}
-
-impl Default for HttpAuthConfig {
-    fn default() -> Self {
-        Self { url: None, timeout: 2, cache: 60, token_file: None, ca: None }
-    }
 }
 
 /// The `[auth.jwt]` section.
@@ -633,6 +627,9 @@ impl Default for ListenerConfig {
             client_ca: None,
             client_certificate: ClientCertificate::Required,
             certificate_as_username: false,
+            crl: None,
+            crl_reject_expired: false,
+            mount_point: None,
             proxy_protocol: false,
             trusted_proxies: Vec::new(),
         }

@@ -4,6 +4,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
+use zwerm_auth::backend::{Encoding, Method, QueryFormat, ResponseMode};
+use zwerm_auth::{HashAlgorithm, HashFormat, HashFunction, SaltEncoding, SaltPosition};
+
 use super::*;
 
 /// A configuration from a file with this text, named `zwerm.toml` in messages.
@@ -95,6 +98,9 @@ tls_min_version = "1.3"
 client_ca = "/etc/zwerm/clients.pem"
 client_certificate = "optional"
 certificate_as_username = true
+crl = "/etc/zwerm/clients.crl"
+crl_reject_expired = true
+mount_point = "tenants/%u/"
 proxy_protocol = true
 trusted_proxies = ["10.0.0.0/8"]
 [[listener]]
@@ -162,6 +168,28 @@ busy_jitter = 11
 [auth]
 users_file = "/etc/zwerm/users"
 require_policy = true
+include_mount_point = true
+[auth.postgres]
+url = "postgres://mqtt@db/plant"
+password_file = "db.password"
+ca = "db-ca.pem"
+cert = "db.pem"
+key = "db.key"
+pool_size = 3
+timeout = 4
+listeners = ["web"]
+format = "go-auth"
+login_query = "SELECT hash($1)"
+superuser_query = "SELECT admin($1)"
+acl_query = "SELECT acl($1, $2)"
+acl_no_match = "continue"
+acl_refresh = 5
+password_hash = "pbkdf2"
+salt_position = "suffix"
+salt_encoding = "utf-8"
+pbkdf2_mac = "sha"
+pbkdf2_iterations = 6
+pbkdf2_length = 7
 [auth.jwt]
 keys = "https://id.example/certs"
 ca = "/etc/zwerm/id.pem"
@@ -176,6 +204,21 @@ rules = "acl"
 url = "https://id.example/mqtt"
 timeout = 3
 cache = 0
+listeners = ["web"]
+response = "text"
+method = "put"
+encoding = "form"
+headers = ["A: 1"]
+body = ["b=${password}"]
+superuser_url = "https://id.example/admin"
+acl_url = "https://id.example/acl"
+acl_method = "get"
+acl_encoding = "form"
+acl_headers = ["C: 2"]
+acl_body = ["d=${topic}"]
+acl_cache = 4
+acl_cache_size = 5
+acl_wait = 6
 token_file = "/etc/zwerm/id.token"
 ca = "/etc/zwerm/id.pem"
 [socketio]
@@ -282,6 +325,8 @@ fn every_key_of_auth() -> AuthConfig {
         users_file: Some("/etc/zwerm/users".into()),
         policy_file: None,
         require_policy: true,
+        include_mount_point: true,
+        postgres: every_key_of_postgres(),
         jwt: JwtConfig {
             keys: "https://id.example/certs".into(),
             secret_file: None,
@@ -295,11 +340,57 @@ fn every_key_of_auth() -> AuthConfig {
             rules: Some("acl".into()),
         },
         http: HttpAuthConfig {
-            url: Some("https://id.example/mqtt".into()),
+            login: HttpRequestConfig {
+                url: Some("https://id.example/mqtt".into()),
+                method: Method::Put,
+                encoding: Encoding::Form,
+                headers: Entries(vec!["A: 1".into()]),
+                body: Entries(vec!["b=${password}".into()]),
+            },
+            acl: HttpRequestConfig {
+                url: Some("https://id.example/acl".into()),
+                method: Method::Get,
+                encoding: Encoding::Form,
+                headers: Entries(vec!["C: 2".into()]),
+                body: Entries(vec!["d=${topic}".into()]),
+            },
+            superuser_url: Some("https://id.example/admin".into()),
+            response: ResponseMode::Text,
+            listeners: vec!["web".into()],
+            acl_cache: 4,
+            acl_cache_size: 5,
+            acl_wait: 6,
             timeout: 3,
             cache: 0,
             token_file: Some("/etc/zwerm/id.token".into()),
             ca: Some("/etc/zwerm/id.pem".into()),
+        },
+    }
+}
+
+fn every_key_of_postgres() -> PostgresAuthConfig {
+    PostgresAuthConfig {
+        url: Some("postgres://mqtt@db/plant".into()),
+        password_file: Some("db.password".into()),
+        ca: Some("db-ca.pem".into()),
+        cert: Some("db.pem".into()),
+        key: Some("db.key".into()),
+        pool_size: 3,
+        timeout: 4,
+        listeners: vec!["web".into()],
+        format: QueryFormat::GoAuth,
+        login_query: Some("SELECT hash($1)".into()),
+        superuser_query: Some("SELECT admin($1)".into()),
+        acl_query: Some("SELECT acl($1, $2)".into()),
+        acl_no_match: AclNoMatch::Continue,
+        acl_refresh: 5,
+        hash: HashFormat {
+            algorithm: HashAlgorithm::Pbkdf2,
+            salt_position: SaltPosition::Suffix,
+            salt_encoding: SaltEncoding::Utf8,
+            pbkdf2_mac: HashFunction::Sha1,
+            pbkdf2_iterations: 6,
+            pbkdf2_length: Some(7),
         },
     }
 }
@@ -393,6 +484,9 @@ fn every_key() -> Config {
                 client_ca: Some("/etc/zwerm/clients.pem".into()),
                 client_certificate: ClientCertificate::Optional,
                 certificate_as_username: true,
+                crl: Some("/etc/zwerm/clients.crl".into()),
+                crl_reject_expired: true,
+                mount_point: Some("tenants/%u/".into()),
                 proxy_protocol: true,
                 trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
                 max_connections: 10,
@@ -719,6 +813,43 @@ fn file_errors_name_the_key_and_line() {
         assert!(error.starts_with(wanted), "{text}\n  wanted {wanted}\n  found  {error}");
         assert!(!error.contains('\n'), "{error}");
     }
+}
+
+#[test]
+fn invalid_or_ineffective_identity_settings_are_rejected() {
+    let http = "[auth.http]\nurl = 'http://id'";
+    let postgres = "[auth.postgres]\nurl = 'postgres://u@db/d'";
+    for (section, keys, expected) in [
+        (http, "body = ['t=${topic}']", "3: auth.http.body: unsupported placeholder ${topic}"),
+        (http, "headers = ['no colon']", "3: auth.http.headers: expected entries"),
+        (http, "acl_url = 'http://id/${password}'", "3: auth.http.acl_url: unsupported placeholder"),
+        (http, "acl_body = ['a=b']", "3: auth.http.acl_body: has no effect without auth.http.acl_url"),
+        (http, "superuser_url = 'http://id'", "3: auth.http.superuser_url: requires response"),
+        (http, "listeners = ['web']", "3: auth.http.listeners: no listener is named \"web\""),
+        (postgres, "", "2: auth.postgres.url: has no effect without auth.postgres.login_query"),
+        (postgres, "acl_query = 'SELECT $1'", "3: auth.postgres.acl_query: unsupported placeholder"),
+        (postgres, "superuser_query = 'SELECT 1'", "3: auth.postgres.superuser_query: requires format"),
+        (postgres, "acl_query = 'TABLE a'\nlisteners = ['web']", "4: auth.postgres.listeners: no listener"),
+        ("[auth.postgres]", "acl_query = 'TABLE a'", "has no effect without auth.postgres.url"),
+        ("[auth.postgres]", "url = 'postgres://u:hunter2@db/d'", "must not contain a password"),
+        ("[[listener]]", "mount_point = 'a'", "2: listener.0.mount_point: a mount point must end with /"),
+        ("[[listener]]", "crl = 'a'", "has no effect without client_ca"),
+        ("[[listener]]", "crl_reject_expired = true", "has no effect without crl"),
+    ] {
+        let error = ConfigFile::new(&format!("{section}\n{keys}")).load().unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{keys}: {error}");
+    }
+}
+
+#[test]
+fn secrets_in_request_templates_are_not_printed() {
+    let file = ConfigFile::new(
+        "[auth.http]\nurl = 'http://id'\nheaders = ['X-Api-Key: hunter2']\n\
+         body = ['token=hunter2', 'password=${password}']",
+    );
+    let printed = file.load().unwrap().to_string();
+    assert!(!printed.contains("hunter2") && printed.contains("password=${password}"), "{printed}");
+    assert!(ConfigFile::new(&printed).load().unwrap_err().contains("replace <redacted>"));
 }
 
 #[test]

@@ -560,17 +560,24 @@ macro_rules! choices {
             }
         }
 
+        named_values!($name { $($text => Self::$variant),* });
+    };
+}
+
+/// Implements [`Setting`] for a type whose values have one name each in the configuration.
+macro_rules! named_values {
+    ($name:ty { $($text:literal => $value:expr),* }) => {
         impl Setting for $name {
             fn assign(&mut self, value: &Value, limits: Limits) -> Result<(), String> {
                 *self = match value {
-                    $(Value::Text(text) | Value::Untyped(text) if text == $text => Self::$variant,)*
+                    $(Value::Text(text) | Value::Untyped(text) if text == $text => $value,)*
                     _ => return Err(format!("expected {}, found {value}", self.accepts(limits))),
                 };
                 Ok(())
             }
 
             fn to_toml(&self) -> Option<toml::Value> {
-                Some(self.as_str().to_owned().into())
+                [$(($text, $value)),*].into_iter().find(|(_, value)| value == self).map(|(text, _)| text.into())
             }
 
             fn accepts(&self, _: Limits) -> String {
@@ -580,7 +587,8 @@ macro_rules! choices {
         }
     };
 }
-pub(super) use choices;
+
+pub(super) use {choices, named_values};
 
 #[cfg(test)]
 mod tests {

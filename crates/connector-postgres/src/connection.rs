@@ -13,16 +13,29 @@ use tokio_postgres::types::{FromSqlOwned, Type};
 use tokio_postgres::{Client, Error, NoTls, Row, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
-use zwerm_connector::{Context, Failure, FailureKind, Secret};
+use zwerm_connector::{Context, Failure, FailureKind, Secret, SecretFile, Secrets, TlsFiles};
 
 use crate::errors;
 use crate::settings::Settings;
-use crate::url::Server;
+use crate::url::{Server, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for logging in at each of several hosts, unless the URL has `connect_timeout`.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where and how to connect.
+pub(crate) struct Target<'a> {
+    pub(crate) url: &'a Url,
+    pub(crate) password_file: Option<&'a SecretFile>,
+    /// The TLS settings, or `None` if TLS is off.
+    pub(crate) tls: Option<&'a TlsFiles>,
+    pub(crate) secrets: &'a Secrets,
+    /// The end of the default `application_name`.
+    pub(crate) application: &'a str,
+    /// The time for logging in at each host, if it is not the default.
+    pub(crate) timeout: Option<Duration>,
+}
 
 /// An authenticated connection. Dropping it closes it, which rolls back an open transaction.
 pub(crate) struct Connection {
@@ -31,19 +44,33 @@ pub(crate) struct Connection {
     pub(crate) password: Option<Secret>,
     /// The version and the address of the server.
     pub(crate) description: String,
+    tls: Option<MakeRustlsConnect>,
     _reader: AbortOnDropHandle<()>,
 }
 
 impl Connection {
-    /// Connects to the first host that accepts writes.
+    /// Opens the connection of a sink.
     pub(crate) async fn open(settings: &Settings, context: &Context) -> Result<Self, Failure> {
-        if let [only] = &settings.url.servers[..] {
-            return Self::open_one(only, TIMEOUT, settings, context).await;
+        let target = Target {
+            url: &settings.url,
+            password_file: settings.password_file.as_ref(),
+            tls: settings.tls.as_ref(),
+            secrets: &context.secrets,
+            application: &context.name,
+            timeout: None,
+        };
+        Self::connect(&target).await
+    }
+
+    /// Connects to the only host, or to the first that accepts writes.
+    pub(crate) async fn connect(target: &Target<'_>) -> Result<Self, Failure> {
+        if let [only] = &target.url.servers[..] {
+            return Self::open_one(only, TIMEOUT, target).await;
         }
         let mut kind = FailureKind::Temporary;
         let mut problems = Vec::new();
-        for server in &settings.url.servers {
-            let failure = match Self::open_one(server, HOST_TIMEOUT, settings, context).await {
+        for server in &target.url.servers {
+            let failure = match Self::open_one(server, HOST_TIMEOUT, target).await {
                 Ok(connection) => return Ok(connection),
                 Err(failure) => failure,
             };
@@ -55,33 +82,44 @@ impl Connection {
         Err(Failure::new(kind, problems.join("; ")))
     }
 
-    async fn open_one(
-        server: &Server,
-        time_limit: Duration,
-        settings: &Settings,
-        context: &Context,
-    ) -> Result<Self, Failure> {
+    async fn open_one(server: &Server, time_limit: Duration, target: &Target<'_>) -> Result<Self, Failure> {
         let mut config = server.config.clone();
         let requested = config.get_connect_timeout().copied();
-        let time_limit = requested.unwrap_or(time_limit);
+        let time_limit = requested.or(target.timeout).unwrap_or(time_limit);
         config.connect_timeout(requested.unwrap_or(TCP_TIMEOUT));
         if config.get_application_name().is_none() {
-            config.application_name(format!("zwerm {}", context.name));
+            config.application_name(format!("zwerm {}", target.application));
         }
         let mut password = None;
-        if let Some(file) = &settings.password_file {
-            config.password(password.insert(context.secrets.read(file).await?).text()?);
+        if let Some(file) = target.password_file {
+            config.password(password.insert(target.secrets.read(file).await?).text()?);
         }
-        let opened = match &settings.tls {
-            Some(files) => {
-                let tls = MakeRustlsConnect::new(files.load(&context.secrets).await?);
-                within(time_limit, config.connect(tls)).await?.map(start)
-            }
+        let tls = match target.tls {
+            Some(files) => Some(MakeRustlsConnect::new(files.load(target.secrets).await?)),
+            None => None,
+        };
+        let opened = match tls.clone() {
+            Some(tls) => within(time_limit, config.connect(tls)).await?.map(start),
             None => within(time_limit, config.connect(NoTls)).await?.map(start),
         };
         let (client, version, reader) = opened.map_err(|error| errors::failure(&error, password.as_ref()))?;
         let description = format!("PostgreSQL {version} at {}", server.address);
-        Ok(Self { client, password, description, _reader: reader })
+        Ok(Self { client, password, description, tls, _reader: reader })
+    }
+
+    /// Tries to stop the running query, and closes the connection. A server that waits for a lock does not notice a closed
+    /// connection, so abandoned queries would otherwise use up its connections.
+    pub(crate) async fn cancel(self, time_limit: Duration) {
+        let token = self.client.cancel_token();
+        let cancel = async {
+            match self.tls.clone() {
+                Some(tls) => token.cancel_query(tls).await?,
+                None => token.cancel_query(NoTls).await?,
+            }
+            // A pooler forwards the request only while this connection is open.
+            self.client.batch_execute("").await
+        };
+        drop(timeout(time_limit, cancel).await);
     }
 
     /// Awaits an operation that does not involve a message.
@@ -113,7 +151,10 @@ pub(crate) async fn limited<T>(operation: impl Future<Output = T>) -> Result<T, 
     within(TIMEOUT, operation).await
 }
 
-async fn within<T>(time_limit: Duration, operation: impl Future<Output = T>) -> Result<T, Failure> {
+pub(crate) async fn within<T>(
+    time_limit: Duration,
+    operation: impl Future<Output = T>,
+) -> Result<T, Failure> {
     let expired =
         |_| Failure::temporary(format!("PostgreSQL did not respond within {} s", time_limit.as_secs()));
     timeout(time_limit, operation).await.map_err(expired)

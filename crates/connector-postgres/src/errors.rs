@@ -6,13 +6,17 @@ use std::error::Error as _;
 use std::io;
 
 use tokio_postgres::Error;
-use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use zwerm_connector::{Failure, FailureKind, Rejection, Secret, SendError};
 
 use crate::columns::Layout;
 
 /// The longest message of a server that is passed on. It may quote a whole value.
 const MAX_MESSAGE_CHARS: usize = 300;
+
+// These remedies apply only to the sink.
+pub(crate) const DISABLE_TLS: &str = "; enable TLS on the server, or set tls = false";
+pub(crate) const GRANT_INSERT: &str = "; the user needs INSERT on the table, and SELECT on the columns of idempotency_key, and row-level security must allow the row";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
@@ -71,9 +75,7 @@ pub(crate) fn failure(error: &Error, password: Option<&Secret>) -> Failure {
     let (kind, remedy) = match error.as_db_error() {
         Some(reported) if cause_of(reported) == Cause::Temporary => (FailureKind::Temporary, ""),
         Some(reported) => (FailureKind::Configuration, remedy(reported.code().code())),
-        None if text.contains("does not support TLS") => {
-            (FailureKind::Configuration, "; enable TLS on the server, or set tls = false")
-        }
+        None if text.contains("does not support TLS") => (FailureKind::Configuration, DISABLE_TLS),
         None if text.contains("certificate") => {
             (FailureKind::Configuration, "; check the host name in url, and the settings ca, cert and key")
         }
@@ -86,20 +88,26 @@ pub(crate) fn failure(error: &Error, password: Option<&Secret>) -> Failure {
     Failure::new(kind, text + remedy)
 }
 
+/// Returns whether a connection is useless after this error. One to a server that has become read-only is.
+pub(crate) fn ends_connection(error: &Error) -> bool {
+    error.as_db_error().is_none_or(|reported| {
+        reported.parsed_severity() != Some(Severity::Error)
+            || *reported.code() == SqlState::READ_ONLY_SQL_TRANSACTION
+    })
+}
+
 fn remedy(code: &str) -> &'static str {
     match code {
         "28P01" => "; check the user in url, and password_file",
         "28000" => "; check the user in url, and the server's pg_hba.conf",
         "3D000" => "; create the database, or correct url",
-        "42501" => {
-            "; the user needs INSERT on the table, and SELECT on the columns of idempotency_key, and row-level security must allow the row"
-        }
+        "42501" => GRANT_INSERT,
         _ => "",
     }
 }
 
 /// The server's detail and context are left out, because they list the contents of rows.
-fn describe(error: &Error, password: Option<&Secret>) -> String {
+pub(crate) fn describe(error: &Error, password: Option<&Secret>) -> String {
     let (text, code) = match (error.as_db_error(), error.source()) {
         (Some(reported), _) => (reported.message().to_owned(), Some(reported.code().code())),
         (None, Some(source)) => (format!("{error}: {source}"), None),

@@ -2,6 +2,8 @@
 //!
 //! `settings` validates a definition, `columns` turns a message into a row, and `sink` inserts the rows. The SQL text
 //! depends only on the definition and the catalog (`table`), and all values are bound as arrays (`array`).
+//!
+//! Logins from PostgreSQL use the same connections, through [`Pool`].
 
 mod array;
 mod columns;
@@ -9,6 +11,7 @@ mod connection;
 mod conversion;
 mod errors;
 mod json;
+mod pool;
 mod probe;
 mod repair;
 mod settings;
@@ -25,6 +28,7 @@ use zwerm_connector::{
     ConnectorType, Context, Endpoint, Failure, Link, SecretFile, Test, TestReport, deliver,
 };
 
+pub use crate::pool::{Pool, PoolSettings, QueryError};
 use crate::settings::Settings;
 use crate::sink::PostgresSink;
 

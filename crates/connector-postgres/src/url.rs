@@ -8,6 +8,8 @@ use zwerm_connector::TlsMode;
 
 const EXPECTED: &str = "expected a URL such as postgres://USER@HOST:5432/DATABASE";
 const HAS_PASSWORD: &str = "a URL must not contain a password; put it in a file, and set password_file";
+/// This remedy applies only to the sink.
+pub(crate) const TLS_SETTINGS: &str = "use the settings tls, tls_mode, ca, cert and key";
 /// The parameters that the client library handles.
 const PASSED_ON: [&str; 5] =
     ["application_name", "channel_binding", "connect_timeout", "options", "target_session_attrs"];
@@ -51,9 +53,9 @@ impl Url {
                 ("sslmode", "disable") if !has_tls => {}
                 ("sslmode", "allow" | "prefer") | ("pgbouncer", _) => {}
                 (name, _) if name.starts_with("ssl") => {
-                    return Err("an ssl parameter is unsupported, or contradicts tls; remove it, and use the settings \
-                                tls, tls_mode, ca, cert and key"
-                        .to_owned());
+                    return Err(format!(
+                        "an ssl parameter is unsupported, or contradicts tls; remove it, and {TLS_SETTINGS}"
+                    ));
                 }
                 _ => {
                     return Err(format!(

@@ -70,7 +70,12 @@ impl Endpoint {
 
     /// Starts a request, to be passed to [`send`](Self::send) or [`fetch`](Self::fetch).
     pub fn request(&self, method: Method) -> RequestBuilder {
-        self.client.request(method, self.url.0.clone()).header(ACCEPT, "application/json, */*")
+        self.request_to(method, self.url.0.as_str())
+    }
+
+    /// Like [`request`](Self::request), for another URL of the same service.
+    pub fn request_to(&self, method: Method, url: &str) -> RequestBuilder {
+        self.client.request(method, url).header(ACCEPT, "application/json, */*")
     }
 
     /// Sends a request and returns the status, the headers and the body. The request must be safe to repeat: a server

@@ -10,6 +10,7 @@ use zwerm_broker::Broker;
 use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
+use zwerm_gateway::Logins;
 use zwerm_gateway_socketio::Sockets;
 use zwerm_inspect::{Inspector, Local, PacketRules};
 use zwerm_transport::{ReloadHandle, watch};
@@ -31,6 +32,7 @@ pub(crate) struct Components {
     pub(crate) sockets: Option<Sockets>,
     /// The handle through which SIGHUP reloads files, and the status reports the ones that are unusable.
     pub(crate) files: ReloadHandle,
+    pub(crate) logins: Logins,
 }
 
 /// The running HTTP server.
@@ -48,10 +50,10 @@ impl AdminServer {
         config: &Config,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
-        let Components { broker, view, control, connectors, sockets, files } = components;
+        let Components { broker, view, control, connectors, sockets, files, logins } = components;
         let serving = Tasks::new(broker.cluster().watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
-        let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), config));
+        let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), logins, config));
         let login_codes = LoginCodes::default();
         let inspector = Inspector::new(Local {
             broker: broker.clone(),

@@ -178,6 +178,7 @@ impl App {
         let policy = PolicyFile::require(&config, &identity, &broker).map(|file| (file, broker.clone()));
         tasks.spawn_uncancelled("policy gate", required_policy::require(&config.auth, &broker, &stop));
         let socketio = SocketIo::new(socketio, broker.clone(), stop.child_token());
+        tasks.spawn("ACL row refresher", gateway.backends.clone().refresh(broker.clone()));
         let gateway = socketio.start_gateway(gateway, &stop)?;
         let drainer = Arc::new(Drainer::new(broker.clone(), gateway.accept_gate(), config.node.drain_rate));
         let storage = StorageView::new(&config, stores, sync_timers, cluster.clone(), space.readings());
@@ -203,6 +204,7 @@ impl App {
             connectors,
             sockets: socketio.sockets(),
             files: gateway.files(),
+            logins: gateway.logins(),
         };
         let server = AdminServer::start(port.hand_over()?, http, components, &config, &tasks)?;
         let sys_interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));

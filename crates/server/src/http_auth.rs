@@ -1,21 +1,17 @@
-//! The transport for the HTTP authentication backend (`auth.http`), which sends one POST per request.
+//! The transport for the HTTP backend (`auth.http`).
 //!
-//! The gateway builds the requests and interprets the responses. Start at [`service`].
+//! `zwerm_authn` builds the requests and interprets the responses. Start at [`backend`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures::future::BoxFuture;
-use reqwest::Method;
-use reqwest::header::CONTENT_TYPE;
-use zwerm_authn::AuthBackend;
-use zwerm_authn::AuthTransport;
-use zwerm_authn::ServiceResponse;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use zwerm_auth::backend::{Method, Purpose, Request};
+use zwerm_authn::{AuthBackend, AuthTransport, HttpSettings, ServiceResponse};
 use zwerm_config::HttpAuthConfig;
-use zwerm_http_client::Endpoint;
-use zwerm_http_client::Url;
+use zwerm_http_client::{Endpoint, Url};
 
 /// The HTTP client for the backend.
 #[derive(Debug)]
@@ -29,10 +25,21 @@ struct HttpAuthTransport {
 ///
 /// # Errors
 /// Fails if the URL or the CA file is invalid.
-pub(crate) fn service(config: &HttpAuthConfig) -> anyhow::Result<Option<Arc<AuthBackend>>> {
-    let Some(url) = &config.url else { return Ok(None) };
-    let url = Url::parse(url).map_err(anyhow::Error::msg).context("auth.http.url")?;
-    if !url.has_tls() {
+pub(crate) fn backend(config: &HttpAuthConfig) -> anyhow::Result<Option<Arc<AuthBackend>>> {
+    let settings = HttpSettings {
+        login: config.request(Purpose::Login)?,
+        superuser: config.request(Purpose::Superuser)?,
+        acl: config.request(Purpose::Topic)?,
+        response: config.response,
+        listeners: config.listeners.clone(),
+        cache_ttl: Duration::from_secs(config.cache),
+        acl_cache_ttl: Duration::from_secs(config.acl_cache),
+        acl_cache_size: config.acl_cache_size,
+        acl_wait: Duration::from_secs(config.acl_wait),
+    };
+    // All requests share one client, which needs the CAs if any of them uses TLS.
+    let Some(url) = config.urls().max_by_key(Url::has_tls) else { return Ok(None) };
+    if config.login.url.iter().flat_map(|url| Url::parse(url)).any(|url| !url.has_tls()) {
         tracing::warn!(
             "auth.http.url does not use TLS, so client passwords are sent in plaintext; use https://"
         );
@@ -40,20 +47,33 @@ pub(crate) fn service(config: &HttpAuthConfig) -> anyhow::Result<Option<Arc<Auth
     let endpoint =
         Endpoint::new(url, "auth.http.ca", config.ca.as_deref(), Duration::from_secs(config.timeout))?;
     let transport = HttpAuthTransport { endpoint, token_file: config.token_file.clone() };
-    Ok(Some(Arc::new(AuthBackend::new(Box::new(transport), Duration::from_secs(config.cache)))))
+    Ok(Some(Arc::new(AuthBackend::new(Box::new(transport), settings))))
 }
 
 impl AuthTransport for HttpAuthTransport {
-    fn post(&self, payload: Vec<u8>) -> BoxFuture<'_, Result<ServiceResponse, String>> {
+    fn send(
+        &self,
+        Request { method, url, headers, body }: Request,
+    ) -> BoxFuture<'_, Result<ServiceResponse, String>> {
         Box::pin(async move {
-            let mut request = self.endpoint.request(Method::POST).header(CONTENT_TYPE, "application/json");
+            let method = match method {
+                Method::Post => reqwest::Method::POST,
+                Method::Get => reqwest::Method::GET,
+                Method::Put => reqwest::Method::PUT,
+            };
+            let header = |(name, value): (String, String)| {
+                Some((HeaderName::try_from(name).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
+            };
+            let headers: HeaderMap =
+                headers.into_iter().map(header).collect::<Option<_>>().ok_or("invalid request header")?;
+            let mut request = self.endpoint.request_to(method, &url);
             if let Some(file) = &self.token_file {
                 let token = tokio::fs::read_to_string(file).await;
                 let token =
                     token.map_err(|error| format!("auth.http.token_file: {}: {error}", file.display()))?;
                 request = request.bearer_auth(token.trim());
             }
-            let response = self.endpoint.send(request.body(payload)).await;
+            let response = self.endpoint.send(request.headers(headers).body(body)).await;
             let (status, headers, body) = response.map_err(|error| error.to_string())?;
             let content_type =
                 headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).map(str::to_owned);
@@ -75,8 +95,9 @@ mod tests {
         let token_file = dir.path().join("token");
         std::fs::write(&token_file, "a secret\n").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = Url::parse(&format!("http://{}/mqtt/auth", listener.local_addr().unwrap())).unwrap();
-        let endpoint = Endpoint::new(url, "auth.http.ca", None, Duration::from_secs(30)).unwrap();
+        let url = format!("http://{}/mqtt/auth", listener.local_addr().unwrap());
+        let endpoint =
+            Endpoint::new(Url::parse(&url).unwrap(), "auth.http.ca", None, Duration::from_secs(30)).unwrap();
         let transport = HttpAuthTransport { endpoint, token_file: Some(token_file) };
         let serving = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -87,8 +108,11 @@ mod tests {
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}").await.unwrap();
             request
         };
-        let (answer, request) = tokio::join!(transport.post(b"{\"a\":1}".to_vec()), serving);
-        assert_eq!(answer.unwrap().body, b"{}");
+        let headers =
+            vec![("content-type".into(), "application/json".into()), ("x-user".into(), "zoë".into())];
+        let request = Request { method: Method::Post, url, headers, body: "{\"a\":1}".into() };
+        let (answer, request) = tokio::join!(async { transport.send(request).await.unwrap() }, serving);
+        assert_eq!(answer.body, b"{}");
         assert!(request.starts_with("POST /mqtt/auth HTTP/1.1\r\n"), "{request}");
         for line in ["authorization: Bearer a secret\r\n", "content-type: application/json\r\n"] {
             assert!(request.contains(line), "{request}");

@@ -6,6 +6,7 @@
 pub mod access;
 mod admin_server;
 mod app;
+mod auth_backends;
 mod connectors;
 mod credentials;
 mod damage;
@@ -21,6 +22,8 @@ mod panics;
 mod peer_security;
 mod pod_zone;
 mod policy_file;
+#[cfg(feature = "postgres")]
+mod postgres_auth;
 mod pre_stop;
 mod process;
 mod rebuild;

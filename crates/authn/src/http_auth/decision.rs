@@ -1,10 +1,11 @@
-//! Interprets the HTTP authentication service's response the way EMQX does. Start at [`AuthDecision::from_response`].
+//! Interprets the HTTP service's responses the way EMQX or mosquitto-go-auth does. Start at [`ServiceResponse::decision`].
 
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use zwerm_access::{Action, Effect, Rule};
-use zwerm_broker::Grant;
+use zwerm_auth::backend::ResponseMode;
+use zwerm_broker::{Decision, Grant};
 
 use crate::tokens::rules_of;
 
@@ -38,17 +39,15 @@ impl AuthDecision {
     ///
     /// # Errors
     /// The response is not a decision about the client: the service failed, is overloaded, or sent an invalid body.
-    pub(super) fn from_response(response: &ServiceResponse) -> Result<Self, String> {
-        match response.status {
-            200 => Self::from_fields(&response.fields()?),
-            204 => Ok(Self::Allow(Arc::default(), None)),
-            status @ 300..=399 => Err(format!(
-                "the service returned status {status}: set auth.http.url to the redirect's target"
-            )),
-            // A timeout or a rate limit is not the client's fault, so it must not count as a failed login.
-            status @ 400..=499 if !matches!(status, 408 | 429) => Ok(Self::Deny),
-            status => Err(format!("the service returned status {status}")),
+    pub(super) fn from_response(response: &ServiceResponse, mode: ResponseMode) -> Result<Self, String> {
+        if mode == ResponseMode::Emqx && response.status == 200 {
+            return Self::from_fields(&response.fields()?);
         }
+        Ok(if response.decision(mode)? == Decision::Allow {
+            Self::Allow(Arc::default(), None)
+        } else {
+            Self::Deny
+        })
     }
 
     /// Whether this is an admission whose `expire_at` has passed at this Unix time in seconds.
@@ -78,6 +77,39 @@ impl AuthDecision {
 }
 
 impl ServiceResponse {
+    /// Returns the decision in the response, or the reason why it has none.
+    pub(super) fn decision(&self, mode: ResponseMode) -> Result<Decision, String> {
+        let is_allowed = match (self.status, mode) {
+            (200, ResponseMode::Emqx) => match self.fields()?.get("result").and_then(Value::as_str) {
+                Some("allow") => true,
+                Some("deny") => false,
+                Some("ignore") => return Ok(Decision::Ignore),
+                _ => return Err("invalid result in the response: expected allow, deny or ignore".to_owned()),
+            },
+            (204, ResponseMode::Emqx) | (200..=299, ResponseMode::Status) => true,
+            (200..=299, ResponseMode::Text) => self.body == b"ok",
+            (200..=299, ResponseMode::Json) => {
+                self.ok_field().ok_or("invalid response body: expected a JSON object with a Boolean ok")?
+            }
+            (status @ 300..=399, _) => {
+                return Err(format!(
+                    "the service returned status {status}: configure the redirect's target as the URL"
+                ));
+            }
+            // A timeout or a rate limit is not the client's fault, so it must not count as a denial.
+            (status @ 400..=499, _) if !matches!(status, 408 | 429) => false,
+            (status, _) => return Err(format!("the service returned status {status}")),
+        };
+        Ok(if is_allowed { Decision::Allow } else { Decision::Deny })
+    }
+
+    /// Go ignores the case of field names, so services also send `Ok`.
+    fn ok_field(&self) -> Option<bool> {
+        let fields: Map<String, Value> = serde_json::from_slice(&self.body).ok()?;
+        let field = fields.iter().find(|(name, value)| name.eq_ignore_ascii_case("ok") && !value.is_null());
+        field.map_or(Some(false), |(_, value)| value.as_bool())
+    }
+
     /// The fields of the body, which is a JSON object unless the content type declares a form.
     fn fields(&self) -> Result<Map<String, Value>, String> {
         let media_type = self.content_type.as_deref().and_then(|header| header.split(';').next());
@@ -94,7 +126,7 @@ impl ServiceResponse {
 }
 
 /// EMQX takes `true` and positive integers as true, with or without quotes, and everything else as false.
-fn is_true(value: &Value) -> bool {
+pub(crate) fn is_true(value: &Value) -> bool {
     match value {
         Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_u64().is_some_and(|number| number > 0),
@@ -117,11 +149,10 @@ mod tests {
     use super::*;
 
     fn read(status: u16, content_type: &str, body: &str) -> Result<AuthDecision, String> {
-        AuthDecision::from_response(&ServiceResponse {
-            status,
-            content_type: Some(content_type.into()),
-            body: body.into(),
-        })
+        AuthDecision::from_response(
+            &ServiceResponse { status, content_type: Some(content_type.into()), body: body.into() },
+            ResponseMode::Emqx,
+        )
     }
 
     fn json(body: &str) -> Result<AuthDecision, String> {
@@ -131,6 +162,32 @@ mod tests {
     fn is_superuser(answer: Result<AuthDecision, String>) -> bool {
         let Ok(AuthDecision::Allow(grant, None)) = answer else { panic!("{answer:?}") };
         grant.rules.iter().any(|rule| rule.to_string() == "allow all")
+    }
+
+    #[test]
+    fn each_response_mode_distinguishes_denials_from_failures() {
+        use Decision::{Allow, Deny, Ignore};
+        use ResponseMode::{Emqx, Json, Status, Text};
+        for (mode, status, body, expected) in [
+            (Emqx, 200, r#"{"result":"allow"}"#, Some(Allow)),
+            (Emqx, 200, r#"{"result":"deny"}"#, Some(Deny)),
+            (Emqx, 200, r#"{"result":"ignore"}"#, Some(Ignore)),
+            (Emqx, 200, "{}", None),
+            (Status, 201, "no", Some(Allow)),
+            (Status, 429, "", None),
+            (Text, 200, "ok", Some(Allow)),
+            (Text, 204, "", Some(Deny)),
+            (Text, 403, "ok", Some(Deny)),
+            (Text, 500, "ok", None),
+            (Json, 200, r#"{"Ok":true}"#, Some(Allow)),
+            (Json, 200, r#"{"ok":false}"#, Some(Deny)),
+            (Json, 200, r#"{"error":"no"}"#, Some(Deny)),
+            (Json, 200, r#"{"ok":"true"}"#, None),
+            (Json, 200, "ok", None),
+        ] {
+            let response = ServiceResponse { status, content_type: None, body: body.into() };
+            assert_eq!(response.decision(mode).ok(), expected, "{mode:?} {status} {body}");
+        }
     }
 
     #[test]

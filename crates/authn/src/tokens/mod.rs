@@ -17,7 +17,7 @@ use zwerm_broker::Grant;
 use self::current::CurrentKeys;
 pub use self::fetched::FetchedKeys;
 pub use self::file::{KeyFile, KeyFileError};
-pub(crate) use self::rules::read as rules_of;
+pub(crate) use self::rules::{parse_entry, read as rules_of};
 pub use self::withdrawal::disconnect_on_withdrawal;
 
 /// The identity providers whose tokens are accepted.

@@ -16,7 +16,8 @@ pub(crate) fn read(claim: &Value) -> Option<Vec<Arc<Rule>>> {
     let rules = match claim {
         Value::Null => Ok(Vec::new()),
         Value::Array(rules) => {
-            rules.iter().map(parse_entry).collect::<Result<Vec<_>, _>>().map(|all| all.concat())
+            let parse = |entry| parse_entry(entry, ImportedTopic::from_emqx_or_native);
+            rules.iter().map(parse).collect::<Result<Vec<_>, _>>().map(|all| all.concat())
         }
         Value::Object(lists) => parse_allowlists(lists),
         _ => Err("expected a list or an object".to_owned()),
@@ -66,7 +67,11 @@ enum Permission {
     Deny,
 }
 
-fn parse_entry(entry: &Value) -> Result<Vec<Rule>, String> {
+/// Converts one entry of the list form, or one ACL row.
+pub(crate) fn parse_entry(
+    entry: &Value,
+    parse_topic: fn(&str) -> ImportedTopic,
+) -> Result<Vec<Rule>, String> {
     let raw = RawRule::deserialize(entry).map_err(|error| error.to_string())?;
     let action = match raw.action.as_str() {
         "publish" | "pub" => Action::Publish,
@@ -89,7 +94,7 @@ fn parse_entry(entry: &Value) -> Result<Vec<Rule>, String> {
         _ => vec![(effect, action)],
     };
     let mut all = Vec::new();
-    for topic in topics.iter().map(|topic| ImportedTopic::from_emqx_or_native(topic)) {
+    for topic in topics.iter().map(|topic| parse_topic(topic)) {
         for &(effect, action) in &actions {
             all.extend(rules(effect, action, &topic, raw.ipaddr.as_deref())?);
         }

@@ -28,4 +28,11 @@ pub(super) const KEYS: &[Key<Config>] = &[
          apply`. Without this key, a new cluster allows everything until then. The node reports that it is ready in \
          the meantime. `zwerm import` sets this key.",
     ),
+    key(
+        "include_mount_point",
+        |c| &mut c.auth.include_mount_point,
+        "Whether rules in tokens, ACL rows and the HTTP service see topics with the client's [mount \
+         point](../guides/mount-points.md), as in Mosquitto. By default they see topics as the client does. \
+         Roles always see the full topic.",
+    ),
 ];

@@ -83,6 +83,13 @@ pub(crate) const LISTENER_KEYS: &[Key<ListenerConfig>] = &[
         "Overrides `auth.users_file` for this listener. With an empty string, the listener has no users file.",
     ),
     key(
+        "mount_point",
+        |l| &mut l.mount_point,
+        "A [topic prefix](../guides/mount-points.md) that confines the clients of this listener and separates \
+         their client IDs, such as `\"tenants/%u/\"`. It must end with `/`, and may contain the placeholders of \
+         ACL rules.",
+    ),
+    key(
         "path",
         |l| &mut l.path,
         "For `ws` and `wss`: the only URL path at which WebSocket connections are accepted. Requests for other paths \
@@ -130,6 +137,19 @@ pub(crate) const LISTENER_KEYS: &[Key<ListenerConfig>] = &[
          alternative name (SAN) if it has no CN. The user name and password in CONNECT are ignored.",
     ),
     key(
+        "crl",
+        |l| &mut l.crl,
+        "With `client_ca`: a file with [certificate revocation lists](../guides/certificate-revocation.md) \
+         (CRLs), in PEM or DER. It needs a list from each CA that issues client certificates. The file is \
+         reloaded when it changes, and clients with a revoked certificate are disconnected.",
+    ),
+    key(
+        "crl_reject_expired",
+        |l| &mut l.crl_reject_expired,
+        "With `crl`: reject all clients of a CA whose list has expired. By default, an expired list is still \
+         enforced, and other clients are admitted.",
+    ),
+    key(
         "proxy_protocol",
         |l| &mut l.proxy_protocol,
         "Require a PROXY protocol header (version 1 or 2) with the client's address at the start of every \
@@ -161,7 +181,8 @@ pub(crate) fn inapplicable_reason(listener: &ListenerConfig, name: &str) -> Opti
         "cert" | "key" | "tls_min_version" | "client_ca" if !listener.kind.has_tls() => {
             Some(format!("kind \"{kind}\" has no TLS; did you mean \"mqtts\" or \"wss\"?"))
         }
-        "client_certificate" | "certificate_as_username" if listener.client_ca.is_none() => {
+        "crl_reject_expired" if listener.crl.is_none() => Some("has no effect without crl".to_owned()),
+        "crl" | "client_certificate" | "certificate_as_username" if listener.client_ca.is_none() => {
             Some("has no effect without client_ca, which enables client certificates".to_owned())
         }
         _ => None,

@@ -12,6 +12,7 @@ mod limits;
 mod listener;
 mod mqtt;
 mod node;
+mod postgres_auth;
 mod socketio;
 mod storage;
 
@@ -63,9 +64,15 @@ pub(super) const SECTIONS: &[Section] = &[
         keys: jwt::KEYS,
     },
     Section {
+        name: "auth.postgres",
+        doc: "[Users and ACL rows in PostgreSQL](../guides/postgresql-authentication.md), in tables that were made for \
+              EMQX or mosquitto-go-auth, or in your own.",
+        keys: postgres_auth::KEYS,
+    },
+    Section {
         name: "auth.http",
         doc: "An [HTTP authentication backend](../guides/http-authentication.md) (auth webhook) for clients whose \
-              user name is not otherwise known. It is called once per CONNECT, never per message.",
+              user name is not otherwise known, and [authorization by an HTTP service](../guides/http-authorization.md).",
         keys: http_auth::KEYS,
     },
     Section {

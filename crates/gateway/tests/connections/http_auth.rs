@@ -1,13 +1,18 @@
-//! Tests of the HTTP authentication backend with a complete broker.
+//! Tests of the login chain and its backends with a complete broker.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use zwerm_authn::{AuthBackend, AuthTransport, ServiceResponse};
+use zwerm_auth::backend::{Purpose, Query, QueryFormat, Request, RequestSettings, RequestTemplate};
+use zwerm_auth::{HashAlgorithm, HashFormat};
+use zwerm_authn::{
+    AuthBackend, AuthTransport, Authenticator, BackendError, Backends, Database, HttpSettings, LoginChain,
+    PostgresBackend, PostgresSettings, Row, ServiceResponse,
+};
 use zwerm_gateway::Config;
 use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode};
 
@@ -20,9 +25,9 @@ use crate::client::{Client, Server, publish, transient};
 struct FakeBackend(Arc<AtomicUsize>);
 
 impl AuthTransport for FakeBackend {
-    fn post(&self, request: Vec<u8>) -> BoxFuture<'_, Result<ServiceResponse, String>> {
+    fn send(&self, request: Request) -> BoxFuture<'_, Result<ServiceResponse, String>> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        let query: Value = serde_json::from_slice(&request).unwrap();
+        let query: Value = serde_json::from_str(&request.body).unwrap();
         let answer = match query["username"].as_str().unwrap() {
             "down" => Err("it is down".to_owned()),
             "odd" => Ok("<html>".to_owned()),
@@ -43,6 +48,72 @@ impl AuthTransport for FakeBackend {
     }
 }
 
+impl FakeBackend {
+    fn client(&self) -> Arc<AuthBackend> {
+        let login = RequestTemplate::parse(&RequestSettings::default(), Purpose::Login).ok();
+        let settings =
+            HttpSettings { login, cache_ttl: Duration::from_secs(3_600), ..HttpSettings::default() };
+        Arc::new(AuthBackend::new(Box::new(self.clone()), settings))
+    }
+}
+
+/// A database with one superuser, dora, and an ACL row that allows `hall` to everyone.
+#[derive(Debug, Default, Clone)]
+struct FakeDatabase {
+    is_down: Arc<AtomicBool>,
+    is_revoked: Arc<AtomicBool>,
+}
+
+impl Database for FakeDatabase {
+    fn query<'a>(
+        &'a self,
+        _: &'a str,
+        parameters: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<Row>, BackendError>> {
+        let is_superuser = !self.is_revoked.load(Ordering::Relaxed);
+        let rows = match parameters.concat().as_str() {
+            _ if self.is_down.load(Ordering::Relaxed) => Err(BackendError::Unavailable("down".into())),
+            "" => Ok(json!([{ "permission": "allow", "action": "all", "topic": "hall" }])),
+            "dora" => Ok(json!([{ "password": "pen", "is_superuser": is_superuser, "roles": "plant" }])),
+            _ => Ok(json!([])),
+        };
+        Box::pin(std::future::ready(rows.map(|rows| serde_json::from_value(rows).unwrap())))
+    }
+}
+
+impl FakeDatabase {
+    fn client(&self, listeners: Vec<String>) -> Arc<PostgresBackend> {
+        let format = QueryFormat::Emqx;
+        let settings = PostgresSettings {
+            login: Query::parse("SELECT * FROM login(${username})", format, Purpose::Login).ok(),
+            superuser: None,
+            acl: Query::parse("SELECT * FROM acl", format, Purpose::AclRows).ok(),
+            format,
+            hash: HashFormat { algorithm: HashAlgorithm::Plain, ..HashFormat::default() },
+            denies_unmatched: true,
+            refresh: Duration::from_secs(3_600),
+            pool_size: 2,
+            listeners,
+        };
+        Arc::new(PostgresBackend::new(Box::new(self.clone()), settings))
+    }
+}
+
+/// Starts a server, and returns a login chain that shares its backends.
+async fn start(backends: Backends) -> (Server, LoginChain) {
+    let server =
+        Server::start_with(Config { backends: backends.clone(), login_failures: 3, ..Config::default() })
+            .await;
+    let logins = LoginChain::new(server.broker(), Authenticator::new(true, None, 0), None, backends);
+    (server, logins)
+}
+
+async fn may_publish(client: &mut Client, topic: &'static str) -> bool {
+    client.send(Packet::Publish(publish(topic, "", QoS::AtLeastOnce, 1))).await;
+    let Packet::PubAck(ack) = client.next().await else { panic!("expected PUBACK") };
+    !ack.reason.is_error()
+}
+
 async fn connack_reason(server: &Server, name: &'static str, password: &'static str) -> ReasonCode {
     Client::send_connect(server, named(name, password)).await.next_connack().await.reason
 }
@@ -56,8 +127,8 @@ fn named(name: &'static str, password: &'static str) -> Connect {
 async fn backend_authenticates_users_that_the_cluster_does_not_know() {
     use ReasonCode as R;
     let backend = FakeBackend::default();
-    let service = Some(Arc::new(AuthBackend::new(Box::new(backend.clone()), Duration::from_secs(3_600))));
-    let server = Server::start_with(Config { service, login_failures: 3, ..Config::default() }).await;
+    let backends = Backends { http: Some(backend.client()), postgres: None };
+    let server = Server::start_with(Config { backends, login_failures: 3, ..Config::default() }).await;
     let query = || backend.0.load(Ordering::Relaxed);
     for (name, password, expected, expected_requests) in [
         ("anna", "anna", R::Success, 1),
@@ -89,12 +160,70 @@ async fn backend_authenticates_users_that_the_cluster_does_not_know() {
     assert_eq!(query(), 9, "the backend must not be queried for a cluster user");
     let (mut client, _) = Client::connect(&server, named("ben", "ben")).await;
     for (topic, is_allowed) in [("c/127.0.0.1", true), ("hall", true), ("yard", false)] {
-        client.send(Packet::Publish(publish(topic, "", QoS::AtLeastOnce, 1))).await;
-        let Packet::PubAck(ack) = client.next().await else { panic!("expected PUBACK") };
-        assert_eq!(!ack.reason.is_error(), is_allowed, "{topic}");
+        assert_eq!(may_publish(&mut client, topic).await, is_allowed, "{topic}");
     }
     // The service is not asked about users of the cluster, so its client must not gain the roles of one.
     set_policy(&server.broker(), "[user.ben]").await;
     crate::revocation::assert_disconnected(&mut client).await;
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_database_precedes_the_service_and_its_outage_locks_nobody_out() {
+    use ReasonCode as R;
+    let database = FakeDatabase::default();
+    let service = FakeBackend::default();
+    let (server, _) =
+        start(Backends { http: Some(service.client()), postgres: Some(database.client(Vec::new())) }).await;
+    for (is_down, name, password, times, expected) in [
+        (false, "anna", "anna", 1, R::Success),
+        (true, "anna", "anna", 1, R::ServerUnavailable),
+        (true, "", "", 1, R::ServerUnavailable),
+        (true, "dora", "pen", 6, R::ServerUnavailable),
+        (false, "dora", "pen", 1, R::Success),
+        // The service would accept this password.
+        (false, "dora", "dora", 4, R::BadUserNameOrPassword),
+        (false, "dora", "pen", 1, R::ConnectionRateExceeded),
+    ] {
+        database.is_down.store(is_down, Ordering::Relaxed);
+        for _ in 0..times {
+            assert_eq!(connack_reason(&server, name, password).await, expected, "{name} {password}");
+        }
+    }
+    assert_eq!(service.0.load(Ordering::Relaxed), 1);
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn clearing_the_caches_revokes_a_superuser_and_forgets_logins() {
+    let database = FakeDatabase::default();
+    let service = FakeBackend::default();
+    let (server, logins) =
+        start(Backends { http: Some(service.client()), postgres: Some(database.client(Vec::new())) }).await;
+    assert_eq!(connack_reason(&server, "anna", "anna").await, ReasonCode::Success);
+    let dora = Connect { client_id: "d".into(), ..named("dora", "pen") };
+    let (mut client, _) = Client::connect(&server, dora).await;
+    database.is_revoked.store(true, Ordering::Relaxed);
+    database.is_down.store(true, Ordering::Relaxed);
+    assert!(logins.clear_caches().await.unwrap_err().contains("failed to reload"));
+    assert!(may_publish(&mut client, "yard").await);
+    database.is_down.store(false, Ordering::Relaxed);
+    logins.clear_caches().await.unwrap();
+    assert!(!may_publish(&mut client, "yard").await && may_publish(&mut client, "hall").await);
+    assert_eq!(connack_reason(&server, "anna", "anna").await, ReasonCode::Success);
+    assert_eq!(service.0.load(Ordering::Relaxed), 2);
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_backend_applies_only_to_its_listeners() {
+    let postgres = Some(FakeDatabase::default().client(vec!["devices".into()]));
+    let (server, logins) = start(Backends { http: None, postgres }).await;
+    assert_eq!(connack_reason(&server, "dora", "pen").await, ReasonCode::BadUserNameOrPassword);
+    assert!(logins.probe(Some("dora"), "c", None).await.unwrap().external.is_none());
+    let devices = logins.for_listener(Some("devices".into()), None, false);
+    let identity = devices.probe(Some("dora"), "c", None).await.unwrap();
+    assert_eq!(identity.token.unwrap().roles, ["plant"]);
+    assert_eq!(identity.external.unwrap().rows.unwrap().current().rules[0].to_string(), "allow all");
     server.shutdown().await;
 }

@@ -1,7 +1,9 @@
-//! The authentication chain: client certificate or SCRAM, then token, then a password that is checked by a user list or
-//! the HTTP backend.
+//! The authentication chain: client certificate or SCRAM, then token, then a password that is checked by a user list,
+//! PostgreSQL or the HTTP backend.
 //!
 //! The first method that applies to the client decides. Start at [`LoginChain::log_in`].
+
+mod backends;
 
 use std::future::ready;
 use std::net::IpAddr;
@@ -11,14 +13,16 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::time::{Instant, timeout};
 use tracing::info;
-use zwerm_access::Policy;
+use zwerm_access::{MountPoint, Policy};
 use zwerm_auth::token::is_token;
 use zwerm_broker::{Broker, Grant, Identity, Proof};
 use zwerm_transport::Peer;
 use zwerm_wire::Connect;
 
 use crate::authentication::{Authenticator, Denial};
-use crate::http_auth::{AuthBackend, AuthDecision, AuthRequest};
+use crate::backends::Backends;
+use crate::client_values::ClientValues;
+use crate::postgres::ClientRows;
 use crate::tokens::Tokens;
 use crate::user_file::UserFile;
 
@@ -30,10 +34,12 @@ const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Login {
     /// How the client proved its user name.
     pub proof: Proof,
-    /// The permissions and attributes from its token or the HTTP backend.
+    /// The permissions and attributes from its token or a backend.
     pub grant: Option<Box<Grant>>,
     /// The time at which the login expires.
     pub until: Option<Instant>,
+    /// Its ACL rows, if a query applies to it.
+    rows: Option<Arc<ClientRows>>,
 }
 
 /// The authentication settings of one listener.
@@ -51,7 +57,8 @@ pub struct LoginChain {
     broker: Broker,
     authenticator: Authenticator,
     tokens: Option<Arc<Tokens>>,
-    service: Option<Arc<AuthBackend>>,
+    backends: Backends,
+    mount_point: Option<MountPoint>,
     /// The name by which ACL rules refer to the listener.
     listener: Option<Arc<str>>,
     /// Whether the listener discards user names and passwords.
@@ -65,10 +72,18 @@ impl LoginChain {
         broker: Broker,
         authenticator: Authenticator,
         tokens: Option<Arc<Tokens>>,
-        service: Option<Arc<AuthBackend>>,
+        backends: Backends,
     ) -> Self {
-        let authenticator = authenticator.with_verified_names(tokens.is_some() || service.is_some());
-        Self { broker, authenticator, tokens, service, listener: None, ignore_credentials: false }
+        let authenticator = authenticator.with_verified_names(tokens.is_some() || backends.verify_names());
+        Self {
+            broker,
+            authenticator,
+            tokens,
+            backends,
+            mount_point: None,
+            listener: None,
+            ignore_credentials: false,
+        }
     }
 
     /// Returns the chain for a listener. It shares this chain's concurrency limits and lockouts, even if `admits` gives it its own
@@ -87,6 +102,12 @@ impl LoginChain {
             None => self.authenticator.clone(),
         };
         Self { authenticator, listener: name, ignore_credentials, ..self.clone() }
+    }
+
+    /// Sets the mount point of the listener.
+    #[must_use]
+    pub fn with_mount_point(self, mount_point: Option<MountPoint>) -> Self {
+        Self { mount_point, ..self }
     }
 
     /// Returns the part of the chain that verifies passwords and SCRAM exchanges.
@@ -141,6 +162,28 @@ impl LoginChain {
         scram: Option<Proof>,
         peer: &Peer,
     ) -> Result<Login, Denial> {
+        let mut login = self.authenticate(connect, scram, peer).await?;
+        if let Some(postgres) =
+            self.postgres().filter(|postgres| postgres.authorizes() && login.rows.is_none())
+        {
+            let client = ClientValues::new(
+                connect.username.as_deref(),
+                &connect.client_id,
+                peer,
+                login.grant.as_deref(),
+            );
+            // The futures of backends are boxed, so that they do not enlarge the task of every connection.
+            login.rows = Box::pin(postgres.rows(client, login.standing())).await?;
+        }
+        Ok(login)
+    }
+
+    async fn authenticate(
+        &self,
+        connect: &mut Connect,
+        scram: Option<Proof>,
+        peer: &Peer,
+    ) -> Result<Login, Denial> {
         if !self.has_policy().await {
             return Err(Denial::NoPolicy);
         }
@@ -155,10 +198,10 @@ impl LoginChain {
             return self.log_in_with_token(tokens, connect, address).await;
         }
         let has_name = connect.username.as_ref().is_some_and(|name| !name.is_empty());
-        if let Some(service) = self.service.as_deref().filter(|_| has_name && !is_authenticated) {
+        if has_name && !is_authenticated && self.backends.verify_names() {
             let policy = self.wait_for_policy().await.ok_or(Denial::UsersUnavailable)?;
             if !self.authenticator.has_user(connect.username.as_deref().unwrap_or_default(), &policy) {
-                return self.log_in_with_backend(service, connect, peer, policy).await;
+                return Box::pin(self.log_in_with_backends(connect, peer)).await;
             }
         }
         let admitted = self.authenticator.admit(connect, proof, address, self.wait_for_policy());
@@ -187,50 +230,14 @@ impl LoginChain {
             proof: Proof::Token,
             grant: Some(admitted.grant),
             until: self.to_instant(admitted.until_s),
+            rows: None,
         })
-    }
-
-    async fn log_in_with_backend(
-        &self,
-        service: &AuthBackend,
-        connect: &mut Connect,
-        peer: &Peer,
-        policy: Arc<Policy>,
-    ) -> Result<Login, Denial> {
-        let address = peer.address().map(|address| address.ip());
-        let username = connect.username.as_deref().unwrap_or_default();
-        if self.authenticator.is_blocked(username, address) {
-            return Err(Denial::Throttled);
-        }
-        let request = AuthRequest {
-            username,
-            // A password that is not UTF-8 cannot be sent as JSON, so it cannot be valid for the backend.
-            password: std::str::from_utf8(connect.password.as_deref().unwrap_or_default())
-                .map_err(|_| Denial::BadCredentials)?,
-            clientid: &connect.client_id,
-            peerhost: address.filter(|_| !peer.is_local_proxy()),
-            cert_common_name: peer.certificate().and_then(|names| names.common_name.as_deref()),
-        };
-        let now_s = self.broker.cluster().now_ms() / 1_000;
-        let (grant, until_s) =
-            match service.authenticate(&request, now_s).await.ok_or(Denial::BackendUnavailable)? {
-                AuthDecision::Allow(grant, until_s) => (grant, until_s),
-                AuthDecision::Deny => {
-                    self.authenticator.record_failure(username, address);
-                    return Err(Denial::BadCredentials);
-                }
-            };
-        if until_s.is_some_and(|until_s| until_s <= self.broker.cluster().now_ms() / 1_000) {
-            return Err(Denial::BadCredentials);
-        }
-        self.authenticator.admit(connect, Proof::Service, address, ready(Some(policy))).await?;
-        let until = until_s.and_then(|until_s| self.to_instant(until_s));
-        Ok(Login { proof: Proof::Service, grant: Some(Box::new((*grant).clone())), until })
     }
 
     /// Builds the identity of an authenticated client.
     pub fn identity(&self, user: Option<&str>, login: Login, peer: &Peer) -> Identity {
         Identity {
+            external: self.external(&login, || ClientValues::new(user, "", peer, login.grant.as_deref())),
             is_internal: false,
             // Copy the name, because a slice of the packet would pin the whole read buffer.
             user: user.filter(|name| !name.is_empty()).map(ByteString::from),

@@ -1,0 +1,181 @@
+//! The steps of the login chain that involve PostgreSQL or the HTTP service. Start at [`LoginChain::log_in_with_backends`].
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use zwerm_broker::{AuthorizationService, External, Grant, Identity, Proof, RowSource};
+use zwerm_transport::Peer;
+use zwerm_wire::Connect;
+
+use super::{Login, LoginChain};
+use crate::authentication::Denial;
+use crate::client_values::ClientValues;
+use crate::http_auth::{AuthBackend, AuthDecision, ClientService};
+use crate::monitor::BackendError;
+use crate::postgres::{Account, PostgresBackend, Standing};
+
+impl From<BackendError> for Denial {
+    fn from(error: BackendError) -> Self {
+        if error == BackendError::InvalidValue { Self::InvalidValue } else { Self::DatabaseUnavailable }
+    }
+}
+
+impl Login {
+    pub(super) fn standing(&self) -> Standing {
+        if self.proof == Proof::None { Standing::Unverified } else { Standing::Verified }
+    }
+
+    async fn from_account(
+        postgres: &PostgresBackend,
+        account: Account,
+        client: ClientValues,
+    ) -> Result<Self, BackendError> {
+        let Account { roles, is_superuser, .. } = account;
+        let standing = if is_superuser { Standing::Superuser } else { Standing::Verified };
+        let grant = (!roles.is_empty()).then(|| Box::new(Grant { roles, ..Grant::default() }));
+        Ok(Self { proof: Proof::Service, grant, until: None, rows: postgres.rows(client, standing).await? })
+    }
+}
+
+impl LoginChain {
+    /// Returns whether a backend applies to this listener.
+    #[must_use]
+    pub fn has_backends(&self) -> bool {
+        self.postgres().is_some() || self.http().is_some()
+    }
+
+    pub(super) fn postgres(&self) -> Option<&Arc<PostgresBackend>> {
+        self.backends.postgres_for(self.listener.as_deref())
+    }
+
+    fn http(&self) -> Option<&Arc<AuthBackend>> {
+        self.backends.http_for(self.listener.as_deref())
+    }
+
+    /// Authenticates a name that is in no user list.
+    pub(super) async fn log_in_with_backends(&self, connect: &Connect, peer: &Peer) -> Result<Login, Denial> {
+        let address = peer.address().map(|address| address.ip());
+        let name = connect.username.as_deref().unwrap_or_default();
+        if self.authenticator.is_blocked(name, address) {
+            return Err(Denial::Throttled);
+        }
+        let password = connect.password.as_deref().unwrap_or_default();
+        // A password that is not UTF-8 cannot be sent to a backend, so it cannot be valid there.
+        let as_text = || String::from_utf8(password.to_vec()).map_err(|_| Denial::BadCredentials);
+        let refuse = || {
+            self.authenticator.record_failure(name, address);
+            Err(Denial::BadCredentials)
+        };
+        let mut client = ClientValues::new(Some(name), &connect.client_id, peer, None);
+        if let Some(postgres) = self.postgres() {
+            client.password = postgres.needs_password().then(as_text).transpose()?;
+            if let Some(account) = postgres.account(&client).await? {
+                if !self.authenticator.verify(name, account.credential.as_slice(), password).await {
+                    return refuse();
+                }
+                return Ok(Login::from_account(postgres, account, client).await?);
+            }
+        }
+        let Some(service) = self.http().filter(|service| service.has_login()) else {
+            // The response time must not reveal that the name is unknown.
+            self.authenticator.verify(name, &[], password).await;
+            return refuse();
+        };
+        client.password = Some(as_text()?);
+        let now_s = || self.broker.cluster().now_ms() / 1_000;
+        match service.authenticate(&client, now_s()).await.ok_or(Denial::BackendUnavailable)? {
+            AuthDecision::Deny => refuse(),
+            AuthDecision::Allow(_, Some(until_s)) if until_s <= now_s() => Err(Denial::BadCredentials),
+            AuthDecision::Allow(grant, until_s) => Ok(Login {
+                proof: Proof::Service,
+                grant: Some(Box::new((*grant).clone())),
+                until: until_s.and_then(|until_s| self.to_instant(until_s)),
+                rows: None,
+            }),
+        }
+    }
+
+    /// Returns the login of a client that moves here from another node, or `None` if it must log in again to get its ACL rows.
+    #[must_use]
+    pub fn transferred(
+        &self,
+        proof: Proof,
+        grant: Option<Box<Grant>>,
+        until: Option<Instant>,
+    ) -> Option<Login> {
+        self.postgres().is_none_or(|postgres| !postgres.authorizes()).then_some(Login {
+            proof,
+            grant,
+            until,
+            rows: None,
+        })
+    }
+
+    /// Returns what applies to a client from outside the policy, if anything does.
+    pub(super) fn external(
+        &self,
+        login: &Login,
+        client: impl FnOnce() -> ClientValues,
+    ) -> Option<Box<External>> {
+        let rows = login.rows.clone().map(|rows| rows as Arc<dyn RowSource>);
+        let service = self.http().filter(|backend| backend.authorizes()).cloned().map(|backend| {
+            let is_verified = login.proof != Proof::None;
+            Arc::new(ClientService { backend, client: client(), is_verified })
+                as Arc<dyn AuthorizationService>
+        });
+        let mount_point = self.mount_point.clone();
+        (rows.is_some() || service.is_some() || mount_point.is_some())
+            .then(|| Box::new(External { rows, service, mount_point }))
+    }
+
+    /// Builds the identity that a client would get, without its password. It therefore lacks what a token, the HTTP login or
+    /// a query with `${password}` would grant.
+    ///
+    /// # Errors
+    /// The database gave no usable result.
+    pub async fn probe(
+        &self,
+        user: Option<&str>,
+        client_id: &str,
+        address: Option<IpAddr>,
+    ) -> Result<Identity, String> {
+        let peer = Peer::local();
+        let client = ClientValues { address, ..ClientValues::new(user, client_id, &peer, None) };
+        let login =
+            self.assume_login(client.clone()).await.map_err(|error| format!("auth.postgres: {error}"))?;
+        let external = self.external(&login, || client);
+        Ok(Identity { address, address_is_local_proxy: false, external, ..self.identity(user, login, &peer) })
+    }
+
+    async fn assume_login(&self, client: ClientValues) -> Result<Login, BackendError> {
+        let has_name = !client.username.is_empty();
+        // A certificate is the one proof that is valid for every name.
+        let login =
+            Login { proof: if has_name { Proof::Certificate } else { Proof::None }, ..Login::default() };
+        let Some(postgres) = self.postgres() else { return Ok(login) };
+        let is_listed =
+            self.authenticator.has_user(&client.username, &self.broker.cluster().control.access().policy);
+        if has_name
+            && !is_listed
+            && let Some(account) = postgres.account(&client).await?
+        {
+            return Login::from_account(postgres, account, client).await;
+        }
+        Ok(Login { rows: postgres.rows(client, login.standing()).await?, ..login })
+    }
+
+    /// Empties the login cache, reloads all ACL rows, and discards the service's decisions, for all listeners. The work
+    /// continues if the future is dropped.
+    ///
+    /// # Errors
+    /// A backend failed, so some clients keep their previous permissions.
+    pub async fn clear_caches(&self) -> Result<(), String> {
+        let Self { backends, broker, .. } = self.clone();
+        let (reply, outcome) = oneshot::channel();
+        let clear = async move { drop(reply.send(backends.clear_caches(&broker).await)) };
+        tokio::spawn(self.broker.cluster().watchdog.guard("authorization cache reset", clear));
+        outcome.await.map_err(|_| "the node is shutting down".to_owned())?
+    }
+}
