@@ -44,7 +44,6 @@ pub(crate) struct Connection {
     pub(crate) password: Option<Secret>,
     /// The version and the address of the server.
     pub(crate) description: String,
-    tls: Option<MakeRustlsConnect>,
     _reader: AbortOnDropHandle<()>,
 }
 
@@ -98,28 +97,13 @@ impl Connection {
             Some(files) => Some(MakeRustlsConnect::new(files.load(target.secrets).await?)),
             None => None,
         };
-        let opened = match tls.clone() {
+        let opened = match tls {
             Some(tls) => within(time_limit, config.connect(tls)).await?.map(start),
             None => within(time_limit, config.connect(NoTls)).await?.map(start),
         };
         let (client, version, reader) = opened.map_err(|error| errors::failure(&error, password.as_ref()))?;
         let description = format!("PostgreSQL {version} at {}", server.address);
-        Ok(Self { client, password, description, tls, _reader: reader })
-    }
-
-    /// Tries to stop the running query, and closes the connection. A server that waits for a lock does not notice a closed
-    /// connection, so abandoned queries would otherwise use up its connections.
-    pub(crate) async fn cancel(self, time_limit: Duration) {
-        let token = self.client.cancel_token();
-        let cancel = async {
-            match self.tls.clone() {
-                Some(tls) => token.cancel_query(tls).await?,
-                None => token.cancel_query(NoTls).await?,
-            }
-            // A pooler forwards the request only while this connection is open.
-            self.client.batch_execute("").await
-        };
-        drop(timeout(time_limit, cancel).await);
+        Ok(Self { client, password, description, _reader: reader })
     }
 
     /// Awaits an operation that does not involve a message.

@@ -23,6 +23,8 @@ const MAX_ROWS: usize = 10_000;
 const MAX_RESULT_BYTES: usize = 4 << 20;
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const MAX_IDLE: Duration = Duration::from_secs(30);
+/// For this long after a timeout, the server also limits each query, which takes two more round trips.
+const SERVER_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
 type Rows = Vec<Map<String, Value>>;
 
@@ -64,6 +66,7 @@ pub struct Pool {
     permits: Semaphore,
     /// The idle connections, each with the time of its last use.
     idle: Mutex<Vec<(Instant, Connection)>>,
+    timed_out_at: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Pool {
@@ -88,7 +91,14 @@ impl Pool {
         if url.tls_mode.is_some() && settings.ca.is_none() {
             return Err("sslmode=verify-ca proves nothing with public CAs; set ca".to_owned());
         }
-        Ok(Self { url, has_tls, permits: Semaphore::new(settings.size), idle: Mutex::default(), settings })
+        Ok(Self {
+            url,
+            has_tls,
+            permits: Semaphore::new(settings.size),
+            idle: Mutex::default(),
+            timed_out_at: Mutex::default(),
+            settings,
+        })
     }
 
     /// Runs one statement without a semicolon, in one round trip, and returns its rows as JSON objects. The statement must be
@@ -112,7 +122,7 @@ impl Pool {
                 Some(connection) => connection,
                 None => Box::pin(self.open()).await.map_err(QueryError::Unavailable)?,
             };
-            let result = match within(self.settings.timeout, fetch(&connection, &sql, parameters)).await {
+            let result = match within(self.settings.timeout, self.run(&connection, &sql, parameters)).await {
                 Ok(Ok(rows)) => rows,
                 Ok(Err(error)) if errors::ends_connection(&error) => {
                     if is_reused {
@@ -124,13 +134,35 @@ impl Pool {
                 Err(timed_out) => {
                     // If this connection died silently, each of the others would cost a client its login too.
                     self.idle.lock().clear();
-                    tokio::spawn(connection.cancel(self.settings.timeout));
+                    *self.timed_out_at.lock() = Some(Instant::now());
                     return Err(QueryError::Unavailable(format!("a query timed out: {timed_out}")));
                 }
             };
             self.idle.lock().push((Instant::now(), connection));
             return result;
         }
+    }
+
+    /// A server that waits for a lock does not notice a closed connection, so abandoned queries would use up its connections
+    /// unless it ends them itself. The client library's cancel requests are no alternative: they can crash PgBouncer 1.18.
+    async fn run(
+        &self,
+        connection: &Connection,
+        sql: &str,
+        parameters: &[String],
+    ) -> Result<Result<Rows, QueryError>, Error> {
+        let timed_out_at = *self.timed_out_at.lock();
+        if timed_out_at.is_none_or(|at| at.elapsed() >= SERVER_TIMEOUT_PERIOD) {
+            return fetch(connection, sql, parameters).await;
+        }
+        // The pool's own timeout must expire first, because that extends the period.
+        let begin =
+            format!("BEGIN; SET LOCAL statement_timeout = {}", self.settings.timeout.as_millis() + 100);
+        connection.client.batch_execute(&begin).await?;
+        let result = fetch(connection, sql, parameters).await;
+        // This rolls back if the query has failed.
+        connection.client.batch_execute("COMMIT").await?;
+        result
     }
 
     fn take_idle(&self) -> Option<Connection> {
