@@ -130,8 +130,11 @@ impl ClusterStatus {
         }
         let is_incoming =
             |group: &GroupStatus| self.incoming.iter().any(|shard| group_of(*shard) == group.id);
+        // A new replica can hear of a leader before it receives the first entry. It cannot stand for election until then, so
+        // the shard might not survive that leader.
+        let has_leader = |group: &GroupStatus| group.leader.is_some() && !group.voters.is_empty();
         let is_leaderless =
-            |group: &&GroupStatus| group.id != CONTROL && group.leader.is_none() && !is_incoming(group);
+            |group: &&GroupStatus| group.id != CONTROL && !has_leader(group) && !is_incoming(group);
         let leaderless = self.groups.iter().filter(is_leaderless).count();
         if leaderless > 0 {
             reasons.push(format!("{leaderless} of the shards on this node have no leader"));
