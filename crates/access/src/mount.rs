@@ -48,6 +48,11 @@ pub enum MountError {
     /// The result is not a valid topic or client ID.
     #[error("the topic or client ID is too long once the mount point is added")]
     TooLong,
+    /// The client's roles do not exist, and it would see all tenants if one of them was meant to confine it.
+    #[error(
+        "none of the roles from the client's login exists, so its mount point is unknown; correct or create the role"
+    )]
+    UnknownRoles,
     /// The client is a Socket.IO socket.
     #[error("clients with a mount point cannot use Socket.IO; connect with MQTT")]
     SocketIo,
@@ -141,17 +146,22 @@ impl<'a> Mount<'a> {
             .map_err(|_| MountError::TooLong)
     }
 
-    /// Returns a full topic as the client sees it, or `None` if it is outside the mount.
+    /// Returns a full topic as the client sees it, or `None` if it is outside the mount or would pass for one of the
+    /// broker's.
     #[must_use]
     pub fn strip(self, topic: &str) -> Option<&str> {
-        topic.strip_prefix(self.0).filter(|own| !own.is_empty())
+        topic.strip_prefix(self.0).filter(|own| !own.is_empty() && !is_broker_topic(own))
     }
 
     /// Inserts the prefix before `tail`, which is the end of `whole`.
     fn insert(self, whole: &str, tail: &str) -> Result<String, MountError> {
-        if tail.split('/').next().is_some_and(|root| BROKER_ROOTS.contains(&root)) {
+        if is_broker_topic(tail) {
             return Err(MountError::BrokerTopic);
         }
         Ok([whole.strip_suffix(tail).unwrap_or_default(), self.0, tail].concat())
     }
+}
+
+fn is_broker_topic(topic: &str) -> bool {
+    topic.starts_with('$') && topic.split('/').next().is_some_and(|root| BROKER_ROOTS.contains(&root))
 }

@@ -20,6 +20,15 @@ impl Policy {
         names.filter_map(|name| self.roles.get_key_value(name))
     }
 
+    /// Returns whether a misspelled or deleted role may be the reason why a client has no mount point. Unknown roles are
+    /// otherwise ignored, because tokens also carry those of other applications.
+    fn may_lack_mount_point(&self, client: &Client<'_>) -> bool {
+        // Every client has `everyone`.
+        !client.token.roles.is_empty()
+            && self.roles_of(client).count() == 1
+            && self.roles.values().any(|role| role.mount_point.is_some())
+    }
+
     /// Returns the limits of a client.
     #[must_use]
     pub fn limits_of(&self, client: &Client<'_>) -> RoleLimits {
@@ -30,7 +39,7 @@ impl Policy {
     /// that of its `listener`, so neither can be used to leave the other.
     ///
     /// # Errors
-    /// The client lacks a safe value for a placeholder, or the ID becomes too long.
+    /// The client lacks a safe value for a placeholder, its roles are unknown, or the ID becomes too long.
     pub fn mounted_id(
         &self,
         client: &Client<'_>,
@@ -42,7 +51,7 @@ impl Policy {
             mount_point.expand(client, &mut prefix)?;
         }
         if prefix.is_empty() {
-            return Ok(None);
+            return if self.may_lack_mount_point(client) { Err(MountError::UnknownRoles) } else { Ok(None) };
         }
         let id = Mount(&prefix).client_id(client.client_id);
         if id.len() > usize::from(u16::MAX) { Err(MountError::TooLong) } else { Ok(Some(id)) }
@@ -77,6 +86,19 @@ mod tests {
         let id = policy().mounted_id(&client, Some(&"/eu/".parse().unwrap())).unwrap().unwrap();
         assert_eq!(Mount::split_client_id(&id), (Some(Mount("/eu/ann/")), "/a//b"));
         assert_eq!(policy().mounted_id(&Client::default(), None), Ok(None));
+    }
+
+    #[test]
+    fn a_misspelled_role_does_not_leave_a_tenant_unmounted() {
+        let roles = ["tennant".to_owned(), "small".to_owned()];
+        let client = |roles| Client {
+            user: Some("ann"),
+            token: Token { roles, ..Token::default() },
+            ..Client::default()
+        };
+        assert_eq!(policy().mounted_id(&client(&roles[..1]), None), Err(MountError::UnknownRoles));
+        assert_eq!(policy().mounted_id(&client(&roles), None), Ok(None));
+        assert_eq!(Policy::default().mounted_id(&client(&roles[..1]), None), Ok(None));
     }
 
     #[test]

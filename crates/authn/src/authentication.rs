@@ -57,13 +57,15 @@ pub enum Denial {
     DatabaseUnavailable,
     /// The ACL query cannot accept one of the client's values.
     InvalidValue,
+    /// The account in the database has a role that does not exist.
+    UnknownRole,
 }
 
 impl Denial {
     /// Returns the reason code with which the client is rejected.
     pub fn reason(self) -> ReasonCode {
         match self {
-            Self::Anonymous | Self::Disabled | Self::ClientId | Self::InvalidValue => {
+            Self::Anonymous | Self::Disabled | Self::ClientId | Self::InvalidValue | Self::UnknownRole => {
                 ReasonCode::NotAuthorized
             }
             Self::BadCredentials | Self::NoUsers | Self::HasPassword => ReasonCode::BadUserNameOrPassword,
@@ -84,6 +86,9 @@ impl fmt::Display for Denial {
             Self::Token(denial) => return write!(f, ", with a token: {denial}"),
             Self::BackendUnavailable => ": the auth.http backend did not respond; see the log for the cause",
             Self::DatabaseUnavailable => ": auth.postgres gave no usable result; see the log for the cause",
+            Self::UnknownRole => {
+                ": its account has a role that does not exist, which `zwerm ctl acl test` names"
+            }
             Self::InvalidValue => ": a value of the client has the wrong type for auth.postgres.acl_query",
             Self::HasPassword => ", with a token for a user who has a password",
             Self::Anonymous | Self::BadCredentials => "",

@@ -3,7 +3,7 @@
 //! A waiting login occupies one of the node's handshake slots. Requests therefore fail instead of queuing while the backend
 //! is down or too slow, which keeps those slots free for clients that do not need it. Start at [`Monitor::call`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +20,6 @@ const SHORT_QUEUE: usize = 256;
 const PROBLEM_LIFETIME: Duration = Duration::from_secs(60);
 /// The minimum time between two warnings about single clients.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// If the data of this many users in a row is unusable, the cause is probably the configuration.
-const SUSPICIOUS_USERS: usize = 3;
 const OVERLOADED: &str =
     "the backend responds too slowly for the number of clients, so some requests were not sent";
 
@@ -86,8 +84,8 @@ struct State {
 struct Health {
     succeeded_at: Option<Instant>,
     problem: Option<(Instant, BackendError)>,
-    /// The users whose data has been unusable since the last success.
-    suspicious: BTreeSet<String>,
+    /// When the data of a user was last unusable, unless a request has succeeded since.
+    invalid_data_at: Option<Instant>,
 }
 
 fn is_recent(at: Instant) -> bool {
@@ -103,7 +101,12 @@ impl Health {
 impl State {
     fn problem(&self) -> Option<String> {
         let failing = self.kinds.values().find_map(Health::problem).map(ToString::to_string);
-        failing.or_else(|| self.overloaded_at.is_some_and(is_recent).then(|| OVERLOADED.to_owned()))
+        let invalid = self.kinds.iter().find(|(_, health)| health.invalid_data_at.is_some_and(is_recent));
+        let invalid = invalid
+            .map(|(key, _)| format!("{key} returned an invalid hash or row; the node's log names the user"));
+        failing
+            .or_else(|| self.overloaded_at.is_some_and(is_recent).then(|| OVERLOADED.to_owned()))
+            .or(invalid)
     }
 }
 
@@ -224,11 +227,8 @@ impl Monitor {
             // The same request has meanwhile worked for another client.
             _ if health.succeeded_at.is_some_and(|at| at > started) => None,
             BackendError::InvalidData(_) => {
-                if health.suspicious.len() < SUSPICIOUS_USERS {
-                    health.suspicious.insert(user.to_owned());
-                }
-                let text = format!("{key} returns unusable data for several users; see the node's log");
-                (health.suspicious.len() == SUSPICIOUS_USERS).then_some(BackendError::InvalidResponse(text))
+                health.invalid_data_at = Some(Instant::now());
+                None
             }
             _ => Some(error.clone()),
         };
@@ -300,16 +300,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_failure_of_one_client_is_not_a_problem() {
+    async fn the_failure_of_one_client_is_not_a_problem_while_others_succeed() {
         let monitor = Monitor::new("http", "auth.http", 4);
         tokio::join!(call(&monitor, 2, down()), call(&monitor, 1, Ok(())));
         call(&monitor, 0, Err(BackendError::InvalidValue)).await;
-        for user in ["anna", "anna", "anna", "ben", "cleo"] {
-            assert_eq!(monitor.status().problem, None);
-            let request = async { Err::<(), _>(BackendError::InvalidData(user.into())) };
-            monitor.call("url", user, request).await.unwrap_err();
-        }
-        assert!(monitor.status().problem.unwrap().contains("several users"));
+        assert_eq!(monitor.status().problem, None);
+        call(&monitor, 0, Err(BackendError::InvalidData("quoted".into()))).await;
+        assert!(monitor.status().problem.unwrap().contains("invalid hash or row"));
+        assert!(call(&monitor, 0, Ok(())).await);
+        assert_eq!(monitor.status().problem, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! The latest publishes, subscriptions and CONNECTs that this node rejected for another reason than the ACL. Start at [`Rejections`].
+//! The latest publishes and CONNECTs that this node rejected for another reason than the ACL. Start at [`Rejections`].
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ pub struct RejectedPublish {
     pub at: Instant,
     /// The publisher, truncated if it is long.
     pub client_id: String,
-    /// The topic or filter, truncated if it is long. It is empty for a CONNECT.
+    /// The topic, truncated if it is long. It is empty for a CONNECT.
     pub topic: String,
     /// The reason.
     pub reason: ReasonCode,

@@ -75,6 +75,9 @@ impl LoginChain {
                 if !self.authenticator.verify(name, account.credential.as_slice(), password).await {
                     return refuse();
                 }
+                if self.unknown_role(&account.roles).is_some() {
+                    return Err(Denial::UnknownRole);
+                }
                 return Ok(Login::from_account(postgres, account, client).await?);
             }
         }
@@ -95,6 +98,13 @@ impl LoginChain {
                 rows: None,
             }),
         }
+    }
+
+    /// Returns one of an account's roles that does not exist. Its client would lack the limits or the mount point of that role.
+    #[must_use]
+    pub fn unknown_role<'a>(&self, roles: &'a [String]) -> Option<&'a String> {
+        let access = self.broker.cluster().control.access();
+        roles.iter().find(|name| !access.policy.roles.contains_key(name.as_str()))
     }
 
     /// Returns the login of a client that moves here from another node, or `None` if it must log in again to get its ACL rows.

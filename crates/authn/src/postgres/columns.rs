@@ -61,7 +61,13 @@ pub(super) fn is_superuser(rows: &[Row], format: QueryFormat) -> Result<bool, Ba
     match (rows.first(), format) {
         (None, _) => Ok(false),
         (Some(row), QueryFormat::Emqx) => Ok(row.get("is_superuser").is_some_and(is_true)),
-        (Some(row), QueryFormat::GoAuth) => only_column(row, SUPERUSER).map(is_true),
+        (Some(row), QueryFormat::GoAuth) => match only_column(row, SUPERUSER)? {
+            // mosquitto-go-auth reads only integers, so an imported query must not begin to grant everything.
+            Value::Bool(true) => {
+                Err(BackendError::InvalidData(format!("{SUPERUSER} must return an integer; add ::int")))
+            }
+            value => Ok(is_true(value)),
+        },
     }
 }
 

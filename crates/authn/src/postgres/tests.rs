@@ -98,7 +98,7 @@ async fn unusable_emqx_rows_never_widen_access() {
         let rows = backend.rows(ClientValues::default(), Standing::Verified).await;
         assert!(matches!(rows, Err(BackendError::InvalidData(_))), "{rows:?}");
     }
-    assert_eq!(backend.status().problem, None);
+    assert!(backend.status().problem.unwrap().contains("invalid hash or row"));
 }
 
 #[tokio::test]
@@ -176,4 +176,11 @@ async fn a_slow_login_does_not_undo_a_reload() {
     };
     let (rows, failed) = tokio::join!(connect(&backend, Standing::Verified), reload);
     assert_eq!((rules(&rows), failed), (vec!["allow all new".to_owned()], 0));
+}
+
+#[tokio::test]
+async fn a_boolean_does_not_make_a_go_auth_superuser() {
+    let (backend, _) = backend(QueryFormat::GoAuth, json!({ "super": [{ "is_admin": true }] }));
+    let error = backend.rows(ClientValues::default(), Standing::Verified).await.unwrap_err();
+    assert!(error.to_string().contains("must return an integer"), "{error}");
 }

@@ -41,7 +41,9 @@ pub(super) fn permissions_of(
     let limits = access.policy.limits_of(&identity.client(&client_id));
     let client_id = match identity.mounted_id(&client_id, &access.policy) {
         Ok(None) => client_id,
-        _ if is_socket(&client_id) => return Err(record(context, &client_id, MountError::SocketIo.into())),
+        Ok(Some(_)) | Err(MountError::UnsafeValue) if is_socket(&client_id) => {
+            return Err(record(context, &client_id, MountError::SocketIo.into()));
+        }
         Ok(Some(_)) if control.level() < ROLE_SETTINGS => return Err(AttachError::MountUnsupported),
         Ok(Some(mounted)) => mounted.into(),
         Err(error) => return Err(record(context, &client_id, error.into())),

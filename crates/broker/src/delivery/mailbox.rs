@@ -443,8 +443,8 @@ impl Mailbox {
         if byte == 0 { None } else { ReasonCode::from_byte(byte) }
     }
 
-    /// Marks a connection that was taken over while this node had no lease. Its successor may already be publishing, so it
-    /// routes, delivers and acknowledges nothing more, even when the lease is back (P3, P9).
+    /// Marks a connection that was taken over while it waited for the lease or the authorization service. Its successor may
+    /// already be publishing, so it routes, delivers and acknowledges nothing more, even when the wait is over (P3, P9).
     pub(crate) fn fence(&self) {
         #[cfg(feature = "sabotage")]
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::DiscardSupersededInput) {

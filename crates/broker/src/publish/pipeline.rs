@@ -323,6 +323,11 @@ impl<T> Pipeline<T> {
     }
 
     fn drop_unrouted(&mut self) {
+        if self.mailbox.as_ref().is_some_and(|mailbox| mailbox.permissions().service().is_some()) {
+            let undecided =
+                self.pending.iter().filter(|pending| matches!(pending.stage, Stage::ToAuthorize(_)));
+            self.local.counters.undecided.add(undecided.count() as u64);
+        }
         self.bytes -= self.pending.drain(self.routed..).map(|dropped| dropped.size).sum::<usize>();
         self.is_aborted = true;
     }

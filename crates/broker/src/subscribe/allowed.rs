@@ -81,7 +81,6 @@ impl Subscribing {
 
     /// Records a filter that was rejected although nothing denies it.
     pub(super) fn reject(&self, filter: &TopicFilter, reason: ReasonCode) -> ReasonCode {
-        self.local.rejections.record(self.client_id(), filter.as_str(), reason);
         self.mailbox.activity().note_filter(filter.as_str(), Some(FilterOutcome::Rejected(reason)));
         reason
     }

@@ -112,6 +112,23 @@ async fn nothing_overtakes_an_undecided_message_that_will_be_resent() {
 }
 
 #[tokio::test]
+async fn an_undecided_message_does_not_follow_those_of_a_newer_connection() {
+    let (world, mut other) = cluster().await;
+    let (identity, mut requests) = identity(PATIENT);
+    let mut older = Client::attach_as(world.app(1), connect("device"), identity).await;
+    offer(&mut older, &["old"]);
+    let decision = requests.expect("old").await;
+    let mut newer = world.client(2, "device").await;
+    assert!(older.attachment.is_fenced());
+    decision.send(Decision::Allow).unwrap();
+    assert!(older.attachment.is_flushed());
+    assert_eq!(world.app(1).counters().undecided.get(), 1);
+    newer.publish_accepted(publish("open", "new", QoS::AtLeastOnce, 1)).await;
+    assert_eq!(other.payloads(1).await, ["new"]);
+    world.shutdown().await;
+}
+
+#[tokio::test]
 async fn undecided_deliveries_stay_queued() {
     use Decision::{Allow, Deny};
     let (world, mut other) = cluster().await;

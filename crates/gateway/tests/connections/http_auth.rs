@@ -104,6 +104,8 @@ async fn start(backends: Backends) -> (Server, LoginChain) {
     let server =
         Server::start_with(Config { backends: backends.clone(), login_failures: 3, ..Config::default() })
             .await;
+    set_policy(&server.broker(), "[role.plant]\nrules = []\n[role.everyone]\nrules = [{ allow = \"all\" }]")
+        .await;
     let logins = LoginChain::new(server.broker(), Authenticator::new(true, None, 0), None, backends);
     (server, logins)
 }

@@ -48,8 +48,9 @@ async fn every_kind_of_message_gains_and_loses_the_prefix() {
     let (mut sender, _) = Client::connect(&server, transient(Protocol::V5, "sender")).await;
     let (mut reader, _) = Client::connect(&server, as_user("ann", durable(Protocol::V311, "reader"))).await;
     reader.subscribe("#", QoS::AtLeastOnce).await;
-    // `t/ann/#` also matches this topic, which has no name inside the mount.
+    // `t/ann/#` also matches these topics, which have no name inside the mount.
     sender.publish("ann", "parent").await;
+    sender.publish("ann/$SYS/x", "reserved").await;
     let connect = Connect { will: Some(will("will", "")), ..transient(Protocol::V5, "") };
     let (mut device, connack) = Client::connect(&server, as_user("ann", connect)).await;
     assert!(connack.properties.assigned_client_id.unwrap().starts_with("zwerm-"));

@@ -12,6 +12,7 @@ use zwerm_access::{
 };
 use zwerm_admin::ControlError;
 use zwerm_api_types::{AclTestAction, AclTestRequest, AclTestResponse, Verdict};
+use zwerm_authn::Backends;
 use zwerm_broker::{AclProbe, Broker, Decision, Identity, Operation, reserved};
 use zwerm_gateway::Logins;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
@@ -36,6 +37,10 @@ pub(super) async fn with_backends(
         .probe(request.user.as_deref(), client_id, request.from)
         .await
         .map_err(ControlError::Unavailable)?;
+    if let Some(role) = identity.token.as_ref().and_then(|account| chain.unknown_role(&account.roles)) {
+        let reason = format!("the account in the database has the role {role:?}, which does not exist");
+        return Ok(without_rule(Verdict::Refused, reason, Vec::new()));
+    }
     let policy = Arc::clone(&broker.cluster().control.access().policy);
     let mut test = match Test::new(Some(broker), &policy, request, identity, topic) {
         Ok(test) => test,
@@ -43,6 +48,12 @@ pub(super) async fn with_backends(
     };
     if chain.has_backends() && test.request.client_id.is_none() {
         test.notes.push("the database or service was asked with an empty client ID".to_owned());
+    }
+    let Backends { http, postgres } = logins.backends();
+    if !chain.has_backends() && (http.is_some() || postgres.is_some()) {
+        test.notes.push("no database or service was asked, because they apply to other listeners".to_owned());
+    } else if http.is_some() {
+        test.notes.push("the roles and rules that an HTTP login would return are unknown".to_owned());
     }
     let undecided =
         |problem| ControlError::Unavailable(format!("the authorization service gave no decision: {problem}"));

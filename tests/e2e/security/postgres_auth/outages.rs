@@ -24,7 +24,12 @@ acl_refresh = 1
 timeout = 2";
 
 /// SQL that breaks the tables, a part of the alarm, and SQL that repairs them.
-const FAULTS: [(&str, &str, &str); 4] = [
+const FAULTS: [(&str, &str, &str); 5] = [
+    (
+        "UPDATE device SET password_hash = 'x' || password_hash",
+        "invalid hash",
+        "UPDATE device SET password_hash = substr(password_hash, 2)",
+    ),
     ("REVOKE SELECT ON device FROM zwerm", "permission denied", "GRANT SELECT ON device TO zwerm"),
     (
         "ALTER TABLE device RENAME password_hash TO x",
@@ -58,6 +63,7 @@ async fn a_failing_database_is_unavailable_and_connected_clients_stay() -> Resul
     relay.cut();
     let cluster = start(1, &config(&postgres, relay.address().port(), SETTINGS)).await?;
     let connect = async || try_connect(cluster.mqtt(1), &login(USER)).await;
+    expect_ctl(&cluster, "role deny sensor all by-role", true, "").await?;
     // So many wrong passwords would lock the user out.
     for _ in 0..12 {
         assert_eq!(connect().await?, UNAVAILABLE);
@@ -70,7 +76,12 @@ async fn a_failing_database_is_unavailable_and_connected_clients_stay() -> Resul
     assert_eq!(try_connect(cluster.mqtt(1), &login("not a uuid")).await?, BAD_PASSWORD);
     assert_eq!(backend_metric(&cluster, "failures_total", "postgres").await?, failures);
 
-    expect_ctl(&cluster, "role deny sensor all by-role", true, "").await?;
+    postgres.sql("UPDATE device SET roles = '{sensr}'").await?;
+    assert_eq!(connect().await?, DENIED);
+    expect_ctl(&cluster, &format!("acl test {USER} publish a"), false, "\"sensr\", which does not exist")
+        .await?;
+    postgres.sql("UPDATE device SET roles = '{sensor}'").await?;
+
     let mut resident =
         Device::connect(cluster.mqtt(1), &Connect { client_id: "resident", ..login(USER) }).await?;
     for (fault, cause, repair) in FAULTS {
