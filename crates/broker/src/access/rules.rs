@@ -2,7 +2,7 @@
 //! denials.
 //!
 //! Version 0 means that no rules were ever written, no client brought any, and no users file has changed. Everything is
-//! then allowed, and the checks are skipped. Each client queries the policy through its [`ClientPermissions`](super::ClientPermissions).
+//! then allowed, and the checks are skipped. Each client queries the policy through its [`ClientPermissions`].
 //! Start at [`Rules::version`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
