@@ -18,8 +18,8 @@ use zwerm_wire::{Connect, ReasonCode};
 use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};
 use crate::callbacks::ClusterCallbacks;
 use crate::client::{
-    Attached, Claims, ClientContext, Clients, Detach, Interruptions, TokenKeys, disconnect_all_withdrawn,
-    review, review_decisions, run_housekeeping,
+    Attached, Attempt, Claims, ClientContext, Clients, Detach, Interruptions, TokenKeys,
+    disconnect_all_withdrawn, review, review_decisions, run_housekeeping,
 };
 use crate::config::Config;
 use crate::connector_drops::ConnectorDrops;
@@ -134,10 +134,27 @@ impl Broker {
     ///
     /// # Errors
     /// See [`AttachError`].
-    pub async fn attach(&self, connect: &Connect, identity: Identity) -> Result<Attached, AttachError> {
+    pub fn attach<'a>(
+        &'a self,
+        connect: &'a Connect,
+        identity: Identity,
+    ) -> impl Future<Output = Result<Attached, AttachError>> + 'a {
+        self.attach_attempt(connect, identity, Attempt::now())
+    }
+
+    /// Like [`attach`](Self::attach), for a CONNECT that may have waited, or whose client has a window.
+    ///
+    /// # Errors
+    /// See [`AttachError`].
+    pub async fn attach_attempt(
+        &self,
+        connect: &Connect,
+        identity: Identity,
+        attempt: Attempt,
+    ) -> Result<Attached, AttachError> {
         #[cfg(feature = "sabotage")]
         zwerm_sabotage::crash::inject("connection");
-        self.claims.attach(connect, identity, false).await
+        self.claims.attach(connect, identity, &attempt, false).await
     }
 
     /// Attaches the persistent session of a connector, whose client ID starts with [`CONNECTOR_PREFIX`](crate::CONNECTOR_PREFIX).
@@ -166,7 +183,7 @@ impl Broker {
         identity: Identity,
     ) -> Result<Option<Attached>, AttachError> {
         let resume_only = self.context.cluster.control.level() >= RESUME_ONLY;
-        match self.claims.attach(connect, identity, resume_only).await {
+        match self.claims.attach(connect, identity, &Attempt::now(), resume_only).await {
             Ok(attached) if attached.session_present => Ok(Some(attached)),
             Ok(attached) => {
                 let detach = Detach { session_expiry: Some(0), ..Detach::default() };

@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use tokio::time::{Duration, Instant, timeout};
+use futures::FutureExt;
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::time::{Duration, Instant};
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{GroupTarget, Inbound, Origin, Receiver, Record, Target, Times};
 use zwerm_cluster::{BrokerCallbacks, Connections};
@@ -13,15 +14,10 @@ use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use crate::client::Clients;
 use crate::delivery::{
-    AckCollector, DropReason, LocalBatch, LocalSessions, Mailbox, Picker, Receivers, Redispatch, Resolver,
-    Targets,
+    AckCollector, DropReason, LocalBatch, LocalSessions, Picker, Receivers, Redispatch, Resolver, Targets,
 };
 use crate::message::Message;
 use crate::trace::Step;
-
-/// How long a superseded connection may wait for the authorization service. It must close before the takeover proceeds by
-/// force, or its messages would follow those of its successor (P9), and its DISCONNECT would not discard its will.
-const DECISION_GRACE: Duration = Duration::from_millis(500);
 
 /// The allowance for clock skew between nodes and normal forwarding latency.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
@@ -44,23 +40,20 @@ impl Connections for ClusterCallbacks {
         }
     }
 
+    fn fence(&self, client_id: &str, epoch: u64) {
+        #[cfg(feature = "sabotage")]
+        if [zwerm_sabotage::Rule::FenceSlowTakeover, zwerm_sabotage::Rule::OneOwner]
+            .into_iter()
+            .any(zwerm_sabotage::is_broken)
+        {
+            return;
+        }
+        self.clients.fence(client_id, epoch);
+    }
+
     fn wait_closed(&self, client_id: &str, epoch: u64) -> BoxFuture<'static, ()> {
-        let ended = self.clients.wait_closed(client_id, epoch);
-        let may_await_decisions =
-            |older: &Arc<Mailbox>| older.permissions().service().is_some() && older.kicked().is_some();
-        let older = self.clients.get(client_id).filter(may_await_decisions);
-        Box::pin(async move {
-            // The sender signals by being dropped.
-            let Some(mut ended) = ended else { return };
-            if let Some(older) = older {
-                if timeout(DECISION_GRACE, &mut ended).await.is_ok() {
-                    return;
-                }
-                older.fence();
-                older.notifier().notify();
-            }
-            drop(ended.await);
-        })
+        // The sender signals by being dropped.
+        OptionFuture::from(self.clients.wait_closed(client_id, epoch)).map(drop).boxed()
     }
 }
 

@@ -16,7 +16,9 @@ mod durable;
 mod error;
 mod history;
 mod inspection;
+mod lease_seen;
 mod message;
+mod outbox_wait;
 mod presence;
 mod publish;
 mod rebalance;
@@ -31,7 +33,7 @@ pub use access::{
     ServiceSettings, user_hash,
 };
 pub use broker::{Broker, ClientDrain, UnstartedBroker};
-pub use client::{Accepted, Admission, Attached, Attachment, Detach, TokenKeys};
+pub use client::{Accepted, Admission, Attached, Attachment, Attempt, Detach, TokenKeys};
 pub use config::{Config, Overlapping, QueueFull, QueueLimits, SessionQueue, SharedStrategy};
 pub use connector_drops::{ConnectorDrops, QueuedFilters};
 pub use counters::{Counter, Counters};
@@ -39,10 +41,11 @@ pub use delivery::{
     ClientProtocol, ConnectionInfo, ConnectionMonitor, Delivery, DropReason, Drops, FilterNote,
     FilterOutcome, MessageRates, Transport, Turn,
 };
-pub use durable::Stage;
+pub use durable::{SendWindow, Stage};
 pub use error::AttachError;
 pub use history::{ClientEvent, ClientEventKind, LoginUser, QueueLoss};
 pub use inspection::{Backlog, LiveConnection, LiveSubscription};
+pub use lease_seen::LeaseSeen;
 pub use message::{
     Expiry, Message, is_recoverable_socket, is_socket, recoverable_socket, reserved, transient_socket,
 };

@@ -79,10 +79,9 @@ impl SysPublisher {
         for (scope, message) in changed {
             match scope {
                 SysScope::Node => self.deliver(&message),
-                // The values wait while this node rejoins, which can take any time.
+                // The values wait while this node has no lease, which can take any time.
                 SysScope::Cluster if self.pipeline.is_busy() => {}
-                // A status is QoS 0 and no rule applies to its publisher, so it needs neither a token nor a lease.
-                SysScope::Cluster => self.pipeline.admit(message, None),
+                SysScope::Cluster => self.pipeline.admit_slowly(message, None, false),
             }
         }
         self.pipeline.advance();

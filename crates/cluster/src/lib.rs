@@ -48,8 +48,8 @@ pub use zwerm_peers::{
 };
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role, Watchdog};
 pub use zwerm_shards::{
-    CaughtUp, Connections, Found, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage, Queues,
-    RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict, TakeoverResult,
+    CaughtUp, Connections, Found, OUTBOX_LEAD, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage,
+    Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict, TakeoverResult,
 };
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;

@@ -6,7 +6,7 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use zwerm_shards::{ShardError, TakeoverResult};
-use zwerm_state_machine::level::{ACCESS, PRESENCE};
+use zwerm_state_machine::level::{ACCESS, DATED_CLAIMS, PRESENCE};
 use zwerm_state_machine::records::{Claim, Release};
 
 use crate::cluster::Cluster;
@@ -110,6 +110,7 @@ impl Cluster {
             ignore_owner: self.control.level() >= ACCESS,
             presence: self.presence().map(|presence| presence.encode_to_vec()).unwrap_or_default().into(),
             silent: self.control.level() >= PRESENCE,
+            arrived_ms: if self.control.level() >= DATED_CLAIMS { self.now_ms() } else { 0 },
             ..Claim::default()
         };
         let TakeoverResult { claimed, waited_for_previous, claim_guard } =

@@ -229,14 +229,8 @@ impl Peer for Service {
         let from = self.caller(&request)?;
         let LaneCalls { ctx, inbound, callbacks } = &self.lanes;
         let incarnation = ctx.own.incarnation();
-        let acks = accept_lane(
-            inbound,
-            callbacks.as_ref(),
-            from,
-            incarnation,
-            Arc::clone(&ctx.clock),
-            request.into_inner(),
-        );
+        let acks =
+            accept_lane(inbound, callbacks.as_ref(), from, incarnation, ctx.clone(), request.into_inner());
         Ok(with_incarnation(Response::new(acks), incarnation))
     }
 

@@ -118,8 +118,8 @@ impl AckWaiter {
         (refusal != NOT_REJECTED).then(|| Refusal::try_from(refusal).unwrap_or(Refusal::Unspecified))
     }
 
-    /// Returns the version that a shard assigned to a retained message, or 0. The result is final only once the waiter
-    /// is complete.
+    /// Returns the version that a shard assigned to a retained message, or 0. For a PUBREL, it is the outbox entry that
+    /// its PUBCOMP must wait for. The result is final only once the waiter is complete.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)

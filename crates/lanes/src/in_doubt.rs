@@ -22,6 +22,7 @@ use zwerm_wire::TopicFilter;
 
 use crate::record::{Body, Record, Target};
 use crate::redispatch_dedup::RedispatchDedup;
+use crate::sole_sender::SoleSender;
 
 /// The limits on a node's in-doubt deliveries. Further ones are abandoned.
 const MAX_MESSAGES: usize = 100_000;
@@ -38,8 +39,8 @@ pub(crate) struct InDoubtDelivery {
     pub(crate) body: Body,
     /// When it was received from its publisher.
     pub(crate) received_at: Instant,
-    /// Whether the node may have received it. If not, it is held here because only one sender may redispatch it.
-    pub(crate) sent: bool,
+    /// Set if this copy never left this node. Another leader of its shard may still have sent one.
+    pub(crate) unsent: Option<SoleSender>,
 }
 
 /// The node and incarnation that may have a message.
@@ -79,20 +80,20 @@ impl InDoubtDeliveries {
         self.added.notify_one();
     }
 
-    /// Adds a QoS 2 outbox message whose pick names an incarnation that has ended. `sent` is true if it may already
-    /// have been sent there. The node is queried when it returns.
+    /// Adds a QoS 2 outbox message whose pick names an incarnation that has ended. `unsent` is `None` if
+    /// an earlier leader recorded the pick. The node is queried when it returns.
     pub fn add_from_outbox(
         &self,
         node: NodeId,
         incarnation: u64,
-        sent: bool,
+        unsent: Option<SoleSender>,
         group: TopicFilter,
         body: Body,
     ) {
         self.add(
             node,
             incarnation,
-            InDoubtDelivery { sequence: 0, group, body, received_at: Instant::now(), sent },
+            InDoubtDelivery { sequence: 0, group, body, received_at: Instant::now(), unsent },
         );
     }
 
@@ -116,6 +117,13 @@ impl InDoubtDeliveries {
         let delivery = pending.by_node.get(&(node, receiver_incarnation)).into_iter().flatten();
         let queries = delivery.take(MAX_PER_QUERY).map(InDoubtDelivery::to_query).collect();
         SettleRequest { incarnation, receiver_incarnation, queries }
+    }
+
+    /// Returns whether it is known which of the oldest `count` deliveries to an incarnation no leader has sent.
+    pub(crate) fn has_verdicts(&self, at: PeerIncarnation, count: usize) -> bool {
+        let pending = self.pending.lock();
+        let oldest = pending.by_node.get(&at).into_iter().flatten().take(count);
+        oldest.filter_map(|delivery| delivery.unsent.as_ref()).all(|unsent| unsent.verdict().is_some())
     }
 
     /// Removes and returns the oldest `count` deliveries to an incarnation.
@@ -148,6 +156,11 @@ impl InDoubtDeliveries {
 }
 
 impl InDoubtDelivery {
+    /// Returns whether any node may have sent it to its destination.
+    pub(crate) fn may_be_sent(&self) -> bool {
+        self.unsent.as_ref().and_then(SoleSender::verdict) != Some(true)
+    }
+
     fn to_query(&self) -> InDoubtQuery {
         let origin = self.body.origin();
         InDoubtQuery {
@@ -194,7 +207,7 @@ mod tests {
         };
         let group = TopicFilter::new(group).unwrap();
         let body = Body::encode(&record.outgoing());
-        InDoubtDelivery { sequence: 0, group, body, received_at: Instant::now(), sent: true }
+        InDoubtDelivery { sequence: 0, group, body, received_at: Instant::now(), unsent: None }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
-use zwerm_control::Clock;
+use zwerm_control::NodeContext;
 use zwerm_peers::proto::{ForwardAck, ForwardBatch, InDoubtQuery, SettleReply, SettleRequest};
 use zwerm_raft::NodeId;
 use zwerm_wire::{QoS, TopicFilter};
@@ -104,7 +104,8 @@ struct InboundLane {
     stream: u64,
     notifier: Notifier,
     own_incarnation: u64,
-    clock: Arc<Clock>,
+    from: NodeId,
+    context: NodeContext,
     closed: Arc<AtomicBool>,
     ended: bool,
 }
@@ -118,7 +119,7 @@ pub fn accept_lane(
     inbound: &dyn Inbound,
     from: NodeId,
     own_incarnation: u64,
-    clock: Arc<Clock>,
+    context: NodeContext,
     batches: Streaming<ForwardBatch>,
 ) -> Acks {
     let producer = state.producer(inbound, from);
@@ -130,8 +131,17 @@ pub fn accept_lane(
     // Records that an older stream left pending may have completed, so check once.
     notifier.notify();
     let closed = Arc::clone(&state.closed);
-    let lane =
-        InboundLane { batches, producer, stream, notifier, own_incarnation, clock, closed, ended: false };
+    let lane = InboundLane {
+        batches,
+        producer,
+        stream,
+        notifier,
+        own_incarnation,
+        from,
+        context,
+        closed,
+        ended: false,
+    };
     Box::pin(stream::unfold(lane, |mut lane| async move {
         let ack = lane.next_ack().await?;
         lane.ended = ack.is_err();
@@ -254,9 +264,21 @@ impl InboundLane {
             return Err(Status::unavailable("this node is shutting down"));
         }
         let now = Instant::now();
-        let age = Duration::from_millis(self.clock.now_ms().saturating_sub(batch.taken_ms));
+        let age = Duration::from_millis(self.context.now_ms().saturating_sub(batch.taken_ms));
         let received_at = if batch.taken_ms == 0 { None } else { now.checked_sub(age) };
-        producer.handle_batch(batch, Times { now, received_at })
+        let is_stale = self.is_stale(batch.routed_by);
+        producer.handle_batch(batch, Times { now, received_at }, is_stale)
+    }
+
+    /// Returns whether the incarnation that routed a batch was declared down. The records are then dropped, because their
+    /// publishers may have sent them again through another node, and they must not follow what came next (P9).
+    ///
+    /// None of them was acknowledged. That needs a lease, and either this node's acceptance or the end of this incarnation.
+    fn is_stale(&self, routed_by: u64) -> bool {
+        let NodeContext { control, own, .. } = &self.context;
+        routed_by > 0
+            && control.is_gone(self.from, routed_by)
+            && !control.is_gone(own.id, self.own_incarnation)
     }
 
     fn completed(&self) -> Result<Vec<u64>, Status> {
@@ -277,18 +299,27 @@ impl InboundLane {
 
 impl Producer {
     /// Delivers a batch, and returns the ranges that are already accepted.
-    fn handle_batch(&mut self, batch: ForwardBatch, times: Times) -> Result<Vec<u64>, Status> {
+    fn handle_batch(
+        &mut self,
+        batch: ForwardBatch,
+        times: Times,
+        is_stale: bool,
+    ) -> Result<Vec<u64>, Status> {
         if batch.receiver_incarnation <= self.fenced_through {
             // Do not use `failed_precondition`, because earlier batches of this stream may have been accepted.
             return Err(Status::aborted("the forwarding stream is for an incarnation that has ended"));
         }
+        if batch.incarnation < self.incarnations.0 {
+            // Starting its lane again would forget which records of the current process have arrived.
+            return Err(Status::aborted("the forwarding stream is from a previous process of its node"));
+        }
         self.begin(batch.incarnation, batch.receiver_incarnation);
-        let runs = self.deliver(batch, times);
+        let runs = self.deliver(batch, times, is_stale);
         self.receiver.flush();
         runs
     }
 
-    fn deliver(&mut self, batch: ForwardBatch, times: Times) -> Result<Vec<u64>, Status> {
+    fn deliver(&mut self, batch: ForwardBatch, times: Times, is_stale: bool) -> Result<Vec<u64>, Status> {
         let mut runs = Vec::new();
         let mut sequence = batch.first_sequence;
         let mut is_awaited = false;
@@ -306,8 +337,8 @@ impl Producer {
                 continue;
             }
             self.last = sequence;
-            match self.receiver.deliver(record, times, &self.notifier).filter(|waiter| !waiter.is_complete())
-            {
+            let waiter = if is_stale { None } else { self.receiver.deliver(record, times, &self.notifier) };
+            match waiter.filter(|waiter| !waiter.is_complete()) {
                 Some(waiter) => self.pending.push_back((sequence, waiter)),
                 None => extend(&mut runs, sequence),
             }
@@ -448,7 +479,7 @@ mod tests {
             state
                 .producer(&inbound, 7)
                 .lock()
-                .handle_batch(batch, Times { now: Instant::now(), received_at: None })
+                .handle_batch(batch, Times { now: Instant::now(), received_at: None }, false)
                 .is_err()
         );
         assert_eq!(

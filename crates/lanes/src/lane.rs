@@ -24,7 +24,7 @@ use zwerm_wire::QoS;
 
 use crate::ack::AckGuard;
 use crate::in_doubt::{InDoubtDeliveries, InDoubtDelivery};
-use crate::queue::{BatchBuilder, Entry, LaneLimits, Queued, State};
+use crate::queue::{BatchBuilder, Entry, LaneLimits, Provenance, Queued, State};
 use crate::record::{Body, Target, VERSION};
 use crate::run::ForwardRun;
 
@@ -152,31 +152,7 @@ impl Lane {
         qos: QoS,
         target: &Target,
         body: Body,
-        guard: impl FnOnce() -> Option<AckGuard>,
-    ) -> Result<(), LaneFull> {
-        self.enqueue(qos, target, false, body, guard)
-    }
-
-    /// Like [`push`](Self::push), for a QoS 2 outbox message that a previous shard leader may already have sent to the
-    /// peer.
-    ///
-    /// # Errors
-    /// Returns [`LaneFull`] without queuing the message.
-    pub fn push_possibly_sent(
-        &self,
-        target: &Target,
-        body: Body,
-        guard: impl FnOnce() -> Option<AckGuard>,
-    ) -> Result<(), LaneFull> {
-        self.enqueue(QoS::ExactlyOnce, target, true, body, guard)
-    }
-
-    fn enqueue(
-        &self,
-        qos: QoS,
-        target: &Target,
-        sent: bool,
-        body: Body,
+        provenance: Provenance,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), LaneFull> {
         let mut state = self.state.lock();
@@ -188,16 +164,23 @@ impl Lane {
             self.counters.dropped_full.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
-        let received_at = Instant::now();
-        let target = target.clone();
-        let guard = guard();
+        let entry = Entry {
+            sequence: 0,
+            target: target.clone(),
+            body,
+            guard: guard(),
+            qos,
+            received_at: Instant::now(),
+            sent: false,
+            provenance,
+        };
         if state.closed {
             drop(state);
-            self.release_for_lost_peer(Entry { sequence: 0, target, body, guard, qos, received_at, sent });
+            self.release_for_lost_peer(entry);
             return Ok(());
         }
-        let sequence = state.allocate(1, body.len());
-        state.queue.push_back(Queued::One(Entry { sequence, target, body, guard, qos, received_at, sent }));
+        let sequence = state.allocate(1, entry.body.len());
+        state.queue.push_back(Queued::One(Entry { sequence, ..entry }));
         Ok(())
     }
 
@@ -254,9 +237,11 @@ impl Lane {
         if !entry.is_in_doubt() {
             return entry.guard.map_or((), AckGuard::reject);
         }
-        let Entry { sequence, target, body, received_at, sent, .. } = entry;
+        let Entry { sequence, target, body, received_at, sent, provenance, .. } = entry;
+        let unsent = provenance.sole_sender.filter(|_| !sent);
         for group in target.groups.into_iter().map(|group| group.filter) {
-            let delivery = InDoubtDelivery { sequence, group, body: body.clone(), received_at, sent };
+            let delivery =
+                InDoubtDelivery { sequence, group, body: body.clone(), received_at, unsent: unsent.clone() };
             self.in_doubt.add(self.peer, self.incarnation, delivery);
         }
     }
@@ -305,6 +290,7 @@ impl Lane {
             first_sequence,
             records: batch.records.freeze(),
             taken_ms: batch.received_at.map_or(0, |received| sender.cluster_time_ms(received)),
+            routed_by: batch.routed_by,
         })
     }
 
@@ -455,7 +441,9 @@ mod tests {
             post(lane, &record);
             return Ok(());
         }
-        lane.push(qos, &target, Body::encode(&record.outgoing()), || Some(waiter.guard()))
+        lane.push(qos, &target, Body::encode(&record.outgoing()), Provenance::default(), || {
+            Some(waiter.guard())
+        })
     }
 
     #[test]
@@ -505,7 +493,14 @@ mod tests {
         let several = record(QoS::AtMostOnce, None);
         for _ in 0..2 {
             post(&lane, &several);
-            lane.push(QoS::AtMostOnce, &several.target, Body::encode(&several.outgoing()), || None).unwrap();
+            lane.push(
+                QoS::AtMostOnce,
+                &several.target,
+                Body::encode(&several.outgoing()),
+                Provenance::default(),
+                || None,
+            )
+            .unwrap();
             post(&lane, &several);
             tokio::time::advance(Duration::from_secs(2)).await;
         }
@@ -641,7 +636,10 @@ mod tests {
         let lane = lane(10);
         let target = Target { plain: true, groups: Vec::new() };
         let record = record(QoS::AtLeastOnce, Some(5_000));
-        lane.push(QoS::AtLeastOnce, &target, Body::encode(&record.outgoing()), || None).unwrap();
+        lane.push(QoS::AtLeastOnce, &target, Body::encode(&record.outgoing()), Provenance::default(), || {
+            None
+        })
+        .unwrap();
         for left in [4_000, 3_000] {
             tokio::time::advance(Duration::from_secs(1)).await;
             lane.rewind();
@@ -671,7 +669,10 @@ mod tests {
         let waiter = AckWaiter::new(Notifier::new());
         let target = Target { plain: true, groups: vec![TopicFilter::new("$share/g/t").unwrap().into()] };
         let record = Record { target: target.clone(), origin, ..record(qos, None) };
-        lane.push(qos, &target, Body::encode(&record.outgoing()), || Some(waiter.guard())).unwrap();
+        lane.push(qos, &target, Body::encode(&record.outgoing()), Provenance::default(), || {
+            Some(waiter.guard())
+        })
+        .unwrap();
         if is_sent {
             lane.next_batch(&sender()).unwrap();
             lane.rewind();
@@ -688,7 +689,10 @@ mod tests {
         let target = Target { plain: false, groups: vec![TopicFilter::new("$share/g/t").unwrap().into()] };
         let body =
             Body::encode(&Record { target: target.clone(), ..record(QoS::ExactlyOnce, None) }.outgoing());
-        let push = || lane.push(QoS::ExactlyOnce, &target, body.clone(), || Some(waiter.guard())).unwrap();
+        let push = || {
+            lane.push(QoS::ExactlyOnce, &target, body.clone(), Provenance::default(), || Some(waiter.guard()))
+                .unwrap()
+        };
         push();
         lane.next_batch(&sender()).unwrap();
         lane.rewind();

@@ -14,13 +14,15 @@ mod record;
 mod redispatch_dedup;
 mod resolver;
 mod run;
+mod sole_sender;
 mod unacked_batch;
 
 pub use in_doubt::InDoubtDeliveries;
 pub use inbound::{Acks, Inbound, InboundState, Receiver, Times, accept_lane};
 pub use lane::{Lane, LaneCounters, LaneFull};
 pub use lanes::Lanes;
-pub use queue::LaneLimits;
+pub use queue::{LaneLimits, Provenance};
 pub use record::{Body, GroupTarget, Origin, Outgoing, Record, RecordError, Target};
 pub use resolver::InDoubtResolver;
 pub use run::ForwardRun;
+pub use sole_sender::{SoleSender, SoleSenderProof};

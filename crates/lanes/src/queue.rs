@@ -14,6 +14,7 @@ use zwerm_wire::QoS;
 use crate::ack::AckGuard;
 use crate::record::{BATCH_BYTES, BATCH_RECORDS, Body, Target, put_record, record_len};
 use crate::run::ForwardRun;
+use crate::sole_sender::SoleSender;
 use crate::unacked_batch::UnackedBatch;
 
 /// The maximum time between the QoS 0 messages of one batch, which carries a single timestamp for all of them.
@@ -34,6 +35,16 @@ impl Default for LaneLimits {
     }
 }
 
+/// What the peer and the resolver must know about where a message comes from.
+#[derive(Debug, Clone, Default)]
+pub struct Provenance {
+    /// The incarnation of this node that routed it. The peer drops it if that was declared down (P9). 0 for a message that
+    /// may have been acknowledged already, such as a redispatched one.
+    pub routed_by: u64,
+    /// Set for a QoS 2 outbox message whose picks this node has recorded.
+    pub sole_sender: Option<SoleSender>,
+}
+
 /// An individually queued message, which may have to be resent or whose expiry runs while it waits.
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -45,8 +56,9 @@ pub(crate) struct Entry {
     pub(crate) qos: QoS,
     /// When it was received from its publisher.
     pub(crate) received_at: Instant,
-    /// Whether the peer may have it, from an earlier stream or an earlier shard leader.
+    /// Whether the peer may have it from an earlier stream.
     pub(crate) sent: bool,
+    pub(crate) provenance: Provenance,
 }
 
 impl Entry {
@@ -81,7 +93,8 @@ impl Qos0Batch {
     fn has_capacity(&self, run: &ForwardRun, now: Instant) -> bool {
         let count = self.run.len() + run.len();
         let bytes = self.run.bytes() + run.bytes();
-        count <= BATCH_RECORDS && bytes <= BATCH_BYTES && now - self.received_at < MAX_BATCH_SPAN
+        let fits = count <= BATCH_RECORDS && bytes <= BATCH_BYTES;
+        fits && run.routed_by == self.run.routed_by && now - self.received_at < MAX_BATCH_SPAN
     }
 }
 
@@ -119,6 +132,14 @@ impl Queued {
             Self::One(entry) => entry.body.len(),
             Self::Qos0(qos0) => qos0.run.bytes(),
             Self::Unacked(unacked) => unacked.records.len(),
+        }
+    }
+
+    fn routed_by(&self) -> u64 {
+        match self {
+            Self::One(entry) => entry.provenance.routed_by,
+            Self::Qos0(qos0) => qos0.run.routed_by,
+            Self::Unacked(unacked) => unacked.routed_by,
         }
     }
 
@@ -207,6 +228,7 @@ impl State {
         let count = next.count();
         let bytes = next.bytes();
         batch.received_at = batch.received_at.or(next.received_at());
+        batch.routed_by = next.routed_by();
         let delta = first - batch.last.unwrap_or(first);
         let awaits_ack = match next {
             Queued::One(entry) => {
@@ -276,6 +298,8 @@ pub(crate) struct BatchBuilder {
     count: usize,
     /// When the first QoS 0 message was received from its publisher.
     pub(crate) received_at: Option<Instant>,
+    /// The same for all records of a batch.
+    pub(crate) routed_by: u64,
     pub(crate) records: BytesMut,
 }
 
@@ -294,7 +318,7 @@ impl BatchBuilder {
             .zip(next.received_at())
             .is_some_and(|(first, next)| next.saturating_duration_since(first) >= MAX_BATCH_SPAN);
         let fits = count <= BATCH_RECORDS && self.records.len() + bytes <= BATCH_BYTES;
-        self.count == 0 || (fits && !is_later)
+        self.count == 0 || (fits && !is_later && next.routed_by() == self.routed_by)
     }
 
     /// Appends encoded records, and patches the delta of the first.

@@ -11,9 +11,10 @@ use zwerm_control::NodeContext;
 use zwerm_peers::{CallError, Peers};
 use zwerm_wire::QoS;
 
-use crate::in_doubt::{InDoubtDeliveries, PeerIncarnation};
+use crate::in_doubt::{InDoubtDeliveries, InDoubtDelivery, PeerIncarnation};
 use crate::inbound::Inbound;
 use crate::lanes::Lanes;
+use crate::queue::Provenance;
 use crate::record::Target;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -100,6 +101,9 @@ impl InDoubtResolver {
                     (reply.died, reply.missing)
                 }
             };
+            if died && !in_doubt.has_verdicts(at, count) {
+                return Err(CallError::Timeout);
+            }
             let queried = in_doubt.take(at, count);
             if died {
                 tracing::warn!(
@@ -109,7 +113,7 @@ impl InDoubtResolver {
                      received are not redispatched to other members"
                 );
                 let (sent, unsent): (Vec<_>, Vec<_>) =
-                    queried.into_iter().partition(|delivery| delivery.sent);
+                    queried.into_iter().partition(InDoubtDelivery::may_be_sent);
                 in_doubt.abandon(sent.len());
                 for record in unsent.into_iter().filter_map(|delivery| in_doubt.redispatch_once(delivery)) {
                     self.inbound.redispatch(record).await;
@@ -134,11 +138,8 @@ impl InDoubtResolver {
         let Some(lane) = lane else { return Err(CallError::UnknownNode(node)) };
         while let Some(delivery) = self.in_doubt.take(at, 1).pop() {
             let target = Target { plain: false, groups: vec![delivery.group.clone().into()] };
-            let pushed = if delivery.sent {
-                lane.push_possibly_sent(&target, delivery.body.clone(), || None)
-            } else {
-                lane.push(QoS::ExactlyOnce, &target, delivery.body.clone(), || None)
-            };
+            let provenance = Provenance { routed_by: 0, sole_sender: delivery.unsent.clone() };
+            let pushed = lane.push(QoS::ExactlyOnce, &target, delivery.body.clone(), provenance, || None);
             lane.wake();
             if pushed.is_err() {
                 self.in_doubt.add(node, incarnation, delivery);

@@ -24,6 +24,8 @@ pub struct ForwardRun {
     capacity_hint: usize,
     /// `None` for QoS 0.
     awaited: Option<Awaited>,
+    /// As in [`Provenance`](crate::Provenance).
+    pub routed_by: u64,
 }
 
 #[derive(Debug)]
@@ -102,7 +104,7 @@ impl ForwardRun {
             self.capacity_hint = self.records.len();
             std::mem::take(&mut self.records).freeze()
         };
-        let batch = UnackedBatch::new(first, self.count, records, watermark);
+        let batch = UnackedBatch::new(first, self.count, records, watermark, self.routed_by);
         self.clear();
         Some(batch)
     }

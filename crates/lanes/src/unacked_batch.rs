@@ -14,14 +14,21 @@ pub(crate) struct UnackedBatch {
     pub(crate) first: u64,
     pub(crate) count: usize,
     pub(crate) records: Bytes,
+    pub(crate) routed_by: u64,
     /// The inclusive ranges not yet acknowledged on the current stream, in order.
     missing: SmallVec<[(u64, u64); 1]>,
     watermark: WatermarkWriter,
 }
 
 impl UnackedBatch {
-    pub(crate) fn new(first: u64, count: usize, records: Bytes, watermark: WatermarkWriter) -> Self {
-        let mut batch = Self { first, count, records, missing: SmallVec::new(), watermark };
+    pub(crate) fn new(
+        first: u64,
+        count: usize,
+        records: Bytes,
+        watermark: WatermarkWriter,
+        routed_by: u64,
+    ) -> Self {
+        let mut batch = Self { first, count, records, routed_by, missing: SmallVec::new(), watermark };
         batch.reset_acks();
         batch
     }
@@ -58,7 +65,7 @@ mod tests {
     #[test]
     fn the_watermark_covers_only_the_contiguous_acknowledged_prefix() {
         let (progress, watermark) = AckWatermark::new(Notifier::new());
-        let mut batch = UnackedBatch::new(10, 5, Bytes::new(), watermark);
+        let mut batch = UnackedBatch::new(10, 5, Bytes::new(), watermark, 0);
         let is_accepted = || (0..5).filter(|at| progress.has_reached(*at)).count();
         for ((from, to), accepted) in
             [((12, 12), 0), ((1, 10), 1), ((14, 20), 1), ((11, 11), 3), ((30, 40), 3)]

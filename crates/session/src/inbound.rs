@@ -60,7 +60,7 @@ impl InboundIdState {
             Self::Received => matches!(previous, Some(Self::ExactlyOnce)),
             // The broker may list an ID more than once.
             Self::Resumed => matches!(previous, None | Some(Self::Resumed)),
-            Self::Completing => matches!(previous, Some(Self::Received | Self::Resumed)),
+            Self::Completing => matches!(previous, None | Some(Self::Received | Self::Resumed)),
         }
     }
 }
@@ -233,11 +233,11 @@ impl Session {
     }
 
     /// Handles PUBREL (section 3.6). In a persistent session the broker publishes the message only now, and PUBCOMP
-    /// waits for the result.
+    /// waits for the result. That includes an unknown packet ID, whose message an earlier connection may have released.
     pub(crate) fn pubrel(&mut self, ack: &Ack) {
         let packet_id = ack.packet_id;
         match self.inbound.get(packet_id) {
-            Some(InboundIdState::Received | InboundIdState::Resumed) if self.durable => {
+            None | Some(InboundIdState::Received | InboundIdState::Resumed) if self.durable => {
                 self.inbound.insert(packet_id, InboundIdState::Completing);
                 self.emit(Output::Complete(packet_id));
             }

@@ -141,6 +141,10 @@ impl Outbound {
         self.limit
     }
 
+    pub(crate) fn exactly_once_limit(&self) -> u16 {
+        self.exactly_once_limit
+    }
+
     /// Returns the number of packet IDs in flight.
     pub(crate) fn inflight(&self) -> usize {
         self.sent.len()

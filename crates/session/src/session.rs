@@ -267,6 +267,12 @@ impl Session {
         self.outbound.limit()
     }
 
+    /// Returns how many QoS 2 messages in the window may precede their PUBREL.
+    #[must_use]
+    pub fn inflight_limit_qos2(&self) -> u16 {
+        self.outbound.exactly_once_limit()
+    }
+
     /// Returns the keep alive that is in effect, in seconds. 0 means none.
     #[must_use]
     pub fn keep_alive(&self) -> u16 {

@@ -5,16 +5,18 @@
 //! guard is rejected with a reason ([`AckWaiter::refusal`](zwerm_lanes::ack::AckWaiter::refusal)). Start at
 //! [`Shards::claim`].
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
 use zwerm_state_machine::level::{
-    DISOWN, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS, SUPERSEDED_RETAINED,
-    WILL_OVERRIDE, WORK_QUEUES,
+    DISOWN, FENCED_MESSAGES, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
+    SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
 };
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
@@ -28,6 +30,10 @@ use crate::proposal_queue::{
     MESSAGE_LIMITS, PRIORITY_LIMITS, ProposalLimits, ShardClient, ShardCounters, ShardError,
 };
 use crate::space_limit::SpaceLimit;
+
+/// The first and the longest interval at which a shard is asked whether an outbox entry is published.
+const OUTBOX_CHECK_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_millis(1)..=Duration::from_millis(500);
 
 /// The proposal queues of all shards.
 #[derive(Debug)]
@@ -136,6 +142,11 @@ impl Shards {
         self.membership.level()
     }
 
+    /// Returns the incarnation that a message may name at the cluster's feature level.
+    fn fence(&self, incarnation: u64) -> u64 {
+        if self.level() >= FENCED_MESSAGES { incarnation } else { 0 }
+    }
+
     /// Claims ownership of a client ID.
     ///
     /// # Errors
@@ -194,6 +205,24 @@ impl Shards {
         self.client_of(&end.client_id)?.end_replay(end).await
     }
 
+    /// Waits until the first of some outbox entries is published, and returns how many of them are, up to the first that is
+    /// not. The shard may have no replica on this node, so it is asked at growing intervals. It requires feature level 6.
+    ///
+    /// # Errors
+    /// [`ShardError::Unavailable`] if the node shuts down first.
+    pub async fn wait_published(&self, shard: u32, sequences: &[u64]) -> Result<usize, ShardError> {
+        let client = self.client(shard).ok_or(ShardError::Unavailable)?;
+        let mut interval = *OUTBOX_CHECK_INTERVALS.start();
+        loop {
+            tokio::time::sleep(interval).await;
+            let pending = client.check_outbox(sequences.to_vec()).await?;
+            if sequences.first() != Some(&pending) {
+                return Ok(sequences.iter().take_while(|sequence| **sequence != pending).count());
+            }
+            interval = (2 * interval).min(*OUTBOX_CHECK_INTERVALS.end());
+        }
+    }
+
     /// Queues a message for all matching persistent sessions in a shard. On error, neither closure is called.
     ///
     /// # Errors
@@ -206,6 +235,7 @@ impl Shards {
     ) -> Result<(), ShardError> {
         let enqueue = || {
             let mut enqueue = message();
+            enqueue.incarnation = self.fence(enqueue.incarnation);
             if !enqueue.groups.is_empty() && self.level() < WORK_QUEUES {
                 (enqueue.members, enqueue.redispatched) = (Vec::new(), false);
             }
@@ -224,7 +254,11 @@ impl Shards {
         message: impl FnOnce() -> Enqueue,
     ) -> Result<(), ShardError> {
         let client = self.client(shard).ok_or(ShardError::Unavailable)?;
-        match client.try_submit(MESSAGE_LIMITS, || Command::Enqueue(message()), || None) {
+        let enqueue = || {
+            let enqueue = message();
+            Command::Enqueue(Enqueue { incarnation: self.fence(enqueue.incarnation), ..enqueue })
+        };
+        match client.try_submit(MESSAGE_LIMITS, enqueue, || None) {
             Err(ShardError::Busy) if client.is_stalled() => Err(ShardError::Unavailable),
             outcome => outcome,
         }
@@ -340,7 +374,11 @@ impl Shards {
         delay: impl FnOnce() -> Delay,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
-        self.try_submit(shard, MESSAGE_LIMITS, || Command::Delay(delay()), || Some(guard()))
+        let delay = || {
+            let delay = delay();
+            Command::Delay(Delay { incarnation: self.fence(delay.incarnation), ..delay })
+        };
+        self.try_submit(shard, MESSAGE_LIMITS, delay, || Some(guard()))
     }
 
     /// Records the shared subscription destinations chosen for a QoS 2 outbox message, before it is sent. A later

@@ -40,7 +40,7 @@ pub use completeness::{AuditPage, audit_page};
 pub use exclusive::Exclusives;
 pub use leader_tasks::LeaderTasks;
 pub use opening::ReplicaOpener;
-pub use outbox::{OutboxMessage, OutboxTarget};
+pub use outbox::{OUTBOX_LEAD, OutboxMessage, OutboxTarget};
 pub use overflows::{Overflow, Overflows};
 pub use pending_claims::ClaimGuard;
 pub use pin::Pin;

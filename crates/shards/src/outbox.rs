@@ -1,33 +1,45 @@
-//! The outbox publisher. A shard's leader publishes the messages that originate in the shard: wills, released QoS 2
-//! messages, and shared subscription messages that are redispatched to another member.
+//! The outbox publisher. A shard's leader publishes the messages that originate in the shard: wills, presence events,
+//! delayed messages, released QoS 2 messages, and messages that are redispatched to another member of a shared subscription.
 //!
-//! Messages are published in order, confirmed in order, and then removed from the outbox. A new leader republishes the
-//! remaining ones with the same sequence numbers, which destinations use to deduplicate. A slow subscriber blocks only
-//! the outbox of the affected shard. The broker does the routing. Start at [`publish_outbox`].
+//! Entries are published in order, and each is removed when all its destinations have confirmed it. A new leader publishes
+//! the remaining ones again with the same sequence numbers, which destinations use to deduplicate. The broker does the
+//! routing, and `window.rs` tracks the entries in flight. Start at [`publish_outbox`].
+//!
+//! # Why a stalled entry delays no others, and is not lost (P15, P1)
+//!
+//! A leader publishes at most [`OUTBOX_LEAD`] entries beyond the first remaining one. If a slow or suspended subscriber
+//! stalls that, the leader commits that it *passes* the entries so far, and continues with the same lead from there.
+//!
+//! Destinations take an entry that is [`OUTBOX_WINDOW`] behind their newest for a duplicate. That is right if the entry was
+//! addressed to them before, because every leader sends in order, and lanes and proposal queues keep the order. It is also
+//! right for a subscription that is newer than the entry's first publication. Only the member of a shared subscription
+//! can change between two attempts, and only below QoS 2. The broker therefore sends such a copy without its position
+//! if it is that far behind the [horizon](OutboxMessage::horizon).
 
-use std::collections::VecDeque;
+mod window;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
 use zwerm_control::{ControlView, shard_of_group};
-use zwerm_lanes::Origin;
+use zwerm_lanes::{Origin, SoleSender, SoleSenderProof};
 use zwerm_raft::Group;
 use zwerm_routing::Destination;
+use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
-use zwerm_state_machine::records::{Message, OutboxPublished, shard_command::Command};
+use zwerm_state_machine::records::Message;
 use zwerm_state_machine::{Picked, Shard, Target};
-use zwerm_wire::TopicFilter;
+use zwerm_wire::{QoS, TopicFilter};
 
+use self::window::Window;
 use crate::proposal_queue::ShardClient;
 use crate::replica::ShardView;
 
-/// The maximum number of in-flight messages per shard.
-const MAX_INFLIGHT: usize = 256;
-/// The byte limit for in-flight messages, which may sit in the mailboxes of slow clients. One message may exceed it.
-const MAX_INFLIGHT_BYTES: usize = 8 * 1024 * 1024;
-const _: () = assert!(MAX_INFLIGHT as u64 <= OUTBOX_WINDOW, "destinations could not detect duplicates");
+/// How many entries may be published beyond one that has not been sent to all its destinations.
+pub const OUTBOX_LEAD: u64 = 256;
+const _: () = assert!(2 * OUTBOX_LEAD < OUTBOX_WINDOW, "destinations could not detect duplicates");
 /// The maximum time between checks of a non-empty outbox.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying after a message was not published.
@@ -64,6 +76,10 @@ pub struct OutboxMessage {
     pub origin: Origin,
     /// The shared subscription destinations that are already recorded. See [`Shards::pick`](crate::Shards::pick).
     pub picks: Vec<Picked>,
+    /// Set for a QoS 2 message without recorded picks.
+    pub sole_sender: Option<SoleSender>,
+    /// No leader has published an entry after this one so far.
+    pub horizon: u64,
     /// Whether the shard starts or restarts publishing with this message. Messages that it handed over earlier are
     /// abandoned.
     pub is_restart: bool,
@@ -81,146 +97,159 @@ pub(crate) async fn publish_outbox(
 ) {
     let mut role = group.role();
     let mut work = view.leader_work();
-    let mut control = route_table.watch_topology();
-    let mut window = Window::new(shard_of_group(group.id()));
-    loop {
+    // The task ends with the replica.
+    while role.has_changed().is_ok() {
+        role.mark_unchanged();
         let leads = group.is_leader();
-        if leads {
-            if window.fill(route_table, into, view).await.is_err() {
-                return;
+        if leads && view.state().outbox_len() > 0 {
+            let publisher = Publisher { route_table, into, group, view, client, term: group.status().term };
+            match publisher.run().await {
+                Interruption::Stopping => return,
+                Interruption::Retry => sleep(RETRY_DELAY).await,
             }
-        } else {
-            window.reset();
+            continue;
         }
-        let has_entries = leads && view.state().outbox_len() > 0;
-        // All branches are cancel safe. A closed watch means that the node is shutting down.
+        // Both branches are cancel safe. A closed watch means that the node is shutting down.
         tokio::select! {
-            published = window.published() => match published {
-                Some(upto) => {
-                    let drained = client.submit(Command::OutboxPublished(OutboxPublished { upto })).await;
-                    if drained.is_err() {
-                        // Publishing may run only a bounded distance ahead of the first remaining entry, so restart
-                        // from that entry.
-                        window.reset();
-                    }
-                }
-                None => {
-                    window.reset();
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            },
             changed = role.changed() => if changed.is_err() { return },
             changed = work.changed(), if leads => if changed.is_err() { return },
-            changed = control.changed(), if leads => if changed.is_err() { return },
-            // Retry unreadable messages even if nothing else changes.
-            () = tokio::time::sleep(CHECK_INTERVAL), if has_entries => {}
         }
     }
 }
 
-/// The broker no longer accepts messages, because the node is shutting down.
+/// Why a publisher has ended.
 #[derive(Debug)]
-struct Stopping;
-
-/// An in-flight message.
-#[derive(Debug)]
-struct InflightMessage {
-    sequence: u64,
-    bytes: usize,
-    done: oneshot::Receiver<()>,
+enum Interruption {
+    /// The node is shutting down.
+    Stopping,
+    /// A message was not published, or the term is over. The leader starts again at the first remaining entry.
+    Retry,
 }
 
-/// The sliding window of in-flight messages.
-#[derive(Debug)]
-struct Window {
-    shard: u32,
-    /// Entries up to this sequence were handed to the broker.
-    sent: u64,
-    inflight: VecDeque<InflightMessage>,
-    /// Whether publishing the first waiting message failed.
-    failed: bool,
+/// Publishes an outbox during one term.
+struct Publisher<'a> {
+    route_table: &'a ControlView,
+    into: &'a mpsc::Sender<OutboxMessage>,
+    group: &'a Group,
+    view: &'a ShardView,
+    client: &'a ShardClient,
+    term: u64,
 }
 
-impl Window {
-    fn new(shard: u32) -> Self {
-        Self { shard, sent: 0, inflight: VecDeque::new(), failed: false }
+impl Publisher<'_> {
+    async fn run(&self) -> Interruption {
+        let mut role = self.group.role();
+        let mut work = self.view.leader_work();
+        let mut control = self.route_table.watch_topology();
+        let mut window = Window::default();
+        // The horizon depends on how far the previous leaders have passed.
+        if !self.confirm_leadership().await {
+            return Interruption::Retry;
+        }
+        while self.leads() {
+            if let Err(interruption) = self.fill(&mut window).await {
+                return interruption;
+            }
+            let may_pass = self.may_pass();
+            if let Some((command, proofs)) = window.take_progress(may_pass, Instant::now()) {
+                if self.client.submit(command).await.is_err() {
+                    return Interruption::Retry;
+                }
+                self.prove(proofs).await;
+                if !window.collect_ready() {
+                    return Interruption::Retry;
+                }
+                continue;
+            }
+            let pass_at = window.pass_at().filter(|_| may_pass);
+            let has_entries = self.view.state().outbox_len() > 0;
+            // All branches are cancel safe.
+            let changed = tokio::select! {
+                is_published = window.collect() => if is_published { Ok(()) } else { return Interruption::Retry },
+                changed = role.changed() => changed,
+                changed = work.changed() => changed,
+                changed = control.changed() => changed,
+                // Retry unreadable messages even if nothing else changes.
+                () = sleep_until(pass_at.unwrap_or_else(|| Instant::now() + CHECK_INTERVAL)), if has_entries => Ok(()),
+            };
+            if changed.is_err() {
+                return Interruption::Stopping;
+            }
+        }
+        Interruption::Retry
     }
 
-    /// Hands messages to the broker, in order, until the window is full.
-    async fn fill(
-        &mut self,
-        route_table: &ControlView,
-        into: &mpsc::Sender<OutboxMessage>,
-        view: &ShardView,
-    ) -> Result<(), Stopping> {
-        if self.inflight.len() >= MAX_INFLIGHT {
-            return Ok(());
+    fn leads(&self) -> bool {
+        self.group.is_leader() && self.group.status().term == self.term
+    }
+
+    /// Returns whether a quorum confirms that this term lasts. This replica has then applied everything committed before.
+    async fn confirm_leadership(&self) -> bool {
+        self.group.linearize().await.is_ok() && self.leads()
+    }
+
+    fn may_pass(&self) -> bool {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::PassStalledOutbox) {
+            return false;
         }
-        let state = view.state();
-        let capacity = MAX_INFLIGHT - self.inflight.len();
-        // Handed entries stay in the outbox until `OutboxPublished` is committed, so this skips at most one window.
-        let sent = self.sent;
-        let next = state.outbox().skip_while(|(sequence, _)| *sequence <= sent).take(capacity);
-        let mut bytes: usize = self.inflight.iter().map(|sent| sent.bytes).sum();
-        for (sequence, entry) in next {
-            if bytes >= MAX_INFLIGHT_BYTES {
+        self.route_table.level() >= OUTBOX_PROGRESS
+    }
+
+    /// Proves that no other leader has sent these entries, whose removal is committed.
+    async fn prove(&self, proofs: Vec<SoleSenderProof>) {
+        if proofs.iter().any(SoleSenderProof::is_awaited) && self.confirm_leadership().await {
+            proofs.into_iter().for_each(SoleSenderProof::prove);
+        }
+    }
+
+    /// Hands messages to the broker, in order, as far as the window and the lead allow.
+    async fn fill(&self, window: &mut Window) -> Result<(), Interruption> {
+        let shard = shard_of_group(self.group.id());
+        let state = self.view.state();
+        let first = state.outbox().next().map_or(0, |(sequence, _)| sequence);
+        let horizon = state.outbox_passed().max(first.saturating_sub(1)) + OUTBOX_LEAD;
+        window.set_blocked(None);
+        for (sequence, entry) in state.outbox_after(window.sent()) {
+            if window.is_full()
+                || (entry.picks.is_empty() && would_loop(self.route_table, shard, &state, &entry.target))
+            {
                 break;
             }
-            if entry.picks.is_empty() && would_loop(route_table, self.shard, &state, &entry.target) {
+            if sequence > horizon {
+                window.set_blocked(Some(sequence));
                 break;
             }
-            let message = match view.messages().get(entry.message).await {
+            let message = match self.view.messages().get(entry.message).await {
                 Ok(Some(message)) => message,
                 // The entry has been removed since, which the next state will show.
                 Ok(None) => break,
                 Err(error) => {
-                    let error = &error as &dyn std::error::Error;
-                    tracing::error!(shard = self.shard, error, "failed to read the outbox");
+                    tracing::error!(
+                        shard,
+                        error = &error as &dyn std::error::Error,
+                        "failed to read the outbox"
+                    );
                     break;
                 }
             };
-            let size = message.payload.len();
-            bytes += size;
-            let (published, done) = oneshot::channel();
-            let origin = Origin { shard: self.shard, sequence };
-            let target = OutboxTarget::from(&entry.target);
-            let is_restart = self.sent == 0;
-            let picks = entry.picks.clone();
-            let message = OutboxMessage { message, target, origin, picks, is_restart, published };
-            into.send(message).await.map_err(|_| Stopping)?;
-            self.sent = sequence;
-            self.inflight.push_back(InflightMessage { sequence, bytes: size, done });
+            let may_be_picked = message.qos == u32::from(QoS::ExactlyOnce as u8) && entry.picks.is_empty();
+            let (sole_sender, proof) = may_be_picked.then(SoleSender::new).unzip();
+            let is_restart = window.sent() == 0;
+            let published = window.push(sequence, message.payload.len(), proof, Instant::now());
+            let message = OutboxMessage {
+                message,
+                target: OutboxTarget::from(&entry.target),
+                origin: Origin { shard, sequence },
+                picks: entry.picks.clone(),
+                sole_sender,
+                horizon,
+                is_restart,
+                published,
+            };
+            self.into.send(message).await.map_err(|_| Interruption::Stopping)?;
         }
         Ok(())
-    }
-
-    /// Waits until the first message is published, and returns the last sequence number of the contiguous published
-    /// prefix, or `None` if the first message failed. Never returns while the window is empty. Cancel safe.
-    async fn published(&mut self) -> Option<u64> {
-        if self.failed {
-            return None;
-        }
-        let Some(first) = self.inflight.front_mut() else { return std::future::pending().await };
-        let mut upto = first.sequence;
-        (&mut first.done).await.ok()?;
-        self.inflight.pop_front();
-        while let Some(next) = self.inflight.front_mut() {
-            match next.done.try_recv() {
-                Ok(()) => upto = next.sequence,
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Closed) => {
-                    self.failed = true;
-                    break;
-                }
-            }
-            self.inflight.pop_front();
-        }
-        Some(upto)
-    }
-
-    /// Clears the window, so that publishing restarts from the first remaining entry.
-    fn reset(&mut self) {
-        *self = Self::new(self.shard);
     }
 }
 
@@ -230,43 +259,4 @@ fn would_loop(route_table: &ControlView, shard: u32, state: &Shard, target: &Tar
     let Target::Group(filter) = target else { return false };
     let routed = route_table.routes().interest(Destination::Shard(shard), filter);
     routed.members > 0 && !state.routes().contains_key(filter)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns a window with three messages in flight.
-    fn window_of_three() -> (Window, Vec<oneshot::Sender<()>>) {
-        let mut window = Window::new(0);
-        let mut confirm = Vec::new();
-        for sequence in 4..7 {
-            let (published, done) = oneshot::channel();
-            window.inflight.push_back(InflightMessage { sequence, bytes: 1, done });
-            window.sent = sequence;
-            confirm.push(published);
-        }
-        (window, confirm)
-    }
-
-    #[tokio::test]
-    async fn outbox_removes_only_the_contiguous_confirmed_prefix() {
-        let (mut window, mut confirm) = window_of_three();
-        confirm.remove(1).send(()).unwrap();
-        confirm.remove(0).send(()).unwrap();
-        assert_eq!(window.published().await, Some(5), "the order of confirmations does not matter");
-        assert_eq!(window.inflight.len(), 1);
-    }
-
-    #[tokio::test]
-    async fn failed_message_blocks_later_confirmations() {
-        let (mut window, mut confirm) = window_of_three();
-        confirm.remove(2).send(()).unwrap();
-        drop(confirm.remove(1));
-        confirm.remove(0).send(()).unwrap();
-        assert_eq!(window.published().await, Some(4));
-        assert_eq!(window.published().await, None);
-        window.reset();
-        assert_eq!((window.sent, window.inflight.len(), window.failed), (0, 0, false));
-    }
 }

@@ -15,8 +15,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 use zwerm_lanes::ack::{AckGuard, WakeBatch};
 use zwerm_state_machine::records::{
-    AcquireExclusive, CheckExclusive, Claim, Claimed, EndReplay, Held, Holder, Reassign, Refusal, Release,
-    ReleaseExclusive, ShardReply, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
+    AcquireExclusive, CheckExclusive, CheckOutbox, Claim, Claimed, EndReplay, Held, Holder, Reassign,
+    Refusal, Release, ReleaseExclusive, ShardReply, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
     shard_command::Command, shard_reply::Reply,
 };
 
@@ -101,6 +101,9 @@ impl Completion {
             (Some(guard), Some(Reply::Ignored(ignored))) => guard.reject_with(ignored.reason()),
             (Some(guard), Some(Reply::Retained(retained))) => {
                 wakes.accept_with_version(guard, retained.version)
+            }
+            (Some(guard), Some(Reply::OutboxPending(pending))) => {
+                wakes.accept_with_version(guard, pending.sequence)
             }
             (Some(guard), None) => guard.reject_with(Refusal::Unspecified),
             (Some(guard), Some(_)) => wakes.accept(guard),
@@ -329,6 +332,14 @@ impl ShardClient {
         }
     }
 
+    /// Returns the first of these outbox entries that is not published yet, or 0.
+    pub(crate) async fn check_outbox(&self, sequences: Vec<u64>) -> Result<u64, ShardError> {
+        match self.request(Command::CheckOutbox(CheckOutbox { sequences })).await? {
+            Reply::OutboxPending(pending) => Ok(pending.sequence),
+            _ => Err(ShardError::Unavailable),
+        }
+    }
+
     /// Drops some of the oldest messages of a queue, and returns how many.
     pub(crate) async fn trim(&self, trim: Trim) -> Result<u64, ShardError> {
         match self.request(Command::Trim(trim)).await? {
@@ -458,6 +469,8 @@ impl ShardQueue {
         }
         state.bytes -= taken;
         jobs.iter().for_each(|job| state.counts[job.urgency as usize] -= 1);
+        debug_assert_eq!(state.counts.iter().sum::<usize>(), state.jobs.len(), "every job is counted once");
+        debug_assert!(!state.jobs.is_empty() || state.bytes == 0, "an empty queue has no bytes");
         state.full_since = None;
         drop(state);
         if !jobs.is_empty() {

@@ -8,8 +8,12 @@
 //!
 //! From feature level 3 on, a claim yields to a connection that the shard has on record. That connection is closed
 //! first, processes the input that it has received, and reports how it ended. A DISCONNECT in flight therefore counts,
-//! and a will is published before the new connection sends anything (P9). If this takes too long, the claim takes over
-//! by force. The older connection may still be waiting for the reply to its own claim (`pending_claims.rs`).
+//! and a will is published before the new connection sends anything (P9). The older connection may still be waiting for
+//! the reply to its own claim (`pending_claims.rs`).
+//!
+//! Both waits are short, because a CONNECT must not depend on other clients (P15). A connection that takes too long is
+//! fenced, so that it routes nothing more. A will that takes too long is named in the claim's reply, and holds back the new
+//! connection's messages on its topic (`broker/src/client/attachment/predecessors.rs`).
 //!
 //! # Why a client is never served by two nodes
 //!
@@ -64,9 +68,12 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a suspended node may take to confirm before the takeover is recorded for it instead.
 const DEFER_DELAY: Duration = Duration::from_millis(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a superseded connection may take to process its remaining input. It delivers nothing meanwhile, so no
-/// guarantee depends on this. It must be shorter than `ATTEMPT_TIMEOUT`.
-const INPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a superseded connection may take to process its remaining input, before it is fenced.
+const INPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(600);
+/// How long it may then take to report how it ended. Without a report, it counts as lost.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
+const _: () =
+    assert!(INPUT_DRAIN_TIMEOUT.as_millis() + RELEASE_TIMEOUT.as_millis() < ATTEMPT_TIMEOUT.as_millis());
 /// The pauses between claims that wait for a will to be published. After the last one, the claim proceeds anyway.
 const WILL_PAUSES_MS: [u64; 7] = [5, 10, 20, 40, 80, 160, 320];
 
@@ -74,6 +81,9 @@ const WILL_PAUSES_MS: [u64; 7] = [5, 10, 20, 40, 80, 160, 320];
 pub trait Connections: Send + Sync + 'static {
     /// Closes the client's local connection if it is older than `epoch`, with reason code 0x8E (Session taken over).
     fn kick(&self, client_id: &str, epoch: u64);
+
+    /// Makes the client's local connections that are older than `epoch` drop the input that they have not routed.
+    fn fence(&self, client_id: &str, epoch: u64);
 
     /// Resolves when the client has no local connection older than `epoch`, and the cluster has recorded how the last
     /// one ended.
@@ -288,8 +298,10 @@ impl Takeovers {
             self.pending_claims.wait_completed(client_id).await;
             self.connections.wait_closed(client_id, epoch).await;
         };
-        // Continue after the timeout regardless.
-        let _ = timeout(INPUT_DRAIN_TIMEOUT, ended).await;
+        if timeout(INPUT_DRAIN_TIMEOUT, ended).await.is_err() {
+            self.connections.fence(client_id, epoch);
+            let _ = timeout(RELEASE_TIMEOUT, self.connections.wait_closed(client_id, epoch)).await;
+        }
         self.wait_older(&request.client_id, request.epoch).await;
     }
 

@@ -213,7 +213,9 @@ impl Shard {
         let offered = if fanout.is_redispatched {
             session.append(fanout.number, fanout.bytes, delivery_options)
         } else {
-            session.offer(fanout.number, fanout.bytes, delivery_options)
+            let is_connected =
+                |client: &str| self.clients.get(client).is_some_and(|entry| entry.owner.connected);
+            session.offer(fanout.number, fanout.bytes, delivery_options, is_connected)
         };
         self.queued.add(session.queue.usage());
         let dropped = offered.dropped.len() as u32 + u32::from(!offered.queued);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
+use zwerm_routing::stable_id;
 
 use crate::message::after_seconds;
 use crate::records::{Claim, ClientRecord, Message, Owner, Will};
@@ -44,6 +45,8 @@ pub struct Entry {
     pub expiry_s: u32,
     /// When the connection ended, in milliseconds since the Unix epoch. Meaningless while connected.
     pub disconnected_at_ms: u64,
+    /// When the client's newest CONNECT arrived, or 0 if no claim has said so; see `stale_claims.rs`.
+    pub(crate) arrived_ms: u64,
     /// The number of its persistent session, if any. A session resumed with an expiry of 0 ends with that connection.
     pub(crate) session: Option<u64>,
     /// The user that owns the client ID, or 0 for none.
@@ -76,11 +79,12 @@ impl EncodedWill {
 
 impl Entry {
     /// Creates the entry for a new claim.
-    pub(crate) fn from_claim(claim: &Claim, epoch: u64, session: Option<u64>) -> Self {
+    pub(crate) fn from_claim(claim: &Claim, epoch: u64, session: Option<u64>, arrived_ms: u64) -> Self {
         Self {
             owner: Owner { node: claim.node, incarnation: claim.incarnation, epoch, connected: true },
             expiry_s: claim.expiry_s,
             disconnected_at_ms: 0,
+            arrived_ms,
             session,
             user: claim.user,
             disowned: false,
@@ -92,6 +96,12 @@ impl Entry {
     /// Returns whether the client ID belongs to a user other than the claimant.
     pub(crate) fn is_owned_by_other(&self, claim: &Claim) -> bool {
         self.user != 0 && self.user != claim.user && !claim.ignore_owner
+    }
+
+    /// Returns the hash by which the outbox names a topic of this client. Below feature level 6 it is 0, because all
+    /// replicas must have the same state.
+    pub(crate) fn topic_id(&self, topic: &str) -> u64 {
+        if self.arrived_ms == 0 { 0 } else { stable_id(topic) }
     }
 
     /// Returns whether the session outlives the connection.
@@ -173,6 +183,7 @@ impl Entry {
             session: self.session.unwrap_or_default(),
             expiry_s: self.expiry_s,
             disconnected_at_ms: self.disconnected_at_ms,
+            arrived_ms: self.arrived_ms,
             will: self.will(),
             user: self.user,
             disowned: self.disowned,
@@ -187,6 +198,7 @@ impl Entry {
             owner: record.owner?,
             expiry_s: record.expiry_s,
             disconnected_at_ms: record.disconnected_at_ms,
+            arrived_ms: record.arrived_ms,
             session: Some(record.session).filter(|session| *session > 0),
             user: record.user,
             disowned: record.disowned,

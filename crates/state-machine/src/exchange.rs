@@ -3,9 +3,10 @@
 
 use crate::Shard;
 use crate::message;
-use crate::outbox::{OutboxEntry, Target};
+use crate::outbox::{Author, OutboxEntry, Target};
 use crate::outcome::{APPLIED, Outcome};
-use crate::records::{Acknowledge, Complete, Receive, Refusal};
+use crate::records::shard_reply::Reply;
+use crate::records::{Acknowledge, Complete, OutboxPending, Receive, Refusal};
 use crate::session::{Received, Removed};
 
 impl Shard {
@@ -22,20 +23,30 @@ impl Shard {
         if self.outbox.is_full() {
             return Err(Refusal::Busy);
         }
-        let received =
-            Received { message: self.messages.store_referenced(message), bytes: message::size(message) };
+        let retaining = self.owner(&receive.client_id).filter(|_| message.retain);
+        let retained_topic_id = retaining.map_or(0, |entry| entry.topic_id(&message.topic));
+        let received = Received {
+            message: self.messages.store_referenced(message),
+            bytes: message::size(message),
+            retained_topic_id,
+        };
         if let Some(session) = self.session_mut(number) {
             session.received.insert(packet_id, received);
         }
         APPLIED
     }
 
-    /// Handles PUBREL by moving the message to the outbox.
+    /// Handles PUBREL by moving the message to the outbox. The reply for a retained message names its entry, because
+    /// PUBCOMP must wait until it is stored (P5).
     pub(crate) fn complete(&mut self, complete: &Complete) -> Outcome {
         let number = self.owned_session(&complete.client_id, complete.epoch)?;
         let packet_id = packet_id(complete.packet_id)?;
         let stored = self.sessions.get(&number).and_then(|session| session.received.get(&packet_id)).copied();
-        let Received { message, bytes } = stored.ok_or(Refusal::UnknownPacket)?;
+        let pending = |sequence| Reply::OutboxPending(OutboxPending { sequence });
+        let Some(Received { message, bytes, retained_topic_id }) = stored else {
+            // This may repeat a PUBREL whose connection ended while its PUBCOMP waited.
+            return self.outbox.last_retained(&complete.client_id).map(pending).ok_or(Refusal::UnknownPacket);
+        };
         if let Some(session) = self.session_mut(number) {
             session.received.remove(&packet_id);
             if session.received.is_empty() {
@@ -43,8 +54,14 @@ impl Shard {
                 session.received.clear();
             }
         }
-        self.outbox.push(OutboxEntry::new(message, Target::All, bytes));
-        APPLIED
+        if retained_topic_id == 0 {
+            self.outbox.push(OutboxEntry::new(message, Target::All, bytes));
+            return APPLIED;
+        }
+        let client = complete.client_id.as_str().into();
+        let author = Author { client, topic_id: retained_topic_id, is_will: false };
+        self.outbox.push(OutboxEntry::with_author(message, author, bytes));
+        Ok(pending(self.outbox.last()))
     }
 
     /// Applies PUBACK, PUBREC and PUBCOMP. Idempotent.

@@ -14,8 +14,8 @@ use crate::control::Control;
 use crate::limits::MAX_NODES;
 use crate::records::control_command::Command;
 use crate::records::{
-    Bootstrap, ControlCommand, Deliver, Enqueue, Join, Message, Node, NodeLevel, NodeUp, RaiseLevel, Refusal,
-    Release, Retain, SetAccess, SetReplicas, ShardBatch, ShardCommand, access_change, shard_command,
+    Bootstrap, ControlCommand, Delay, Deliver, Enqueue, Join, Message, Node, NodeLevel, NodeUp, RaiseLevel,
+    Refusal, Release, Retain, SetAccess, SetReplicas, ShardBatch, ShardCommand, access_change, shard_command,
 };
 
 /// A feature level, starting at 1.
@@ -25,7 +25,7 @@ pub type Level = u32;
 pub const OLDEST: Level = 1;
 
 /// The newest feature level that this version supports.
-pub const NEWEST: Level = 5;
+pub const NEWEST: Level = 6;
 
 /// The features that each level introduced, in order.
 pub const FEATURES: &[(Level, &str)] = &[
@@ -69,6 +69,13 @@ pub const FEATURES: &[(Level, &str)] = &[
         "suspended nodes: `Suspend`, `Resume`, `DeferKick`, `Heartbeat.condition`, `Probe`; dead letters and \
          drop counts of connectors: `Message.moved`, `ListQueued`, `RemoveQueued`, `CountDrops`; message IDs in \
          backups: `KeptIds`; limits and mount points of roles: `AccessRole.limits`, `AccessRole.mount_point`",
+    ),
+    (
+        6,
+        "refusing stale claims, and ordering a connection after the outbox entries of its predecessor: `Claim.arrived_ms`, \
+         `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`; fencing the \
+         messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, `ForwardBatch.routed_by`; publishing \
+         past unconfirmed outbox entries: `OutboxProgress`",
     ),
 ];
 
@@ -174,6 +181,12 @@ pub const ABBREVIATED_BANS: Level = 5;
 
 /// The level at which roles can have limits and a mount point, which an older node would not enforce.
 pub const ROLE_SETTINGS: Level = 5;
+/// The level at which a claim describes its connection: when its CONNECT arrived, and its window for QoS 2.
+pub const DATED_CLAIMS: Level = 6;
+/// The level at which shards reject the messages that a dead incarnation has routed.
+pub const FENCED_MESSAGES: Level = 6;
+/// The level at which outbox entries are removed in any order.
+pub const OUTBOX_PROGRESS: Level = 6;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -304,6 +317,13 @@ impl ShardBatch {
     #[must_use]
     pub fn required_level(&self) -> Option<Level> {
         let needs = |command: &ShardCommand| match command.command.as_ref()? {
+            shard_command::Command::Claim(claim) if claim.arrived_ms > 0 || claim.qos2_window > 0 => {
+                Some(DATED_CLAIMS)
+            }
+            shard_command::Command::CheckOutbox(_) => Some(DATED_CLAIMS),
+            shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })
+            | shard_command::Command::Delay(Delay { incarnation: 1.., .. }) => Some(FENCED_MESSAGES),
+            shard_command::Command::OutboxProgress(_) => Some(OUTBOX_PROGRESS),
             shard_command::Command::Deliver(Deliver {
                 message: Some(Message { moved: Some(_), .. }),
                 ..

@@ -120,8 +120,12 @@ pub const MAX_SUPERSEDED: usize = 1 << 16;
 /// The maximum total size of their topics and client IDs, in bytes.
 pub const MAX_SUPERSEDED_BYTES: usize = 4 << 20;
 
-/// The outbox window. A leader publishes no entry whose sequence number is this far beyond the first undrained one, and
-/// destinations deduplicate this far back.
+/// By how much the clocks of two nodes may differ. CONNECTs that are closer together are not ordered.
+pub const CLAIM_TOLERANCE_MS: u64 = 100;
+/// The maximum number of ended connections that a shard remembers in order to refuse stale claims.
+pub const MAX_ENDED_CONNECTIONS: usize = 4_096;
+/// The outbox window. Destinations deduplicate this far back, and take any older entry for a duplicate. A leader publishes
+/// no entry this far beyond one that it has not sent to all destinations.
 pub const OUTBOX_WINDOW: u64 = 1024;
 
 /// The maximum number of queue positions that one command lists or removes.

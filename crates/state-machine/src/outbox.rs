@@ -1,6 +1,7 @@
 //! The outbox: the ordered queue of messages that a shard itself must publish, referenced by number. Start at
 //! [`Outbox::push`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -8,7 +9,7 @@ use zwerm_wire::TopicFilter;
 
 use crate::limits::{MAX_FILTERS, MAX_OUTBOX, MAX_OUTBOX_BYTES, MAX_SHARDS};
 use crate::records::picked::Destination as DestinationRecord;
-use crate::records::{self, OutboxRecord, Pick, PickedNode, Refusal};
+use crate::records::{self, OutboxRecord, Pick, PickedNode, Refusal, UnpublishedEntry};
 
 /// A message that the shard's leader is to publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,11 +21,20 @@ pub struct OutboxEntry {
     /// The destinations picked for a QoS 2 message, which every leader must use. There is one per shared subscription,
     /// in no particular order.
     pub picks: Vec<Picked>,
-    /// The client whose will this is, or `None` for other messages. A reconnecting client waits until its will is
-    /// published.
-    pub(crate) will_client: Option<Arc<str>>,
+    /// Set for a will and for a retained QoS 2 message.
+    author: Option<Author>,
     /// The size that counts against the outbox limit.
     pub(crate) bytes: u32,
+}
+
+/// The client whose later messages on the same topic must follow an entry (P9).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Author {
+    pub(crate) client: Arc<str>,
+    /// The hash of the topic, or 0 if it is unknown.
+    pub(crate) topic_id: u64,
+    /// Whether the entry is its will, and not a retained QoS 2 message.
+    pub(crate) is_will: bool,
 }
 
 /// The subscribers that an outbox message is for.
@@ -64,8 +74,10 @@ pub(crate) struct Outbox {
     /// The last sequence number assigned. They start at 1 and are never reused.
     last: u64,
     entries: OrdMap<u64, OutboxEntry>,
-    /// The sequence number of each client's latest will.
-    wills: OrdMap<Arc<str>, u64>,
+    /// The entries that have an author, by client ID and sequence number.
+    authored: OrdMap<(Arc<str>, u64), Author>,
+    /// Leaders may publish beyond the entries up to this one, although they remain.
+    passed: u64,
     bytes: usize,
 }
 
@@ -77,8 +89,8 @@ impl Outbox {
 
     fn put(&mut self, sequence: u64, entry: OutboxEntry) {
         self.bytes += entry.bytes as usize;
-        if let Some(client) = &entry.will_client {
-            self.wills.insert(Arc::clone(client), sequence);
+        if let Some(author) = &entry.author {
+            self.authored.insert((Arc::clone(&author.client), sequence), author.clone());
         }
         let previous = self.entries.insert(sequence, entry);
         debug_assert!(previous.is_none(), "an outbox sequence number is never reused");
@@ -86,25 +98,60 @@ impl Outbox {
 
     /// Removes the first entry if its sequence number is at most `upto`, and returns its message number.
     pub(crate) fn drain_one(&mut self, upto: u64) -> Option<u64> {
-        let sequence = self.entries.get_min().map(|(sequence, _)| *sequence)?;
-        if sequence > upto {
-            return None;
-        }
+        let first = self.entries.get_min().map(|(sequence, _)| *sequence);
+        self.remove(first.filter(|sequence| *sequence <= upto)?)
+    }
+
+    /// Removes an entry if it exists, and returns its message number.
+    pub(crate) fn remove(&mut self, sequence: u64) -> Option<u64> {
         let entry = self.entries.remove(&sequence)?;
         self.bytes -= entry.bytes as usize;
-        if let Some(client) = entry.will_client.filter(|client| self.wills.get(client) == Some(&sequence)) {
-            self.wills.remove(&client);
+        if let Some(author) = entry.author {
+            self.authored.remove(&(author.client, sequence));
         }
         debug_assert!(
-            !self.entries.is_empty() || (self.bytes == 0 && self.wills.is_empty()),
-            "an empty outbox has no bytes and no wills"
+            !self.entries.is_empty() || (self.bytes == 0 && self.authored.is_empty()),
+            "an empty outbox has no bytes and no authors"
         );
         Some(entry.message)
     }
 
+    pub(crate) fn contains(&self, sequence: u64) -> bool {
+        self.entries.contains_key(&sequence)
+    }
+
+    /// Lets leaders publish beyond the entries up to this one.
+    pub(crate) fn pass(&mut self, sequence: u64) {
+        self.passed = self.passed.max(sequence.min(self.last));
+    }
+
+    pub(crate) fn passed(&self) -> u64 {
+        self.passed
+    }
+
+    /// Returns the sequence numbers and authors of a client's entries, in order.
+    fn authored_by(&self, client: &str) -> impl Iterator<Item = (u64, &Author)> {
+        let client = (!self.authored.is_empty()).then(|| Arc::<str>::from(client));
+        let range = client.map(|client| (Arc::clone(&client), 0)..=(client, u64::MAX));
+        let entries = range.into_iter().flat_map(|range| self.authored.range(range));
+        entries.map(|((_, sequence), author)| (*sequence, author))
+    }
+
     /// Returns whether a will of this client is waiting to be published.
     pub(crate) fn has_will(&self, client: &str) -> bool {
-        self.wills.contains_key(client)
+        self.authored_by(client).any(|(_, author)| author.is_will)
+    }
+
+    /// Returns the sequence number of the client's last retained QoS 2 message that is waiting to be published.
+    pub(crate) fn last_retained(&self, client: &str) -> Option<u64> {
+        self.authored_by(client).filter(|(_, author)| !author.is_will).map(|(sequence, _)| sequence).last()
+    }
+
+    /// Returns the client's last entry on each topic.
+    pub(crate) fn unpublished(&self, client: &str) -> Vec<UnpublishedEntry> {
+        let last: BTreeMap<u64, u64> =
+            self.authored_by(client).map(|(sequence, author)| (author.topic_id, sequence)).collect();
+        last.into_iter().map(|(topic_id, sequence)| UnpublishedEntry { sequence, topic_id }).collect()
     }
 
     /// Records the picks of an entry. A recorded pick is final, and a second one is rejected even if it is identical,
@@ -153,6 +200,10 @@ impl Outbox {
         self.entries.iter().map(|(sequence, entry)| (*sequence, entry))
     }
 
+    pub(crate) fn after(&self, sequence: u64) -> impl Iterator<Item = (u64, &OutboxEntry)> {
+        self.entries.range(sequence.saturating_add(1)..).map(|(sequence, entry)| (*sequence, entry))
+    }
+
     pub(crate) fn restore_last(&mut self, last: u64) {
         self.last = last;
     }
@@ -166,8 +217,14 @@ impl Outbox {
             group => Target::Group(TopicFilter::new(group).ok()?),
         };
         let picks = record.picks.iter().map(Picked::restore).collect::<Option<_>>()?;
-        let will_client = Some(record.will_of.as_str()).filter(|client| !client.is_empty()).map(Arc::from);
-        let entry = OutboxEntry { message: record.number, target, picks, will_client, bytes: record.bytes };
+        let is_will = !record.will_of.is_empty();
+        let client = if is_will { &record.will_of } else { &record.retained_of };
+        let author = (!client.is_empty()).then(|| Author {
+            client: client.as_str().into(),
+            topic_id: record.topic_id,
+            is_will,
+        });
+        let entry = OutboxEntry { message: record.number, target, picks, author, bytes: record.bytes };
         self.put(record.sequence, is_valid.then_some(entry)?);
         Some(record.number)
     }
@@ -181,12 +238,12 @@ impl OutboxEntry {
 
     /// Creates an entry without picks.
     pub(crate) fn new(message: u64, target: Target, bytes: u32) -> Self {
-        Self { message, target, picks: Vec::new(), will_client: None, bytes }
+        Self { message, target, picks: Vec::new(), author: None, bytes }
     }
 
-    /// Creates the entry for a client's will.
-    pub(crate) fn will(message: u64, client: &str, bytes: u32) -> Self {
-        Self { will_client: Some(client.into()), ..Self::new(message, Target::All, bytes) }
+    /// Creates the entry for a will or a retained QoS 2 message.
+    pub(crate) fn with_author(message: u64, author: Author, bytes: u32) -> Self {
+        Self { author: Some(author), ..Self::new(message, Target::All, bytes) }
     }
 
     pub(crate) fn record(&self, sequence: u64) -> OutboxRecord {
@@ -195,8 +252,21 @@ impl OutboxEntry {
             Target::Group(filter) => filter.as_str().to_owned(),
         };
         let picks = self.picks.iter().map(Picked::record).collect();
-        let will_client = self.will_client.as_deref().unwrap_or_default().to_owned();
-        OutboxRecord { sequence, number: self.message, group, bytes: self.bytes, picks, will_of: will_client }
+        let author = self.author.as_ref();
+        let client = |is_will| {
+            let author = author.filter(|author| author.is_will == is_will);
+            author.map(|author| author.client.to_string()).unwrap_or_default()
+        };
+        OutboxRecord {
+            sequence,
+            number: self.message,
+            group,
+            bytes: self.bytes,
+            picks,
+            will_of: client(true),
+            retained_of: client(false),
+            topic_id: author.map_or(0, |author| author.topic_id),
+        }
     }
 }
 

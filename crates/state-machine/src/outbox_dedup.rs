@@ -1,9 +1,9 @@
-//! Deduplicates outbox messages at their destination, which is another shard or a node. Start at [`OutboxDedup::is_new`].
+//! Deduplicates the messages that reach this shard from outboxes. Start at [`OutboxDedup::is_new`].
 //!
 //! A leader that fails may have published outbox entries without recording that. Its successor publishes them again,
-//! possibly to other destinations, so arrivals are tracked per entry and destination instead of by a watermark. A
-//! successor starts at the first undrained entry, and no leader is more than [`OUTBOX_WINDOW`] ahead of that, which
-//! bounds the history.
+//! possibly to other destinations, so arrivals are tracked per entry and destination instead of by a watermark. An entry
+//! that is [`OUTBOX_WINDOW`] behind the newest counts as a duplicate, which bounds the history. `shards/src/outbox.rs`
+//! explains why that loses nothing.
 
 use imbl::{OrdMap, OrdSet};
 use smol_str::SmolStr;
@@ -13,9 +13,9 @@ use crate::limits::{MAX_SHARDS, OUTBOX_WINDOW};
 use crate::records::outbox_dedup_entry::Destination as DestinationRecord;
 use crate::records::{Origin, OutboxDedupEntry, OutboxDedupRecord, Refusal};
 
-/// The part of a shard or node that a message is for. One message may arrive for several.
+/// The part of a shard that a message is for. One message may arrive for several.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Destination {
+pub(crate) enum Destination {
     /// Its retained messages.
     Retained,
     /// Its non-shared subscriptions.
@@ -28,7 +28,7 @@ pub enum Destination {
 
 /// The recent arrivals, by source shard. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
-pub struct OutboxDedup(OrdMap<u32, SourceWindow>);
+pub(crate) struct OutboxDedup(OrdMap<u32, SourceWindow>);
 
 #[derive(Debug, Clone, Default)]
 struct SourceWindow {
@@ -48,7 +48,7 @@ pub(crate) fn check_origin(origin: Option<&Origin>) -> Result<(), Refusal> {
 
 impl OutboxDedup {
     /// Records an arrival, and returns false if it is a duplicate. A message without an outbox position is always new.
-    pub fn is_new(&mut self, origin: Option<&Origin>, destination: Destination) -> bool {
+    pub(crate) fn is_new(&mut self, origin: Option<&Origin>, destination: Destination) -> bool {
         let Some(origin) = origin else { return true };
         let window = self.0.entry(origin.shard).or_default();
         if origin.sequence.saturating_add(OUTBOX_WINDOW) <= window.newest {

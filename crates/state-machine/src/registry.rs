@@ -13,7 +13,7 @@ use crate::Shard;
 use crate::entry::Entry;
 use crate::limits::{MAX_CLIENT_ID, MAX_DISOWNED, MAX_WILL};
 use crate::message;
-use crate::outbox::OutboxEntry;
+use crate::outbox::{Author, OutboxEntry};
 use crate::outcome::{APPLIED, Outcome};
 use crate::presence::{self, DisconnectReason};
 use crate::records::shard_reply::Reply;
@@ -26,6 +26,9 @@ impl Shard {
         check(claim)?;
         if self.peers.is_lost(claim.node, claim.incarnation) {
             return Err(Refusal::StaleIncarnation);
+        }
+        if self.is_stale(claim, now_ms) {
+            return Err(Refusal::StaleEpoch);
         }
         let presence = presence::of_claim(claim)?;
         let announcement = presence.as_ref().filter(|_| !claim.silent);
@@ -73,6 +76,7 @@ impl Shard {
         }
         let session = self.attach_session(&client, claim, old.as_deref(), is_resumed);
         let resumed = session.filter(|_| is_resumed).and_then(|session| self.sessions.get(&session));
+        let arrived_ms = old.as_ref().map_or(0, |old| old.arrived_ms).max(claim.arrived_ms).min(now_ms);
         let reply = Claimed {
             epoch: self.epoch,
             session_present: is_resumed,
@@ -81,8 +85,9 @@ impl Shard {
             durable: session.is_some(),
             waits: false,
             announced: announcement.is_some(),
+            unpublished: if claim.arrived_ms == 0 { Vec::new() } else { self.outbox.unpublished(&client) },
         };
-        self.set_entry(&client, Some(Entry::from_claim(claim, self.epoch, session)));
+        self.set_entry(&client, Some(Entry::from_claim(claim, self.epoch, session, arrived_ms)));
         Ok(Reply::Claimed(reply))
     }
 
@@ -244,6 +249,9 @@ impl Shard {
             self.expired += u64::from(entry.is_durable());
             self.end_session(session);
         }
+        if ended {
+            self.ended_connections.record(client, entry.arrived_ms, now_ms);
+        }
         self.set_entry(client, (!ended).then_some(entry));
     }
 
@@ -256,7 +264,12 @@ impl Shard {
                 let message = self.messages.store_referenced(&will);
                 self.outbox.push(OutboxEntry::new(message, crate::outbox::Target::All, bytes));
             }
-            self.outbox.push(OutboxEntry::will(number, client, bytes));
+            let author = Author {
+                client: client.as_str().into(),
+                topic_id: entry.topic_id(&will.topic),
+                is_will: true,
+            };
+            self.outbox.push(OutboxEntry::with_author(number, author, bytes));
         }
     }
 

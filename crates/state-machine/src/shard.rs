@@ -25,11 +25,13 @@ use crate::peers::{BatchStatus, Peers};
 use crate::records::shard_command::Command;
 use crate::records::shard_reply::Reply;
 use crate::records::{
-    Holder, Ignored, KeptIds, OutboxPublished, Refusal, ShardBatch, ShardCommand, ShardReplies, ShardReply,
+    CheckOutbox, Delay, Enqueue, Holder, Ignored, KeptIds, OutboxPending, OutboxProgress, Refusal,
+    ShardBatch, ShardCommand, ShardReplies, ShardReply,
 };
 use crate::retained_entry::RetainedEntry;
 use crate::routes::Routes;
 use crate::session::{QueueUsage, Queued, Session};
+use crate::stale_claims::EndedConnections;
 use crate::superseded::SupersededRetained;
 use crate::timers::{Timer, Timers};
 
@@ -41,6 +43,7 @@ pub struct Shard {
     pub(crate) epoch: u64,
     /// Most client IDs fit inline, so that searching and copying a node follows no pointers to its keys.
     pub(crate) clients: OrdMap<SmolStr, Arc<Entry>>,
+    pub(crate) ended_connections: EndedConnections,
     pub(crate) retained: RetainedIndex<RetainedEntry>,
     pub(crate) superseded: SupersededRetained,
     pub(crate) outbox: Outbox,
@@ -79,7 +82,11 @@ impl Shard {
             BatchStatus::Duplicate(replies) => Arc::unwrap_or_clone(replies),
             BatchStatus::Outdated => ShardReplies::default(),
             BatchStatus::New => {
-                let replies = batch.commands.iter().map(|command| self.apply(command)).collect();
+                let replies = batch
+                    .commands
+                    .iter()
+                    .map(|command| self.apply_from(batch.producer_node, command))
+                    .collect();
                 let replies = ShardReplies { replies };
                 self.peers.record_replies(batch, &replies);
                 replies
@@ -87,17 +94,28 @@ impl Shard {
         }
     }
 
-    /// Applies one command.
+    /// Applies one command that no node has proposed.
     pub fn apply(&mut self, command: &ShardCommand) -> ShardReply {
+        self.apply_from(0, command)
+    }
+
+    fn apply_from(&mut self, node: u64, command: &ShardCommand) -> ShardReply {
         let now_ms = command.at_ms;
         let outcome = match &command.command {
             None => Err(Refusal::UnknownCommand),
+            // A dead incarnation acknowledges nothing, so this loses no acknowledged message. Its publisher may have sent it
+            // again through another node, and it must not follow what came next (P9).
+            Some(
+                Command::Enqueue(Enqueue { incarnation, .. }) | Command::Delay(Delay { incarnation, .. }),
+            ) if *incarnation > 0 && self.peers.is_lost(node, *incarnation) => Err(Refusal::StaleIncarnation),
             Some(Command::Claim(claim)) => self.claim(claim, now_ms),
             Some(Command::Release(release)) => self.release(release, now_ms),
             Some(Command::OwnerLost(lost)) => self.owner_lost(lost, now_ms),
             Some(Command::Retain(retain)) => self.retain(retain, now_ms),
             Some(Command::Tick(_)) => self.tick(now_ms),
-            Some(Command::OutboxPublished(drained)) => self.outbox_published(drained),
+            Some(Command::OutboxPublished(drained)) => self.outbox_published(drained.upto),
+            Some(Command::OutboxProgress(progress)) => self.outbox_progress(progress),
+            Some(Command::CheckOutbox(check)) => self.check_outbox(check),
             Some(Command::Subscribe(subscribe)) => self.subscribe(subscribe),
             Some(Command::Unsubscribe(unsubscribe)) => self.unsubscribe(unsubscribe),
             Some(Command::Enqueue(enqueue)) => self.enqueue(enqueue, now_ms),
@@ -141,11 +159,24 @@ impl Shard {
         APPLIED
     }
 
-    fn outbox_published(&mut self, drained: &OutboxPublished) -> Outcome {
-        while let Some(message) = self.outbox.drain_one(drained.upto) {
+    fn outbox_published(&mut self, upto: u64) -> Outcome {
+        while let Some(message) = self.outbox.drain_one(upto) {
             self.messages.release(message);
         }
         APPLIED
+    }
+
+    fn outbox_progress(&mut self, progress: &OutboxProgress) -> Outcome {
+        for message in progress.published.iter().filter_map(|sequence| self.outbox.remove(*sequence)) {
+            self.messages.release(message);
+        }
+        self.outbox.pass(progress.passed);
+        self.outbox_published(progress.upto)
+    }
+
+    fn check_outbox(&self, check: &CheckOutbox) -> Outcome {
+        let pending = check.sequences.iter().copied().find(|sequence| self.outbox.contains(*sequence));
+        Ok(Reply::OutboxPending(OutboxPending { sequence: pending.unwrap_or_default() }))
     }
 
     /// Returns the effects since the last call. Call it before publishing a clone.
@@ -243,10 +274,20 @@ impl Shard {
         self.clients.len()
     }
 
-    /// Returns the entries that the leader must publish, in sequence order. They stay until `OutboxPublished`. An entry that is
-    /// [`OUTBOX_WINDOW`](crate::limits::OUTBOX_WINDOW) or more after the first must not be published yet.
+    /// Returns the entries that the leader must publish, in sequence order. They stay until it reports them as published.
     pub fn outbox(&self) -> impl Iterator<Item = (u64, &OutboxEntry)> {
         self.outbox.iter()
+    }
+
+    /// Like [`outbox`](Self::outbox), for the entries after a sequence number. It does not scan the earlier ones.
+    pub fn outbox_after(&self, sequence: u64) -> impl Iterator<Item = (u64, &OutboxEntry)> {
+        self.outbox.after(sequence)
+    }
+
+    /// Returns the sequence number up to which remaining entries do not keep a leader from publishing later ones.
+    #[must_use]
+    pub fn outbox_passed(&self) -> u64 {
+        self.outbox.passed()
     }
 
     /// Returns the number of messages in the outbox.

@@ -20,6 +20,7 @@ use crate::records::{
 use crate::routes::ShardRoute;
 use crate::session::Session;
 use crate::snapshot::{self, Kind, Writer};
+use crate::stale_claims::EndedConnections;
 use crate::{RetainedEntry, Shard, SnapshotError};
 
 /// Format 1 had no persistent sessions. No released version wrote it.
@@ -49,6 +50,9 @@ impl Shard {
             outbox_sequence: self.outbox.last(),
             message: self.messages.last(),
             routes_version: self.interest.version(),
+            outbox_passed: self.outbox.passed(),
+            ended: self.ended_connections.records(),
+            evicted_ms: self.ended_connections.evicted_ms(),
         }));
         self.peers.records().for_each(|peer| push(Record::Peer(peer)));
         self.clients.iter().for_each(|(client, entry)| push(Record::Client(entry.record(client))));
@@ -133,6 +137,8 @@ impl Shard {
             Record::Head(head) => {
                 self.epoch = head.epoch;
                 self.outbox.restore_last(head.outbox_sequence);
+                self.outbox.pass(head.outbox_passed);
+                self.ended_connections = EndedConnections::restore(&head.ended, head.evicted_ms);
                 self.messages.restore_last(head.message);
                 Ok(())
             }

@@ -27,14 +27,15 @@ impl Shard {
 
     /// Drops the oldest messages of a queue, as a full queue does with the policy `DropOldest`.
     pub(crate) fn trim(&mut self, trim: &Trim) -> Outcome {
-        let number = self.clients.get(trim.client_id.as_str()).and_then(|entry| entry.session);
-        let session = number.and_then(|number| self.sessions.get_mut(&number)).ok_or(Refusal::NoSession)?;
+        let entry = self.clients.get(trim.client_id.as_str()).ok_or(Refusal::NoSession)?;
+        let session =
+            entry.session.and_then(|number| self.sessions.get_mut(&number)).ok_or(Refusal::NoSession)?;
         let session = Arc::make_mut(session);
         self.queued.subtract(session.queue.usage());
         let mut messages = 0;
         while messages < MAX_TRIMMED
             && session.queued_bytes() > trim.keep_bytes
-            && let Some(removed) = session.queue.drop_oldest()
+            && let Some(removed) = session.drop_oldest(entry.owner.connected)
         {
             self.messages.release(removed.message);
             messages += 1;

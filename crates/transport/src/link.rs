@@ -4,12 +4,12 @@
 //! TLS and WebSocket are links layered on other links. Start at [`Link`].
 
 use std::io::{self, IoSlice, Write};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, Interest};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::poll_read_buf;
 
@@ -83,6 +83,11 @@ pub trait Link: Send + 'static {
     /// Makes the kernel buffer little unsent data, where that is possible. Otherwise megabytes can wait there, and a heartbeat
     /// that is written behind them reaches a slow client too late.
     fn limit_unsent(&self) {}
+
+    /// Returns whether the peer is known to have closed or reset the connection, even if its last bytes are unread.
+    fn is_read_closed(&self) -> bool {
+        false
+    }
 }
 
 /// Turns a poll with a no-op waker into a non-blocking call. Tokio's poll methods treat a partial read or write as a
@@ -129,6 +134,11 @@ macro_rules! links {
             fn limit_unsent(&self) {
                 // It fails on a Unix socket, whose buffer is small anyway.
                 drop(SockRef::from(self).set_tcp_notsent_lowat(MAX_UNSENT));
+            }
+
+            fn is_read_closed(&self) -> bool {
+                let ready = pin!(self.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
+                matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
             }
 
             fn finish(&mut self) -> io::Result<()> {
@@ -188,6 +198,10 @@ impl Link for AnyLink {
 
     fn limit_unsent(&self) {
         (**self).limit_unsent();
+    }
+
+    fn is_read_closed(&self) -> bool {
+        (**self).is_read_closed()
     }
 }
 

@@ -158,6 +158,10 @@ impl Link for MemoryLink {
         Ok(count)
     }
 
+    fn is_read_closed(&self) -> bool {
+        self.incoming.lock().state != State::Open
+    }
+
     fn finish(&mut self) -> io::Result<()> {
         let mut pipe = self.outgoing.lock();
         if pipe.state == State::Open {

@@ -272,4 +272,8 @@ impl<L: Link> Link for Tls<L> {
     fn limit_unsent(&self) {
         self.link.limit_unsent();
     }
+
+    fn is_read_closed(&self) -> bool {
+        self.link.is_read_closed()
+    }
 }

@@ -276,6 +276,10 @@ impl<L: Link> Link for WebSocket<L> {
     fn take_activity(&mut self) -> bool {
         self.socket.take_activity()
     }
+
+    fn is_read_closed(&self) -> bool {
+        self.socket.link.is_read_closed()
+    }
 }
 
 #[cfg(test)]

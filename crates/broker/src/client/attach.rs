@@ -22,6 +22,7 @@ use zwerm_state_machine::records::{self, Claim, Claimed, QueueLimit, Refusal, Re
 use zwerm_wire::{Connect, ConnectProperties, PacketId, Protocol, ReasonCode, Will};
 
 use super::attachment::Attachment;
+use super::attempt::Attempt;
 use super::clients::{Clients, Registered};
 use super::context::ClientContext;
 use super::teardown::{ConnectionIds, Detach, Ownership};
@@ -63,6 +64,21 @@ pub struct Attached {
 }
 
 impl Attached {
+    /// Returns whether the connection's QoS 2 PUBLISH and PUBREL packets must be ignored, given whether its client has
+    /// closed it by now.
+    ///
+    /// Such a client may have completed these exchanges on another connection before this one was attached, and may reuse
+    /// their packet IDs (P2). It cannot have had a reply, so it sends again whatever is unfinished. If it has not closed
+    /// this connection, its next one claims the session after this one.
+    #[must_use]
+    pub fn must_ignore_qos2(&self, is_closed: bool) -> bool {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::IgnoreAbandonedQos2) {
+            return false;
+        }
+        self.durable && is_closed
+    }
+
     /// Returns the filters that a resumed session is subscribed to.
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         self.subscriptions.iter().map(|subscription| subscription.filter.as_str())
@@ -93,12 +109,13 @@ impl Claims {
         &self,
         connect: &Connect,
         identity: Identity,
+        attempt: &Attempt,
         resume_only: bool,
     ) -> Result<Attached, AttachError> {
         if is_connector(&connect.client_id) || Mount::split_client_id(&connect.client_id).0.is_some() {
             return Err(AttachError::ReservedClientId);
         }
-        self.attach_any(connect, identity, resume_only).await
+        self.attach_any(connect, identity, attempt, resume_only).await
     }
 
     /// See [`Broker::attach_connector`](crate::Broker::attach_connector).
@@ -122,7 +139,7 @@ impl Claims {
             password: None,
             properties: ConnectProperties { session_expiry: Some(u32::MAX), ..ConnectProperties::default() },
         };
-        let mut attached = self.attach_any(&connect, Identity::default(), false).await?;
+        let mut attached = self.attach_any(&connect, Identity::default(), &Attempt::now(), false).await?;
         attached.attachment.wants_qos0_queued = queue_qos0;
         Ok(attached)
     }
@@ -131,6 +148,7 @@ impl Claims {
         &self,
         connect: &Connect,
         identity: Identity,
+        attempt: &Attempt,
         resume_only: bool,
     ) -> Result<Attached, AttachError> {
         let context = &self.context;
@@ -153,7 +171,7 @@ impl Claims {
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
         let will_record = will.map(|will| self.will_record(will, &permissions));
-        let claim = self.new_claim(&client_id, connect, resume_only, &permissions, will_record, incarnation);
+        let claim = self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
         let TakeoverResult { claimed, waited_for_previous, claim_guard } =
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
@@ -191,7 +209,7 @@ impl Claims {
         let mut attached = Attached {
             waited_for_previous,
             assigned_client_id,
-            ..self.open_session(connect, owned, claimed)
+            ..self.open_session(connect, attempt, owned, claimed)
         };
         // The rare steps are boxed, because every connection would pay for allocating and moving their futures.
         if taken_over.is_some() || !attached.subscriptions.is_empty() {
@@ -218,13 +236,20 @@ impl Claims {
     }
 
     /// Builds the connection's state from the shard's reply.
-    fn open_session(&self, connect: &Connect, owned: ConnectionIds, claimed: Claimed) -> Attached {
+    fn open_session(
+        &self,
+        connect: &Connect,
+        attempt: &Attempt,
+        owned: ConnectionIds,
+        claimed: Claimed,
+    ) -> Attached {
         let cluster = &self.context.cluster;
         let mailbox = &owned.mailbox;
         let resumed = claimed.resumed.unwrap_or_default();
-        let durable = cluster.shard_of(mailbox.client_id()).filter(|_| claimed.durable).map(|shard| {
+        let shard = cluster.shard_of(mailbox.client_id());
+        let durable = shard.filter(|_| claimed.durable).map(|shard| {
             let user = mailbox.permissions().identity().user.clone();
-            Box::new(Durable::new(
+            let durable = Durable::new(
                 cluster,
                 mailbox.client_id(),
                 owned.epoch,
@@ -233,12 +258,17 @@ impl Claims {
                 mailbox.notifier(),
                 &resumed,
                 self.session_queue.within(mailbox.permissions().limits.as_deref()),
-            ))
+            );
+            Box::new(durable.within(attempt.window))
         });
         let is_durable = durable.is_some();
         let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable);
+        let mut attachment = Attachment::new(ownership, durable, when_full(connect));
+        if let Some(shard) = shard.filter(|_| !claimed.unpublished.is_empty()) {
+            attachment.follow(shard, claimed.unpublished);
+        }
         Attached {
-            attachment: Attachment::new(ownership, durable, when_full(connect)),
+            attachment,
             session_present: claimed.session_present,
             waited_for_previous: false,
             assigned_client_id: None,
@@ -358,8 +388,8 @@ impl Claims {
     /// Builds the claim, which is sent when it is first polled.
     fn new_claim(
         &self,
-        client_id: &ByteString,
         connect: &Connect,
+        attempt: &Attempt,
         resume_only: bool,
         permissions: &ClientPermissions,
         will: Option<records::Will>,
@@ -371,16 +401,20 @@ impl Claims {
         // small.
         let may_be_durable = expiry_s > 0 || !connect.clean_start;
         let owner = self.owner(permissions);
+        let arrived_ms = attempt.arrived_ms(&self.context);
+        let window = attempt.window.filter(|_| may_be_durable);
+        #[cfg(feature = "sabotage")]
+        let window = window.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::BoundPossiblySent));
         let mut claim = Claim {
-            client_id: client_id.to_string(),
+            client_id: permissions.client_id().to_string(),
             node: cluster.own.id,
             incarnation,
             clean_start: connect.clean_start,
             expiry_s,
             will,
-            // 0 selects the largest window, because the owner reopens the client's window before the shard sees the
-            // acknowledgements.
-            window: 0,
+            arrived_ms,
+            window: window.map_or(0, |window| window.unfinished().into()),
+            qos2_window: window.filter(|_| arrived_ms > 0).map_or(0, |window| window.qos2.into()),
             queue: may_be_durable
                 .then(|| queue_limit(self.session_queue.within(permissions.limits.as_deref()))),
             user: owner.user,
@@ -404,6 +438,7 @@ impl Claims {
                 tracing::debug!(reason, client = client_id, "client ID claim rejected");
                 Err(match Refusal::try_from(reason) {
                     Ok(Refusal::Busy | Refusal::StaleIncarnation) => AttachError::Unavailable,
+                    Ok(Refusal::StaleEpoch) => AttachError::Stale,
                     Ok(Refusal::NotOwner) => AttachError::NotOwner,
                     Ok(Refusal::NoSession) => AttachError::NoSession,
                     _ => AttachError::Rejected,

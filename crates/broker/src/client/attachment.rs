@@ -5,6 +5,7 @@
 
 mod authorization;
 mod mounting;
+mod predecessors;
 
 use std::sync::Arc;
 
@@ -14,21 +15,22 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, Instant};
 use zwerm_access::RoleLimits;
-use zwerm_cluster::Lease;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
-use zwerm_state_machine::records::Subscription;
+use zwerm_state_machine::records::{Subscription, UnpublishedEntry};
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName, Unsubscribe};
 
+use self::predecessors::Predecessors;
 use super::ack_timer::AckTimer;
 use super::delivery_check::DeliveryCheck;
 use super::permission::{PublishAuthorizer, PublishDecision};
 use super::review::disconnect_if_excluded;
 use super::teardown::{Detach, Ownership};
 use crate::access::{ClientPermissions, Decision, Identity, Waiter};
-use crate::delivery::{ConnectionMonitor, Delivery, Mailbox, ReassignRequest};
+use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest};
 use crate::durable::{Durable, Stage};
 use crate::error::AttachError;
+use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, is_socket};
 use crate::presence::PendingChange;
 use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
@@ -79,15 +81,11 @@ pub struct Attachment {
 struct Publisher {
     authorizer: PublishAuthorizer,
     timer: AckTimer,
-    /// Whether the pipeline has messages that wait for the lease or the authorization service.
+    /// Whether the pipeline has messages that wait for the lease, the authorization service or `predecessors`.
     has_unauthorized: bool,
+    predecessors: Option<Box<Predecessors>>,
     /// The authorization service's decisions about the topics of the current request.
     request: Vec<(TopicName, Decision)>,
-}
-
-fn is_serving(lease: &Lease, incarnation: u64, mailbox: &Mailbox) -> bool {
-    let has_lease = lease.is_valid();
-    !mailbox.is_fenced(has_lease) && has_lease && lease.routing() == Some(incarnation)
 }
 
 impl Attachment {
@@ -102,6 +100,12 @@ impl Attachment {
             when_full,
             wants_qos0_queued,
         }
+    }
+
+    /// Orders the client's messages after these entries of its shard's outbox.
+    pub(super) fn follow(&mut self, shard: u32, entries: Vec<UnpublishedEntry>) {
+        self.publisher.get_or_insert_default().predecessors =
+            Some(Box::new(Predecessors::new(shard, entries)));
     }
 
     /// Returns the client ID, which the server may have assigned.
@@ -130,11 +134,17 @@ impl Attachment {
     /// another owner, so all output to it must wait (P3).
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        let Ownership { context, incarnation, mailbox, .. } = &self.ownership;
-        is_serving(&context.cluster.lease, *incarnation, mailbox)
+        self.check_lease().is_some()
     }
 
-    /// Returns whether the client was taken over while this node had no lease. The connection is then never served again,
+    /// Like [`is_serving`](Self::is_serving), but returns a proof for [`publish_in_batch`](Self::publish_in_batch).
+    #[must_use]
+    pub fn check_lease(&self) -> Option<LeaseSeen> {
+        let Ownership { context, incarnation, mailbox, .. } = &self.ownership;
+        LeaseSeen::check(&context.cluster.lease, *incarnation, mailbox)
+    }
+
+    /// Returns whether the client was taken over without waiting for this connection. It is then never served again,
     /// and its unrouted input is dropped (P9), so it has nothing to wait for before it closes.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
@@ -150,18 +160,17 @@ impl Attachment {
     /// Publishes a message. The outcome of a QoS 1 or 2 message is returned by [`take_accepted`](Self::take_accepted).
     /// That call also flushes the batch to local subscribers, so it must come before any wait.
     pub fn publish(&mut self, publish: Publish, now: Instant) -> Admission {
-        self.publish_in_batch(publish, now, &mut false)
+        self.publish_in_batch(publish, now, self.check_lease().as_ref())
     }
 
-    /// Like [`publish`](Self::publish), but reads the clock only once for all messages of a batch. `has_seen_lease` caches
-    /// [`is_serving`](Self::is_serving), and the caller must clear it whenever it reads input or waits.
+    /// Like [`publish`](Self::publish), but one check of the lease serves all messages that were read before it. Without a
+    /// proof, the message waits.
     pub fn publish_in_batch(
         &mut self,
         publish: Publish,
         now: Instant,
-        has_seen_lease: &mut bool,
+        lease: Option<&LeaseSeen>,
     ) -> Admission {
-        *has_seen_lease = *has_seen_lease || self.is_serving();
         let token = publish.packet_id;
         let qos = publish.qos;
         let is_resent = publish.dup;
@@ -173,23 +182,30 @@ impl Attachment {
         let Ownership { context, mailbox, .. } = &self.ownership;
         let is_traced =
             context.local.tracer.is_active() && context.local.monitor(mailbox).published(&message);
-        let Publisher { authorizer, timer, has_unauthorized, .. } =
+        let Publisher { authorizer, timer, has_unauthorized, predecessors, .. } =
             &mut **self.publisher.get_or_insert_default();
         if let Some(packet_id) = token {
             timer.start(qos, packet_id, now);
         }
-        let must_wait = !*has_seen_lease || *has_unauthorized;
+        let is_held = predecessors.as_ref().is_some_and(|entries| entries.find(message.topic()).is_some());
+        let must_wait = lease.is_none() || *has_unauthorized || is_held;
         #[cfg(feature = "sabotage")]
-        let (must_wait, is_traced) = {
+        let (must_wait, lease) = {
             use zwerm_sabotage::{Rule, is_broken};
             let is_early =
                 must_wait && (is_broken(Rule::AuthorizeWithLease) || is_broken(Rule::RouteWithLease));
-            (must_wait && !is_early, is_traced || is_early)
+            (must_wait && !is_early, lease.filter(|_| !is_early))
         };
         let decision =
             if must_wait { PublishDecision::Wait } else { authorizer.check(context, mailbox, &message, now) };
         match decision {
-            PublishDecision::Allow => self.publish_allowed(message, token, qos, is_resent, is_traced),
+            PublishDecision::Allow => self.publish_allowed(
+                message,
+                token,
+                qos,
+                is_resent,
+                lease.filter(|_| !is_traced && !is_resent),
+            ),
             PublishDecision::Wait => {
                 *has_unauthorized = true;
                 self.pipeline().admit_unauthorized(message, token, is_resent);
@@ -213,12 +229,13 @@ impl Attachment {
         let qos = publish.qos;
         self.ownership.context.local.counters.published.add(1);
         match Message::from_publish(publish, self.client_id().clone(), now) {
-            Some(message) => self.publish_allowed(message, token, qos, false, true),
+            Some(message) => self.publish_allowed(message, token, qos, false, None),
             None => self.poll_admission(),
         }
     }
 
-    /// Publishes an authorized message. `is_slow` avoids the fast path, which neither traces nor checks the lease.
+    /// Publishes an authorized message. With `lease`, it takes the fast path, which neither traces it nor treats a
+    /// retransmission differently.
     #[inline(always)]
     fn publish_allowed(
         &mut self,
@@ -226,7 +243,7 @@ impl Attachment {
         token: Option<PacketId>,
         qos: QoS,
         is_resent: bool,
-        is_slow: bool,
+        lease: Option<&LeaseSeen>,
     ) -> Admission {
         if let Some(reason) = self.rejection_reason(&message) {
             return self.reject(&message, token, reason);
@@ -236,9 +253,12 @@ impl Attachment {
                 let when_full = self.when_full.for_message(is_resent);
                 durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.context.local, when_full);
             }
-            (_, _, token) if is_resent || is_slow => self.pipeline().admit_slowly(message, token, is_resent),
-            (_, QoS::AtMostOnce, _) => self.pipeline().admit(message, None),
-            (_, _, token) => self.pipeline().admit(message, token),
+            (_, _, token) => match lease {
+                Some(lease) => {
+                    self.pipeline().admit(message, token.filter(|_| qos != QoS::AtMostOnce), lease)
+                }
+                None => self.pipeline().admit_slowly(message, token, is_resent),
+            },
         }
         self.admission()
     }
@@ -414,7 +434,7 @@ impl Attachment {
     /// Returns the next PUBREL passed to [`complete`](Self::complete) that may be answered with PUBCOMP, in order.
     pub fn next_completed(&mut self) -> Option<(PacketId, ReasonCode)> {
         let is_serving = self.is_serving();
-        self.durable.as_mut().filter(|_| is_serving)?.next_completed()
+        self.durable.as_mut().filter(|_| is_serving)?.next_completed(&self.ownership.context.tasks)
     }
 
     /// Records that the client acknowledged a message from its persistent queue, or that the message cannot be sent to
@@ -442,6 +462,13 @@ impl Attachment {
     pub fn next_received(&mut self) -> Option<PacketId> {
         let is_serving = self.is_serving();
         self.durable.as_mut().filter(|_| is_serving)?.next_received()
+    }
+
+    /// Returns the packet ID of the next QoS 2 message that was not sent again, although an earlier connection may have
+    /// sent it. The client must get a PUBREL, or it would discard the next message with that ID.
+    pub fn next_withdrawn(&mut self) -> Option<PacketId> {
+        let is_due = self.durable.as_ref()?.has_withdrawn() && self.is_serving();
+        self.durable.as_mut().filter(|_| is_due)?.next_withdrawn()
     }
 
     /// Returns whether all of the client's messages have been routed and all its requests have started, even if their
@@ -665,11 +692,12 @@ impl Attachment {
         let incarnation = *incarnation;
         async move {
             let reply = reply.await;
-            if is_serving(&context.cluster.lease, incarnation, &mailbox) {
+            let is_serving = || LeaseSeen::check(&context.cluster.lease, incarnation, &mailbox).is_some();
+            if is_serving() {
                 return reply;
             }
             let mut resumed = context.cluster.lease.resumed();
-            while !is_serving(&context.cluster.lease, incarnation, &mailbox) {
+            while !is_serving() {
                 if resumed.changed().await.is_err() {
                     // The node is shutting down, and closes this connection first.
                     return std::future::pending().await;

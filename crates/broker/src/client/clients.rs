@@ -30,6 +30,8 @@ struct Slot {
 #[derive(Debug, Default)]
 struct Closing {
     epochs: Vec<u64>,
+    /// Those that a newer connection on this node has replaced, and that may still be processing their input.
+    replaced: Vec<(u64, Arc<Mailbox>)>,
     /// Waiters, each notified when no connection with an epoch below its own remains.
     waiting: Vec<(u64, oneshot::Sender<()>)>,
 }
@@ -105,8 +107,10 @@ impl Clients {
             };
             slot.fence = slot.fence.max(epoch);
             older = slot.live.replace((epoch, Arc::clone(mailbox)));
-            if let Some((before, _)) = &older {
-                slot.closing.get_or_insert_default().insert(*before);
+            if let Some((before, mailbox)) = &older {
+                let closing = slot.closing.get_or_insert_default();
+                closing.insert(*before);
+                closing.replaced.push((*before, Arc::clone(mailbox)));
             }
         });
         let closed_older = older.is_some_and(|(_, older)| older.kick(ReasonCode::SessionTakenOver));
@@ -132,6 +136,17 @@ impl Clients {
         mailbox.kick(ReasonCode::SessionTakenOver)
     }
 
+    /// [Discards](Mailbox::fence) the remaining input of the connections older than `epoch`.
+    pub(crate) fn fence(&self, client_id: &str, epoch: u64) {
+        let clients = self.0.lock();
+        let Some(slot) = clients.get(client_id) else { return };
+        let all = slot.live.iter().chain(slot.closing.iter().flat_map(|closing| &closing.replaced));
+        for (_, mailbox) in all.filter(|(owned, _)| *owned < epoch) {
+            mailbox.fence();
+            mailbox.notifier().notify();
+        }
+    }
+
     /// Marks the connection with this epoch as closed. It must be followed by [`remove`](Self::remove).
     pub(crate) fn detach(&self, client_id: &ByteString, epoch: u64) {
         self.update_slot(client_id, |slot| {
@@ -145,6 +160,7 @@ impl Clients {
         self.update_slot(client_id, |slot| {
             let Some(closing) = &mut slot.closing else { return };
             closing.epochs.retain(|owned| *owned != epoch);
+            closing.replaced.retain(|(owned, _)| *owned != epoch);
             let oldest = closing.epochs.iter().chain(slot.live.iter().map(|(epoch, _)| epoch)).min();
             // Dropping a sender notifies its waiter.
             closing.waiting.retain(|(before, _)| oldest.is_some_and(|oldest| oldest < before));

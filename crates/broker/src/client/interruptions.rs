@@ -18,6 +18,8 @@ use tokio::time::{Duration, Instant};
 const MAX_TICK: Duration = Duration::from_millis(500);
 /// The part of a pause that still counts, so that timers also expire on a node whose ticks are always late.
 const LATE_TICK: Duration = Duration::from_millis(100);
+/// The longest time between two ticks in which no client gives up a CONNECT.
+const MAX_BRIEF_PAUSE: Duration = Duration::from_secs(1);
 /// The number of interruptions that are remembered. Beyond it, the oldest is forgotten.
 const MAX_INTERRUPTIONS: usize = 256;
 
@@ -32,9 +34,17 @@ struct History {
     was_serving: bool,
     /// The interruptions up to the last tick, oldest first.
     past: VecDeque<Range<Instant>>,
+    /// The last time between two ticks that exceeded [`MAX_BRIEF_PAUSE`].
+    last_pause: Option<Range<Instant>>,
 }
 
 impl History {
+    fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
+        (now > self.last_tick + MAX_BRIEF_PAUSE)
+            .then_some(self.last_tick..now)
+            .or_else(|| self.last_pause.clone())
+    }
+
     /// Returns the interruption since the last tick, if there is one.
     fn current(&self, now: Instant, is_serving: bool) -> Option<Range<Instant>> {
         if is_serving && self.was_serving {
@@ -47,7 +57,12 @@ impl History {
 
 impl Interruptions {
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Mutex::new(History { last_tick: now, was_serving: true, past: VecDeque::new() }))
+        Self(Mutex::new(History {
+            last_tick: now,
+            was_serving: true,
+            past: VecDeque::new(),
+            last_pause: None,
+        }))
     }
 
     /// Records whether the node is serving. Returns the time since the last tick, in which a pause counts as one tick.
@@ -63,7 +78,13 @@ impl Interruptions {
             }
         }
         history.was_serving = is_serving;
+        history.last_pause = history.last_pause(now);
         now.saturating_duration_since(std::mem::replace(&mut history.last_tick, now)).min(MAX_TICK)
+    }
+
+    /// Returns the last time in which this process may not have run for long enough that clients gave up.
+    pub(super) fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
+        self.0.lock().last_pause(now)
     }
 
     /// Returns for how long the node was interrupted between `since` and `now`.

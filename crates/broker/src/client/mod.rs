@@ -5,6 +5,7 @@
 mod ack_timer;
 mod attach;
 mod attachment;
+mod attempt;
 mod clients;
 mod context;
 mod delivery_check;
@@ -19,6 +20,7 @@ mod token_keys;
 pub use self::attach::Attached;
 pub(crate) use self::attach::Claims;
 pub use self::attachment::{Accepted, Admission, Attachment};
+pub use self::attempt::Attempt;
 pub(crate) use self::clients::Clients;
 pub(crate) use self::context::ClientContext;
 pub(crate) use self::housekeeping::run_housekeeping;

@@ -11,8 +11,6 @@ use tokio::time::{Duration, Instant};
 use zwerm_cluster::ack::AckGuard;
 use zwerm_cluster::forward::Origin;
 use zwerm_cluster::{Cluster, Lease};
-use zwerm_state_machine::outbox_dedup::{Destination, OutboxDedup};
-use zwerm_state_machine::records;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use super::acceptance::AckCollector;
@@ -21,6 +19,7 @@ use super::batch::Receivers;
 use super::group::Group;
 use super::mailbox::{AckGuardSource, Delivery, Mailbox, NumberedDelivery, PushOutcome};
 use super::monitor::ConnectionMonitor;
+use super::outbox_arrivals::OutboxArrivals;
 use super::redispatch::{Redispatch, RedispatchQueue};
 use super::shared::Picker;
 use super::subscriptions::Subscriptions;
@@ -54,7 +53,7 @@ pub(crate) struct LocalSessions {
     /// The mailboxes that are over their limits.
     congested: Mutex<Vec<Arc<Mailbox>>>,
     /// Deduplicates messages from shard outboxes.
-    outbox_dedup: Mutex<OutboxDedup>,
+    outbox_dedup: Mutex<OutboxArrivals>,
     /// Messages of shared subscriptions that wait to be redispatched.
     pub(crate) redispatch_queue: RedispatchQueue,
 }
@@ -129,7 +128,7 @@ impl LocalSessions {
     ) {
         let Some(origin) = message.origin() else { return deliver() };
         let mut outbox_dedup = self.outbox_dedup.lock();
-        if is_new(&mut outbox_dedup, origin, group) {
+        if outbox_dedup.is_new(origin, group) {
             deliver();
         }
     }
@@ -156,7 +155,7 @@ impl LocalSessions {
     /// Returns whether an outbox message was already delivered here for this shared subscription. If not, it is marked
     /// as delivered, so that a late copy is dropped.
     pub(crate) fn check_and_mark_delivered(&self, origin: Origin, group: &TopicFilter) -> bool {
-        !is_new(&mut self.outbox_dedup.lock(), origin, Some(group))
+        !self.outbox_dedup.lock().is_new(origin, Some(group))
     }
 
     /// Puts a copy into each client's mailbox.
@@ -360,14 +359,4 @@ impl LocalSessions {
             !too_long
         });
     }
-}
-
-/// Records the arrival of an outbox message, and returns false if it is a duplicate.
-fn is_new(
-    outbox_dedup: &mut OutboxDedup,
-    Origin { shard, sequence }: Origin,
-    group: Option<&TopicFilter>,
-) -> bool {
-    let destination = group.map_or(Destination::Plain, |filter| Destination::Group(filter.clone()));
-    outbox_dedup.is_new(Some(&records::Origin { shard, sequence }), destination)
 }

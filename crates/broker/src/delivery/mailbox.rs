@@ -379,6 +379,7 @@ impl Mailbox {
             into.push(delivery);
         }
         queue.bytes -= bytes;
+        debug_assert!(!queue.items.is_empty() || queue.bytes == 0, "an empty mailbox has no bytes");
         let below = !self.is_over_limits(&queue);
         if below {
             queue.idle_since = None;
@@ -443,7 +444,7 @@ impl Mailbox {
         if byte == 0 { None } else { ReasonCode::from_byte(byte) }
     }
 
-    /// Marks a connection that was taken over while it waited for the lease or the authorization service. Its successor may
+    /// Marks a connection that was taken over while it waited for the lease, or that took too long to close. Its successor may
     /// already be publishing, so it routes, delivers and acknowledges nothing more, even when the wait is over (P3, P9).
     pub(crate) fn fence(&self) {
         #[cfg(feature = "sabotage")]

@@ -12,6 +12,7 @@ mod implied;
 mod local;
 mod mailbox;
 mod monitor;
+mod outbox_arrivals;
 mod qos0_topics;
 mod redispatch;
 mod shared;

@@ -11,6 +11,7 @@ use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_state_machine::records::Acknowledge;
 use zwerm_wire::{PacketId, TopicName};
 
+use super::inflight::packet_id_of;
 use super::owner::Owner;
 use super::withheld::Withheld;
 use crate::config::SessionQueue;
@@ -20,7 +21,7 @@ const MAX_POSITIONS: usize = 1_024;
 
 /// The number of uncommitted acknowledgements at which sending pauses. This plus the client's in-flight window bounds
 /// the redeliveries after a failover.
-const MAX_UNCOMMITTED: usize = 256;
+pub(super) const MAX_UNCOMMITTED: usize = 256;
 /// The same limit for a connector. It carries the messages of many clients, and would spend most of its time waiting for
 /// the disk with a limit as low as theirs.
 const MAX_UNCOMMITTED_FOR_CONNECTOR: usize = 4_096;
@@ -33,13 +34,17 @@ const MAX_DEFERRED_AT_ONCE: usize = 16;
 /// The uncommitted acknowledgements of one session. They are bounded by the client's in-flight messages.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledgements {
-    done: VecDeque<u64>,
+    done: VecDeque<(u64, Ending)>,
     received: VecDeque<(PacketId, u64)>,
     committing: VecDeque<PendingCommand>,
     /// The number of completed positions in `committing`.
     committing_done: usize,
+    /// The number of QoS 2 positions here that the shard still has as pending.
+    uncommitted_qos2: usize,
     /// PUBRECs that are committed.
     committed: VecDeque<PacketId>,
+    /// The [withdrawn](Ending::Withdrawn) messages whose end is committed.
+    withdrawn: VecDeque<PacketId>,
     withheld: Withheld,
     blocked: bool,
     is_connector: bool,
@@ -48,11 +53,24 @@ pub(super) struct Acknowledgements {
     max_deferred_bytes: u64,
 }
 
+/// How the delivery of a position ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// It has QoS 1, or has had its PUBREC.
+    Normal,
+    /// It has QoS 2, and was rejected by the client or not sent.
+    Unreceived,
+    /// It has QoS 2 and was not sent, but the client may have it from an earlier connection.
+    Withdrawn,
+}
+
 /// A command that is not committed yet.
 #[derive(Debug)]
 struct PendingCommand {
     done: usize,
     received: Vec<PacketId>,
+    /// The completed positions that did not end normally.
+    unreceived: Vec<(u64, Ending)>,
     ack_waiter: AckWaiter,
 }
 
@@ -73,13 +91,24 @@ impl Acknowledgements {
         if self.is_connector { MAX_UNCOMMITTED_FOR_CONNECTOR } else { MAX_UNCOMMITTED }
     }
 
-    pub(super) fn done(&mut self, position: u64) {
-        self.done.push_back(position);
+    pub(super) fn done(&mut self, position: u64, ending: Ending) {
+        self.uncommitted_qos2 += usize::from(ending != Ending::Normal);
+        self.done.push_back((position, ending));
+    }
+
+    /// Returns the number of completed positions that the shard still has as unfinished.
+    pub(super) fn uncommitted(&self) -> usize {
+        self.done.len() + self.committing_done
+    }
+
+    /// Returns the number of QoS 2 positions that the shard still has as pending. The connection is woken when it falls.
+    pub(super) fn uncommitted_qos2(&self) -> usize {
+        self.uncommitted_qos2
     }
 
     /// Records that the most recently completed message, on this topic, was withheld by the ACL.
     pub(super) fn withheld(&mut self, topic: TopicName) {
-        self.withheld.add(topic, self.done.len() + self.committing_done);
+        self.withheld.add(topic, self.uncommitted());
     }
 
     /// Returns whether a message on this topic would overtake an uncommitted withheld one. The connection is woken when
@@ -89,13 +118,14 @@ impl Acknowledgements {
     }
 
     pub(super) fn received(&mut self, packet_id: PacketId, position: u64) {
+        self.uncommitted_qos2 += 1;
         self.received.push_back((packet_id, position));
     }
 
     /// Returns how many more messages the client may be sent now. The connection is woken when a low count increases.
     pub(super) fn capacity(&mut self) -> usize {
         self.process_replies();
-        self.max_uncommitted().saturating_sub(self.done.len() + self.committing_done)
+        self.max_uncommitted().saturating_sub(self.uncommitted())
     }
 
     /// Returns whether the last flush found the shard's proposal queue full.
@@ -110,7 +140,15 @@ impl Acknowledgements {
             let done = self.done.len().min(MAX_POSITIONS);
             let received = self.received.len().min(MAX_POSITIONS);
             // A command with only completions need not wake the connection, as long as the limit is far off.
+            let unreceived: Vec<_> = self
+                .done
+                .iter()
+                .take(done)
+                .copied()
+                .filter(|(_, ending)| *ending != Ending::Normal)
+                .collect();
             let is_awaited = received > 0
+                || !unreceived.is_empty()
                 || !self.withheld.is_empty()
                 || 2 * (self.committing_done + done) > self.max_uncommitted();
             let ack_waiter =
@@ -118,7 +156,7 @@ impl Acknowledgements {
             let command = || Acknowledge {
                 client_id: owner.client_id.to_string(),
                 epoch: owner.epoch,
-                done: self.done.iter().take(done).copied().collect(),
+                done: self.done.iter().take(done).map(|(position, _)| *position).collect(),
                 received: self.received.iter().take(received).map(|(_, position)| *position).collect(),
             };
             let ack_guard = || Some(ack_waiter.guard());
@@ -136,7 +174,7 @@ impl Acknowledgements {
             self.done.drain(..done);
             let received = self.received.drain(..received).map(|(packet_id, _)| packet_id).collect();
             self.committing_done += done;
-            self.committing.push_back(PendingCommand { done, received, ack_waiter });
+            self.committing.push_back(PendingCommand { done, received, unreceived, ack_waiter });
         }
         self.done.shrink_to(MAX_POSITIONS);
     }
@@ -148,15 +186,27 @@ impl Acknowledgements {
         self.committed.pop_front()
     }
 
+    pub(super) fn has_withdrawn(&self) -> bool {
+        !self.withdrawn.is_empty()
+    }
+
+    pub(super) fn next_withdrawn(&mut self) -> Option<PacketId> {
+        self.withdrawn.pop_front()
+    }
+
     /// Processes the shard's replies.
     fn process_replies(&mut self) {
         while self.committing.front().is_some_and(|first| first.ack_waiter.is_complete()) {
-            let Some(PendingCommand { done, received, ack_waiter }) = self.committing.pop_front() else {
+            let Some(PendingCommand { done, received, unreceived, ack_waiter }) = self.committing.pop_front()
+            else {
                 return;
             };
             self.committing_done -= done;
             if ack_waiter.refusal().is_none() {
+                self.uncommitted_qos2 -= received.len() + unreceived.len();
                 self.committed.extend(received);
+                let withdrawn = unreceived.iter().filter(|(_, ending)| *ending == Ending::Withdrawn);
+                self.withdrawn.extend(withdrawn.map(|(position, _)| packet_id_of(*position)));
                 self.withheld.commit(done);
             }
         }

@@ -1,5 +1,6 @@
 //! Inbound QoS 2 for persistent sessions. A message is committed to the shard before PUBREC, and moved to the shard's
-//! outbox before PUBCOMP.
+//! outbox before PUBCOMP. For a retained message, PUBCOMP also waits until it has left the outbox. Otherwise a value that is
+//! published afterward could be stored first, and be replaced by the older one (P5).
 //!
 //! Commands are submitted in packet order. If the shard rejects one because the client has a newer owner, no reply is
 //! sent, and the client retries there. Start at [`Inbound::flush`].
@@ -7,13 +8,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use zwerm_cluster::ShardError;
 use zwerm_cluster::ack::AckWaiter;
+use zwerm_cluster::{ShardError, Tasks};
 use zwerm_state_machine::records::{Complete, Receive, Refusal};
 use zwerm_wire::{PacketId, ReasonCode};
 
 use super::owner::Owner;
 use crate::message::{Message, Stamp};
+use crate::outbox_wait::OutboxWait;
 
 #[derive(Debug)]
 enum Step {
@@ -30,6 +32,10 @@ pub(super) struct Inbound {
     waiting: VecDeque<(PacketId, Step)>,
     receiving: VecDeque<Submitted>,
     completing: VecDeque<Submitted>,
+    /// Set while the next PUBCOMP waits for a retained message.
+    storing: Option<OutboxWait>,
+    /// The retained messages up to this outbox entry are stored, because the outbox stores them in order.
+    stored_upto: u64,
 }
 
 /// A step that awaits the shard's reply.
@@ -90,12 +96,39 @@ impl Inbound {
     }
 
     /// Returns the next completed PUBREL, with the reason code for PUBCOMP.
-    pub(super) fn next_completed(&mut self) -> Option<(PacketId, ReasonCode)> {
+    pub(super) fn next_completed(&mut self, owner: &Owner, tasks: &Tasks) -> Option<(PacketId, ReasonCode)> {
+        if !self.is_next_stored(owner, tasks) {
+            return None;
+        }
         pop_reply(&mut self.completing, |refusal| match refusal {
             None => Some(ReasonCode::Success),
             Some(Refusal::UnknownPacket) => Some(ReasonCode::PacketIdentifierNotFound),
             Some(_) => None,
         })
+    }
+
+    /// Returns whether the next PUBREL is committed, and its message is stored if it is retained.
+    fn is_next_stored(&mut self, owner: &Owner, tasks: &Tasks) -> bool {
+        let Some(next) = self.completing.front().filter(|next| next.ack_waiter.is_complete()) else {
+            return false;
+        };
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::StoreBeforeComplete) {
+            return true;
+        }
+        if let Some(published) = self.storing.as_mut().and_then(OutboxWait::take_published) {
+            self.stored_upto = published.into_iter().fold(self.stored_upto, u64::max);
+            self.storing = None;
+        }
+        if next.ack_waiter.version() <= self.stored_upto {
+            return true;
+        }
+        self.storing.get_or_insert_with(|| {
+            let entries = self.completing.iter().map(|step| step.ack_waiter.version());
+            let entries = entries.filter(|entry| *entry > self.stored_upto).collect();
+            OutboxWait::start(&owner.cluster, tasks, owner.shard, entries, &owner.notifier)
+        });
+        false
     }
 }
 

@@ -4,7 +4,7 @@
 //! ID (MQTT 5.0 section 4.4). In-flight positions always span fewer values than there are IDs, so the function is
 //! invertible. Start at [`packet_id_of`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use zwerm_wire::PacketId;
 
@@ -20,31 +20,54 @@ pub(crate) fn packet_id_of(position: u64) -> PacketId {
 
 /// Positions that were sent, or are about to be, and are not fully acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct InflightPositions(BTreeSet<u64>);
+pub(crate) struct InflightPositions {
+    /// Whether each is a QoS 2 message without a PUBREC.
+    positions: BTreeMap<u64, bool>,
+    /// The number of those that are.
+    unreceived: usize,
+}
 
 impl InflightPositions {
     /// Returns whether this position is close enough to the oldest in-flight one that packet IDs stay unique.
     pub(crate) fn can_insert(&self, position: u64) -> bool {
-        self.0.first().is_none_or(|oldest| position.saturating_sub(*oldest) < PACKET_IDS)
+        self.positions
+            .first_key_value()
+            .is_none_or(|(oldest, _)| position.saturating_sub(*oldest) < PACKET_IDS)
     }
 
     /// Marks a position as in flight.
-    pub(crate) fn insert(&mut self, position: u64) {
-        self.0.insert(position);
+    pub(crate) fn insert(&mut self, position: u64, awaits_pubrec: bool) {
+        let previous = self.positions.insert(position, awaits_pubrec);
+        debug_assert!(previous != Some(true), "a connection takes each position once");
+        self.unreceived += usize::from(awaits_pubrec);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Returns the number of QoS 2 messages without a PUBREC.
+    pub(crate) fn unreceived(&self) -> usize {
+        self.unreceived
+    }
+
+    /// Records the PUBREC of a position.
+    pub(crate) fn received(&mut self, position: u64) {
+        self.unreceived -= usize::from(self.positions.get_mut(&position).is_some_and(std::mem::take));
     }
 
     /// Returns the in-flight position with this packet ID.
     pub(crate) fn position_of(&self, packet_id: PacketId) -> Option<u64> {
-        let oldest = *self.0.first()?;
+        let oldest = *self.positions.first_key_value()?.0;
         let wanted = u64::from(packet_id.get()) - 1;
         let first = oldest.saturating_sub(1) % PACKET_IDS;
         let position = oldest + (wanted + PACKET_IDS - first) % PACKET_IDS;
-        self.0.contains(&position).then_some(position)
+        self.positions.contains_key(&position).then_some(position)
     }
 
-    /// Removes a completed position. Returns false if it was not in flight.
-    pub(crate) fn remove(&mut self, position: u64) -> bool {
-        self.0.remove(&position)
+    /// Removes a completed position. Returns whether it awaited a PUBREC, or `None` if it was not in flight.
+    pub(crate) fn remove(&mut self, position: u64) -> Option<bool> {
+        self.positions.remove(&position).inspect(|awaited| self.unreceived -= usize::from(*awaited))
     }
 }
 
@@ -66,14 +89,16 @@ mod tests {
             let mut under_way = InflightPositions::default();
             for position in [first, first + 3, first + 65_534] {
                 assert!(under_way.can_insert(position));
-                under_way.insert(position);
+                under_way.insert(position, position == first);
             }
             assert!(!under_way.can_insert(first + 65_535));
             for position in [first, first + 3, first + 65_534] {
                 assert_eq!(under_way.position_of(packet_id_of(position)), Some(position));
             }
             assert_eq!(under_way.position_of(packet_id_of(first + 4)), None);
-            assert!(under_way.remove(first) && !under_way.remove(first));
+            assert_eq!(under_way.unreceived(), 1);
+            assert_eq!((under_way.remove(first), under_way.remove(first)), (Some(true), None));
+            assert_eq!(under_way.unreceived(), 0);
             assert!(under_way.can_insert(first + 65_535 + 2));
         }
     }

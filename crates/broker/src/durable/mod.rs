@@ -23,7 +23,7 @@ use zwerm_state_machine::is_connector;
 use zwerm_state_machine::records::Resumed;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
 
-use self::acknowledgements::Acknowledgements;
+use self::acknowledgements::{Acknowledgements, Ending, MAX_UNCOMMITTED};
 use self::inbound::Inbound;
 use self::inflight::InflightPositions;
 pub(crate) use self::inflight::packet_id_of;
@@ -40,8 +40,29 @@ use crate::publish::WhenFull;
 pub enum Stage {
     /// PUBREC: the client has the message, and the exchange continues.
     Received,
-    /// The exchange is complete: PUBACK, PUBCOMP, PUBREC with an error, or a message that cannot be sent to the client.
+    /// The exchange is complete: PUBACK, PUBCOMP, or PUBREC with an error.
     Done,
+    /// The message cannot be sent to the client.
+    Unsent,
+}
+
+/// How many messages of its queue a client may be sent before it acknowledges any.
+///
+/// The claim carries these numbers, and [`Durable::take`] enforces them, so that the shard can tell which messages a node
+/// that crashed cannot have sent. Those may go to other members of a shared subscription (P2, P13).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SendWindow {
+    /// The messages of any QoS.
+    pub messages: u16,
+    /// The QoS 2 messages among them whose PUBREC is not committed.
+    pub qos2: u16,
+}
+
+impl SendWindow {
+    /// Returns how many positions may be taken before the shard has recorded the end of any.
+    pub(crate) fn unfinished(self) -> u16 {
+        self.messages.saturating_add(MAX_UNCOMMITTED as u16)
+    }
 }
 
 /// A persistent session that this node owns.
@@ -55,6 +76,7 @@ pub(crate) struct Durable {
     taken: u64,
     /// A previous owner may have sent messages up to this position.
     maybe_sent: u64,
+    window: Option<SendWindow>,
     inflight: InflightPositions,
     acknowledgements: Acknowledgements,
     inbound: Inbound,
@@ -80,7 +102,7 @@ impl Durable {
         limits: SessionQueue,
     ) -> Self {
         let mut inflight = InflightPositions::default();
-        resumed.released.iter().for_each(|position| inflight.insert(*position));
+        resumed.released.iter().for_each(|position| inflight.insert(*position, false));
         let owner = Owner {
             cluster: cluster.clone(),
             client_id: client_id.clone(),
@@ -97,6 +119,7 @@ impl Durable {
             reader: cluster.queues.open(client_id, epoch, notifier.clone()),
             taken: 0,
             maybe_sent: resumed.maybe_sent,
+            window: None,
             inflight,
             acknowledgements: Acknowledgements::new(is_connector(client_id), limits),
             inbound: Inbound::default(),
@@ -105,6 +128,11 @@ impl Durable {
             batch: Vec::new(),
             waits_for_packet_id: false,
         }
+    }
+
+    /// Limits the session to the window that its claim has named.
+    pub(crate) fn within(self, window: Option<SendWindow>) -> Self {
+        Self { window, ..self }
     }
 
     /// Takes up to `max` messages from the queue in order, or fewer while many acknowledgements are uncommitted. A
@@ -135,7 +163,8 @@ impl Durable {
             }
             // If its packet ID is still in use, the message is taken once that is free.
             self.waits_for_packet_id = !self.inflight.can_insert(queued.position);
-            if self.waits_for_packet_id {
+            let is_qos2 = queued.qos == QoS::ExactlyOnce;
+            if self.waits_for_packet_id || self.is_window_full(is_qos2) {
                 break;
             }
             let position = queued.position;
@@ -147,16 +176,16 @@ impl Durable {
                 break;
             }
             self.taken = position;
-            self.inflight.insert(position);
+            self.inflight.insert(position, is_qos2);
             match delivery {
                 Some(delivery) if allowed => {
                     if delivery.packet_id.is_none() {
-                        self.done(position);
+                        self.done(position, Stage::Done);
                     }
                     into.push(delivery);
                 }
                 unsent => {
-                    self.done(position);
+                    self.done(position, Stage::Unsent);
                     if let Some(withheld) = unsent {
                         self.acknowledgements.withheld(withheld.message.topic().clone());
                     }
@@ -167,6 +196,15 @@ impl Durable {
         }
         batch.clear();
         self.batch = batch;
+    }
+
+    /// Returns whether another message would exceed the window. The client's acknowledgements and their commits free it,
+    /// and wake the connection.
+    fn is_window_full(&self, is_qos2: bool) -> bool {
+        let Some(window) = self.window else { return false };
+        let Self { inflight, acknowledgements, .. } = self;
+        inflight.len() + acknowledgements.uncommitted() >= window.unfinished().into()
+            || (is_qos2 && inflight.unreceived() + acknowledgements.uncommitted_qos2() >= window.qos2.into())
     }
 
     /// Takes the shard's reply to the last reassignment, and begins the requested one if messages are waiting. Returns the number
@@ -220,8 +258,11 @@ impl Durable {
     pub(crate) fn acknowledged(&mut self, packet_id: PacketId, stage: Stage) {
         let Some(position) = self.inflight.position_of(packet_id) else { return };
         match stage {
-            Stage::Received => self.acknowledgements.received(packet_id, position),
-            Stage::Done => self.done(position),
+            Stage::Received => {
+                self.inflight.received(position);
+                self.acknowledgements.received(packet_id, position);
+            }
+            Stage::Done | Stage::Unsent => self.done(position, stage),
         }
     }
 
@@ -235,9 +276,14 @@ impl Durable {
         self.connector_session
     }
 
-    fn done(&mut self, position: u64) {
-        self.inflight.remove(position);
-        self.acknowledgements.done(position);
+    fn done(&mut self, position: u64, stage: Stage) {
+        // Only an MQTT client has a window, and expects a PUBREL.
+        let ending = match self.inflight.remove(position).filter(|_| self.window.is_some()) {
+            Some(true) if stage == Stage::Unsent && position <= self.maybe_sent => Ending::Withdrawn,
+            Some(true) => Ending::Unreceived,
+            Some(false) | None => Ending::Normal,
+        };
+        self.acknowledgements.done(position, ending);
         if std::mem::take(&mut self.waits_for_packet_id) {
             self.owner.notifier.notify();
         }
@@ -247,6 +293,15 @@ impl Durable {
     pub(crate) fn next_received(&mut self) -> Option<PacketId> {
         self.acknowledgements.flush(&self.owner);
         self.acknowledgements.next_received()
+    }
+
+    pub(crate) fn has_withdrawn(&self) -> bool {
+        self.acknowledgements.has_withdrawn()
+    }
+
+    /// See [`Attachment::next_withdrawn`](crate::Attachment::next_withdrawn).
+    pub(crate) fn next_withdrawn(&mut self) -> Option<PacketId> {
+        self.acknowledgements.next_withdrawn()
     }
 
     /// Accepts a QoS 2 message from the client, or the reason for which it was rejected.
@@ -294,9 +349,9 @@ impl Durable {
     }
 
     /// Returns the result of the next finished [`complete`](Self::complete), in order.
-    pub(crate) fn next_completed(&mut self) -> Option<(PacketId, ReasonCode)> {
+    pub(crate) fn next_completed(&mut self, tasks: &Tasks) -> Option<(PacketId, ReasonCode)> {
         self.inbound.flush(&self.owner);
-        self.inbound.next_completed()
+        self.inbound.next_completed(&self.owner, tasks)
     }
 
     /// Returns whether backpressure applies to further QoS 2 messages.

@@ -407,7 +407,7 @@ impl Message {
     }
 
     /// Builds the command that queues the message for a shard's persistent sessions.
-    pub(crate) fn enqueue_command(&self, target: &Target, stamp: Stamp<'_>) -> Enqueue {
+    pub(crate) fn enqueue_command(&self, target: &Target, stamp: Stamp<'_>, routed_by: u64) -> Enqueue {
         Enqueue {
             message: Some(self.to_record(stamp)),
             plain: target.plain,
@@ -415,31 +415,41 @@ impl Message {
             members: target.groups.iter().map(|group| group.member).collect(),
             redispatched: self.is_redispatched() && !target.groups.is_empty(),
             origin: self.origin_record(),
+            incarnation: self.fence(routed_by),
         }
     }
 
     /// Builds the command that retains the message in its topic's shard.
-    ///
-    /// Outbox messages are deduplicated by position, whichever node sends them, so they carry no incarnation. If the
-    /// command of a fenced leader were rejected, its successor's would be dropped as a duplicate of a message that was
-    /// never stored.
     pub(crate) fn retain_command(&self, stamp: Stamp<'_>, source: PublishSource) -> Retain {
         let PublishSource { node, incarnation, epoch } = source;
         let origin = self.origin_record();
-        let incarnation = if origin.is_some() { 0 } else { incarnation };
+        let incarnation = self.fence(incarnation);
         let message = records::Message { publisher_epoch: epoch, ..self.to_record(stamp) };
         Retain { message: Some(message), origin, node, incarnation, ..Retain::default() }
     }
 
     /// Builds the command that schedules a delayed publish. The expiry time is extended by the delay.
-    pub(crate) fn delay_command(&self, delayed: &Delayed, stamp: Stamp<'_>) -> Delay {
+    pub(crate) fn delay_command(&self, delayed: &Delayed, stamp: Stamp<'_>, routed_by: u64) -> Delay {
         let Delayed { seconds, topic } = delayed;
         let mut record = self.to_record(stamp);
         record.topic = topic.to_string();
         if record.expires_at_ms > 0 {
             record.expires_at_ms = record.expires_at_ms.saturating_add(u64::from(*seconds) * 1_000);
         }
-        Delay { message: Some(record), delay_s: *seconds, origin: self.origin_record() }
+        Delay {
+            message: Some(record),
+            delay_s: *seconds,
+            origin: self.origin_record(),
+            incarnation: self.fence(routed_by),
+        }
+    }
+
+    /// Returns the incarnation whose end makes a shard reject the message.
+    ///
+    /// Outbox messages are deduplicated by position, whichever node sends them, so they have none. If the command of a
+    /// fenced leader were rejected, its successor's could be dropped as a duplicate of a message that was never stored.
+    fn fence(&self, routed_by: u64) -> u64 {
+        if self.origin().is_some() { 0 } else { routed_by }
     }
 
     fn origin_record(&self) -> Option<records::Origin> {

@@ -3,7 +3,7 @@
 //! Start at [`Destinations`].
 
 use smallvec::SmallVec;
-use zwerm_cluster::forward::{GroupTarget, Target};
+use zwerm_cluster::forward::{GroupTarget, SoleSender, Target};
 use zwerm_routing::Destination;
 
 use crate::delivery::{Targets, wants};
@@ -13,11 +13,11 @@ use crate::message::Message;
 pub(super) type Destinations = SmallVec<[(Destination, Target, Option<PickedIncarnation>); 2]>;
 
 /// The incarnation of a node that was picked for a QoS 2 outbox message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) struct PickedIncarnation {
     pub(super) incarnation: u64,
-    /// Whether a previous shard leader picked it, and may already have sent the message.
-    pub(super) maybe_sent: bool,
+    /// `None` if a previous shard leader picked it, and may already have sent the message.
+    pub(super) sole_sender: Option<SoleSender>,
 }
 
 type PlainDestination = (Destination, Target, Option<PickedIncarnation>);
@@ -46,7 +46,11 @@ pub(super) fn add_group(
     picked: Option<PickedIncarnation>,
     group: GroupTarget,
 ) {
-    let found = destinations.iter_mut().find(|entry| (entry.0, entry.2) == (destination, picked));
+    let incarnation = |picked: &Option<PickedIncarnation>| picked.as_ref().map(|picked| picked.incarnation);
+    let is_same = |entry: &&mut PlainDestination| {
+        entry.0 == destination && incarnation(&entry.2) == incarnation(&picked)
+    };
+    let found = destinations.iter_mut().find(is_same);
     match found {
         Some((_, target, _)) => target.groups.push(group),
         None => {

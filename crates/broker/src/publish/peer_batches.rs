@@ -28,6 +28,7 @@ struct NodeBatch {
     watermark: Option<AckWatermark>,
     /// Whether a message was pushed individually, so that the lane must be woken.
     is_pushed: bool,
+    routed_by: u64,
 }
 
 /// The position of a message in a batch that another node has to acknowledge.
@@ -48,6 +49,7 @@ impl NodeBatch {
         if self.run.is_empty() {
             return;
         }
+        self.run.routed_by = self.routed_by;
         lanes.with(self.node, |lane| lane.post(&mut self.run));
         self.watermark = None;
         if !self.run.is_empty() {
@@ -92,7 +94,13 @@ impl NodeBatches {
     fn batch_for(&mut self, node: NodeId) -> &mut NodeBatch {
         let Self(batches) = self;
         let at = batches.iter().position(|entry| entry.node == node).unwrap_or_else(|| {
-            batches.push(NodeBatch { node, run: ForwardRun::default(), watermark: None, is_pushed: false });
+            batches.push(NodeBatch {
+                node,
+                run: ForwardRun::default(),
+                watermark: None,
+                is_pushed: false,
+                routed_by: 0,
+            });
             batches.len() - 1
         });
         &mut batches[at]
@@ -100,17 +108,31 @@ impl NodeBatches {
 }
 
 /// The batches that one publisher builds during a turn. It holds no memory between turns.
-#[derive(Debug, Default)]
-pub(super) struct PeerBatches(Option<Box<NodeBatches>>);
+#[derive(Debug)]
+pub(super) struct PeerBatches {
+    batches: Option<Box<NodeBatches>>,
+    /// As in [`Provenance`](zwerm_cluster::forward::Provenance).
+    routed_by: u64,
+}
 
 impl PeerBatches {
+    pub(super) fn new(routed_by: u64) -> Self {
+        Self { batches: None, routed_by }
+    }
+
+    pub(super) fn routed_by(&self) -> u64 {
+        self.routed_by
+    }
+
     /// Returns whether everything has been flushed to the lanes.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.batches.is_none()
     }
 
     fn batch_for(&mut self, node: NodeId) -> &mut NodeBatch {
-        self.0.get_or_insert_with(NodeBatches::spare).batch_for(node)
+        let batch = self.batches.get_or_insert_with(NodeBatches::spare).batch_for(node);
+        batch.routed_by = self.routed_by;
+        batch
     }
 
     /// Adds a [fire-and-forget](Message::is_fire_and_forget) message.
@@ -159,6 +181,10 @@ impl PeerBatches {
             }
             return true;
         }
+        if message.origin().is_some() {
+            // A batch is accepted in order, but an outbox entry must not wait for the subscribers of another.
+            return false;
+        }
         let [(node, interest)] = targets.nodes[..] else { return targets.nodes.is_empty() };
         if wants(interest, message.qos()) {
             *position = self.add_awaited(lanes, notifier, node, &PLAIN, message);
@@ -176,7 +202,7 @@ impl PeerBatches {
 
     /// Flushes all batches and wakes the lanes.
     pub(super) fn flush_all(&mut self, lanes: &Lanes) {
-        let Some(mut nodes) = self.0.take() else { return };
+        let Some(mut nodes) = self.batches.take() else { return };
         for to in &mut nodes.0 {
             to.flush(lanes);
             if std::mem::take(&mut to.is_pushed) {

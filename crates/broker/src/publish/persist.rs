@@ -24,6 +24,7 @@ pub(super) struct PersistStage<'a> {
     /// Notified when a message is committed.
     pub(super) notifier: &'a Notifier,
     pub(super) source: PublishSource,
+    pub(super) routed_by: u64,
     pub(super) user: Option<&'a ByteString>,
 }
 
@@ -66,7 +67,7 @@ impl PersistStage<'_> {
     fn delay(&self, message: &Message, delayed: &Delayed) -> Result<Stage, ShardError> {
         let ack_waiter = AckWaiter::new(self.notifier.clone());
         let shard = self.cluster.shard_of(&delayed.topic).ok_or(ShardError::Unavailable)?;
-        let record = || message.delay_command(delayed, Stamp::new(self.cluster, self.user));
+        let record = || message.delay_command(delayed, Stamp::new(self.cluster, self.user), self.routed_by);
         self.cluster.shards.delay(shard, record, || ack_waiter.guard())?;
         self.counters.delayed.add(1);
         Ok(Stage::Delaying(ack_waiter))
@@ -77,7 +78,7 @@ impl PersistStage<'_> {
     fn redispatch(&self, (message, group): &(Arc<Message>, TopicFilter)) -> Result<Stage, ShardError> {
         let ack_waiter = AckWaiter::new(self.notifier.clone());
         let target = Target { plain: false, groups: vec![group.clone().into()] };
-        let enqueue = || message.enqueue_command(&target, Stamp::new(self.cluster, self.user));
+        let enqueue = || message.enqueue_command(&target, Stamp::new(self.cluster, self.user), 0);
         let shard = self.cluster.shards.redispatch_shard(message.topic(), group);
         let shard = shard.ok_or(ShardError::Unavailable)?;
         self.cluster.shards.enqueue(shard, enqueue, || ack_waiter.guard())?;

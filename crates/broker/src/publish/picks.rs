@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use zwerm_cluster::ack::{AckWaiter, Notifier};
-use zwerm_cluster::forward::{GroupTarget, Origin};
+use zwerm_cluster::forward::{GroupTarget, Origin, SoleSender};
 use zwerm_cluster::{Cluster, ShardError};
 use zwerm_routing::Destination;
 use zwerm_state_machine::{PickLocation, Picked, records};
@@ -36,12 +36,12 @@ pub(super) fn is_selected(group: &Group, only: Option<&[TopicFilter]>) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Picks {
     pub(super) recorded: Vec<Picked>,
-    /// Whether a previous shard leader committed some picks, and may already have sent the message.
-    pub(super) maybe_sent: bool,
+    /// `None` if a previous shard leader committed some picks, and may already have sent the message.
+    pub(super) sole_sender: Option<SoleSender>,
 }
 
 /// For the messages that have none. A temporary would have to be created and dropped for each of them.
-pub(super) static NO_PICKS: Picks = Picks { recorded: Vec::new(), maybe_sent: false };
+pub(super) static NO_PICKS: Picks = Picks { recorded: Vec::new(), sole_sender: None };
 
 /// The result of dispatching a message to its picks, before it goes to its other subscribers.
 #[derive(Debug, Default)]
@@ -50,11 +50,13 @@ pub(super) struct PriorDeliveries {
     pub(super) destinations: Destinations,
     /// Clients of this node that have yet to take it.
     pub(super) ack_waiter: Option<AckWaiter>,
+    /// Whether this was all for its shared subscriptions.
+    pub(super) covers_groups: bool,
 }
 
 impl Picks {
     /// Returns whether a destination is recorded for this group.
-    pub(super) fn has(&self, group: &Group) -> bool {
+    fn has(&self, group: &Group) -> bool {
         self.recorded.iter().any(|picked| picked.group == group.filter)
     }
 
@@ -87,7 +89,9 @@ impl Picks {
                     Some(PickLocation::Node { id: own.id, incarnation })
                 }
                 Some(Location::Remote(Destination::Node(id))) => {
-                    lanes.get(id).map(|lane| PickLocation::Node { id, incarnation: lane.incarnation() })
+                    // If the lane has just closed, the copy is held in doubt, and then goes to another member.
+                    let incarnation = lanes.get(id).map_or(0, |lane| lane.incarnation());
+                    Some(PickLocation::Node { id, incarnation })
                 }
                 Some(Location::Remote(Destination::Shard(shard))) => Some(PickLocation::Shard(shard)),
                 None => None,
@@ -112,7 +116,8 @@ impl Picks {
         Ok(())
     }
 
-    /// Dispatches a message to its picked destinations, which deduplicate it.
+    /// Dispatches a message to its picked destinations, which deduplicate it. A shared subscription that has appeared since
+    /// the picks were made does not get it, because another leader could choose another member.
     pub(super) fn dispatch(
         &self,
         cluster: &Cluster,
@@ -143,7 +148,7 @@ impl Picks {
                 PickLocation::Node { id, incarnation } if id != own.id => {
                     add(
                         Destination::Node(id),
-                        Some(PickedIncarnation { incarnation, maybe_sent: self.maybe_sent }),
+                        Some(PickedIncarnation { incarnation, sole_sender: self.sole_sender.clone() }),
                     );
                 }
                 // This node has restarted since the pick, and may have sent the message to a member that is now gone.
@@ -160,6 +165,22 @@ impl Picks {
                 }),
             }
         }
-        PriorDeliveries { destinations, ack_waiter: acks.into_waiter() }
+        PriorDeliveries { destinations, ack_waiter: acks.into_waiter(), covers_groups: true }
     }
+}
+
+/// Hands a QoS 1 outbox message to the redispatch queue for each of its shared subscriptions, which sends it without its
+/// position. A member's node or shard could otherwise take it for a duplicate that it never got (`shards/src/outbox.rs`).
+pub(super) fn redispatch_groups(
+    local: &LocalSessions,
+    notifier: &Notifier,
+    message: &Arc<Message>,
+    targets: &Targets,
+    only: Option<&[TopicFilter]>,
+) -> PriorDeliveries {
+    let mut acks = AckCollector::new(notifier);
+    for group in targets.groups.iter().filter(|group| is_selected(group, only)) {
+        local.redispatch(message, &group.filter, Some(acks.ack_guard()));
+    }
+    PriorDeliveries { destinations: Destinations::new(), ack_waiter: acks.into_waiter(), covers_groups: true }
 }

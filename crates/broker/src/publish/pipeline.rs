@@ -17,6 +17,9 @@
 //! confirmed before that moment. So a message is authorized, stored and routed only once the lease has been valid after
 //! its arrival. Routing it earlier and again later would duplicate it (P2). Subscription changes wait in the same way.
 //!
+//! Destinations drop the messages of an incarnation that they know to be declared down. It acknowledges none of them, and
+//! their publisher may have gone on through another node (P9).
+//!
 //! A client may be taken over while its messages wait for the lease. Its connection is then fenced before the lease can
 //! return, and the fence is read after the lease. The waiting messages are therefore dropped, unacknowledged, and cannot
 //! follow those of the newer connection (P9).
@@ -35,14 +38,14 @@ use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
 use zwerm_cluster::forward::GroupTarget;
 use zwerm_cluster::{Cluster, ShardError};
-use zwerm_state_machine::Picked;
+use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use super::barrier::{BarrierSlot, Change, PendingBarrier};
 use super::destinations::{Destinations, add_group, plain_nodes, plain_shards};
 use super::peer_batches::PeerBatches;
 use super::persist::PersistStage;
-use super::picks::{NO_PICKS, Picks, PriorDeliveries, is_selected, origin_of};
+use super::picks::{NO_PICKS, Picks, PriorDeliveries, is_selected, origin_of, redispatch_groups};
 use super::remote::{FullQueue, RemoteDispatch};
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
 use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
@@ -51,6 +54,7 @@ use crate::delivery::{
     AckCollector, DropReason, LocalBatch, LocalSessions, Location, Mailbox, Picker, Receivers, Resolver,
     Targets,
 };
+use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, PublishSource};
 use crate::trace::Step;
 
@@ -82,7 +86,8 @@ struct Selection {
 impl Selection {
     /// Returns `None` if nothing is decided.
     fn boxed(self) -> Option<Box<Self>> {
-        (self.only.is_some() || !self.picks.recorded.is_empty()).then(|| Box::new(self))
+        (self.only.is_some() || !self.picks.recorded.is_empty() || self.picks.sole_sender.is_some())
+            .then(|| Box::new(self))
     }
 }
 
@@ -103,6 +108,8 @@ pub(crate) struct Pipeline<T> {
     notifier: Notifier,
     /// The incarnation of this node that the pipeline is bound to, or `None` for any.
     incarnation: Option<u64>,
+    /// For a shard's outbox, the last entry that any leader may have published. Otherwise 0.
+    outbox_horizon: u64,
     /// The epoch of the publisher's connection, or 0 if there is none.
     epoch: u64,
     /// The publisher's user name, if it has one.
@@ -149,6 +156,10 @@ impl<T> Pipeline<T> {
     ) -> Self {
         let resolver = local.resolver(Some(cluster.clone()));
         let picker = local.picker();
+        let routed_by = incarnation.unwrap_or_default();
+        #[cfg(feature = "sabotage")]
+        let routed_by =
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::FenceDeadIncarnation) { 0 } else { routed_by };
         Self {
             local,
             cluster,
@@ -156,6 +167,7 @@ impl<T> Pipeline<T> {
             picker,
             notifier,
             incarnation,
+            outbox_horizon: 0,
             epoch: 0,
             user: None,
             mailbox: None,
@@ -165,7 +177,7 @@ impl<T> Pipeline<T> {
             bytes: 0,
             held: None,
             local_batch: None,
-            peer_batches: PeerBatches::default(),
+            peer_batches: PeerBatches::new(routed_by),
             full: None,
             when_full: WhenFull::Store,
             space_wait: None,
@@ -190,9 +202,9 @@ impl<T> Pipeline<T> {
     /// Admits a message. [`take_accepted`](Self::take_accepted) returns its token once it is accepted. Either that or
     /// [`advance`](Self::advance) must be called before any wait, to flush the message to local clients.
     ///
-    /// The message may be routed at once, so the caller must have seen a valid lease since it arrived.
-    pub(crate) fn admit<M: Borrow<Message> + Into<Arc<Message>>>(&mut self, message: M, token: Option<T>) {
-        let borrowed: &Message = message.borrow();
+    /// The message may be routed at once, so this takes the proof of a lease after its arrival.
+    pub(crate) fn admit(&mut self, message: Message, token: Option<T>, _: &LeaseSeen) {
+        let borrowed = &message;
         let size = borrowed.size();
         if !self.can_route_now()
             || self.checks_space()
@@ -205,14 +217,12 @@ impl<T> Pipeline<T> {
         // Fast path: most messages have nothing to wait for. The message is moved to the heap last, because another
         // core may have freed that memory, and reading it back at once would stall.
         let stage = match self.resolve_targets(borrowed, &NO_PICKS, token.is_some()) {
-            Ok(targets) if targets.is_local_only() && borrowed.origin().is_none() => {
+            Ok(targets) if targets.is_local_only() => {
                 let receivers = Receivers { plain: true, ..Receivers::default() };
                 self.add_to_local_batch(&targets, message.into(), receivers);
                 Stage::done(ReasonCode::Success)
             }
-            Ok(targets) => {
-                self.dispatch::<false, _>(message, &targets, None, &NO_PICKS, PriorDeliveries::default())
-            }
+            Ok(targets) => self.dispatch::<false, _>(message, &targets, None, PriorDeliveries::default()),
             Err(reason) => Stage::done(reason),
         };
         let is_routed = stage.is_routed();
@@ -226,9 +236,15 @@ impl<T> Pipeline<T> {
 
     /// Like [`admit`](Self::admit), but without its fast path, which does not check the lease, trace messages or treat
     /// retransmissions differently. `is_resent` is true if the client marked the message as one.
-    pub(crate) fn admit_slowly(&mut self, message: Message, token: Option<T>, is_resent: bool) {
+    pub(crate) fn admit_slowly(
+        &mut self,
+        message: impl Into<Arc<Message>>,
+        token: Option<T>,
+        is_resent: bool,
+    ) {
+        let message = message.into();
         let size = message.size();
-        let stage = Stage::new(Arc::new(message));
+        let stage = Stage::new(message);
         self.push(Pending { is_resent, ..Pending::new(token, stage, size) });
     }
 
@@ -316,10 +332,14 @@ impl<T> Pipeline<T> {
 
     /// Drops the messages that wait for the lease, and all later ones, if the first of them is abandoned.
     pub(crate) fn abandon_lease_wait(&mut self, is_abandoned: impl FnOnce(&T) -> bool) {
-        let first = self.pending.get(self.routed).and_then(|first| first.token.as_ref());
-        if self.waits_for_lease && first.is_some_and(is_abandoned) {
+        if self.waits_for_lease && self.next_unrouted().is_some_and(is_abandoned) {
             self.drop_unrouted();
         }
+    }
+
+    /// Returns the token of the first message that has not been sent to all its destinations.
+    pub(super) fn next_unrouted(&self) -> Option<&T> {
+        self.pending.get(self.routed)?.token.as_ref()
     }
 
     fn drop_unrouted(&mut self) {
@@ -332,19 +352,20 @@ impl<T> Pipeline<T> {
         self.is_aborted = true;
     }
 
-    /// Admits an outbox message with its recorded picks. `only` restricts it to one member of each of those shared
-    /// subscriptions.
+    /// Admits an outbox message with its picks and its [horizon](zwerm_cluster::OutboxMessage::horizon). `only` restricts
+    /// it to one member of each of those shared subscriptions. Outbox messages are accepted in any order.
     ///
     /// If the token is dropped instead of returned, the message must be admitted again to a new pipeline, because this
     /// one then drops all later messages.
-    pub(crate) fn admit_from_outbox(
+    pub(super) fn admit_from_outbox(
         &mut self,
         message: Arc<Message>,
         only: Option<Vec<TopicFilter>>,
-        recorded: Vec<Picked>,
+        picks: Picks,
+        horizon: u64,
         token: T,
     ) {
-        let picks = Picks { maybe_sent: !recorded.is_empty(), recorded };
+        self.outbox_horizon = self.outbox_horizon.max(horizon);
         let size = message.size();
         let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::new(message) };
         let selection = Selection { only: only.map(Into::into), picks }.boxed();
@@ -479,6 +500,8 @@ impl<T> Pipeline<T> {
         while self.pending.front().is_some_and(|first| first.token.is_none() && first.stage.is_complete()) {
             self.pop();
         }
+        debug_assert!(self.routed <= self.pending.len(), "the cursor is within the pending entries");
+        debug_assert!(!self.pending.is_empty() || self.bytes == 0, "an empty pipeline has no bytes");
     }
 
     /// Stores and routes the entries from the cursor on. The lease is checked once for all of them.
@@ -521,6 +544,9 @@ impl<T> Pipeline<T> {
         {
             return;
         }
+        if self.incarnation.is_none() || self.outbox_horizon > 0 {
+            self.move_completed_to_front();
+        }
         while let Some((token, reason)) = self.next_accepted() {
             if self.traced.is_some() {
                 trace_commit(&self.local.tracer, &mut self.traced, self.first - 1, reason);
@@ -545,24 +571,24 @@ impl<T> Pipeline<T> {
         });
     }
 
-    /// Moves a completed entry to the front. Redispatched messages must be accepted out of order, or two nodes that
-    /// redispatch to each other on stale routes would deadlock.
+    /// Moves the completed entries to the front. Redispatched messages must be accepted out of order, or two nodes that
+    /// redispatch to each other on stale routes would deadlock. An outbox entry must not wait for the subscribers of another.
     fn move_completed_to_front(&mut self) {
         #[cfg(feature = "sabotage")]
         if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RedispatchInAnyOrder) {
             return;
         }
-        let is_complete = |pending: &Pending<T>| pending.stage.is_complete();
-        if let Some(next) = self.pending.iter().take(self.routed).position(is_complete) {
-            self.pending.swap(0, next);
+        let mut front = 0;
+        for index in 0..self.routed {
+            if self.pending.get(index).is_some_and(|pending| pending.stage.is_complete()) {
+                self.pending.swap(front, index);
+                front += 1;
+            }
         }
     }
 
     fn next_accepted(&mut self) -> Option<(T, ReasonCode)> {
         loop {
-            if self.incarnation.is_none() {
-                self.move_completed_to_front();
-            }
             let first = self.pending.front()?;
             let Stage::Routed(routed) = &first.stage else { return None };
             let reason = routed.reason();
@@ -588,13 +614,16 @@ impl<T> Pipeline<T> {
     fn reroute(&mut self, message: Arc<Message>, groups: &[TopicFilter], reason: ReasonCode) {
         self.local.counters.redispatched.add(1);
         // Rewind the cursor to this entry. Those after it are already routed, so the cursor skips them afterwards.
-        self.routed = 0;
+        let routed = std::mem::take(&mut self.routed);
         let mut stage = self.route(message, Some(groups), &NO_PICKS, true);
         // Keep the original reason code. "No matching subscribers" would be wrong if others received the message.
         match &mut stage {
             Stage::Routed(routed) => routed.reason = reason,
             Stage::Stalled(stalled) => stalled.routed.reason = reason,
             _ => {}
+        }
+        if stage.is_routed() {
+            self.routed = routed;
         }
         if let Some(first) = self.pending.front_mut() {
             first.stage = stage;
@@ -620,6 +649,7 @@ impl<T> Pipeline<T> {
             counters: &self.local.counters,
             notifier: &self.notifier,
             source: PublishSource { node, incarnation, epoch: self.epoch },
+            routed_by: self.peer_batches.routed_by(),
             user: self.user.as_ref(),
         };
         for pending in self.pending.iter_mut().take(end).skip(self.routed) {
@@ -750,12 +780,24 @@ impl<T> Pipeline<T> {
             Ok(targets) => targets,
             Err(reason) => return Stage::done(reason),
         };
-        let prior = if picks.recorded.is_empty() {
-            PriorDeliveries::default()
-        } else {
+        let prior = if origin_of(&message).is_some() {
             picks.dispatch(&self.cluster, &self.local, &self.notifier, &mut self.picker, &message, &targets)
+        } else if self.is_far_behind(&message) {
+            redispatch_groups(&self.local, &self.notifier, &message, &targets, only)
+        } else {
+            PriorDeliveries::default()
         };
-        self.dispatch::<true, _>(message, &targets, only, picks, prior)
+        self.dispatch::<true, _>(message, &targets, only, prior)
+    }
+
+    /// Returns whether this is a QoS 1 outbox message that a destination may take for a duplicate because of its age.
+    fn is_far_behind(&self, message: &Message) -> bool {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RedispatchFarBehind) {
+            return false;
+        }
+        message.origin().is_some_and(|origin| origin.sequence + OUTBOX_WINDOW <= self.outbox_horizon)
+            && message.qos() == QoS::AtLeastOnce
     }
 
     /// Returns the targets of a message, or the reason code for its publisher if it goes nowhere.
@@ -782,14 +824,13 @@ impl<T> Pipeline<T> {
         Ok(targets)
     }
 
-    /// Dispatches a message to all its targets, except for groups that already have a recorded pick.
+    /// Dispatches a message to all its targets, except for the shared subscriptions if those are already covered.
     fn dispatch<const MAY_BE_TRACED: bool, M: Borrow<Message> + Into<Arc<Message>>>(
         &mut self,
         message: M,
         targets: &Arc<Targets>,
         only: Option<&[TopicFilter]>,
-        picks: &Picks,
-        PriorDeliveries { mut destinations, ack_waiter }: PriorDeliveries,
+        PriorDeliveries { mut destinations, ack_waiter, covers_groups }: PriorDeliveries,
     ) -> Stage {
         let borrowed: &Message = message.borrow();
         let is_from_outbox = borrowed.origin().is_some();
@@ -812,7 +853,7 @@ impl<T> Pipeline<T> {
         }
         let mut receivers = Receivers { plain: only.is_none(), ..Receivers::default() };
         for (at, group) in targets.groups.iter().enumerate() {
-            if !is_selected(group, only) || picks.has(group) {
+            if covers_groups || !is_selected(group, only) {
                 continue;
             }
             let lanes = &self.cluster.lanes;

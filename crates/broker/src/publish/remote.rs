@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tokio::time::{Duration, Instant, timeout};
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
-use zwerm_cluster::forward::{Lane, Target};
+use zwerm_cluster::forward::{Lane, Provenance, Target};
 use zwerm_cluster::{Cluster, NodeId, ShardError};
 use zwerm_routing::Destination;
 use zwerm_wire::{QoS, ReasonCode};
@@ -85,7 +85,7 @@ impl RemoteDispatch<'_> {
                 Destination::Node(node)
                     if target.groups.is_empty() || message.qos() == QoS::AtMostOnce || picked.is_some() =>
                 {
-                    self.push_to_lane(node, *picked, target, is_sole, &message, || acks.ack_guard())
+                    self.push_to_lane(node, picked.as_ref(), target, is_sole, &message, || acks.ack_guard())
                 }
                 Destination::Node(node) => {
                     let ack_waiter = AckWaiter::new(self.notifier.clone());
@@ -103,7 +103,7 @@ impl RemoteDispatch<'_> {
                     self.enqueue_qos0(shard, target, &message)
                 }
                 Destination::Shard(shard) => {
-                    let enqueue = || message.enqueue_command(target, self.stamp());
+                    let enqueue = || message.enqueue_command(target, self.stamp(), self.batches.routed_by());
                     match self.cluster.shards.enqueue(shard, enqueue, || acks.ack_guard()) {
                         Ok(()) => None,
                         Err(ShardError::Busy) => Some(FullQueue::Shard(shard)),
@@ -135,7 +135,7 @@ impl RemoteDispatch<'_> {
     #[inline(never)]
     fn enqueue_qos0(&self, shard: u32, target: &Target, message: &Message) -> Option<FullQueue> {
         let shards = &self.cluster.shards;
-        let enqueue = || message.enqueue_command(target, self.stamp());
+        let enqueue = || message.enqueue_command(target, self.stamp(), self.batches.routed_by());
         if !shards.space.is_full(shard) {
             match shards.enqueue_unconfirmed(shard, enqueue) {
                 Ok(()) => return None,
@@ -157,7 +157,7 @@ impl RemoteDispatch<'_> {
     fn push_to_lane(
         &self,
         node: NodeId,
-        picked: Option<PickedIncarnation>,
+        picked: Option<&PickedIncarnation>,
         target: &Target,
         is_sole: bool,
         message: &Message,
@@ -167,13 +167,13 @@ impl RemoteDispatch<'_> {
         let is_picked =
             |lane: &Arc<Lane>| picked.is_none_or(|picked| picked.incarnation == lane.incarnation());
         let Some(lane) = self.cluster.lanes.get(node).filter(is_picked) else {
-            if let Some(PickedIncarnation { incarnation, maybe_sent }) = picked {
+            if let Some(PickedIncarnation { incarnation, sole_sender }) = picked {
                 for group in &target.groups {
                     let body = message.body(false, Instant::now);
                     self.cluster.in_doubt.add_from_outbox(
                         node,
-                        incarnation,
-                        maybe_sent,
+                        *incarnation,
+                        sole_sender.clone(),
                         group.filter.clone(),
                         body,
                     );
@@ -187,12 +187,9 @@ impl RemoteDispatch<'_> {
         };
         let ack_guard = || (qos != QoS::AtMostOnce).then(&mut ack_guard);
         let body = message.body(is_sole, Instant::now);
-        let pushed = match picked {
-            Some(PickedIncarnation { maybe_sent: true, .. }) => {
-                lane.push_possibly_sent(target, body, ack_guard)
-            }
-            _ => lane.push(qos, target, body, ack_guard),
-        };
+        let sole_sender = picked.and_then(|picked| picked.sole_sender.clone());
+        let provenance = Provenance { routed_by: self.batches.routed_by(), sole_sender };
+        let pushed = lane.push(qos, target, body, provenance, ack_guard);
         pushed.is_err().then_some(FullQueue::Lane(lane))
     }
 }

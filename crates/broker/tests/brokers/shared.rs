@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use zwerm_broker::{Config, SharedStrategy};
 use zwerm_cluster::ack::{AckWaiter, Notifier};
-use zwerm_cluster::forward::{Body, Record, Target};
+use zwerm_cluster::forward::{Body, Provenance, Record, Target};
 use zwerm_wire::{PacketId, QoS, TopicFilter, TopicName};
 
 use crate::client::{Brokers, Client, WithBrokers as _, numbers, publish, sub_filter};
@@ -144,7 +144,10 @@ async fn qos_2_without_a_local_member_is_committed_before_it_is_confirmed() {
     let notifier = Notifier::new();
     let lane = world.cluster(1).lanes.get(3).unwrap();
     let waiter = AckWaiter::new(notifier.clone());
-    lane.push(QoS::ExactlyOnce, &target, Body::encode(&record.outgoing()), || Some(waiter.guard())).unwrap();
+    lane.push(QoS::ExactlyOnce, &target, Body::encode(&record.outgoing()), Provenance::default(), || {
+        Some(waiter.guard())
+    })
+    .unwrap();
     lane.wake();
     while !waiter.is_complete() {
         notifier.wait().await;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use zwerm_cluster::NodeId;
 use zwerm_cluster::ack::{AckWaiter, Notifier};
-use zwerm_cluster::forward::{Body, Record, Target};
+use zwerm_cluster::forward::{Body, Provenance, Record, Target};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use crate::recorder::{App, Recorded as _};
@@ -42,7 +42,8 @@ fn forward_with(
     };
     let waiter = AckWaiter::new(Notifier::new());
     let lane = world.cluster(from).lanes.get(to).unwrap();
-    lane.push(qos, &target, Body::encode(&record.outgoing()), || Some(waiter.guard())).unwrap();
+    lane.push(qos, &target, Body::encode(&record.outgoing()), Provenance::default(), || Some(waiter.guard()))
+        .unwrap();
     lane.wake();
     waiter
 }

@@ -40,6 +40,8 @@ impl Connections for Callbacks {
         self.0.kicks.lock().push((client_id.to_owned(), epoch));
     }
 
+    fn fence(&self, _: &str, _: u64) {}
+
     fn wait_closed(&self, _: &str, _: u64) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }

@@ -32,6 +32,8 @@ pub(super) struct ColdState<S> {
     pub(super) traced: TracedInFlight,
     /// Set if the client has a mount point.
     pub(super) mounted: Option<Box<Mounted>>,
+    /// Whether the client gave the connection up before CONNACK, so that its QoS 2 exchanges are not continued.
+    pub(super) ignores_qos2: bool,
     /// The cause of a rejection, if CONNACK should name it.
     pub(super) rejection: Option<AttachError>,
 }
@@ -47,6 +49,7 @@ impl<S> Default for ColdState<S> {
             stall: None,
             sequencer: None,
             mounted: None,
+            ignores_qos2: false,
             rejection: None,
             traced: TracedInFlight::default(),
         }

@@ -227,7 +227,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     fn acknowledge_unsent(&mut self, delivery: &Delivery) {
         if let Some((attachment, packet_id)) = self.attachment.as_mut().zip(delivery.packet_id) {
-            attachment.acknowledged(packet_id, Stage::Done);
+            attachment.acknowledged(packet_id, Stage::Unsent);
         }
     }
 }

@@ -21,13 +21,14 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use zwerm_authn::{Login, Scram};
-use zwerm_broker::{AttachError, Attachment, Detach};
+use zwerm_broker::{AttachError, Attachment, Attempt, Detach, SendWindow};
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
 use zwerm_transport::{Link, Output, Peer, linger};
 use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
 
-use super::closing::{Closing, disconnect_reason, wait_flushed};
+use super::closing::{Closing, disconnect_reason, wait_accepted, wait_flushed};
 use super::cold_state::ColdState;
+use super::leased_input::LeasedInput;
 use super::monitoring::describe;
 use super::notes::LogState;
 use super::stall::Stall;
@@ -95,7 +96,7 @@ pub(super) struct Driver<L, E: Extension> {
     pub(super) shared: Arc<Shared<E>>,
     pub(super) session: Session,
     pub(super) decoder: Decoder,
-    pub(super) input: zwerm_transport::Input,
+    pub(super) input: LeasedInput,
     pub(super) output: Output,
     pub(super) attachment: Option<Attachment>,
     pub(super) cold: Option<Box<ColdState<E::Sequencer>>>,
@@ -116,8 +117,6 @@ pub(super) struct Driver<L, E: Extension> {
     pub(super) readable: bool,
     /// Whether the mailbox may have deliveries.
     pub(super) has_deliveries: bool,
-    /// Whether the lease was found valid in this turn, after the last read. It saves reading the clock for each packet.
-    pub(super) has_seen_lease: bool,
     /// The pending close, if any. Boxed because it is needed only once.
     pub(super) closing: Option<Box<Closing>>,
 }
@@ -162,7 +161,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             session,
             decoder,
             shared,
-            input: zwerm_transport::Input::default(),
+            input: LeasedInput::default(),
             output: Output::default(),
             attachment: None,
             cold: None,
@@ -175,7 +174,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
             backlog: false,
             readable: false,
             has_deliveries: false,
-            has_seen_lease: false,
             closing: None,
         }
     }
@@ -211,7 +209,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Does all work that is possible without waiting, and then writes once.
     fn turn(&mut self, now: Instant) {
-        self.has_seen_lease = false;
+        self.input.forget_lease();
         self.session.lend_outputs(OUTPUTS.take());
         self.handle_kick(now);
         self.send_deferred(now);
@@ -226,7 +224,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.finish_close(now);
         self.write(now);
         self.report_turn();
-        self.has_seen_lease = false;
+        self.input.forget_lease();
         self.counts.flush(&self.shared.counters);
         OUTPUTS.set(self.session.reclaim_outputs());
     }
@@ -342,6 +340,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Authenticates the client and claims its client ID. The connection does nothing else meanwhile, and both steps
     /// are bounded.
     async fn attach(&mut self, mut connect: Box<Connect>) {
+        let read_at = Instant::now();
         apply_certificate_name(&self.peer, &mut connect);
         let client_id = &connect.client_id;
         let username = &connect.username;
@@ -370,7 +369,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let scram = self.exchange.take().and_then(|scram| scram.proof);
         let input = match shared.logins.log_in(&mut connect, scram, &self.peer).await {
             Ok(login) => match self.wait_for_lease().await {
-                Ok(()) => self.claim(&connect, login).await,
+                Ok(()) => self.claim(&connect, login, read_at).await,
                 Err(_) if self.session.is_closed() => return,
                 Err(reason) => Input::Refused(reason),
             },
@@ -425,14 +424,20 @@ impl<L: Link, E: Extension> Driver<L, E> {
         Ok(())
     }
 
-    async fn claim(&mut self, connect: &Connect, login: Login) -> Input {
+    async fn claim(&mut self, connect: &Connect, login: Login, read_at: Instant) -> Input {
         let expires_at = login.until.map(Instant::into_std);
         let identity = self.shared.logins.identity(connect.username.as_deref(), login, &self.peer);
         if let Some(refused) = self.check_mounted_id(&connect.client_id, &identity) {
             return refused;
         }
-        match self.shared.broker.attach(connect, identity).await {
+        let window =
+            SendWindow { messages: self.session.inflight_limit(), qos2: self.session.inflight_limit_qos2() };
+        let attempt = Attempt { read_at, is_closed: self.link.is_read_closed(), window: Some(window) };
+        match self.shared.broker.attach_attempt(connect, identity, attempt).await {
             Ok(attached) => {
+                if attached.must_ignore_qos2(self.link.is_read_closed()) {
+                    self.cold.get_or_insert_default().ignores_qos2 = true;
+                }
                 // A client without an ID is assigned a new one each time.
                 if attached.assigned_client_id.is_none() {
                     self.record_connect(attached.attachment.client_id(), attached.waited_for_previous);
@@ -559,6 +564,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 attachment.mark_closing();
                 // Anything that is lost on timeout was never acknowledged.
                 drop(timeout(FLUSH_TIMEOUT, wait_flushed(&mut attachment, &mut responses)).await);
+                wait_accepted(&mut attachment).await;
                 if let Some(shares) = cold.and_then(|cold| cold.unacked_shared) {
                     attachment.return_unacknowledged(shares.into_deliveries());
                 }

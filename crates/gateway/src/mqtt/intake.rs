@@ -11,7 +11,8 @@ use zwerm_broker::{Accepted, Admission, Attachment, Stage};
 use zwerm_session::{Input, Output};
 use zwerm_transport::{Filled, Link};
 use zwerm_wire::{
-    DecodeError, Packet, PacketId, Protocol, Publish, ReasonCode, Subscribe, Unsubscribe, encode_within,
+    Ack, DecodeError, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, Subscribe, Unsubscribe,
+    encode_within,
 };
 
 use super::driver::Driver;
@@ -44,6 +45,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
                     }
                     if self.cold.is_some() {
                         self.record_packet(len_before, &packet, now);
+                        if self.is_ignored(&packet) {
+                            continue;
+                        }
                     }
                     self.handle_packet(packet, now);
                 }
@@ -99,9 +103,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
+    /// See [`Attached::must_ignore_qos2`](zwerm_broker::Attached::must_ignore_qos2).
+    fn is_ignored(&self, packet: &Packet) -> bool {
+        self.cold.as_ref().is_some_and(|cold| cold.ignores_qos2)
+            && matches!(packet, Packet::PubRel(_) | Packet::Publish(Publish { qos: QoS::ExactlyOnce, .. }))
+    }
+
     /// Reads once.
     pub(super) fn fill(&mut self, now: Instant) {
-        self.has_seen_lease = false;
         match self.input.fill(&mut self.link) {
             Ok(Filled::Eof) => self.begin_close(Input::LinkClosed, now),
             Ok(Filled::Drained(count)) => self.record_read(count, false, now),
@@ -216,7 +225,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
             publish = prepared;
         }
         let Some(attachment) = &mut self.attachment else { return };
-        self.busy = attachment.publish_in_batch(publish, now, &mut self.has_seen_lease) == Admission::Busy;
+        let lease = self.input.lease(attachment);
+        self.busy = attachment.publish_in_batch(publish, now, lease) == Admission::Busy;
         if let Some(pause) = self.shared.memory_pressure.pause() {
             self.cold.get_or_insert_default().rates.get_or_insert_default().pause_for(pause, now);
             self.shared.counters.publishers_held_total.increment();
@@ -325,9 +335,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Returns whether this node has held its lease in this turn, after the last read.
     fn has_lease(&mut self) -> bool {
-        self.has_seen_lease =
-            self.has_seen_lease || self.attachment.as_ref().is_none_or(Attachment::is_serving);
-        self.has_seen_lease
+        self.attachment.as_ref().is_none_or(|attachment| self.input.lease(attachment).is_some())
     }
 
     /// Returns whether replies are waiting for the lease.
@@ -388,6 +396,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn take_commits(&mut self, now: Instant) {
         while let Some(packet_id) = self.attachment.as_mut().and_then(Attachment::next_received) {
             self.feed(Input::Received(packet_id), now);
+        }
+        while let Some(packet_id) = self.attachment.as_mut().and_then(Attachment::next_withdrawn) {
+            // The session does not track it, and ignores the PUBCOMP.
+            self.send_or_defer(Packet::PubRel(Ack::success(packet_id)), now);
         }
         while let Some((packet_id, reason)) = self.attachment.as_mut().and_then(Attachment::next_completed) {
             self.feed(Input::Completed { packet_id, reason }, now);

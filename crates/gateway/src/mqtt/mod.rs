@@ -9,6 +9,7 @@ mod connect_checks;
 mod delivery;
 mod driver;
 mod intake;
+mod leased_input;
 mod monitoring;
 mod notes;
 mod stall;

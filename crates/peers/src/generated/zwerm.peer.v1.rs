@@ -572,6 +572,10 @@ pub struct ForwardBatch {
     /// does not report it.
     #[prost(uint64, tag = "6")]
     pub taken_ms: u64,
+    /// The incarnation of the sender that routed the records, which are dropped if it was declared down. 0 if they may have been
+    /// acknowledged already, or if the sender does not report it.
+    #[prost(uint64, tag = "7")]
+    pub routed_by: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardAck {

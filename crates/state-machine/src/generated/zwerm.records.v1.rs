@@ -889,7 +889,7 @@ pub struct ShardCommand {
     pub at_ms: u64,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -975,6 +975,12 @@ pub mod shard_command {
         /// From level 5: starts counting the messages that a queue drops.
         #[prost(message, tag = "33")]
         CountDrops(super::CountDrops),
+        /// From level 6: outbox entries were published out of order.
+        #[prost(message, tag = "34")]
+        OutboxProgress(super::OutboxProgress),
+        /// From level 6: asks whether outbox entries were published.
+        #[prost(message, tag = "35")]
+        CheckOutbox(super::CheckOutbox),
     }
 }
 /// One entry of a shard group's log. A numbered batch is applied only once: a duplicate of a producer's last batch gets
@@ -1058,6 +1064,14 @@ pub struct Claim {
     /// From level 4: the connection is part of the broker, and produces no presence events of its own.
     #[prost(bool, tag = "21")]
     pub silent: bool,
+    /// From level 6: the earliest time at which the CONNECT may have arrived; 0 means unknown. A late claim is rejected with
+    /// STALE_EPOCH if a newer CONNECT of the client was accepted.
+    #[prost(uint64, tag = "22")]
+    pub arrived_ms: u64,
+    /// From level 6: the maximum number of QoS 2 messages that the owner sends before the shard has recorded their PUBREC;
+    /// 0 means unknown.
+    #[prost(uint32, tag = "23")]
+    pub qos2_window: u32,
 }
 /// From level 4: asks for the presence events of a command, and provides their details. Unknown values are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1117,6 +1131,19 @@ pub struct Claimed {
     /// From level 4: true if the connection has a `connected` event, so that its release must give a reason.
     #[prost(bool, tag = "10")]
     pub announced: bool,
+    /// If the claim has `arrived_ms`: for each topic, the last outbox entry that the client's next messages must follow.
+    #[prost(message, repeated, tag = "11")]
+    pub unpublished: ::prost::alloc::vec::Vec<UnpublishedEntry>,
+}
+/// A will or a retained QoS 2 message of an earlier connection that is still in the outbox.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnpublishedEntry {
+    /// Its sequence number in the outbox.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The hash of its topic; 0 means unknown.
+    #[prost(fixed64, tag = "2")]
+    pub topic_id: u64,
 }
 /// The state that a new owner needs to resume a persistent session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1224,7 +1251,7 @@ pub struct Unsubscribed {
 }
 /// Identifies an outbox entry, for deduplication. Each destination (retained messages, non-shared subscriptions, each
 /// shared subscription, one client) deduplicates separately. An entry is never published until all entries 1,024 or more
-/// before it are drained.
+/// before it are drained, or were sent to the same destinations.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {
     /// The shard.
@@ -1256,6 +1283,9 @@ pub struct Enqueue {
     /// From level 4: the message was accepted for another member before, so a full queue takes it without dropping anything.
     #[prost(bool, tag = "6")]
     pub redispatched: bool,
+    /// From level 6: the incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
+    #[prost(uint64, tag = "7")]
+    pub incarnation: u64,
 }
 /// The reply to `Enqueue` and `Deliver`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1546,6 +1576,9 @@ pub struct Delay {
     /// Set if the message comes from a shard's outbox.
     #[prost(message, optional, tag = "3")]
     pub origin: ::core::option::Option<Origin>,
+    /// From level 6: the incarnation of the proposing node that routed the message, or 0. If it is dead, the command is rejected.
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
 }
 /// A connection, as the holder of an exclusive subscription.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1742,6 +1775,33 @@ pub struct OutboxPublished {
     #[prost(uint64, tag = "1")]
     pub upto: u64,
 }
+/// Like `OutboxPublished`, while some entries remain unconfirmed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutboxProgress {
+    /// All entries up to and including this one were published.
+    #[prost(uint64, tag = "1")]
+    pub upto: u64,
+    /// The later entries that were published.
+    #[prost(uint64, repeated, tag = "2")]
+    pub published: ::prost::alloc::vec::Vec<u64>,
+    /// A leader may publish beyond the entries up to this one, although they remain.
+    #[prost(uint64, tag = "3")]
+    pub passed: u64,
+}
+/// Asks whether outbox entries were published. It changes nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckOutbox {
+    /// The sequence numbers of the entries.
+    #[prost(uint64, repeated, tag = "1")]
+    pub sequences: ::prost::alloc::vec::Vec<u64>,
+}
+/// The reply to `CheckOutbox`, and to a `Complete` whose PUBCOMP must wait for a retained message to be stored.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutboxPending {
+    /// The first of the entries that is still in the outbox; 0 means none.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+}
 /// Fixes the shared subscription destinations of a QoS 2 outbox entry, so that any node that publishes it again uses the
 /// same ones. Rejected if the entry does not exist or already has other destinations.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1789,7 +1849,7 @@ pub struct PickedNode {
 pub struct ShardReply {
     #[prost(
         oneof = "shard_reply::Reply",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub reply: ::core::option::Option<shard_reply::Reply>,
 }
@@ -1833,6 +1893,9 @@ pub mod shard_reply {
         /// The reply to `ListQueued`.
         #[prost(message, tag = "12")]
         QueueListing(super::QueueListing),
+        /// From level 6: the reply to `CheckOutbox`, and to `Complete` for a retained message.
+        #[prost(message, tag = "13")]
+        OutboxPending(super::OutboxPending),
     }
 }
 /// A record of a control snapshot. The head comes first, then nodes ordered by ID, then routes ordered by node and
@@ -2167,7 +2230,7 @@ pub struct DelayedRecord {
     pub bytes: u32,
 }
 /// The counters of a shard.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardHead {
     /// The last epoch assigned.
     #[prost(uint64, tag = "1")]
@@ -2181,6 +2244,25 @@ pub struct ShardHead {
     /// The number of route changes so far.
     #[prost(uint64, tag = "4")]
     pub routes_version: u64,
+    /// From level 6: the highest `OutboxProgress.passed`.
+    #[prost(uint64, tag = "5")]
+    pub outbox_passed: u64,
+    /// From level 6: the recent connections whose client has no registry entry any more, oldest first.
+    #[prost(message, repeated, tag = "6")]
+    pub ended: ::prost::alloc::vec::Vec<EndedConnection>,
+    /// From level 6: the newest `arrived_ms` that was evicted from `ended`.
+    #[prost(uint64, tag = "7")]
+    pub evicted_ms: u64,
+}
+/// A connection that has ended. Used to reject stale claims.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndedConnection {
+    /// The hash of its client ID.
+    #[prost(fixed64, tag = "1")]
+    pub client: u64,
+    /// As in `ClientRecord`.
+    #[prost(uint64, tag = "2")]
+    pub arrived_ms: u64,
 }
 /// A shard's state for one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2237,6 +2319,9 @@ pub struct ClientRecord {
     /// From level 4: the connection produces no presence events.
     #[prost(bool, tag = "12")]
     pub silent: bool,
+    /// From level 6: the newest `Claim.arrived_ms` that was accepted for the client.
+    #[prost(uint64, tag = "16")]
+    pub arrived_ms: u64,
 }
 /// A persistent session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2286,6 +2371,9 @@ pub struct SessionRecord {
     /// The number of messages that `RemoveQueued` has removed, if drops are counted; otherwise 0. From level 5.
     #[prost(uint64, tag = "15")]
     pub removed: u64,
+    /// The `qos2_window` of the current claim. From level 6.
+    #[prost(uint32, tag = "16")]
+    pub qos2_window: u32,
 }
 /// The IDs of consecutive positions in the queue of a connector, which an earlier cluster assigned.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2309,6 +2397,9 @@ pub struct ReceivedRecord {
     /// Bytes of its payload and topic.
     #[prost(uint32, tag = "3")]
     pub bytes: u32,
+    /// From level 6: the hash of its topic if it is retained, and otherwise 0.
+    #[prost(fixed64, tag = "4")]
+    pub retained_topic_id: u64,
 }
 /// A chunk of up to 64 consecutive queue positions, starting at 64 * `index`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2431,6 +2522,12 @@ pub struct OutboxRecord {
     /// The client whose will this is, or empty for other messages.
     #[prost(string, tag = "7")]
     pub will_of: ::prost::alloc::string::String,
+    /// From level 6: the client whose retained QoS 2 message this is, or empty for other messages.
+    #[prost(string, tag = "8")]
+    pub retained_of: ::prost::alloc::string::String,
+    /// From level 6: with `will_of` or `retained_of`, the hash of the topic; 0 means unknown.
+    #[prost(fixed64, tag = "9")]
+    pub topic_id: u64,
 }
 /// Why a node is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2640,7 +2737,7 @@ impl Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum QueueFull {
-    /// Drops the oldest messages, including those in flight.
+    /// Drops the oldest messages, including those in flight, except for the `qos2_window` of a connected client.
     DropOldest = 0,
     /// Drops the incoming message.
     DropNewest = 1,

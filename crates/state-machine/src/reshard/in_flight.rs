@@ -32,6 +32,10 @@ pub struct InFlight {
     started: BTreeMap<u32, u64>,
     /// The shared subscriptions that have, or may have, received each entry.
     served: BTreeMap<Position, BTreeSet<String>>,
+    /// The shared subscriptions of each entry that were assigned to a shard, each with that shard.
+    picked: BTreeMap<Position, Vec<(u32, String)>>,
+    /// The newest entry that each shard has received from each outbox, by the receiving and the sending shard.
+    newest: BTreeMap<(u32, u32), u64>,
     /// The entries that some shard has queued for non-shared subscriptions, or stored as a delayed message.
     arrived: BTreeSet<Position>,
     /// The shared subscriptions of persistent sessions, and whether they queue QoS 0 messages.
@@ -48,19 +52,25 @@ struct FrontEntry {
 impl InFlight {
     /// Examines an old shard. Call it for all of them before anything else.
     pub fn survey(&mut self, shard: u32, state: &Shard) {
-        for (sequence, entry) in state.outbox().take(OUTBOX_WINDOW as usize) {
+        let first = state.outbox().next().map_or(0, |(sequence, _)| sequence);
+        let end = first.max(state.outbox_passed()).saturating_add(OUTBOX_WINDOW);
+        for (sequence, entry) in state.outbox().take_while(|(sequence, _)| *sequence < end) {
             let is_for_all = entry.target == Target::All;
             self.front.insert((shard, sequence), FrontEntry { number: entry.message, is_for_all });
-            // The picked node may have sent the message to a member, and it will never tell.
-            for picked in
-                entry.picks.iter().filter(|picked| matches!(picked.location, PickLocation::Node { .. }))
-            {
-                self.served.entry((shard, sequence)).or_default().insert(picked.group.to_string());
-                self.start(shard, sequence);
+            for picked in &entry.picks {
+                let group = picked.group.to_string();
+                if let PickLocation::Shard(destination) = picked.location {
+                    self.picked.entry((shard, sequence)).or_default().push((destination, group));
+                } else {
+                    // The picked node may have sent the message to a member, and it will never tell.
+                    self.served.entry((shard, sequence)).or_default().insert(group);
+                    self.start(shard, sequence);
+                }
             }
         }
         for record in state.outbox_dedup.records() {
             self.start(record.shard, record.newest);
+            self.newest.insert((shard, record.shard), record.newest);
             for arrival in record.seen {
                 let position = (record.shard, arrival.sequence);
                 match arrival.destination {
@@ -122,7 +132,7 @@ impl InFlight {
     /// Returns the entries that replace one of an old outbox, because they remain to be published.
     pub(super) fn remainder(&self, shard: u32, entry: OutboxRecord) -> Vec<OutboxRecord> {
         let position = (shard, entry.sequence);
-        let is_served = |group: &str| self.served.get(&position).is_some_and(|served| served.contains(group));
+        let is_served = |group: &str| self.is_served(position, group);
         // A pick of an old shard means nothing now, and `served` shows whether the message arrived there.
         let entry = OutboxRecord { picks: Vec::new(), ..entry };
         let is_done = match self.messages.get(&position) {
@@ -136,6 +146,20 @@ impl InFlight {
             }
         };
         if is_done { Vec::new() } else { vec![entry] }
+    }
+
+    /// Returns whether a shared subscription may have received an entry. A shard forgets the arrivals that are far behind
+    /// its newest, but they were sent before that one.
+    fn is_served(&self, position: Position, group: &str) -> bool {
+        let (source, sequence) = position;
+        let is_forgotten = |shard: u32| {
+            self.newest
+                .get(&(shard, source))
+                .is_some_and(|newest| sequence.saturating_add(OUTBOX_WINDOW) <= *newest)
+        };
+        let mut picked = self.picked.get(&position).into_iter().flatten();
+        self.served.get(&position).is_some_and(|served| served.contains(group))
+            || picked.any(|(shard, picked)| picked == group && is_forgotten(*shard))
     }
 
     /// Returns the shared subscriptions that would queue a message.

@@ -300,6 +300,7 @@ impl Target {
             outbox_sequence: self.last_outbox_sequence,
             message: self.renumber(u64::MAX),
             routes_version: self.state.routes_version(),
+            ..ShardHead::default()
         }))
     }
 }

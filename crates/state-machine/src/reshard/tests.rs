@@ -225,8 +225,11 @@ fn topics_filters_and_wills_move_to_their_new_shards() {
                 old.of(&filter),
                 Command::AcquireExclusive(AcquireExclusive { filter, by, gone: None }),
             );
-            let delay =
-                Delay { message: Some(message("t/late", &format!("late {name}"))), delay_s: 5, origin: None };
+            let delay = Delay {
+                message: Some(message("t/late", &format!("late {name}"))),
+                delay_s: 5,
+                ..Delay::default()
+            };
             old.apply(old.of("t/late"), Command::Delay(delay));
         }
         // Only one shard has learned that the node is lost.

@@ -144,9 +144,16 @@ impl Chunk {
         Some(Removed { message: slot.message, bytes: slot.bytes, options })
     }
 
-    /// Returns the first pending offset.
-    pub(super) fn oldest(&self) -> Option<u8> {
-        (self.pending != 0).then(|| self.pending.trailing_zeros() as u8)
+    /// Returns the bits of the pending messages that have QoS 2.
+    pub(super) fn pending_qos2(&self) -> u64 {
+        let is_qos2 = |options: &Arc<DeliveryOptions>| options.qos == QoS::ExactlyOnce;
+        match self.options.iter().filter(|options| is_qos2(options)).count() {
+            0 => 0,
+            all if all == self.options.len() => self.pending,
+            _ => offsets(self.pending)
+                .filter(|offset| self.slot(*offset).and_then(|slot| self.options(slot)).is_some_and(is_qos2))
+                .fold(0, |bits, offset| bits | 1 << offset),
+        }
     }
 
     /// Returns the pending messages from offset `from` on. `index` is the chunk's index.

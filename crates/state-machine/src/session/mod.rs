@@ -32,7 +32,9 @@ pub struct Session {
     max_bytes: u64,
     when_full: i32,
     /// The maximum number of unfinished positions that the current owner may have sent.
-    window: u32,
+    window: u16,
+    /// The maximum number of pending QoS 2 positions among them, or 0 if the owner has not said.
+    qos2_window: u16,
     /// A previous owner may have sent messages up to this position.
     maybe_sent: u64,
     pub(crate) subscriptions: SmallMap<TopicFilter, Options>,
@@ -57,6 +59,8 @@ pub(crate) struct Received {
     pub(crate) message: u64,
     /// The size that counts against limits.
     pub(crate) bytes: u32,
+    /// The hash of its topic if it is retained, and otherwise 0.
+    pub(crate) retained_topic_id: u64,
 }
 
 /// The options of a subscription.
@@ -111,6 +115,7 @@ impl Session {
             max_bytes: 0,
             when_full: 0,
             window: 0,
+            qos2_window: 0,
             maybe_sent: 0,
             subscriptions: SmallMap::new(),
             queue: Queue::default(),
@@ -127,14 +132,14 @@ impl Session {
         self.max_messages = messages;
         self.max_bytes = bytes;
         self.when_full = full;
-        self.window = window_of(claim);
+        (self.window, self.qos2_window) = windows_of(claim);
         self.replay = Replay::default();
     }
 
     /// Returns whether [`apply_claim`](Self::apply_claim) would change anything.
     pub(crate) fn differs_from(&self, claim: &Claim) -> bool {
         self.limit() != claim.queue.unwrap_or_default()
-            || self.window != window_of(claim)
+            || (self.window, self.qos2_window) != windows_of(claim)
             || !self.replay.is_empty()
     }
 
@@ -143,9 +148,10 @@ impl Session {
         self.maybe_sent = self.maybe_sent.max(position.min(self.queue.last()));
     }
 
-    /// Handles an owner that is gone without a report. It can have sent at most its window of unfinished positions.
+    /// Handles an owner that is gone without a report. It sends in order, and within its windows.
     pub(crate) fn record_abandoned(&mut self) {
-        self.record_sent(self.queue.window_end(self.window));
+        let qos2_window = if self.qos2_window == 0 { self.window } else { self.qos2_window };
+        self.record_sent(self.queue.window_end(self.window.into(), qos2_window.into()));
     }
 
     /// Returns the last position that a previous owner may have sent.
@@ -169,22 +175,47 @@ impl Session {
     }
 
     /// Queues a message within the limits.
-    pub(crate) fn offer(&mut self, message: u64, bytes: u32, options: DeliveryOptions) -> OfferOutcome {
+    pub(crate) fn offer(
+        &mut self,
+        message: u64,
+        bytes: u32,
+        options: DeliveryOptions,
+        is_connected: impl FnOnce(&str) -> bool,
+    ) -> OfferOutcome {
         let mut offered = OfferOutcome::default();
         if self.is_full(bytes) {
             let too_large = self.max_bytes > 0 && u64::from(bytes) > self.max_bytes;
             if too_large || self.limit().full() == QueueFull::DropNewest {
                 return offered;
             }
+            let is_connected = is_connected(&self.client);
             // Bound the work, because a new claim may have lowered the limit of a long queue.
             while self.is_full(bytes) && offered.dropped.len() < MAX_DROPPED {
-                let Some(removed) = self.queue.drop_oldest() else { break };
+                let Some(removed) = self.drop_oldest(is_connected) else { return offered };
                 offered.dropped.push(removed.message);
             }
         }
         self.queue.push(message, bytes, options);
         offered.queued = true;
         offered
+    }
+
+    /// Removes the oldest message that may be dropped.
+    ///
+    /// A client that has received a QoS 2 message takes the next one with that packet ID for a duplicate, until it gets
+    /// a PUBREL (P2). For an offline client, such a position therefore stays open, and its PUBREL is sent on resumption.
+    /// The owner of a connected client would not learn of that, so the messages that it may have sent are not dropped.
+    pub(crate) fn drop_oldest(&mut self, is_connected: bool) -> Option<Removed> {
+        let releases = self.qos2_window > 0;
+        #[cfg(feature = "sabotage")]
+        let releases = releases && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReleaseDroppedQos2);
+        let position = if releases && is_connected {
+            self.queue.oldest_except(self.qos2_window.into(), self.maybe_sent)
+        } else {
+            self.queue.oldest_except(0, 0)
+        }?;
+        let released = (releases && position <= self.maybe_sent).then(|| self.queue.release(position));
+        released.flatten().or_else(|| self.queue.finish(position))
     }
 
     /// Queues a message regardless of the limits.
@@ -250,8 +281,10 @@ impl Session {
     }
 }
 
-fn window_of(claim: &Claim) -> u32 {
-    if claim.window == 0 { MAX_WINDOW } else { claim.window.min(MAX_WINDOW) }
+/// Returns the window of a claim, and its window for QoS 2. No more than 65,535 packet IDs exist.
+fn windows_of(claim: &Claim) -> (u16, u16) {
+    let capped = |window: u32| u16::try_from(window).unwrap_or(u16::MAX);
+    (capped(if claim.window == 0 { MAX_WINDOW } else { claim.window }), capped(claim.qos2_window))
 }
 
 impl QueueUsage {

@@ -100,18 +100,29 @@ impl Queue {
         removed
     }
 
-    /// Removes the oldest pending message, and marks its position as done.
-    pub(crate) fn drop_oldest(&mut self) -> Option<Removed> {
-        let pending =
-            self.chunks.starting_at(&self.oldest).find_map(|(index, chunk)| Some((*index, chunk.oldest()?)));
+    /// Returns the oldest pending position, except for the first `spared` with QoS 2 and those with QoS 2 up to
+    /// `spared_upto`.
+    pub(crate) fn oldest_except(&mut self, mut spared: u32, spared_upto: u64) -> Option<u64> {
+        let first = self.chunks.starting_at(&self.oldest).find(|(_, chunk)| chunk.pending != 0);
         debug_assert_eq!(
-            pending.is_some(),
+            first.is_some(),
             self.usage.messages > 0,
             "the search hint skips no pending message"
         );
-        let (index, offset) = pending?;
-        self.oldest = index;
-        self.finish(index * CHUNK_SIZE + u64::from(offset))
+        self.oldest = *first?.0;
+        self.chunks.starting_at(&self.oldest).find_map(|(index, chunk)| {
+            let qos2 = chunk.pending_qos2();
+            if qos2 == chunk.pending && qos2.count_ones() <= spared {
+                spared -= qos2.count_ones();
+                return None;
+            }
+            offsets(chunk.pending).find_map(|offset| {
+                let position = index * CHUNK_SIZE + u64::from(offset);
+                let is_spared = qos2 & (1 << offset) != 0 && (spared > 0 || position <= spared_upto);
+                spared = spared.saturating_sub(is_spared.into());
+                (!is_spared).then_some(position)
+            })
+        })
     }
 
     /// Returns the pending messages after a position, in order.
@@ -138,22 +149,19 @@ impl Queue {
         })
     }
 
-    /// Returns the last of the first `count` unfinished positions, or 0 if there are none.
-    pub(crate) fn window_end(&self, count: u32) -> u64 {
-        let mut remaining = count;
-        let mut reached = 0;
-        for (index, chunk) in self.chunks.iter() {
-            let here = chunk.unfinished();
-            let take = remaining.min(here.count_ones());
-            if let Some(offset) = offsets(here).take(take as usize).last() {
-                reached = index * CHUNK_SIZE + u64::from(offset);
-            }
-            remaining -= take;
-            if remaining == 0 {
-                break;
-            }
-        }
-        reached
+    /// Returns the last position of the longest prefix that has at most `count` unfinished positions, of which at most
+    /// `qos2` are pending with QoS 2. Returns 0 if nothing is unfinished.
+    pub(crate) fn window_end(&self, count: usize, mut qos2: usize) -> u64 {
+        let unfinished = self.chunks.iter().flat_map(|(index, chunk)| {
+            let qos2 = chunk.pending_qos2();
+            offsets(chunk.unfinished())
+                .map(move |offset| (index * CHUNK_SIZE + u64::from(offset), qos2 & (1 << offset) != 0))
+        });
+        let within = unfinished.take(count).map_while(|(position, is_qos2)| {
+            qos2 = qos2.checked_sub(is_qos2.into())?;
+            Some(position)
+        });
+        within.last().unwrap_or_default()
     }
 
     /// Removes the first chunk, and returns its pending messages with their positions. Returns `None` if the queue is

@@ -19,12 +19,14 @@ impl Session {
             packet_id: u32::from(*packet_id),
             number: received.message,
             bytes: received.bytes,
+            retained_topic_id: received.retained_topic_id,
         });
         SessionRecord {
             number: self.number,
             client_id: self.client.to_string(),
             limit: Some(self.limit()),
-            window: self.window,
+            window: self.window.into(),
+            qos2_window: self.qos2_window.into(),
             maybe_sent: self.maybe_sent,
             last_position: self.queue.last(),
             subscriptions: self
@@ -55,7 +57,8 @@ impl Session {
         queue.restore_last(record.last_position);
         let received = record.received.iter().map(|received| {
             let packet_id = u16::try_from(received.packet_id).ok().filter(|id| *id > 0)?;
-            Some((packet_id, Received { message: received.number, bytes: received.bytes }))
+            let ReceivedRecord { number: message, bytes, retained_topic_id, .. } = *received;
+            Some((packet_id, Received { message, bytes, retained_topic_id }))
         });
         Some(Self {
             number: record.number,
@@ -63,7 +66,8 @@ impl Session {
             max_messages: limit.messages,
             max_bytes: limit.bytes,
             when_full: limit.full,
-            window: record.window,
+            window: u16::try_from(record.window).ok()?,
+            qos2_window: u16::try_from(record.qos2_window).ok()?,
             maybe_sent: record.maybe_sent,
             subscriptions: record.subscriptions.iter().map(Options::restore).collect::<Option<_>>()?,
             queue,

@@ -7,7 +7,7 @@ use zwerm_state_machine::records::*;
 use crate::commands::*;
 
 fn delay(payload: &str, delay_s: u32) -> Delay {
-    Delay { message: Some(message("later", payload)), delay_s, origin: None }
+    Delay { message: Some(message("later", payload)), delay_s, ..Delay::default() }
 }
 
 fn published(shard: &Replica) -> Vec<String> {

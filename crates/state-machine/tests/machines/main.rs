@@ -20,3 +20,4 @@ mod random;
 mod received_time;
 mod registry;
 mod retained;
+mod successors;

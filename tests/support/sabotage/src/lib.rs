@@ -114,11 +114,34 @@ pub enum Rule {
     LastConnectWins,
     /// A suspended node that the log cannot reach hands over its shards as soon as a probe tells it so (P15).
     LearnSuspensionFromProbes,
+    /// A shard refuses a late claim whose CONNECT is older than that of the client's newest connection (P9).
+    RefuseStaleClaim,
+    /// The QoS 2 packets of a persistent connection that its client closed before CONNACK are ignored (P2).
+    IgnoreAbandonedQos2,
+    /// A client's message waits until the will of its previous connection on that topic is published (P9).
+    HoldBehindOutbox,
+    /// The PUBCOMP of a retained message waits until the message is stored (P5).
+    StoreBeforeComplete,
+    /// Messages that a node routed before it was declared down are not delivered afterward (P9).
+    FenceDeadIncarnation,
+    /// A superseded connection that does not close in time routes nothing more (P9).
+    FenceSlowTakeover,
+    /// A QoS 2 outbox message counts as unsent only if no other leader can have sent it (P2).
+    ProveSoleSender,
+    /// An outbox keeps publishing past the entries that a subscriber delays (P15).
+    PassStalledOutbox,
+    /// An outbox entry that its destination would take for a duplicate is sent to a shared subscription without its
+    /// position (P1).
+    RedispatchFarBehind,
+    /// After a crash, only the messages in a client's window count as possibly sent (P13).
+    BoundPossiblySent,
+    /// A queue that drops a QoS 2 message in flight still releases its packet ID (P2).
+    ReleaseDroppedQos2,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 61] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -169,6 +192,17 @@ impl Rule {
         Self::AwaitSlowCommit,
         Self::LastConnectWins,
         Self::LearnSuspensionFromProbes,
+        Self::RefuseStaleClaim,
+        Self::IgnoreAbandonedQos2,
+        Self::HoldBehindOutbox,
+        Self::StoreBeforeComplete,
+        Self::FenceDeadIncarnation,
+        Self::FenceSlowTakeover,
+        Self::ProveSoleSender,
+        Self::PassStalledOutbox,
+        Self::RedispatchFarBehind,
+        Self::BoundPossiblySent,
+        Self::ReleaseDroppedQos2,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -1,5 +1,5 @@
-//! The messages of a connection that are not authorized at once: they wait for the lease or the authorization service, or are
-//! refused.
+//! The messages of a connection that are not authorized at once: they wait for the lease, the authorization service or an
+//! earlier connection's will, or are refused.
 //!
 //! A waiting message keeps its place in the pipeline, so the client's packets take effect in order (P9). The connection is
 //! still read until the pipeline is full, and its PINGREQs and acknowledgements are not delayed.
@@ -37,15 +37,18 @@ impl Attachment {
         is_resent: bool,
     ) -> Poll<Option<Result<(), ReasonCode>>> {
         let Ownership { context, mailbox, .. } = &self.ownership;
-        let rejection =
-            match self.publisher.get_or_insert_default().authorizer.check(context, mailbox, message, since) {
-                PublishDecision::Wait => return Poll::Pending,
-                PublishDecision::Allow => self.rejection_reason(message),
-                refusal => match self.refusal_reason(message, refusal) {
-                    None => return Poll::Ready(None),
-                    reason => reason,
-                },
-            };
+        let publisher = self.publisher.get_or_insert_default();
+        if let Some(predecessors) = &mut publisher.predecessors {
+            ready!(predecessors.poll(message.topic(), context, mailbox.notifier()));
+        }
+        let rejection = match publisher.authorizer.check(context, mailbox, message, since) {
+            PublishDecision::Wait => return Poll::Pending,
+            PublishDecision::Allow => self.rejection_reason(message),
+            refusal => match self.refusal_reason(message, refusal) {
+                None => return Poll::Ready(None),
+                reason => reason,
+            },
+        };
         let result =
             rejection.map_or(Ok(()), Err).inspect_err(|reason| self.record_rejection(message, *reason));
         Poll::Ready(match (&mut self.durable, message.qos(), token) {

@@ -14,3 +14,4 @@ mod qos0;
 mod queues;
 mod reassign;
 mod sessions;
+mod windows;
