@@ -26,7 +26,7 @@ use crate::report::{Guarantee, Violation, ViolationKind};
 use crate::timeline::{Period, Timeline};
 
 /// How long a ready node may take to complete a request.
-const BOUND: Duration = Duration::from_secs(5);
+pub(crate) const BOUND: Duration = Duration::from_secs(5);
 
 /// Finds slow and failed requests of probes, and witnesses that lost their connection.
 pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
@@ -200,9 +200,10 @@ impl Checker<'_, '_> {
             return false;
         };
         let is_durable = |session: usize| self.index.sessions[session].is_durable();
-        // Such a message passes through its shard's outbox, where it can be behind a message on any other topic.
-        let uses_outbox =
-            *qos == 2 && self.index.connections[request.connection].session.is_some_and(is_durable);
+        // Below feature level 6, such a message can wait in its shard's outbox behind one on any other topic.
+        let uses_outbox = !self.options.check_stale_actions
+            && *qos == 2
+            && self.index.connections[request.connection].session.is_some_and(is_durable);
         let wait = self.wait(request);
         self.index.subscriptions.iter().any(|sub| {
             !is_durable(sub.session)

@@ -7,13 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::history::EventKind;
 use crate::index::{Arrival, HistoryIndex};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// Finds duplicate deliveries.
 pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
-    let releases = releases(index);
     let mut first: HashMap<(usize, u64), &Arrival> = HashMap::new();
     let mut violations = Vec::new();
     let mut reported = HashSet::new();
@@ -26,7 +24,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
         let is_will = arrival.publication.is_none();
         let same_id = arrival.packet_id == before.packet_id;
         let allowed = match arrival.qos {
-            2 => same_id && !is_released(&releases, before, arrival),
+            2 => same_id && index.release_of(before).is_none_or(|released| released > arrival.event),
             // QoS 1 allows duplicates, but a will that arrives under two packet IDs was published twice.
             _ => !is_will || (same_id && arrival.packet_id.is_some()),
         };
@@ -36,35 +34,6 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     }
     violations.extend(duplicates_in_groups(index, &first));
     violations
-}
-
-/// Returns the PUBREL events by session and packet ID.
-fn releases(index: &HistoryIndex<'_>) -> HashMap<(usize, u16), Vec<usize>> {
-    let mut numbers: HashMap<(&str, u32), usize> = HashMap::new();
-    let mut connections = 0..index.connections.len();
-    let mut releases: HashMap<(usize, u16), Vec<usize>> = HashMap::new();
-    for (position, event) in index.events.iter().enumerate() {
-        let key = (&*event.client, event.connection);
-        match event.kind {
-            EventKind::Connect { .. } => numbers.extend(connections.next().map(|number| (key, number))),
-            EventKind::Released { packet_id } => {
-                let connection = numbers.get(&key).map(|number| &index.connections[*number]);
-                if let Some(session) = connection.and_then(|connection| connection.session) {
-                    releases.entry((session, packet_id)).or_default().push(position);
-                }
-            }
-            _ => {}
-        }
-    }
-    releases
-}
-
-fn is_released(releases: &HashMap<(usize, u16), Vec<usize>>, before: &Arrival, repeated: &Arrival) -> bool {
-    let Some(positions) = before.packet_id.and_then(|id| releases.get(&(before.session, id))) else {
-        return false;
-    };
-    let next = positions.partition_point(|position| *position < before.event);
-    positions.get(next).is_some_and(|position| *position < repeated.event)
 }
 
 fn duplicate_violation(index: &HistoryIndex<'_>, before: &Arrival, repeated: &Arrival) -> Violation {

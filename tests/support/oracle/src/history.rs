@@ -116,8 +116,10 @@ pub enum EventKind {
         packet_id: u16,
     },
     /// The packets of this connection began to be held up, by the network or by a paused process. What the server had
-    /// already sent can arrive at any later time.
+    /// already sent can arrive at any later time. Before the CONNACK, it means that the CONNECT may reach its node late.
     Stalled,
+    /// The client received a DISCONNECT with the reason Session taken over.
+    TakenOver,
     /// The connection ended, from the client's point of view.
     End(Ending),
     /// The server must have processed everything that the client sent on this connection before it left without waiting
@@ -182,6 +184,22 @@ pub enum EventKind {
     /// [`Connect`](Self::Connect). A witness never gives up, and the harness never cuts its connection.
     Witness {
         /// The node that it is connected to.
+        node: u64,
+    },
+    /// The node of a connection that is neither a probe nor a witness. Record it directly after
+    /// [`Connect`](Self::Connect), so that [`DeclaredDown`](Self::DeclaredDown) applies to the connection.
+    ConnectedTo {
+        /// The node.
+        node: u64,
+    },
+    /// The Receive Maximum of this connection, which limits the messages of a shared subscription that may stay with
+    /// it. Record it for every [`Connect`](Self::Connect) of the client.
+    ReceiveMaximum(u16),
+    /// The queue of this connection's persistent session holds only so many messages, and may overflow.
+    QueueLimit(usize),
+    /// All other running nodes know that a node was declared down.
+    DeclaredDown {
+        /// The node.
         node: u64,
     },
     /// The harness polled a node's readiness. Only changes need to be recorded. A node that does not answer is not
@@ -338,6 +356,10 @@ pub struct CheckOptions {
     /// Whether a publisher's messages must stay in order from one of its sessions to the next. Disable it if a fault can
     /// delay an unacknowledged message that is already routed.
     pub check_order_across_sessions: bool,
+    /// Whether to require what feature level 6 adds: that superseded connections have no effect, that PUBCOMP means that
+    /// a retained message is stored, that packet IDs are released, that a failed member of a shared subscription keeps
+    /// only its window, and that no subscriber delays an outbox. Disable it if the cluster is ever below that level.
+    pub check_stale_actions: bool,
 }
 
 /// Which messages must go to the same member of a shared subscription while its members do not change.
@@ -362,6 +384,7 @@ impl Default for CheckOptions {
             failure_timeout: Duration::from_secs(10),
             is_single_node: false,
             check_order_across_sessions: false,
+            check_stale_actions: true,
         }
     }
 }

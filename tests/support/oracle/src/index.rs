@@ -14,6 +14,11 @@ use crate::history::{
 use crate::report::{Counts, Guarantee, Violation, ViolationKind};
 use crate::{access, topic};
 
+/// A shard refuses a claim only if it is at least this old.
+const STALE_CLAIM_AGE: Duration = Duration::from_millis(500);
+/// A claim that a shard refuses is also at least this much older than the client's newest claim.
+const STALE_CLAIM_GAP: Duration = Duration::from_millis(100);
+
 /// An indexed history. A `usize` named after an entity, such as `session`, is an index into the list of that entity.
 /// One named after a moment, such as `sent`, `acked` or `until`, is an index into `events`.
 #[derive(Debug, Default)]
@@ -21,17 +26,19 @@ pub(crate) struct HistoryIndex<'h> {
     pub(crate) events: &'h [Event],
     pub(crate) connections: Vec<Connection>,
     pub(crate) sessions: Vec<Session>,
-    /// The subscriptions, in the order of their SUBSCRIBE packets.
+    /// The subscriptions. Those of one session are in the order of their SUBSCRIBE packets.
     pub(crate) subscriptions: Vec<Subscription<'h>>,
     /// The publications, in the order in which they were first sent.
     pub(crate) publications: Vec<Publication<'h>>,
     pub(crate) streams: Vec<Stream<'h>>,
     pub(crate) arrivals: Vec<Arrival>,
     publication_of: HashMap<u64, usize>,
+    /// The PUBREL events by session and packet ID.
+    releases: HashMap<(usize, u16), Vec<usize>>,
 }
 
 /// One connection of a client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) client: Arc<str>,
     pub(crate) connect: usize,
@@ -46,6 +53,19 @@ pub(crate) struct Connection {
     /// The event of the last packet received on this connection.
     pub(crate) last_received: Option<usize>,
     pub(crate) drained: Option<usize>,
+    /// The first successful acknowledgement of a PUBLISH.
+    pub(crate) first_acknowledged: Option<usize>,
+    pub(crate) taken_over: Option<usize>,
+    /// The event from which the incarnation that accepted it is known to be down.
+    pub(crate) declared_down: Option<usize>,
+    pub(crate) node: Option<u64>,
+    pub(crate) receive_maximum: Option<u16>,
+    pub(crate) is_probe: bool,
+    pub(crate) is_witness: bool,
+    /// Whether its CONNECT may have been delayed on the way to its node.
+    is_connect_stalled: bool,
+    /// The events of the requests that the client sent before the CONNACK, when it did not know its session yet.
+    pipelined: Vec<usize>,
 }
 
 /// A session, which may span several connections of one client.
@@ -60,6 +80,8 @@ pub(crate) struct Session {
     pub(crate) gone: Option<usize>,
     /// The event up to which the session must have received everything.
     pub(crate) drained: Option<usize>,
+    /// The number of messages at which its queue overflows, if the harness has set one.
+    pub(crate) queue_limit: Option<usize>,
     last_received: Duration,
 }
 
@@ -100,11 +122,13 @@ pub(crate) struct Publication<'h> {
     /// The event from which delivery is guaranteed: PUBACK, PUBCOMP, PUBREC for a clean session, or [`EventKind::Taken`] for
     /// a publisher that did not wait for an acknowledgement.
     pub(crate) guaranteed: Option<usize>,
-    /// The event from which a retained message must be stored: PUBACK, PUBREC for a clean session, or `EventKind::Taken`.
-    /// For a persistent session, PUBCOMP guarantees delivery, but not that the retained value is stored yet (P5).
+    /// The connection on which the client received that acknowledgement.
+    pub(crate) acknowledged_on: Option<usize>,
+    /// The event from which a retained message must be stored. It is `guaranteed`, except for the PUBCOMP of a
+    /// persistent session without [`CheckOptions::check_stale_actions`].
     pub(crate) stored: Option<usize>,
-    /// The connection on which it was last retransmitted. A retransmission stores it again, even after [`EventKind::Taken`].
-    pub(crate) retransmitted_on: Option<usize>,
+    /// The connections on which it was retransmitted. A retransmission stores it again, even after [`EventKind::Taken`].
+    retransmitted_on: Vec<usize>,
     /// The event after which it can no longer overwrite another retained value.
     pub(crate) done: Option<usize>,
     pub(crate) topic: &'h str,
@@ -141,6 +165,7 @@ struct Client {
     session: Option<usize>,
     /// Whether a session may exist that the client cannot be sure of, as after an unanswered CONNECT.
     may_have_session: bool,
+    queue_limit: Option<usize>,
     publications: HashMap<u16, usize>,
 }
 
@@ -182,6 +207,30 @@ impl<'h> HistoryIndex<'h> {
 
     pub(crate) fn publication_of(&self, message: u64) -> Option<usize> {
         self.publication_of.get(&message).copied()
+    }
+
+    /// Returns the first PUBREL for the packet ID of a delivery that follows it.
+    pub(crate) fn release_of(&self, arrival: &Arrival) -> Option<usize> {
+        let releases = self.releases.get(&(arrival.session, arrival.packet_id?))?;
+        releases.get(releases.partition_point(|release| *release < arrival.event)).copied()
+    }
+
+    /// Returns whether the cluster may accept the CONNECT of `older` after that of `newer`. It may if the client has
+    /// abandoned the older attempt, and that was delayed before it reached its node or is too recent to be refused.
+    pub(crate) fn may_overtake(
+        &self,
+        older: &Connection,
+        newer: &Connection,
+        options: &CheckOptions,
+    ) -> bool {
+        if older.connack.is_some_and(|connack| connack < newer.connect) {
+            return false;
+        }
+        let sent = self.at(older.connect) + options.in_flight_grace.max(options.clock_slack);
+        !options.check_stale_actions
+            || older.is_connect_stalled
+            || self.at(newer.connect) < sent + STALE_CLAIM_GAP
+            || newer.connack.is_none_or(|connack| self.at(connack) < sent + STALE_CLAIM_AGE)
     }
 
     /// Sets `effective` for each subscription. A client's packets take effect in order, so any visible effect of a PUBLISH
@@ -232,6 +281,13 @@ impl<'h> Indexer<'h> {
         if let EventKind::Connect { clean, expiry, will } = &event.kind {
             return self.connect(position, event, *clean, *expiry, will.as_ref());
         }
+        if let EventKind::DeclaredDown { node } = event.kind {
+            let accepted = self.index.connections.iter_mut().filter(|it| it.connack.is_some());
+            for connection in accepted.filter(|connection| connection.node == Some(node)) {
+                connection.declared_down.get_or_insert(position);
+            }
+            return;
+        }
         let client = self.clients.get(&*event.client);
         let Some(number) = client.and_then(|client| client.connections.get(&event.connection)).copied()
         else {
@@ -244,8 +300,15 @@ impl<'h> Indexer<'h> {
                 self.index.sessions[session].last_received = event.at;
             }
         }
+        let is_request = matches!(event.kind, EventKind::Subscribe { .. } | EventKind::Publish { .. });
+        if is_request && connection.connack.is_none() {
+            connection.pipelined.push(position);
+        }
         match &event.kind {
-            EventKind::ConnAck { present, expiry } => self.connack(position, number, *present, *expiry),
+            EventKind::ConnAck { present, expiry } => {
+                self.connack(position, number, *present, *expiry);
+                self.adopt_pipelined(number);
+            }
             EventKind::Subscribe { packet_id, filters } => {
                 self.subscribe(position, number, *packet_id, filters)
             }
@@ -256,6 +319,22 @@ impl<'h> Indexer<'h> {
                 self.acknowledged(position, number, *packet_id, *stage);
             }
             EventKind::Delivered { .. } => self.delivered(position, number, event),
+            EventKind::Released { packet_id } => {
+                if let Some(session) = connection.session {
+                    self.index.releases.entry((session, *packet_id)).or_default().push(position);
+                }
+            }
+            EventKind::Stalled => connection.is_connect_stalled |= connection.connack.is_none(),
+            EventKind::TakenOver => connection.taken_over = Some(position),
+            EventKind::ReceiveMaximum(maximum) => connection.receive_maximum = Some(*maximum),
+            EventKind::QueueLimit(limit) => {
+                self.clients.entry(&event.client).or_default().queue_limit = Some(*limit);
+            }
+            EventKind::ConnectedTo { node } | EventKind::Probe { node } | EventKind::Witness { node } => {
+                connection.node = Some(*node);
+                connection.is_probe |= matches!(event.kind, EventKind::Probe { .. });
+                connection.is_witness |= matches!(event.kind, EventKind::Witness { .. });
+            }
             EventKind::End(ending) => self.end(position, number, *ending),
             EventKind::Taken => self.taken(position, number),
             EventKind::Drained => {
@@ -291,12 +370,8 @@ impl<'h> Indexer<'h> {
             clean,
             expiry,
             will: will.cloned(),
-            connack: None,
-            session: None,
             replaces,
-            ended: None,
-            last_received: None,
-            drained: None,
+            ..Connection::default()
         });
         // Until the CONNACK arrives, it is unknown whether a session was created. See `connack`.
         client.may_have_session |= expiry > 0;
@@ -355,14 +430,35 @@ impl<'h> Indexer<'h> {
                 ended: None,
                 gone: None,
                 drained: None,
+                queue_limit: None,
                 last_received: event.at,
             });
             self.index.sessions.len() - 1
         });
         self.index.sessions[session].expiry = expiry;
+        self.index.sessions[session].queue_limit = client.queue_limit;
         connection.session = Some(session);
         client.session = Some(session);
         client.may_have_session = false;
+    }
+
+    /// Assigns the requests that preceded a CONNACK to the session that the connection turned out to have.
+    fn adopt_pipelined(&mut self, number: usize) {
+        let events = self.index.events;
+        let Some(session) = self.index.connections[number].session else { return };
+        for position in std::mem::take(&mut self.index.connections[number].pipelined) {
+            match &events[position].kind {
+                EventKind::Subscribe { packet_id, filters } => {
+                    self.subscribe(position, number, *packet_id, filters);
+                }
+                EventKind::Publish { topic, qos: qos @ 1.., .. } => {
+                    if let Some(&stream) = self.streams.get(&(number * 2 + 1, &**topic, *qos)) {
+                        self.streams.entry((session * 2, topic, *qos)).or_insert(stream);
+                    }
+                }
+                _ => {}
+            }
+        }
     }
 
     fn subscribe(&mut self, position: usize, number: usize, packet_id: u16, filters: &'h [Filter]) {
@@ -423,13 +519,15 @@ impl<'h> Indexer<'h> {
         };
         let publication = match self.index.publication_of(*message) {
             Some(known) => {
-                self.index.publications[known].retransmitted_on = Some(number);
+                self.index.publications[known].retransmitted_on.push(number);
                 self.index.publications[known].done = None;
                 known
             }
             None => {
                 // Sessions get even publisher keys and connections get odd ones, so that they cannot collide.
-                let session = self.index.connections[number].session.filter(|_| *qos > 0);
+                // Before its CONNACK, a client publishes in the session that it expects to resume.
+                let expected = || self.clients.get(&*event.client)?.session;
+                let session = self.index.connections[number].session.or_else(expected).filter(|_| *qos > 0);
                 let publisher = session.map_or(number * 2 + 1, |session| session * 2);
                 let stream = *self.streams.entry((publisher, topic, *qos)).or_insert_with(|| {
                     let client = Arc::clone(&event.client);
@@ -448,7 +546,8 @@ impl<'h> Indexer<'h> {
                     sent: position,
                     guaranteed: None,
                     stored: None,
-                    retransmitted_on: None,
+                    acknowledged_on: None,
+                    retransmitted_on: Vec::new(),
                     done: None,
                     topic,
                     qos: *qos,
@@ -464,6 +563,7 @@ impl<'h> Indexer<'h> {
     }
 
     fn acknowledged(&mut self, position: usize, number: usize, packet_id: u16, stage: Stage) {
+        self.index.connections[number].first_acknowledged.get_or_insert(position);
         let connection = &self.index.connections[number];
         let on_connection = self.publishes.get(&(number, packet_id));
         // A retransmitted PUBREL has no PUBLISH on its own connection, so fall back to the client's earlier ones.
@@ -473,7 +573,8 @@ impl<'h> Indexer<'h> {
         if stage != Stage::PubRec || transient {
             let publication = &mut self.index.publications[*publication];
             publication.guaranteed = publication.guaranteed.or(Some(position));
-            if transient || stage == Stage::PubAck {
+            publication.acknowledged_on.get_or_insert(number);
+            if transient || stage == Stage::PubAck || self.options.check_stale_actions {
                 publication.stored = publication.stored.or(Some(position));
                 publication.done = publication.done.or(Some(position));
             }
@@ -488,7 +589,7 @@ impl<'h> Indexer<'h> {
                 publication.guaranteed = publication.guaranteed.or(Some(position));
                 publication.stored = publication.stored.or(Some(position));
             }
-            if publication.retransmitted_on.unwrap_or(publication.connection) == number {
+            if publication.last_connection() == number {
                 publication.done = publication.done.or(Some(position));
             }
         }
@@ -556,6 +657,17 @@ impl Session {
     /// Returns whether the session is persistent.
     pub(crate) fn is_durable(&self) -> bool {
         self.expiry > 0
+    }
+}
+
+impl Publication<'_> {
+    /// Returns the connections on which it was sent, in order.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = usize> {
+        std::iter::once(self.connection).chain(self.retransmitted_on.iter().copied())
+    }
+
+    pub(crate) fn last_connection(&self) -> usize {
+        self.retransmitted_on.last().copied().unwrap_or(self.connection)
     }
 }
 

@@ -15,14 +15,17 @@ mod duplicate;
 mod exclusive;
 mod history;
 mod index;
+mod latency;
 mod loss;
 mod order;
 mod owner;
+mod packet_ids;
 mod presence;
 mod readiness;
 mod report;
 mod retained;
 mod sockets;
+mod superseded;
 mod timeline;
 mod topic;
 mod unsolicited;
@@ -55,16 +58,19 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(owner::check(&index, options));
     violations.extend(exclusive::check(&index, options));
     violations.extend(access::check(&index, options));
-    violations.extend(loss::check(&index));
+    violations.extend(loss::check(&index, options));
     violations.extend(unsolicited::check(&index));
     violations.extend(duplicate::check(&index));
+    violations.extend(packet_ids::check(&index, options));
     violations.extend(order::check(&index, options));
+    violations.extend(superseded::check(&index, options));
     violations.extend(affinity::check(&index, options));
     violations.extend(sockets::check(history.events()));
     violations.extend(presence::check(history.events()));
     violations.extend(retained::check(&index));
     violations.extend(will::check(&index, options));
     violations.extend(availability::check(&index, options));
+    violations.extend(latency::check(&index, options));
     violations.sort_by_key(|violation| violation.events.last().copied());
     Report { counts: index.counts(), violations }
 }

@@ -5,19 +5,26 @@
 //! connected subscribers.
 //!
 //! In a shared subscription, some member must receive the message as long as one member remains, unless it may have
-//! been assigned to a member that has left: see [`may_be_lost_with_member`]. Start at [`check`].
+//! been assigned to a member that has left: see [`may_be_lost_with_member`]. Persistent members can keep only a limited
+//! number of messages: see [`lost_beyond_windows`]. A full queue may drop messages: see [`may_have_overflowed`]. Start at
+//! [`check`].
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::history::{Ending, Event, EventKind};
-use crate::index::{HistoryIndex, Publication, Stream, Subscription};
+use crate::history::{CheckOptions, Ending, Event, EventKind};
+use crate::index::{HistoryIndex, Publication, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
 /// election.
 const MEMBERSHIP_PROPAGATION: Duration = Duration::from_secs(2);
+
+/// How many messages beyond its window a session that still exists may keep after the failure of its node.
+const UNCOMMITTED_MESSAGES: usize = 256;
+/// How long a message may stay in its queue after its client has received it, while the client is served.
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_secs(1);
 
 /// The publications that each session received.
 struct Received {
@@ -29,7 +36,7 @@ struct Received {
 }
 
 /// Finds lost messages.
-pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
+pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
     let received = Received::new(index);
     let mut by_topic: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (number, stream) in index.streams.iter().enumerate().filter(|(_, stream)| stream.qos > 0) {
@@ -55,10 +62,22 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     let mut violations: Vec<Violation> = lost.into_values().collect();
     for subs in groups.values() {
         let Some(first) = subs.first() else { continue };
-        for stream in
-            by_topic.iter().filter(|(topic, _)| first.matches(topic)).flat_map(|(_, streams)| streams)
-        {
-            violations.extend(lost_in_group(index, &received, subs, *stream));
+        let streams =
+            by_topic.iter().filter(|(topic, _)| first.matches(topic)).flat_map(|(_, streams)| streams);
+        let mut kept = Vec::new();
+        for publication in streams.flat_map(|stream| &index.streams[*stream].publications) {
+            let published = &index.publications[*publication];
+            let was_received = subs.iter().any(|sub| received.all.contains(&(sub.session, *publication)));
+            match possible_holders(index, subs, published).filter(|_| !was_received) {
+                Some(holders) if holders.is_empty() => {
+                    violations.extend(lost_in_group(index, subs, published))
+                }
+                Some(holders) => kept.push((published, holders)),
+                None => {}
+            }
+        }
+        if options.check_stale_actions {
+            violations.extend(lost_beyond_windows(index, options, subs, kept));
         }
     }
     violations
@@ -115,9 +134,34 @@ fn lost_in_stream(
         let before_another = last.is_some_and(|last| *publication < last) && published.sent < until;
         is_guaranteed(published) && (by_now || before_another)
     });
-    let lost = required.filter(|publication| !received.all.contains(&(sub.session, *publication)));
+    let lost = required.filter(|publication| {
+        !received.all.contains(&(sub.session, *publication))
+            && !may_have_overflowed(index, sub, live, *publication)
+    });
     lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
+}
+
+/// Returns whether the queue of a subscription may have been full while it held a publication. `live` has the session's
+/// deliveries from the same stream.
+///
+/// The queue can only have held messages that were published after what the client had received by then, and before the
+/// next message of the stream arrived. Each of them may have been queued again for every retransmission.
+fn may_have_overflowed(
+    index: &HistoryIndex<'_>,
+    sub: &Subscription<'_>,
+    live: &[(usize, usize)],
+    publication: usize,
+) -> bool {
+    let Some(limit) = index.sessions[sub.session].queue_limit else { return false };
+    let sent = index.at(index.publications[publication].sent);
+    let settled = live.iter().rfind(|(event, _)| index.at(*event) + ACKNOWLEDGEMENT_DELAY < sent);
+    let from = settled.map_or(0, |(_, earlier)| index.publications[*earlier].sent);
+    let next = live.iter().find(|(_, later)| *later > publication);
+    let until = next.map_or(index.events.len(), |(event, _)| *event);
+    let is_queued =
+        |event: &&Event| matches!(&event.kind, EventKind::Publish { topic, .. } if sub.matches(topic));
+    index.events[from.min(until)..until].iter().filter(is_queued).nth(limit).is_some()
 }
 
 /// Finds QoS 0 messages that the broker is known to have processed, but that did not reach a continuously connected
@@ -224,70 +268,122 @@ fn positions(positions: impl IntoIterator<Item = Option<usize>>) -> Vec<usize> {
     positions
 }
 
-/// Finds the publications of a stream that no member of a shared subscription received, although one had to.
+/// Returns the members with which a message may have been lost, or `None` if no member had to receive it.
+fn possible_holders<'a, 'h>(
+    index: &HistoryIndex<'_>,
+    subs: &[&'a Subscription<'h>],
+    published: &Publication<'_>,
+) -> Option<Vec<&'a Subscription<'h>>> {
+    let possible = subs.iter().copied().filter(|sub| {
+        is_guaranteed(published)
+            && (may_be_assigned(index, sub, published.sent) || is_in_doubt(index, sub, published))
+    });
+    let had_subscribed =
+        |sub: &Subscription<'_>| sub.acked.is_some_and(|(acked, qos)| acked < published.sent && qos > 0);
+    let survivor =
+        possible.clone().find(|sub| had_subscribed(sub) && stays_subscribed(index, sub, published))?;
+    let drained = index.sessions[survivor.session].drained?;
+    let holders = possible.filter(|sub| {
+        !stays_subscribed(index, sub, published) && may_be_lost_with_member(index, sub, published, drained)
+    });
+    Some(holders.collect())
+}
+
+/// Reports a publication that no member of a shared subscription received, although one had to.
 fn lost_in_group(
     index: &HistoryIndex<'_>,
-    received: &Received,
     subs: &[&Subscription<'_>],
-    stream: usize,
-) -> Vec<Violation> {
-    let stream: &Stream<'_> = &index.streams[stream];
-    let required = stream
-        .publications
-        .iter()
-        .copied()
-        .filter(|publication| is_guaranteed(&index.publications[*publication]));
-    let lost = required.filter(|publication| {
-        let published = &index.publications[*publication];
-        let possible = || {
-            subs.iter().filter(|sub| {
-                may_be_assigned(index, sub, published.sent) || is_in_doubt(index, sub, published)
-            })
-        };
-        let had_subscribed =
-            |sub: &Subscription<'_>| sub.acked.is_some_and(|(acked, qos)| acked < published.sent && qos > 0);
-        let survivor = possible().find(|sub| had_subscribed(sub) && stays_subscribed(index, sub, published));
-        let survivor_drained = survivor.and_then(|survivor| index.sessions[survivor.session].drained);
-        survivor_drained.is_some_and(|drained| {
-            possible().all(|sub| {
-                stays_subscribed(index, sub, published)
-                    || !may_be_lost_with_member(index, sub, published, drained)
-            })
-        }) && !subs.iter().any(|sub| received.all.contains(&(sub.session, *publication)))
-    });
-    let violation = |publication: usize| {
-        let published = &index.publications[publication];
-        let member = subs.iter().find(|sub| may_be_assigned(index, sub, published.sent))?;
-        let may_hold = |sub: &&Subscription<'_>| {
-            index.sessions[sub.session].gone.is_none() && !drained_after_ack(index, sub, published)
-        };
-        let (guarantee, kind) = match (subs.iter().any(may_hold), published.qos) {
-            (true, _) => (Guarantee::P13, ViolationKind::Stranded),
-            (false, 2) => (Guarantee::P2, ViolationKind::Lost),
-            (false, _) => (Guarantee::P1, ViolationKind::Lost),
-        };
-        Some(Violation {
-            guarantee,
-            kind,
-            client: Arc::clone(&index.sessions[member.session].client),
-            message: Some(published.message),
-            description: format!(
-                "message {} on {} (QoS {}) was acknowledged to {}, but no member of {} received it",
-                published.message,
-                published.topic,
-                published.qos,
-                stream.client,
-                member.full_filter(),
-            ),
-            events: positions([
-                Some(member.sent),
-                member.acked.map(|(at, _)| at),
-                Some(published.sent),
-                published.guaranteed,
-            ]),
-        })
+    published: &Publication<'_>,
+) -> Option<Violation> {
+    let member = subs.iter().find(|sub| may_be_assigned(index, sub, published.sent))?;
+    let may_hold = |sub: &&Subscription<'_>| {
+        index.sessions[sub.session].gone.is_none() && !drained_after_ack(index, sub, published)
     };
-    lost.filter_map(violation).collect()
+    let (guarantee, kind) = match (subs.iter().any(may_hold), published.qos) {
+        (true, _) => (Guarantee::P13, ViolationKind::Stranded),
+        (false, 2) => (Guarantee::P2, ViolationKind::Lost),
+        (false, _) => (Guarantee::P1, ViolationKind::Lost),
+    };
+    Some(Violation {
+        guarantee,
+        kind,
+        client: Arc::clone(&index.sessions[member.session].client),
+        message: Some(published.message),
+        description: format!(
+            "message {} on {} (QoS {}) was acknowledged to {}, but no member of {} received it",
+            published.message,
+            published.topic,
+            published.qos,
+            index.streams[published.stream].client,
+            member.full_filter(),
+        ),
+        events: positions([
+            Some(member.sent),
+            member.acked.map(|(at, _)| at),
+            Some(published.sent),
+            published.guaranteed,
+        ]),
+    })
+}
+
+/// Reports a shared subscription whose persistent members have kept more messages than they can have been sent. `kept`
+/// has the messages that no member received, each with the members that may have kept it.
+fn lost_beyond_windows(
+    index: &HistoryIndex<'_>,
+    options: &CheckOptions,
+    subs: &[&Subscription<'_>],
+    mut kept: Vec<(&Publication<'_>, Vec<&Subscription<'_>>)>,
+) -> Option<Violation> {
+    let drained = subs.iter().filter_map(|sub| index.sessions[sub.session].drained).min()?;
+    let limits: HashMap<usize, usize> =
+        subs.iter().filter_map(|sub| Some((sub.session, max_kept(index, options, sub, drained)?))).collect();
+    kept.retain(|(_, holders)| {
+        holders.iter().all(|sub| sub.until.is_none() && limits.contains_key(&sub.session))
+    });
+    let holders: HashSet<usize> =
+        kept.iter().flat_map(|(_, holders)| holders).map(|sub| sub.session).collect();
+    let limit: usize = holders.iter().map(|session| limits[session]).sum();
+    let (published, holders) = kept.get(limit)?;
+    let member = holders.first()?;
+    Some(Violation {
+        guarantee: Guarantee::P13,
+        kind: ViolationKind::Stranded,
+        client: Arc::clone(&index.sessions[member.session].client),
+        message: Some(published.message),
+        description: format!(
+            "{} acknowledged messages reached no member of {}, but at most {limit} can have been sent to the members \
+             that left",
+            kept.len(),
+            member.full_filter()
+        ),
+        events: positions([Some(member.sent), Some(published.sent), published.guaranteed, Some(drained)]),
+    })
+}
+
+/// Returns how many messages a persistent member can have kept from the others by the event `drained`, or `None` if
+/// there is no known limit. Each of its connections can leave a window of them behind.
+fn max_kept(
+    index: &HistoryIndex<'_>,
+    options: &CheckOptions,
+    sub: &Subscription<'_>,
+    drained: usize,
+) -> Option<usize> {
+    let session = &index.sessions[sub.session];
+    let connections = index.connections.iter().filter(|connection| {
+        connection.client == session.client && connection.session.is_none_or(|own| own == sub.session)
+    });
+    let last_fault =
+        index.events[..drained].iter().rposition(|event| matches!(event.kind, EventKind::Fault(_)));
+    let has_expired = connections.clone().all(|connection| {
+        let expiry =
+            Duration::from_secs(connection.expiry.into()) + options.will_timeout + options.clock_slack;
+        let noticed = connection.ended.map(|(ended, _)| index.at(ended.max(last_fault.unwrap_or(0))));
+        noticed.is_some_and(|noticed| noticed + expiry < index.at(drained))
+    });
+    let is_gone = has_expired || session.gone.is_some_and(|gone| gone < drained);
+    let margin = if is_gone { 0 } else { UNCOMMITTED_MESSAGES };
+    let is_bounded = session.is_durable() && sub.acked.is_some_and(|(_, granted)| granted > 0);
+    connections.map(|it| Some(usize::from(it.receive_maximum.filter(|_| is_bounded)?) + margin)).sum()
 }
 
 /// Returns whether a member may have been assigned a message that was published at `sent` or later.

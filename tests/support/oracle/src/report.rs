@@ -22,7 +22,7 @@ pub enum Guarantee {
     P5,
     /// A will is published exactly once.
     P6,
-    /// Messages are delivered in order.
+    /// Messages are delivered in order, and nothing of a connection takes effect after its successor.
     P9,
     /// No client receives what the ACL rules deny.
     P11,
@@ -41,6 +41,8 @@ pub enum ViolationKind {
     Lost,
     /// A QoS 2 message was delivered twice.
     Twice,
+    /// A QoS 2 message never got its PUBREL, so the client must discard the next one with that packet ID.
+    Unreleased,
     /// A session that should have existed was gone, or one that should have been gone existed.
     Session,
     /// A superseded connection was still served.
@@ -58,6 +60,8 @@ pub enum ViolationKind {
     WillWrong,
     /// A message overtook an earlier one.
     Reordered,
+    /// An earlier connection or an abandoned attempt took effect after its successor.
+    Superseded,
     /// A message was delivered that no client published, on the wrong topic or without a matching filter, or a presence
     /// event is untrue.
     Forged,
@@ -67,7 +71,7 @@ pub enum ViolationKind {
     Split,
     /// An unsent message stayed with a member of a shared subscription that could not take it, although another could.
     Stranded,
-    /// A node that stayed ready answered a request too late, or never.
+    /// A node that stayed ready answered a request too late or never, or delivered a message too late.
     Slow,
     /// A node that stayed ready rejected a request, or closed the connection instead of answering.
     Failed,

@@ -1,14 +1,15 @@
 //! Checks P5: a SUBSCRIBE that is sent after a retained PUBLISH was acknowledged receives that value or a newer one.
 //!
 //! A value is stale if another one was published after its acknowledgement, and was itself acknowledged before the
-//! SUBSCRIBE was sent. A value that was never acknowledged may take effect at any time.
+//! SUBSCRIBE was sent. A value that was never acknowledged may take effect at any time, and so may a will. The
+//! `superseded` module limits both within one client.
 //!
 //! A value that is published between the SUBSCRIBE and the SUBACK must arrive too, either live or as the retained one.
 //!
 //! The value is due when the session is drained. A clean session must also receive it before any message that was
 //! published after the SUBACK, which covers subscriptions that end before the run does. Start at [`check`].
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::history::RetainedRead;
@@ -85,10 +86,13 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
         let first = reads.iter().find(|sub| sub.retained != RetainedRead::Never && sub.matches(topic));
         violations.extend(first.and_then(|sub| find_stale_value(index, values, sub, arrivals)));
     }
-    let wills: BTreeSet<&str> = index
-        .connections
+    let wills = index.connections.iter().filter_map(|it| it.will.as_ref().filter(|will| will.retain));
+    let wills: HashMap<u64, &str> = wills.map(|will| (will.message, &*will.topic)).collect();
+    // The last delivery of a retained will, by session and topic.
+    let received_wills: HashMap<(usize, &str), usize> = index
+        .arrivals
         .iter()
-        .filter_map(|connection| connection.will.as_ref().filter(|will| will.retain).map(|will| &*will.topic))
+        .filter_map(|arrival| Some(((arrival.session, *wills.get(&arrival.message)?), arrival.event)))
         .collect();
     let mut by_session: HashMap<usize, Vec<&Arrival>> = HashMap::new();
     if values.len() <= SENT_WITH_SUBACK {
@@ -100,9 +104,8 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     for sub in subs.values().flatten() {
         let received = by_session.get(&sub.session).map_or(&[][..], Vec::as_slice);
         let Some(due) = due(index, sub, received) else { continue };
-        for (topic, values) in
-            values.iter().filter(|(topic, _)| sub.matches(topic) && !wills.contains(*topic))
-        {
+        let saw_will = |topic| received_wills.get(&(sub.session, topic)).is_some_and(|will| *will > sub.sent);
+        for (topic, values) in values.iter().filter(|(topic, _)| sub.matches(topic) && !saw_will(**topic)) {
             let arrivals = by_topic.get(&(sub.session, *topic)).map_or(&[][..], Vec::as_slice);
             violations.extend(find_missing_value(index, values, sub, topic, arrivals, due));
         }

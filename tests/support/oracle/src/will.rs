@@ -165,13 +165,14 @@ impl WillContext<'_, '_> {
         }
     }
 
-    /// Returns whether an older CONNECT of the client was never answered. It may have been processed after this one,
-    /// and would then count as a reconnect.
-    fn has_older_unanswered_connect(&self) -> bool {
+    /// Returns whether an older CONNECT of the client may have been processed after this one. It would then count as a
+    /// reconnect.
+    fn may_be_overtaken(&self) -> bool {
         let is_older = |other: &&Connection| {
             other.client == self.connection.client && other.connect < self.connection.connect
         };
-        self.index.connections.iter().filter(is_older).any(|older| older.connack.is_none())
+        let mut older = self.index.connections.iter().filter(is_older);
+        older.any(|older| self.index.may_overtake(older, self.connection, self.options))
     }
 
     /// Returns when the will was due, or `None` if its publication is not certain.
@@ -187,8 +188,8 @@ impl WillContext<'_, '_> {
         let deadline =
             noticed.saturating_add(self.delay() + self.options.will_timeout + self.options.clock_slack);
         // If the client reconnected near the deadline, the history cannot show whether it was in time.
-        let reconnected = self.later.iter().any(|later| self.index.at(later.connect) < deadline)
-            || self.has_older_unanswered_connect();
+        let reconnected =
+            self.later.iter().any(|later| self.index.at(later.connect) < deadline) || self.may_be_overtaken();
         (self.delay().is_zero() || !reconnected).then_some(due)
     }
 }

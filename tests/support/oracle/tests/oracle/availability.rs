@@ -110,8 +110,31 @@ fn only_a_clean_session_of_a_suspended_node_extends_the_bound() {
         ("a persistent session", puback(publisher(subscriber(60), 0).ready(2, false), "t", 6), &[Slow]),
         ("ordered behind it", behind(0), &[]),
         ("far behind it", behind(3), &[Slow]),
-        ("in an outbox", pubcomp(60), &[]),
+        ("in an outbox", pubcomp(60), &[Slow]),
         ("not in an outbox", pubcomp(0), &[Slow]),
+    ];
+    assert_verdicts(&CheckOptions::default(), table);
+}
+
+#[test]
+fn an_outbox_delivers_in_time_to_a_witness_on_a_ready_node() {
+    let witness = cluster().connect("s", 1, true, 0).event("s", 1, EventKind::Witness { node: 2 });
+    let subscribed = witness.connack("s", 1, false).subscribed("s", 1, "#").with_will("p", 1, 9, 0, 60);
+    let probe = subscribed.event("p", 1, EventKind::Probe { node: 1 }).connack("p", 1, false);
+    let message = |unready, seconds| {
+        let published = probe.clone().ready(unready, false).published_qos_2("p", 7, "t");
+        published.wait(seconds).received("s", 1, 7, "t")
+    };
+    let will = |unready, seconds| {
+        probe.clone().ready(unready, false).lost("p", 1).wait(seconds).received("s", 1, 9, "w")
+    };
+    let table: Vec<(_, _, &[_])> = vec![
+        ("a timely message", message(3, 4), &[]),
+        ("a late message", message(3, 6), &[Slow]),
+        ("the node of the witness is not ready", message(2, 6), &[]),
+        ("a timely will", will(3, 4), &[]),
+        ("a late will", will(3, 6), &[Slow]),
+        ("the node of the will's client is not ready", will(1, 6), &[]),
     ];
     assert_verdicts(&CheckOptions::default(), table);
 }

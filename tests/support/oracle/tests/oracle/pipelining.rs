@@ -112,3 +112,13 @@ fn subscribe_right_before_disconnect_must_take_effect() {
     later.clone().received("s", 2, 1, "t/a").drained("s", 2).passes();
     later.drained("s", 2).fails(Guarantee::P4, ViolationKind::Lost, 1);
 }
+
+#[test]
+fn requests_before_the_connack_belong_to_its_session() {
+    let early = Script::new().connect("s", 1, true, 0).subscribe("s", 1, "t/#").publish("s", 1, 1, "t/a", 1);
+    let answered = acked(early.connack("s", 1, false));
+    answered.clone().drained("s", 1).fails(Guarantee::P4, ViolationKind::Lost, 1);
+    // The later message is in the same stream, so it proves the loss.
+    let second = answered.published_qos_1("s", 2, "t/a").received("s", 1, 2, "t/a");
+    second.fails(Guarantee::P4, ViolationKind::Lost, 1);
+}

@@ -82,3 +82,14 @@ fn a_value_that_is_published_before_the_suback_arrives_live_or_retained() {
     old.clone().received("s", 1, 3, "r").drained("s", 1).passes();
     old.drained("s", 1).fails(Guarantee::P5, ViolationKind::Stale, 3);
 }
+
+#[test]
+fn pubcomp_means_that_the_value_is_stored() {
+    let received = || {
+        let sent = published().durable("q", 1, false).publish_with("q", 1, 3, "r", 2, true, false);
+        sent.acked("q", 1, 3, Stage::PubRec)
+    };
+    let old = |script: Script| script.subscribed("s", 1, "r").received_with("s", 1, 2, "r", 1, true);
+    old(received()).passes();
+    old(received().acked("q", 1, 3, Stage::PubComp)).fails(Guarantee::P5, ViolationKind::Stale, 2);
+}

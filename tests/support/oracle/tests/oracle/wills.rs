@@ -104,5 +104,7 @@ fn older_unanswered_connect_may_count_as_a_reconnect() {
         second.wait(60).drained("s", 1)
     };
     lost(watched().with_will("c", 1, 1, 5, 60).lost("c", 1)).passes();
+    let refusable = watched().with_will("c", 1, 1, 5, 60).lost("c", 1).wait(2);
+    lost(refusable).fails(Guarantee::P6, ViolationKind::WillMissed, 2);
     lost(watched().transient("c", 1).lost("c", 1)).fails(Guarantee::P6, ViolationKind::WillMissed, 2);
 }

@@ -73,3 +73,19 @@ fn a_message_that_may_have_been_sent_stays_with_its_member() {
     let crashed = workers().disconnected("a", 1).event("nemesis", 0, EventKind::Fault("Crash".into()));
     crashed.published_qos_1("p", 1, "t/1").drained("b", 1).passes();
 }
+
+#[test]
+fn an_expired_member_takes_no_more_than_its_window_with_it() {
+    let lost = |jobs, expiry| {
+        let member = Script::new().connect("a", 1, false, expiry).event("a", 1, EventKind::ReceiveMaximum(2));
+        let members = member.connack("a", 1, false).subscribed("a", 1, GROUP).transient("b", 1);
+        let ready = members.subscribed("b", 1, GROUP).transient("p", 1);
+        let published = (1..=jobs).fold(ready, |script, job| script.published_qos_2("p", job, "t/1"));
+        published.lost("a", 1).wait(30).drained("b", 1)
+    };
+    lost(2, 5).passes();
+    lost(3, 5).fails(Guarantee::P13, ViolationKind::Stranded, 3);
+    // A session that still exists also keeps the messages whose acknowledgements may not have been committed.
+    lost(258, 60).passes();
+    lost(259, 60).fails(Guarantee::P13, ViolationKind::Stranded, 259);
+}
