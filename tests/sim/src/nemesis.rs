@@ -40,6 +40,8 @@ enum FaultType {
     Stop,
     Jump,
     CutClient,
+    /// A firewall answers the traffic between two nodes with resets.
+    RejectPair,
     /// See `storage_faults.rs`.
     Storage,
     /// The disks of some or all nodes fall below the limit of free space.
@@ -51,7 +53,7 @@ enum FaultType {
     LoseZone,
 }
 
-const KINDS: [FaultType; 12] = [
+const KINDS: [FaultType; 13] = [
     FaultType::Crash,
     FaultType::CrashAll,
     FaultType::Isolate,
@@ -64,6 +66,7 @@ const KINDS: [FaultType; 12] = [
     FaultType::Stop,
     FaultType::Jump,
     FaultType::CutClient,
+    FaultType::RejectPair,
 ];
 
 const POWER_CUTS: [FaultType; 4] =
@@ -321,6 +324,12 @@ impl Nemesis {
             FaultType::CutPair if one != other => {
                 targets.net.cut(one, other);
                 repair(Repair::Heal(one, other));
+            }
+            // It counts as an impaired node, because one that refuses all its peers is taken for crashed.
+            FaultType::RejectPair if one != other && self.impaired.len() < (hosts.len() - 1) / 2 => {
+                self.impaired.insert(one);
+                targets.net.reject(one, other);
+                repair(Repair::Join(one));
             }
             FaultType::StallOneWay if one != other => {
                 targets.net.stall(one, other);

@@ -48,6 +48,8 @@ struct State {
     stalled_openers: BTreeSet<(HostId, HostId)>,
     /// The links that are cut in both directions, with the smaller host ID first.
     broken: BTreeSet<(HostId, HostId)>,
+    /// Those of the cut links whose firewall answers like a closed port.
+    rejecting: BTreeSet<(HostId, HostId)>,
     /// The hosts whose firewall refuses connections from peers.
     refusing: BTreeSet<HostId>,
     listeners: BTreeMap<HostId, mpsc::Sender<PeerStream>>,
@@ -106,6 +108,7 @@ impl Net {
             stalled: BTreeSet::new(),
             stalled_openers: BTreeSet::new(),
             broken: BTreeSet::new(),
+            rejecting: BTreeSet::new(),
             refusing: BTreeSet::new(),
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
@@ -180,6 +183,12 @@ impl Net {
         });
     }
 
+    /// Like [`cut`](Self::cut), but each host seems to have nothing listening, as behind a firewall that sends resets.
+    pub(crate) fn reject(&self, one: HostId, other: HostId) {
+        self.0.lock().rejecting.insert((one.min(other), one.max(other)));
+        self.cut(one, other);
+    }
+
     /// Resets all connections between two hosts. New connections still succeed.
     pub(crate) fn reset(&self, one: HostId, other: HostId) {
         self.change(|state| state.reset(|pipe| pipe.is_between(one, other)));
@@ -197,6 +206,7 @@ impl Net {
     pub(crate) fn heal(&self, one: HostId, other: HostId) {
         self.change(|state| {
             state.broken.remove(&(one.min(other), one.max(other)));
+            state.rejecting.remove(&(one.min(other), one.max(other)));
             state.stalled.remove(&(one, other));
             state.stalled.remove(&(other, one));
             state.stalled_openers.remove(&(one, other));
@@ -280,9 +290,11 @@ impl State {
 
     /// Returns whether data that was sent may not have arrived yet.
     fn has_data_in_flight(&self, pipe: &Pipe) -> bool {
-        pipe.last_due > self.now_ms
-            || self.stalled.contains(&(pipe.from, pipe.to))
-            || self.stalled_openers.contains(&pipe.opened)
+        pipe.last_due > self.now_ms || self.is_stalled(pipe)
+    }
+
+    fn is_stalled(&self, pipe: &Pipe) -> bool {
+        self.stalled.contains(&(pipe.from, pipe.to)) || self.stalled_openers.contains(&pipe.opened)
     }
 
     /// Returns whether a pipe has data to read, has none yet, or was reset.
@@ -464,6 +476,16 @@ impl Link for Socket {
         self.write_or_register(slices, None)
     }
 
+    fn is_read_closed(&self) -> bool {
+        let state = self.net.0.lock();
+        let has_ended = |pipe: &Pipe| match pipe.state {
+            PipeState::Open => false,
+            PipeState::Cut => !state.is_stalled(pipe),
+            PipeState::WriterClosed | PipeState::ReaderClosed => !state.has_data_in_flight(pipe),
+        };
+        state.pipes.get(&self.incoming).is_none_or(has_ended)
+    }
+
     fn finish(&mut self) -> io::Result<()> {
         self.shutdown_write();
         Ok(())
@@ -510,6 +532,9 @@ impl Dial for Dialer {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<PeerStream>> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let connected = address.parse().map_err(|_| refused()).and_then(|to: HostId| {
+            if self.net.0.lock().rejecting.contains(&(self.from.min(to), self.from.max(to))) {
+                return Err(refused());
+            }
             let ends = self.net.connect(self.from, to).ok_or(io::ErrorKind::HostUnreachable)?;
             let listener = {
                 let state = self.net.0.lock();

@@ -3,6 +3,7 @@
 //! The filters of one client never overlap, so it should receive each message once. Start at [`clients`].
 
 mod devices;
+mod impatient;
 mod observer;
 mod probes;
 mod workers;
@@ -11,6 +12,7 @@ use zwerm_oracle::RetainedRead;
 use zwerm_wire::{Protocol, QoS};
 
 pub(crate) use self::devices::devices;
+pub(crate) use self::impatient::impatient;
 pub(crate) use self::observer::{has_observer, observer};
 pub(crate) use self::probes::{ProbeWorkload, probes};
 pub(crate) use self::workers::{Workers, workers};

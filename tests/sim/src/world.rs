@@ -7,13 +7,14 @@
 
 mod gray;
 mod scenarios;
+mod small_queues;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zwerm_broker::SharedStrategy;
-use zwerm_cluster::level::Level;
-use zwerm_oracle::{Affinity, CheckOptions, Report, ViolationKind, check};
+use zwerm_cluster::level::{Level, NEWEST};
+use zwerm_oracle::{Affinity, CheckOptions, EventKind, Report, ViolationKind, check};
 
 pub(crate) use self::scenarios::Scenario;
 use crate::acl_mutator::AclMutator;
@@ -96,7 +97,7 @@ impl RunConfig {
     fn workers(&self) -> Workers {
         match self.scenario {
             None if self.has_newest_features() => workload::workers(self.seed, self.sessions),
-            Some(Scenario::TopicAffinity) => Workers {
+            Some(Scenario::TopicAffinity | Scenario::CrashedMember) => Workers {
                 clients: Vec::new(),
                 strategy: SharedStrategy::HashTopic,
                 affinity: Some(Affinity::Topic),
@@ -108,6 +109,12 @@ impl RunConfig {
     /// Returns whether the run may have clients that rely on the features of level 4.
     fn has_newest_features(&self) -> bool {
         !self.basic_clients_only && !self.extended.as_ref().is_some_and(starts_below_level_4)
+    }
+
+    /// Returns whether the cluster is at the newest feature level for the whole run.
+    fn is_at_newest_level(&self) -> bool {
+        let topology = self.scenario.map(Scenario::topology).or(self.extended);
+        self.max_level == NEWEST && !topology.is_some_and(|topology| topology.is_upgraded())
     }
 
     /// Returns the shape of the cluster.
@@ -156,6 +163,9 @@ impl RunConfig {
         } else {
             Vec::new()
         };
+        if !self.basic_clients_only && self.is_at_newest_level() {
+            clients.extend(workload::impatient(self.seed, self.sessions));
+        }
         if self.has_observer {
             clients.extend(workload::observer(self.seed));
         }
@@ -201,6 +211,8 @@ struct World {
     pinned: BTreeMap<HostId, HostId>,
     /// The last recorded readiness of each node, if the run checks P15.
     readiness: Option<BTreeMap<HostId, bool>>,
+    /// The nodes that all other running nodes know to be down.
+    declared_down: BTreeSet<HostId>,
     max_level: Level,
     failure_timeout_ms: u64,
     nemesis: Nemesis,
@@ -354,6 +366,7 @@ impl World {
             hosts,
             pinned: probes.pinned,
             readiness: config.is_gray.then(BTreeMap::new),
+            declared_down: BTreeSet::new(),
             max_level: config.max_level,
             failure_timeout_ms,
             nemesis,
@@ -384,6 +397,7 @@ impl World {
         }
         if now_ms.is_multiple_of(POLL_INTERVAL_MS) {
             self.record_readiness();
+            self.record_declared_down();
         }
         if with_clients {
             let mut env = ClientEnvironment {
@@ -412,6 +426,28 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Records the nodes that all other running nodes have just learned to be down.
+    fn record_declared_down(&mut self) {
+        let running =
+            self.nodes.iter().filter_map(|node| Some((node.host, node.parts()?.cluster.control.state())));
+        let states: Vec<_> = running.collect();
+        for node in &self.nodes {
+            let mut others = states.iter().filter(|(host, _)| *host != node.host).peekable();
+            let is_down = others.peek().is_some()
+                && others.all(|(_, state)| state.node(node.volume.owner.node).is_some_and(|it| !it.up));
+            if !is_down {
+                self.declared_down.remove(&node.host);
+            } else if self.declared_down.insert(node.host) {
+                self.recorder.push(
+                    self.now_ms,
+                    &"nemesis".into(),
+                    0,
+                    EventKind::DeclaredDown { node: node.host },
+                );
+            }
+        }
     }
 
     /// Runs until a condition holds. Returns `false` on timeout.
@@ -473,6 +509,9 @@ impl World {
     fn run(&mut self, config: &RunConfig) -> anyhow::Result<Vec<String>> {
         if !self.run_until(BOOTSTRAP_TIMEOUT_MS, Self::is_ready)? {
             anyhow::bail!("the cluster failed to bootstrap: {:?}", self.unready_nodes());
+        }
+        if self.clients.iter().any(Client::has_small_queue) {
+            self.add_small_queue_user()?;
         }
         match config.scenario {
             None if config.is_gray => self.run_gray_faults()?,
@@ -618,7 +657,11 @@ impl World {
             affinity: self.affinity,
             failure_timeout: Duration::from_millis(self.failure_timeout_ms),
             is_single_node: self.nodes.len() == 1,
-            check_order_across_sessions: config.scenario == Some(Scenario::SupersededInput),
+            check_order_across_sessions: matches!(
+                config.scenario,
+                Some(Scenario::SupersededInput | Scenario::SlowTakeover)
+            ),
+            check_stale_actions: config.is_at_newest_level(),
         };
         let mut report = check(&self.recorder.history, &options);
         if starts_below_level_4(&self.topology) {

@@ -16,6 +16,8 @@ pub(crate) struct Connection {
     pub(crate) number: u32,
     pub(crate) phase: Phase,
     pub(crate) will: Option<Will>,
+    /// Whether the client has published its status on this connection.
+    pub(crate) is_announced: bool,
     /// When data was last received.
     pub(crate) last_received_ms: u64,
     /// When the unanswered PINGREQ was sent, if there is one.
@@ -55,6 +57,7 @@ impl Connection {
             number,
             phase: Phase::Connecting { since_ms: now_ms },
             will: None,
+            is_announced: false,
             last_received_ms: now_ms,
             ping_sent_ms: None,
             protocol,
@@ -69,6 +72,10 @@ impl Connection {
 
     pub(crate) fn is_open(&self) -> bool {
         self.phase == Phase::Open && !self.closed
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        matches!(self.phase, Phase::Connecting { .. }) && !self.closed
     }
 
     /// Returns whether the connection was closed or has failed.

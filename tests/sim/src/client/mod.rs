@@ -11,6 +11,7 @@ mod connection;
 mod devices;
 mod early_close;
 mod hijacker;
+mod impatience;
 mod one_shot;
 mod packets;
 mod plan;
@@ -38,8 +39,11 @@ pub(crate) use caller::Caller;
 pub(crate) use connection::Connection;
 pub(crate) use devices::{Device, Devices};
 pub(crate) use hijacker::Hijacker;
+pub(crate) use impatience::Impatience;
 pub(crate) use one_shot::{OneShotClient, OneShotPlan};
-pub(crate) use plan::{Behavior, Patience, Plan, PublishPlan, SubscriptionPlan};
+pub(crate) use plan::{
+    Behavior, Patience, Plan, PublishPlan, SMALL_QUEUE_MESSAGES, SMALL_QUEUE_USER, SubscriptionPlan,
+};
 
 /// How long a client waits for a response before it reconnects.
 const RESPONSE_TIMEOUT_MS: std::ops::Range<u64> = 3_000..9_000;
@@ -80,6 +84,8 @@ pub(crate) struct Client {
     connection: Option<Connection>,
     /// The connections that this client has taken over, each with the time at which it stops reading them.
     superseded: Vec<(u64, Connection)>,
+    /// The attempts that it has abandoned without closing their sockets, each with the time at which that happens.
+    leaked: VecDeque<(u64, Connection)>,
     early_closes: EarlyCloses,
     session: Session,
     /// The messages that a scenario has asked it to publish.
@@ -92,6 +98,8 @@ pub(crate) struct Client {
     timeout_ms: u64,
     /// Whether the client disconnected on purpose. If so, it does not reconnect once the run is ending.
     is_gone: bool,
+    /// Whether a scenario has asked it to reconnect without a delay.
+    retries_at_once: bool,
 }
 
 impl Client {
@@ -101,13 +109,14 @@ impl Client {
         Self {
             name: name.into(),
             host,
+            session: Session::new(&plan),
             plan,
             rng,
             number: 0,
             connection: None,
             superseded: Vec::new(),
+            leaked: VecDeque::new(),
             early_closes: EarlyCloses::default(),
-            session: Session::default(),
             queued: VecDeque::new(),
             connect_at_ms,
             publish_at_ms: 0,
@@ -115,6 +124,7 @@ impl Client {
             subscribe_at_ms: 0,
             timeout_ms,
             is_gone: false,
+            retries_at_once: false,
         }
     }
 
@@ -127,9 +137,15 @@ impl Client {
         self.plan.expiry_s > 0
     }
 
+    /// Returns whether the client logs in as the user with a small queue.
+    pub(crate) fn has_small_queue(&self) -> bool {
+        self.plan.username == Some(SMALL_QUEUE_USER)
+    }
+
     /// Handles received packets and performs the actions that are due.
     pub(crate) fn tick(&mut self, now_ms: u64, env: &mut impl Environment) {
         self.early_closes.tick(now_ms, env);
+        self.close_leaked(now_ms);
         for (until_ms, mut old) in std::mem::take(&mut self.superseded) {
             self.receive(&mut old, now_ms, env);
             if old.is_closed() || now_ms >= until_ms {
@@ -143,9 +159,13 @@ impl Client {
             if connection.is_open() {
                 self.run_workload(&mut connection, now_ms, env);
                 connection.flush(now_ms);
+            } else if self.plan.impatience.is_some() && connection.is_connecting() {
+                self.send_requests(&mut connection, now_ms, env);
+                connection.flush(now_ms);
             }
             if self.is_done(&mut connection, now_ms) {
                 self.handle_close(&connection, now_ms, env);
+                self.discard(connection, now_ms);
             } else if self.connection.is_some() {
                 // The client has taken over its own connection.
                 self.superseded.push((now_ms + SUPERSEDED_READ_MS, connection));
@@ -264,7 +284,8 @@ impl Client {
             Behavior::DisconnectsEarly { offline_ms, .. } => self.rng.within(offline_ms.0..offline_ms.1),
             _ => self.rng.within(RECONNECT_DELAY_MS),
         };
-        self.connect_at_ms = now_ms + offline_ms;
+        let is_retrying = std::mem::take(&mut self.retries_at_once);
+        self.connect_at_ms = if is_retrying { now_ms } else { now_ms + offline_ms };
     }
 
     fn connect(&mut self, now_ms: u64, env: &mut impl Environment) {
@@ -275,9 +296,9 @@ impl Client {
         let mut connection = Connection::new(self.number, self.plan.protocol, end, now_ms);
         connection.will = self.plan.will_delay_s.map(|delay| Will {
             message: env.next_message(),
-            topic: format!("w/{}", self.name).into(),
+            topic: self.plan.status_topic.clone().unwrap_or_else(|| format!("w/{}", self.name).into()),
             qos: 1,
-            retain: false,
+            retain: self.plan.status_topic.is_some(),
             // MQTT 3.1.1 has no will delay.
             delay: if self.plan.protocol == Protocol::V5 { delay } else { 0 },
         });
@@ -288,18 +309,29 @@ impl Client {
             will: connection.will.clone(),
         };
         self.record_event(&connection, now_ms, env, kind);
-        if let Some(patience) = self.plan.patience {
-            let kind = match patience {
-                Patience::Probe => EventKind::Probe { node },
-                Patience::Witness => EventKind::Witness { node },
-            };
-            self.record_event(&connection, now_ms, env, kind);
-        }
+        self.describe_connection(node).for_each(|kind| self.record_event(&connection, now_ms, env, kind));
         connection.send(&Packet::Connect(Box::new(connect)));
+        let mut timeout_ms = RESPONSE_TIMEOUT_MS;
+        if let Some(impatience) = self.plan.impatience {
+            timeout_ms = impatience.timeout_ms.0..impatience.timeout_ms.1;
+            self.pipeline_requests(&mut connection, now_ms, env);
+        }
         connection.flush(now_ms);
-        self.timeout_ms = self.rng.within(RESPONSE_TIMEOUT_MS);
+        self.timeout_ms = self.rng.within(timeout_ms);
         self.is_gone = false;
         self.connection = Some(connection);
+    }
+
+    /// Returns what the oracle needs to know about a connection to `node`, besides its CONNECT event.
+    fn describe_connection(&self, node: HostId) -> impl Iterator<Item = EventKind> {
+        let role = match self.plan.patience {
+            Some(Patience::Probe) => EventKind::Probe { node },
+            Some(Patience::Witness) => EventKind::Witness { node },
+            None => EventKind::ConnectedTo { node },
+        };
+        let window = self.plan.receive_maximum.map(|maximum| EventKind::ReceiveMaximum(maximum.get()));
+        let queue = self.has_small_queue().then_some(EventKind::QueueLimit(SMALL_QUEUE_MESSAGES.into()));
+        [Some(role), window, queue].into_iter().flatten()
     }
 
     fn connect_packet(&self, will: Option<&Will>) -> Option<Connect> {
@@ -334,18 +366,24 @@ impl Client {
 
     /// Performs the actions that are due on an open connection.
     fn run_workload(&mut self, connection: &mut Connection, now_ms: u64, env: &mut impl Environment) {
-        if now_ms >= self.subscribe_at_ms {
-            self.subscribe(connection, now_ms, env);
-        }
-        if env.is_ending() {
-            return;
-        }
-        self.publish(connection, now_ms, env);
-        self.publish_queued(connection, now_ms, env);
-        if now_ms >= self.behavior_at_ms
+        self.send_requests(connection, now_ms, env);
+        if !env.is_ending()
+            && now_ms >= self.behavior_at_ms
             && (self.plan.patience != Some(Patience::Probe) || self.session.is_idle())
         {
             self.run_behavior(connection, now_ms, env);
+        }
+    }
+
+    /// Sends the subscriptions and messages that are due.
+    fn send_requests(&mut self, connection: &mut Connection, now_ms: u64, env: &mut impl Environment) {
+        if now_ms >= self.subscribe_at_ms {
+            self.subscribe(connection, now_ms, env);
+        }
+        self.announce(connection, now_ms, env);
+        if !env.is_ending() {
+            self.publish(connection, now_ms, env);
+            self.publish_queued(connection, now_ms, env);
         }
     }
 

@@ -61,6 +61,9 @@ impl Client {
             Packet::PingResp => connection.ping_sent_ms = None,
             Packet::Disconnect(disconnect) => {
                 tracing::debug!(client = &*self.name, connection.number, reason = ?disconnect.reason, "disconnected by the server");
+                if disconnect.reason == ReasonCode::SessionTakenOver {
+                    self.record_event(connection, now_ms, env, EventKind::TakenOver);
+                }
             }
             other => tracing::error!(?other, "unexpected packet from the server"),
         }
@@ -83,14 +86,24 @@ impl Client {
         };
         self.record_event(connection, now_ms, env, kind);
         connection.phase = Phase::Open;
-        self.session.disconnected();
-        if !connack.session_present {
-            self.session.clear();
+        if self.plan.impatience.is_none() {
+            self.session.disconnected();
+            if !connack.session_present {
+                self.session.clear();
+            }
+            self.retransmit(connection, now_ms, env);
+        } else if !connack.session_present {
+            // The requests that it has already sent belong to the new session.
+            self.session.subscribed.clear();
         }
+        self.schedule_behavior(now_ms);
+    }
+
+    /// Sends the messages of the session again that are not acknowledged yet.
+    pub(super) fn retransmit(&self, connection: &mut Connection, now_ms: u64, env: &mut impl Environment) {
         for outgoing in self.session.unacknowledged() {
             self.send(connection, outgoing, true, now_ms, env);
         }
-        self.schedule_behavior(now_ms);
     }
 
     fn handle_publish(

@@ -9,6 +9,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zwerm_oracle::RetainedRead;
 use zwerm_wire::{Protocol, QoS};
 
+use super::Impatience;
+
+/// The user whose role limits the queues of its sessions, and that limit.
+pub(crate) const SMALL_QUEUE_USER: &str = "meter";
+pub(crate) const SMALL_QUEUE_MESSAGES: u16 = 12;
+
 /// A half-open range of milliseconds.
 pub(crate) type MsRange = (u64, u64);
 
@@ -23,7 +29,11 @@ pub(crate) struct Plan {
     pub(crate) start_within_ms: u64,
     pub(crate) subscriptions: Vec<SubscriptionPlan>,
     pub(crate) publishing: Option<PublishPlan>,
+    /// The maximum number of its own QoS 1 and 2 messages in flight.
+    pub(crate) max_inflight: usize,
     pub(crate) will_delay_s: Option<u32>,
+    /// The topic on which its will is retained, and on which it publishes a retained message on every connection.
+    pub(crate) status_topic: Option<Arc<str>>,
     /// Whether the client responds on `a/x` to each message on `q/x`.
     pub(crate) responds: bool,
     /// The Receive Maximum that it announces with MQTT 5.
@@ -31,6 +41,7 @@ pub(crate) struct Plan {
     pub(crate) behavior: Behavior,
     /// Why the client never gives up on a connection. Other clients reconnect if a response is late.
     pub(crate) patience: Option<Patience>,
+    pub(crate) impatience: Option<Impatience>,
 }
 
 impl Plan {
@@ -44,17 +55,25 @@ impl Plan {
             start_within_ms: 0,
             subscriptions: Vec::new(),
             publishing: None,
+            max_inflight: 8,
             will_delay_s: None,
+            status_topic: None,
             responds: false,
             receive_maximum: None,
             behavior: Behavior::StaysConnected,
             patience: None,
+            impatience: None,
         }
     }
 
     /// Like [`clean`](Self::clean), but with a persistent session.
     pub(crate) fn persistent() -> Self {
         Self { clean: false, expiry_s: 3_600, ..Self::clean() }
+    }
+
+    /// Logs in as the user whose queue holds only [`SMALL_QUEUE_MESSAGES`].
+    pub(crate) fn with_small_queue(self) -> Self {
+        Self { username: Some(SMALL_QUEUE_USER), ..self }
     }
 
     /// Adds a subscription that asks for no retained messages.

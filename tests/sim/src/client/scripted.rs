@@ -6,7 +6,7 @@ use zwerm_wire::QoS;
 use super::connection::Connection;
 use super::plan::{self, MsRange};
 use super::session::Outgoing;
-use super::{Behavior, Client, Environment, Patience, Plan, SubscriptionPlan};
+use super::{Behavior, Client, Environment, Impatience, Patience, Plan, SubscriptionPlan};
 
 /// A delay that no run lasts.
 const NEVER_MS: MsRange = (1 << 40, (1 << 40) + 1);
@@ -27,6 +27,16 @@ impl Plan {
     /// Like [`clean`](Self::clean), but the client never gives up, and the oracle requires timely answers.
     pub(crate) fn probe() -> Self {
         Self { patience: Some(Patience::Probe), ..Self::clean() }
+    }
+
+    /// Makes the client impatient, except that it gives up on an attempt only when the scenario says so.
+    pub(crate) fn impatient(self, leak_percent: u64) -> Self {
+        Self { impatience: Some(Impatience { timeout_ms: NEVER_MS, leak_percent }), ..self }
+    }
+
+    /// Gives the client a retained will on `topic`, which it replaces on every connection.
+    pub(crate) fn with_status(self, topic: &str) -> Self {
+        Self { will_delay_s: Some(0), status_topic: Some(topic.into()), ..self }
     }
 }
 
@@ -65,9 +75,34 @@ impl Client {
         self.plan.patience = Some(Patience::Witness);
     }
 
+    /// Gives up on the current connection, even before its CONNACK, and opens the next one at once.
+    pub(crate) fn retry(&mut self) {
+        self.connection.iter_mut().for_each(Connection::abort);
+        self.retries_at_once = self.connection.is_some();
+        self.reconnect();
+    }
+
+    /// Like [`drop_connection`](Self::drop_connection), but also before the CONNACK or after the node has failed.
+    pub(crate) fn leave(&mut self) {
+        self.connection.iter_mut().for_each(Connection::abort);
+        self.drop_connection();
+        self.is_gone = true;
+    }
+
+    /// Stops asking for a clean start.
+    pub(crate) fn resume_sessions(&mut self) {
+        self.plan.clean = false;
+    }
+
+    /// Stops acknowledging messages, until it is told to do something else.
+    pub(crate) fn hang(&mut self) {
+        self.plan.behavior = Behavior::Hangs;
+    }
+
     /// Ends the absence of a client that is offline.
     pub(crate) fn reconnect(&mut self) {
         self.connect_at_ms = 0;
+        self.is_gone = false;
     }
 
     fn act_once(&mut self, behavior: Behavior) {

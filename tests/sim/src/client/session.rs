@@ -7,12 +7,14 @@ use bytes::Bytes;
 use zwerm_oracle::EventKind;
 use zwerm_wire::{Ack, Packet, PacketId, Publish, QoS, TopicName};
 
-/// The maximum number of QoS 1 and 2 messages in flight.
-const MAX_INFLIGHT: usize = 8;
+use super::Plan;
 
 /// A client's packet IDs, unacknowledged messages and subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
+    max_inflight: usize,
+    /// Whether each packet gets the lowest free ID, instead of the next one.
+    reuses_ids: bool,
     next_id: u16,
     /// The unacknowledged messages, in the order in which they were first sent.
     unacknowledged: VecDeque<Outgoing>,
@@ -74,9 +76,15 @@ impl Outgoing {
 }
 
 impl Session {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        Self { max_inflight: plan.max_inflight, reuses_ids: plan.impatience.is_some(), ..Self::default() }
+    }
+
     /// Discards all state, because the server has no session or a new one.
     pub(crate) fn clear(&mut self) {
-        *self = Self { next_id: self.next_id, ..Self::default() };
+        self.disconnected();
+        self.unacknowledged.clear();
+        self.subscribed.clear();
     }
 
     /// Discards the state that belongs to one connection.
@@ -93,6 +101,9 @@ impl Session {
 
     /// Returns a packet ID that is not in use (section 2.2.1).
     pub(crate) fn packet_id(&mut self) -> PacketId {
+        if self.reuses_ids {
+            self.next_id = 0;
+        }
         loop {
             self.next_id = self.next_id.wrapping_add(1);
             let Some(id) = PacketId::new(self.next_id) else { continue };
@@ -104,7 +115,7 @@ impl Session {
     }
 
     pub(crate) fn may_publish(&self) -> bool {
-        self.unacknowledged.len() < MAX_INFLIGHT
+        self.unacknowledged.len() < self.max_inflight
     }
 
     /// Assigns a packet ID to a QoS 1 or 2 message, and stores it until it is acknowledged.

@@ -6,13 +6,16 @@
 //! steps that scenarios are written in. Start at [`World::run_scenario`].
 
 mod access;
+mod attempts;
 mod availability;
 mod delivery;
+mod outbox;
 mod routes;
 mod script;
 mod shared;
 mod socketio;
 mod storage;
+mod successors;
 mod suspension;
 
 use anyhow::Context as _;
@@ -40,6 +43,35 @@ pub(crate) enum Scenario {
     CloseAfterPublish,
     /// The node of a client dies while presence events have a subscriber.
     LostClient,
+    /// A queue overflows while its client holds the packet IDs of QoS 2 messages.
+    OverflowingQueue,
+
+    /// A client abandons a clean start at a node that was just cut off, and creates a session elsewhere.
+    AbandonedCleanStart,
+    /// A client sends CONNECT and a QoS 2 message to a paused node, leaves the socket open and uses another node.
+    ConnectAtPausedNode,
+    /// The network delays a CONNECT with a QoS 2 message until its client has completed the exchange elsewhere.
+    DelayedConnect,
+    /// Clients send CONNECT and PUBLISH to a healthy cluster, and close their sockets at once.
+    FireAndForget,
+    /// A client keeps moving between the nodes of a healthy cluster, also before its CONNACK.
+    QuickReconnects,
+
+    /// A retained will cannot be stored until its client has reconnected and published its status.
+    LateWill,
+    /// A client subscribes while a released QoS 2 message cannot be stored as the retained value.
+    UnstoredQos2,
+    /// A node that was declared down returns with a message that it had routed before.
+    CopyAfterLongCut,
+    /// A client moves to another node while a message of its old connection waits to be routed.
+    SlowTakeover,
+
+    /// A deposed shard leader has unsent QoS 2 copies for a member of a shared subscription, whose node then dies.
+    DeposedSender,
+    /// A clean session on a paused node does not confirm hundreds of messages from an outbox.
+    StalledOutbox,
+    /// A new shard leader sends an old outbox entry to a member whose shard has seen a thousand later ones.
+    FarBehindEntry,
 
     /// A message is published right after a SUBACK, on a node that learns of routes late.
     SlowRoute,
@@ -120,6 +152,8 @@ pub(crate) enum Scenario {
     HungMember,
     /// Messages are queued for two offline members of a shared subscription, and only one returns.
     OfflineMember,
+    /// The node of a persistent member with a backlog of QoS 2 messages dies, and the member's session expires.
+    CrashedMember,
     /// The last two members of a shared subscription leave two nodes, which redispatch their messages to each other.
     LastMembersLeave,
 
@@ -184,7 +218,7 @@ impl Scenario {
         let plain = Topology::plain(NODES);
         match self {
             Self::RouteConversion => Topology { last_old_node: NODES, old_level: TEXT_ROUTES, ..plain },
-            Self::PausedSingleNode | Self::HungSingleDisk => Topology::plain(1),
+            Self::PausedSingleNode | Self::HungSingleDisk | Self::OverflowingQueue => Topology::plain(1),
             _ => plain,
         }
     }
@@ -200,6 +234,19 @@ impl World {
             Scenario::DroppedConnection => Self::dropped_connection,
             Scenario::CloseAfterPublish => Self::close_after_publish,
             Scenario::LostClient => Self::lost_client,
+            Scenario::OverflowingQueue => Self::overflowing_queue,
+            Scenario::AbandonedCleanStart => Self::abandoned_clean_start,
+            Scenario::ConnectAtPausedNode => Self::connect_at_paused_node,
+            Scenario::DelayedConnect => Self::delayed_connect,
+            Scenario::FireAndForget => Self::fire_and_forget,
+            Scenario::QuickReconnects => Self::quick_reconnects,
+            Scenario::LateWill => Self::late_will,
+            Scenario::UnstoredQos2 => Self::unstored_qos2,
+            Scenario::CopyAfterLongCut => Self::copy_after_long_cut,
+            Scenario::SlowTakeover => Self::slow_takeover,
+            Scenario::DeposedSender => Self::deposed_sender,
+            Scenario::StalledOutbox => Self::stalled_outbox,
+            Scenario::FarBehindEntry => Self::far_behind_entry,
             Scenario::SlowRoute => Self::slow_route,
             Scenario::CollidingRoutes => Self::colliding_routes,
             Scenario::RouteConversion => Self::route_conversion,
@@ -237,6 +284,7 @@ impl World {
             Scenario::TopicAffinity => Self::topic_affinity,
             Scenario::HungMember => Self::hung_member,
             Scenario::OfflineMember => Self::offline_member,
+            Scenario::CrashedMember => Self::crashed_member,
             Scenario::LastMembersLeave => Self::last_members_leave,
             Scenario::PipelinedRooms => Self::pipelined_rooms,
             Scenario::SlowAdmission => Self::slow_admission,

@@ -265,3 +265,63 @@ fn detects_an_earlier_connect_that_takes_over_from_the_last() {
 fn detects_a_suspended_node_that_keeps_its_shards_for_too_long() {
     assert_detected("firewalled-follower", "LearnSuspensionFromProbes", "P15 Slow");
 }
+
+#[test]
+fn detects_an_abandoned_clean_start_that_deletes_a_newer_session() {
+    assert_detected("abandoned-clean-start", "RefuseStaleClaim", "P4 Lost");
+}
+
+#[test]
+fn detects_an_abandoned_attempt_that_takes_over_after_a_pause() {
+    assert_detected("connect-at-paused-node", "RefuseStaleClaim", "P9 Superseded");
+}
+
+#[test]
+fn detects_a_qos_2_message_replayed_by_an_abandoned_attempt() {
+    assert_detected("delayed-connect", "IgnoreAbandonedQos2", "P2 Twice");
+}
+
+#[test]
+fn detects_a_will_that_follows_the_status_of_the_next_connection() {
+    assert_detected("late-will", "HoldBehindOutbox", "P9 Superseded");
+}
+
+#[test]
+fn detects_a_pubcomp_before_the_retained_value_is_stored() {
+    assert_detected("unstored-qos2", "StoreBeforeComplete", "P5 Stale");
+}
+
+#[test]
+fn detects_a_stale_copy_from_a_node_that_was_declared_down() {
+    assert_detected("copy-after-long-cut", "FenceDeadIncarnation", "P9 Superseded");
+}
+
+#[test]
+fn detects_a_message_that_is_routed_after_a_slow_takeover() {
+    assert_detected("slow-takeover", "FenceSlowTakeover", "P9 Reordered");
+}
+
+#[test]
+fn detects_a_deposed_leader_that_takes_its_copy_for_unsent() {
+    assert_detected("deposed-sender", "ProveSoleSender", "P2 Twice");
+}
+
+#[test]
+fn detects_an_outbox_that_waits_for_an_unrelated_subscriber() {
+    assert_detected("stalled-outbox", "PassStalledOutbox", "P15 Slow");
+}
+
+#[test]
+fn detects_an_old_outbox_entry_that_is_taken_for_a_duplicate() {
+    assert_detected("far-behind-entry", "RedispatchFarBehind", "P1 Lost");
+}
+
+#[test]
+fn detects_unsent_jobs_that_expire_with_a_crashed_member() {
+    assert_detected("crashed-member", "BoundPossiblySent", "P13 Stranded");
+}
+
+#[test]
+fn detects_packet_ids_that_an_overflow_never_releases() {
+    assert_detected("overflowing-queue", "ReleaseDroppedQos2", "P2 Unreleased");
+}

@@ -31,7 +31,7 @@ const SLUGGISH_SYNC_MS: u64 = 400;
 const SLOWEST_SYNC_MS: u64 = 1_700;
 
 /// An interruption of one node or link.
-const MINORITY: Impairment = Impairment {
+pub(super) const MINORITY: Impairment = Impairment {
     has_majority: true,
     is_interruption: true,
     max_unready: Some(Duration::from_secs(5)),
@@ -187,10 +187,7 @@ impl World {
     pub(super) fn slow_preferred_leader(&mut self) -> anyhow::Result<()> {
         let Followers { faulty, .. } = self.followers()?;
         self.set_draining(faulty, true)?;
-        self.wait_until("other nodes lead all shards", |world| {
-            (0..world.topology.shards)
-                .all(|shard| world.shard_leader(shard).is_some_and(|leader| leader != faulty))
-        })?;
+        self.wait_until("other nodes lead all shards", |world| world.leads_no_shard(faulty))?;
         self.set_draining(faulty, false)?;
         self.run_for(COMMIT_MS)?;
 
@@ -263,13 +260,13 @@ impl World {
     }
 
     /// Tells the oracle that a fault begins, and records the readiness of the nodes from now on.
-    fn begin_fault(&mut self, impairment: Impairment) {
+    pub(super) fn begin_fault(&mut self, impairment: Impairment) {
         self.readiness = Some(BTreeMap::new());
         self.record_readiness();
         self.recorder.push(self.now_ms, &"nemesis".into(), 0, EventKind::Impaired(impairment));
     }
 
-    fn end_fault(&mut self) -> anyhow::Result<()> {
+    pub(super) fn end_fault(&mut self) -> anyhow::Result<()> {
         self.recorder.push(self.now_ms, &"nemesis".into(), 0, EventKind::Repaired);
         self.wait_until("all nodes are ready", Self::is_ready)
     }

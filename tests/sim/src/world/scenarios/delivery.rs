@@ -4,7 +4,7 @@ use zwerm_oracle::{EventKind, PRESENCE_FILTER};
 use zwerm_wire::QoS;
 
 use super::script::{COMMIT_MS, Roles};
-use crate::client::Plan;
+use crate::client::{Plan, SMALL_QUEUE_MESSAGES};
 use crate::world::{IN_FLIGHT_MS, World};
 
 impl World {
@@ -68,6 +68,28 @@ impl World {
         self.wait_until("the message must have taken effect", |world| {
             world.count(|event| event.kind == EventKind::Taken) > 0
         })
+    }
+
+    pub(super) fn overflowing_queue(&mut self) -> anyhow::Result<()> {
+        let overflow = 2 * usize::from(SMALL_QUEUE_MESSAGES);
+        self.add_small_queue_user()?;
+        let plan = Plan::persistent().with_small_queue().subscribed("t", QoS::ExactlyOnce);
+        let subscriber = self.connect("subscriber", 1, plan)?;
+        let publisher = self.connect("publisher", 1, Plan::clean())?;
+
+        // The queue overflows while the client holds packet IDs: first while it is connected, and then while it is not.
+        for overflow_while_connected in [overflow, 0] {
+            self.client(subscriber).hang();
+            let received = self.received(subscriber);
+            self.publish(publisher, "t", QoS::ExactlyOnce, 3 + overflow_while_connected)?;
+            self.wait_received(subscriber, received + 3)?;
+            self.client(subscriber).leave();
+            self.run_for(COMMIT_MS)?;
+            self.publish(publisher, "t", QoS::ExactlyOnce, overflow - overflow_while_connected)?;
+            self.client(subscriber).reconnect();
+            self.run_for(10 * COMMIT_MS)?;
+        }
+        Ok(())
     }
 
     pub(super) fn lost_client(&mut self) -> anyhow::Result<()> {

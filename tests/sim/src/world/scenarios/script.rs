@@ -97,6 +97,11 @@ impl World {
         self.leader(GroupId(shard + 1))
     }
 
+    /// Returns whether every shard has a leader other than `node`.
+    pub(super) fn leads_no_shard(&self, node: HostId) -> bool {
+        (0..self.topology.shards).all(|shard| self.shard_leader(shard).is_some_and(|leader| leader != node))
+    }
+
     /// Returns a client ID or topic that begins with `prefix` and belongs to `shard`.
     pub(super) fn name_in(&self, shard: u32, prefix: &str) -> anyhow::Result<String> {
         let parts = self.nodes.iter().find_map(Node::parts).context("no node is running")?;
@@ -110,18 +115,29 @@ impl World {
         self.name_in(shard.with_context(|| format!("node {node} leads no shard"))?, prefix)
     }
 
+    /// Returns the host that the next client will have.
+    pub(super) fn next_host(&self) -> HostId {
+        FIRST_HOST + self.pinned.len() as u64
+    }
+
     /// Returns the host of a new client that always connects to `node`.
     pub(super) fn host_at(&mut self, node: HostId) -> HostId {
-        let host = FIRST_HOST + self.pinned.len() as u64;
+        let host = self.next_host();
         self.pinned.insert(host, node);
         host
     }
 
-    /// Connects a new client to `node`, and waits until it has its subscriptions.
-    pub(super) fn connect(&mut self, name: &str, node: HostId, plan: Plan) -> anyhow::Result<ClientIndex> {
+    /// Adds a client that connects to `node` in the next step.
+    pub(super) fn add_client(&mut self, name: &str, node: HostId, plan: Plan) -> ClientIndex {
         let index = ClientIndex(self.clients.len());
         let host = self.host_at(node);
         self.clients.push(Client::new(name, host, plan, self.rng.fork()));
+        index
+    }
+
+    /// Connects a new client to `node`, and waits until it has its subscriptions.
+    pub(super) fn connect(&mut self, name: &str, node: HostId, plan: Plan) -> anyhow::Result<ClientIndex> {
+        let index = self.add_client(name, node, plan);
         self.wait_settled(index)?;
         Ok(index)
     }
@@ -135,6 +151,19 @@ impl World {
         let host = self.client(client).host();
         self.pinned.insert(host, node);
         self.client(client).take_over();
+    }
+
+    /// Lets a client give up on its connection or attempt, and connect to `node`.
+    pub(super) fn switch_node(&mut self, client: ClientIndex, node: HostId) {
+        let host = self.client(client).host();
+        self.pinned.insert(host, node);
+        self.client(client).retry();
+    }
+
+    /// Like [`switch_node`](Self::switch_node), and waits until the client has nothing pending.
+    pub(super) fn retry_at(&mut self, client: ClientIndex, node: HostId) -> anyhow::Result<()> {
+        self.switch_node(client, node);
+        self.wait_settled(client)
     }
 
     /// Waits until the second connection of a client is accepted.
@@ -165,17 +194,15 @@ impl World {
     }
 
     /// Waits until a client has received `count` messages in all.
-    pub(super) fn wait_received(
-        &mut self,
-        ClientIndex(index): ClientIndex,
-        count: usize,
-    ) -> anyhow::Result<()> {
-        let name = self.clients[index].name.clone();
-        let is_delivery =
-            |event: &Event| event.client == name && matches!(event.kind, EventKind::Delivered { .. });
-        self.wait_until(&format!("{name} has received {count} messages"), |world| {
-            world.count(is_delivery) >= count
-        })
+    pub(super) fn wait_received(&mut self, client: ClientIndex, count: usize) -> anyhow::Result<()> {
+        let description = format!("{} has received {count} messages", self.client(client).name);
+        self.wait_until(&description, |world| world.received(client) >= count)
+    }
+
+    /// Returns the number of messages that a client has received.
+    pub(super) fn received(&self, ClientIndex(index): ClientIndex) -> usize {
+        let name = &self.clients[index].name;
+        self.count(|event| event.client == *name && matches!(event.kind, EventKind::Delivered { .. }))
     }
 
     /// Waits until a node that is running knows that `host` was declared down.
@@ -242,6 +269,14 @@ impl World {
         self.net.stall(from, to);
     }
 
+    /// Holds back everything between a node and all other nodes.
+    pub(super) fn stall_node(&mut self, host: HostId) {
+        for other in (1..=self.topology.nodes).filter(|other| *other != host) {
+            self.stall(host, other);
+            self.stall(other, host);
+        }
+    }
+
     /// Holds back both directions of the connections that `opener` opens to `acceptor`. Those carry a leader's log,
     /// while a follower opens the connection for its lease.
     pub(super) fn stall_opened_by(&mut self, opener: HostId, acceptor: HostId) {
@@ -259,6 +294,12 @@ impl World {
     pub(super) fn cut(&mut self, one: HostId, other: HostId) {
         self.record_fault(format!("the link between {one} and {other} is cut"));
         self.net.cut(one, other);
+    }
+
+    /// Like [`cut`](Self::cut), but new connections fail as if nothing listened.
+    pub(super) fn reject(&mut self, one: HostId, other: HostId) {
+        self.record_fault(format!("a firewall rejects the traffic between {one} and {other}"));
+        self.net.reject(one, other);
     }
 
     /// Ends all faults of the link between two hosts.
@@ -282,9 +323,19 @@ impl World {
 
     /// Stops the process of a node for `ms`, while everything else runs.
     pub(super) fn pause(&mut self, host: HostId, ms: u64) -> anyhow::Result<()> {
+        self.stop(host)?;
+        self.run_for(ms)?;
+        self.resume(host)
+    }
+
+    /// Stops the process of a node until [`resume`](Self::resume).
+    pub(super) fn stop(&mut self, host: HostId) -> anyhow::Result<()> {
         self.record_fault(format!("Stop {host}"));
         self.node(host)?.pause();
-        self.run_for(ms)?;
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self, host: HostId) -> anyhow::Result<()> {
         self.record_fault(format!("repaired: Continue({host})"));
         self.node(host)?.resume();
         Ok(())

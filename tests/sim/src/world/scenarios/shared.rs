@@ -2,10 +2,11 @@
 
 use std::num::NonZeroU16;
 
+use anyhow::ensure;
 use zwerm_oracle::{EventKind, RetainedRead};
 use zwerm_wire::QoS;
 
-use super::script::{COMMIT_MS, Roles, SLOW_LINK_MS};
+use super::script::{COMMIT_MS, Followers, Roles, SLOW_LINK_MS};
 use crate::client::{Behavior, Plan};
 use crate::world::World;
 
@@ -94,6 +95,28 @@ impl World {
         self.wait_received(returning, 1)?;
         // The oracle excuses a member that disconnects shortly before the end of the scenario.
         self.run_for(2 * STABLE_MS)
+    }
+
+    pub(super) fn crashed_member(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let member = Plan::persistent().subscribed("$share/g/jobs/+", QoS::ExactlyOnce);
+        let receive_maximum = Some(NonZeroU16::MIN);
+        let slow = Plan { behavior: Behavior::Hangs, receive_maximum, expiry_s: 2, ..member.clone() };
+        let slow = self.connect(&self.name_led_by(healthy, "slow")?, faulty, slow)?;
+        let other = self.connect("other", leader, member)?;
+        let publisher = self.connect("publisher", leader, Plan::clean())?;
+
+        // Members are chosen by topic, so a backlog builds up for the one that has been sent a single job.
+        for job in 0..4 * BURST {
+            self.client(publisher).queue_publish(&format!("jobs/{job}"), QoS::ExactlyOnce, false);
+        }
+        self.wait_settled(publisher)?;
+        self.run_for(COMMIT_MS)?;
+        ensure!(self.received(other) < 3 * BURST, "the slow member has no backlog");
+        self.crash(faulty)?;
+        self.client(slow).leave();
+        self.wait_declared_down(faulty)?;
+        self.restart(faulty)
     }
 
     pub(super) fn last_members_leave(&mut self) -> anyhow::Result<()> {
