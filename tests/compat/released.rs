@@ -1,9 +1,9 @@
 //! Checks the current version against the stored data and the public API of each release.
 //!
 //! The fixtures and scripts are in `released/`. `write.py` created the fixtures with the released binary. `kept.py`
-//! describes and checks the data directories of three nodes and a backup, and `kept_0_2.py` and `kept_0_3.py` add the
-//! data of the features of those versions. `surface.py` checks the public API, and `surface_0_3.py` the kinds of interface
-//! that 0.3.0 added. [`Cluster::finish`] fails each test if a node has panicked.
+//! describes and checks the data directories of three nodes and a backup, and each `kept_0_N.py` adds the data of that
+//! version's features. `surface.py` checks the public API, and each `surface_0_N.py` the interfaces that its version added.
+//! [`Cluster::finish`] fails each test if a node has panicked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,21 +31,27 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }
 
-/// The files of a release in `released/`.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The files of a release in `released/`. Releases are ordered by their versions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Release {
+    version: [u8; 3],
     archive: &'static str,
     surface: &'static str,
 }
 
 /// Commit 95a1594, with storage format 1.
-const V0_1_0: Release = Release { archive: "kept.tar.gz", surface: "surface.tsv" };
+const V0_1_0: Release = Release { version: [0, 1, 0], archive: "kept.tar.gz", surface: "surface.tsv" };
 /// Commit 7815b46, with storage format 3.
-const V0_2_0: Release = Release { archive: "kept-0.2.0.tar.gz", surface: "surface-0.2.0.tsv" };
+const V0_2_0: Release =
+    Release { version: [0, 2, 0], archive: "kept-0.2.0.tar.gz", surface: "surface-0.2.0.tsv" };
 /// Commit ca4f501, with feature level 4.
-const V0_3_0: Release = Release { archive: "kept-0.3.0.tar.gz", surface: "surface-0.3.0.tsv" };
+const V0_3_0: Release =
+    Release { version: [0, 3, 0], archive: "kept-0.3.0.tar.gz", surface: "surface-0.3.0.tsv" };
+/// Commit 38c9d16d, with feature level 5.
+const V0_4_0: Release =
+    Release { version: [0, 4, 0], archive: "kept-0.4.0.tar.gz", surface: "surface-0.4.0.tsv" };
 
-/// The zones of the three nodes of 0.3.0, as `kept_0_3.py` defines them.
+/// The zones of the three nodes from 0.3.0 on, as `kept_0_3.py` defines them.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
 /// The unpacked data that a release wrote.
@@ -72,7 +78,7 @@ impl ReleaseData {
         let users = format!("auth.users_file={}", self.path("users").display());
         let secrets = format!("connectors.secrets_dir={}", self.path("secrets").display());
         let mut cluster = Cluster::configure(nodes, &[&users, &secrets])?;
-        if self.release == V0_3_0 {
+        if self.release >= V0_3_0 {
             for (number, zone) in (1..=nodes.into()).zip(ZONES) {
                 cluster.node_mut(number).set_settings(&[&users, &secrets, &format!("node.zone={zone}")]);
             }
@@ -105,10 +111,14 @@ async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -
         check(cluster, "kept_0_2.py", &["--web", &web, "--folder", text(data.dir.path())?]).await?;
     }
     check(cluster, "kept.py", arguments).await?;
-    if data.release == V0_3_0 {
-        let http = http_of_all(cluster);
-        let own = ["--http", &http, "--folder", text(data.dir.path())?];
-        check(cluster, "kept_0_3.py", &[&own, arguments].concat()).await?;
+    let urls = http_of_all(cluster);
+    let mut arguments = [&["--http", &urls, "--folder", text(data.dir.path())?], arguments].concat();
+    if data.release >= V0_4_0 {
+        check(cluster, "kept_0_4.py", &arguments).await?;
+        arguments.push("--backup-has-ids");
+    }
+    if data.release >= V0_3_0 {
+        check(cluster, "kept_0_3.py", &arguments).await?;
     }
     // A node that finds its storage damaged copies the data from the others, which would hide that it could not read its own.
     for node in cluster.nodes() {
@@ -194,8 +204,11 @@ async fn check_surface(release: Release) -> Result<()> {
     let zwerm = text(&zwerm)?;
     let arguments = ["--http", &http, "--folder", dir, "--surface", surface, zwerm];
     check(&cluster, "surface.py", &arguments).await?;
-    if release == V0_3_0 {
+    if release >= V0_3_0 {
         check(&cluster, "surface_0_3.py", &arguments).await?;
+    }
+    if release >= V0_4_0 {
+        check(&cluster, "surface_0_4.py", &arguments).await?;
     }
     cluster.finish().await
 }
@@ -315,4 +328,29 @@ async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
 #[tokio::test]
 async fn the_public_api_of_0_3_0_still_works() -> Result<()> {
     check_surface(V0_3_0).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_4_0_opens_intact() -> Result<()> {
+    check_data_directories(V0_4_0).await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_4_0_is_restored_intact() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", None).await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_4_0_is_intact_with_fewer_shards() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", Some(5)).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
+    check_recovery(V0_4_0).await
+}
+
+#[tokio::test]
+async fn the_public_api_of_0_4_0_still_works() -> Result<()> {
+    check_surface(V0_4_0).await
 }

@@ -1,6 +1,6 @@
 """The data that version 0.3.0 stored in addition to that of kept.py and kept_0_2.py, and the checks that it is intact.
 
-Usage: kept_0_3.py --endpoints HOST:PORT,... --http URL,... --folder DIR [--restored]
+Usage: kept_0_3.py --endpoints HOST:PORT,... --http URL,... --folder DIR [--restored] [--backup-has-ids]
 DIR is the unpacked kept-0.3.0.tar.gz, and DIR/secrets is the nodes' connectors.secrets_dir. Prints one JSON line for each
 check. write.py called `put` once with the release. The tests call each `check_` function with the current program.
 """
@@ -204,6 +204,7 @@ def main() -> None:
     parser.add_argument("--http", required=True, type=lambda text: text.split(","))
     parser.add_argument("--folder", required=True, type=Path)
     parser.add_argument("--restored", action="store_true", help="the nodes were created from a backup")
+    parser.add_argument("--backup-has-ids", action="store_true", help="the backup has the IDs of connectors' messages")
     arguments = parser.parse_args()
     nodes = Nodes(arguments.endpoints)
     apis = [Api(url) for url in arguments.http]
@@ -219,7 +220,8 @@ def main() -> None:
         "presence events": lambda: check_presence(nodes),
         "connector definitions": lambda: kept_connectors.check_definitions(api, arguments.restored),
         "the backlog of a webhook": lambda: kept_connectors.check_webhook(
-            api, arguments.folder / "secrets", generated["retried_id"], arguments.restored),
+            api, arguments.folder / "secrets", generated["retried_id"], arguments.restored,
+            keeps_ids=arguments.backup_has_ids or not arguments.restored),
         "the backlogs of republish connectors": lambda: kept_connectors.check_republish(nodes, api),
         "the backlog of a bridge": lambda: kept_connectors.check_bridge(nodes, api, f"{host}:{port}"),
         "the backlogs of sinks": lambda: kept_connectors.check_sinks(nodes, api),

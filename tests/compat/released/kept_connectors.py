@@ -119,7 +119,7 @@ def check_definitions(api: Api, restored: bool) -> None:
            set(DEFINITIONS) if restored else PAUSED)
 
 
-def check_webhook(api: Api, secrets: Path, retried_id: str, restored: bool) -> None:
+def check_webhook(api: Api, secrets: Path, retried_id: str, restored: bool, *, keeps_ids: bool) -> None:
     """Checks that the webhook delivers exactly the rest of its backlog, with everything that was stored with it."""
     receiver = Receiver(secrets)
     if restored:
@@ -132,8 +132,9 @@ def check_webhook(api: Api, secrets: Path, retried_id: str, restored: bool) -> N
         expect(f"message {number}", {key: message[key] for key in expected}, expected)
         age = (datetime.fromisoformat(message["time"]) - WRITTEN).total_seconds()
         expect(f"{message['time']} is the time at which message {number} was received", 0 <= age < HOUR, True)
-    # Receivers discard duplicates by their IDs, so an upgrade must keep these, and a restore must not.
-    expect("the retried message has its old ID", messages[0]["id"] == retried_id, not restored)
+    # Receivers discard duplicates by their IDs, so an upgrade must keep these. A backup has them from
+    # feature level 5 on. After the restore of an older one, the messages must get new IDs.
+    expect("the retried message has its old ID", messages[0]["id"] == retried_id, keeps_ids)
     wait_for_lag(api, "webhook", 0)
 
 

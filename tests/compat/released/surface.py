@@ -48,7 +48,8 @@ def run(program, arguments, **environment):
 
 # Where the help does not say what a flag may be given, one of these is understood.
 TRIED = ["1", "x", "20000", "127.0.0.1:1", "http://127.0.0.1:1", "mqtt.max_qos=1", "PUBLISH content-type x", "1h",
-         "127.0.0.1", "mqtt://127.0.0.1:1", "mqtt://127.0.0.1:1/a", "1s", "/a=/b"]
+         "127.0.0.1", "mqtt://127.0.0.1:1", "mqtt://127.0.0.1:1/a", "1s", "/a=/b",
+         "ECDHE-RSA-AES128-GCM-SHA256", "socks5h://127.0.0.1:1", "pem"]
 # Exit codes: 0 when it is done, 1 when it failed, 2 when the command line makes no sense.
 CODES = """
 --version
@@ -140,7 +141,11 @@ GIVEN = {
     "listener.trusted_proxies": ["127.0.0.0/8,unix"], "storage.warn_free": ["auto", "20%", "2GiB"],
     "storage.min_free": ["auto", "10%", "1GiB"], "storage.ballast": ["auto", "1%", "16MiB"],
     "socketio.ping_interval": ["0.05", "600"], "socketio.ping_timeout": ["0.05", "600"],
+    "listener.mount_point": ["tenants/%u/"],
 }
+DATABASE = "postgres://zwerm@127.0.0.1:1/mqtt"
+EMQX_DATABASE = {"auth.postgres.url": DATABASE, "auth.postgres.format": "emqx",
+                 "auth.postgres.login_query": "SELECT password_hash, salt FROM users WHERE name = ${username}"}
 # These keys exclude others or depend on them, so each group is set separately.
 TOGETHER = [
     {"cluster.secret_file": "secret", "cluster.allow_plaintext": "accept"},
@@ -154,13 +159,41 @@ TOGETHER = [
      "auth.jwt.audience_claim": "client_id"},
     {"auth.http.url": "https://127.0.0.1:1/login", "auth.http.timeout": "10", "auth.http.cache": "0",
      "auth.http.token_file": "token", "auth.http.ca": "ca.pem"},
+    {"listener.kind": "mqtts", "listener.cert": "server.pem", "listener.key": "server.key",
+     "listener.client_ca": "ca-with-crl.pem", "listener.crl": "ca-with-crl.pem", "listener.crl_reject_expired": "true"},
+    {"listener.name": "public", "auth.http.listeners": "public", "auth.http.url": "http://127.0.0.1:1/${username}",
+     "auth.http.response": "emqx", "auth.http.method": "get", "auth.http.headers": '["X-Client: ${clientid}"]',
+     "auth.http.body": '["user=${username}"]', "auth.http.acl_url": "http://127.0.0.1:1/acl",
+     "auth.http.acl_method": "get", "auth.http.acl_headers": '["X-Client: ${clientid}"]',
+     "auth.http.acl_body": '["topic=${topic}"]', "auth.http.acl_cache": "0", "auth.http.acl_cache_size": "65536",
+     "auth.http.acl_wait": "3600"},
+    *({"auth.http.url": "http://127.0.0.1:1/login", "auth.http.superuser_url": "http://127.0.0.1:1/superuser",
+       "auth.http.acl_url": "http://127.0.0.1:1/acl", "auth.http.response": response, "auth.http.method": method,
+       "auth.http.acl_method": method, "auth.http.encoding": encoding, "auth.http.acl_encoding": encoding}
+      for response, method, encoding in [("status", "post", "json"), ("text", "put", "form"), ("json", "post", "form")]),
+    {"listener.name": "public", "auth.postgres.listeners": "public", "auth.postgres.url": DATABASE,
+     "auth.postgres.password_file": "token", "auth.postgres.ca": "ca.pem", "auth.postgres.cert": "server.pem",
+     "auth.postgres.key": "server.key", "auth.postgres.pool_size": "256", "auth.postgres.timeout": "10",
+     "auth.postgres.format": "go-auth", "auth.postgres.login_query": "SELECT hash FROM users WHERE name = $1",
+     "auth.postgres.superuser_query": "SELECT count(*) FROM admins WHERE name = $1",
+     "auth.postgres.acl_query": "SELECT topic FROM acls WHERE name = $1 AND acc = $2",
+     "auth.postgres.acl_no_match": "continue", "auth.postgres.acl_refresh": "86400",
+     "auth.postgres.password_hash": "auto", "auth.postgres.salt_encoding": "utf-8"},
+    *(EMQX_DATABASE | {"auth.postgres.password_hash": name, "auth.postgres.salt_position": position}
+      for name, position in zip(["plain", "md5", "sha", "sha256", "sha512", "bcrypt"], ["suffix", "disable", "prefix"] * 2)),
+    *(EMQX_DATABASE | {"auth.postgres.password_hash": "pbkdf2", "auth.postgres.pbkdf2_mac": name,
+                       "auth.postgres.pbkdf2_iterations": "1", "auth.postgres.pbkdf2_length": "512"}
+      for name in ["sha", "sha224", "sha256", "sha384", "sha512"]),
 ]
+# These keys are in groups, but also combine with all other keys.
+COMBINABLE = {"listener.bind", "listener.kind", "listener.cert", "listener.key", "listener.client_ca", "listener.name"}
 
 
 def write_setting_files():
     """Writes the files that the settings name and that the caller does not supply."""
     Path("secret").write_text("0123456789abcdef" * 4)
     Path("policy.toml").write_text("version = 1\n")
+    shutil.copy(Path(__file__).with_name("ca-with-crl.pem"), ".")
 
 
 def set_flags(settings):
@@ -197,10 +230,17 @@ def flattened(table, prefix=""):
         yield from flattened(value, f"{prefix}{key}.") if isinstance(value, dict) else [(prefix + key, value)]
 
 
+def as_text(key, value):
+    """Returns a value as a flag or an environment variable takes it."""
+    # Headers and the fields of a body may contain commas.
+    if isinstance(value, list) and not (key.startswith("auth.http.") and key.endswith(("headers", "body"))):
+        return ",".join(value)
+    return value if isinstance(value, str) else json.dumps(value)
+
+
 def in_all_ways(program, settings):
     """The effective values of keys that were set by flags, by the environment and by a file."""
-    plain = {key: ",".join(value) if isinstance(value, list) else value if isinstance(value, str) else json.dumps(value)
-             for key, value in settings.items()}
+    plain = {key: as_text(key, value) for key, value in settings.items()}
     yield effective(program, [word for key, value in plain.items() for word in ("--set", f"{key}={value}")])
     yield effective(program, [], **{f"ZWERM_{key.upper().replace('.', '__')}": value for key, value in plain.items()})
     text = ""
@@ -342,7 +382,7 @@ def write(program, endpoint, http, file):
     write_setting_files()
     lines = [(f"exit {ends(program, arguments, endpoint)[0]}", arguments) for arguments in CODES]
     lines += [("exit 0", arguments) for arguments in dict.fromkeys(commands(program))]
-    separate = {key for group in TOGETHER for key in group} - {"listener.bind"}
+    separate = {key for group in TOGETHER for key in group} - COMBINABLE
     settings = {key: values for key, values in documented(program) if key not in separate}
     for group in TOGETHER:
         found = effective(program, set_flags(group))

@@ -164,7 +164,7 @@ def adapter_facts(repository: Path) -> Iterator[Fact]:
     """Yields the names in the public interface of the adapter."""
     sources = repository / "deploy/npm/socket.io-adapter/src"
     index = (sources / "index.ts").read_text()
-    exports = re.findall(r"^export (?:function|interface|class) (\w+)", index, re.MULTILINE)
+    exports = re.findall(r"^export (?:function|interface|class|type) (\w+)", index, re.MULTILINE)
     for names in re.findall(r"^export (?:type )?\{([^}]*)\}", index, re.MULTILINE):
         exports += [name.split()[-1] for name in names.split(",") if name.strip()]
     code = "".join(file.read_text() for file in sorted(sources.glob("*.ts")))
@@ -201,7 +201,7 @@ def write(program: str, endpoint: Endpoint, http: str, repository: Path, file: P
 def check(kind: str, released: Iterable[Fact], current: Iterable[Fact]) -> None:
     """Fails unless every released fact of this kind still holds."""
     # In JSON, surface.py accepts null for a field of any type.
-    compared_as = "json" if kind in ("result", "event") else kind
+    compared_as = "json" if kind.split()[0] in ("result", "event") else kind
     wanted = [(compared_as, what) for its_kind, what in released if its_kind == kind]
     found = {(compared_as, what) for its_kind, what in current if its_kind == kind}
     if not wanted:
@@ -210,17 +210,27 @@ def check(kind: str, released: Iterable[Fact], current: Iterable[Fact]) -> None:
         raise Unexpected("not as in the release:\n" + "\n".join(missing))
 
 
-def main() -> None:
-    """Runs one check for each kind."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def parse_arguments(description: str | None) -> argparse.Namespace:
+    """Parses the command line that surface.py describes."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program")
     parser.add_argument("--endpoints", required=True, type=parse_endpoints)
     parser.add_argument("--http", required=True, type=lambda text: text.split(","))
     parser.add_argument("--folder", required=True)
     parser.add_argument("--surface", required=True, type=Path)
-    arguments = parser.parse_args()
-    lines = (line.partition("\t") for line in arguments.surface.read_text().splitlines())
-    released = [(kind, what) for kind, _, what in lines]
+    return parser.parse_args()
+
+
+def read_facts(file: Path) -> list[Fact]:
+    """Returns the lines of a surface file."""
+    lines = (line.partition("\t") for line in file.read_text().splitlines())
+    return [(kind, what) for kind, _, what in lines]
+
+
+def main() -> None:
+    """Runs one check for each kind."""
+    arguments = parse_arguments(__doc__)
+    released = read_facts(arguments.surface)
     os.chdir(arguments.folder)
     current = all_facts(arguments.program, arguments.endpoints[0], arguments.http[0], REPOSITORY)
     report = Report()

@@ -9,7 +9,8 @@ surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM
 
 kept.tar.gz and surface.tsv are from version 0.1.0 (commit 95a1594). The files of 0.2.0 are from commit 7815b46, and also
 contain the data of kept_0_2.py. Those of 0.3.0 are from commit ca4f501, and also contain the data of kept_0_3.py and the
-lines of surface_0_3.py. This program needs a release that has all features of 0.3.0.
+lines of surface_0_3.py. Those of 0.4.0 are from commit 38c9d16d, and add kept_0_4.py and surface_0_4.py. This program needs
+a release that has all features of 0.4.0.
 """
 
 import contextlib
@@ -27,8 +28,10 @@ from pathlib import Path
 
 import kept_0_2
 import kept_0_3
+import kept_0_4
 import surface
 import surface_0_3
+import surface_0_4
 from admin_api import Api
 from kept import KEPT, USER, WRITTEN, Nodes
 
@@ -70,7 +73,7 @@ def has_snapshot(address):
 
 @contextlib.contextmanager
 def running(program, folder, *settings, environment=None, web=False, zones=None):
-    """Three nodes that are ready; killed at the end."""
+    """The processes of three nodes that are ready; killed at the end."""
     processes = []
     try:
         for number, address in enumerate(ADDRESSES, 1):
@@ -87,7 +90,7 @@ def running(program, folder, *settings, environment=None, web=False, zones=None)
                 processes.append(subprocess.Popen([program, "serve", *arguments], env=environment, stderr=log))
         for address in ADDRESSES:
             until(f"readiness of {address}", lambda address=address: asked(address, "/readyz"))
-        yield
+        yield processes
     finally:
         for process in processes:
             process.kill()
@@ -104,17 +107,23 @@ def back_up(program, file):
 def write_kept(program, folder, version):
     """Makes kept-VERSION.tar.gz."""
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
-    # The ballast would add 64 MiB of padding to each data directory.
+    # The ballast would add 64 MiB of padding to each data directory. The node that is paused must keep its clients.
     settings = [f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", "storage.ballast=0", "mqtt.queue_qos0=true",
-                f"connectors.secrets_dir={folder / 'secrets'}"]
-    with running(program, folder, *settings, environment=clocks(), web=True, zones=kept_0_3.ZONES):
-        nodes = Nodes([(address, 1883) for address in ADDRESSES])
+                f"connectors.secrets_dir={folder / 'secrets'}", f"mqtt.session_queue_messages={kept_0_4.QUEUE_LIMIT}",
+                "cluster.failure_timeout=3600"]
+    with running(program, folder, *settings, environment=clocks(), web=True, zones=kept_0_3.ZONES) as processes:
+        endpoints = [(address, 1883) for address in ADDRESSES]
+        nodes = Nodes(endpoints)
         for kept in KEPT.values():
             kept.put(nodes)
         kept_0_2.put_large_messages(nodes)
         ctl = functools.partial(kept_0_2.run_ctl, program, f"http://{ADDRESSES[0]}:8080")
         kept_0_2.put_access(ctl)
-        _connected = kept_0_3.put(nodes, [Api(f"http://{address}:8080") for address in ADDRESSES], ctl, folder)
+        apis = [Api(f"http://{address}:8080") for address in ADDRESSES]
+        # kept_0_3.put causes the last snapshot of the control group. The suspension is therefore only in its log.
+        _connected = [*kept_0_4.put(nodes, apis[0], ctl, folder), kept_0_3.put(nodes, apis, ctl, folder)]
+        kept_0_4.put_suspension(endpoints, apis[0], processes[-1])
+        until("readiness of the resumed node", lambda: asked(ADDRESSES[-1], "/readyz"))
         for address in ADDRESSES:
             until(f"a snapshot at {address}", lambda address=address: has_snapshot(address))
         kept_0_2.put_socket(nodes, f"{ADDRESSES[1]}:8083", folder)
@@ -122,7 +131,7 @@ def write_kept(program, folder, version):
         until("an empty outbox", lambda: back_up(program, folder / "cluster.zwermbak")["outbox"] == 0)
     with tarfile.open(Path(__file__).with_name(f"kept-{version}.tar.gz"), "w:gz") as archive:
         for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE,
-                     kept_0_3.GENERATED_FILE]:
+                     kept_0_3.GENERATED_FILE, kept_0_4.DEAD_LETTERS_FILE]:
             archive.add(folder / name, name)
 
 
@@ -137,6 +146,7 @@ def write_surface(program, folder, version, sources):
     with running(program, folder, "mqtt.sys_interval=1"), contextlib.chdir(folder):
         surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES], file)
         surface_0_3.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", sources, file)
+        surface_0_4.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", file)
         file.with_name(f"openapi-{version}.json").write_bytes(asked(ADDRESSES[0], "/api/v1/openapi.json"))
 
 
