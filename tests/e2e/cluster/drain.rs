@@ -8,9 +8,11 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tokio::net::TcpStream;
-use zwerm_harness::ctl::{ctl_fails, ctl_json};
+use zwerm_harness::ctl::{ctl, ctl_fails, ctl_json};
 use zwerm_harness::rolling_load::{Load, version};
-use zwerm_harness::{Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, send_signal, until};
+use zwerm_harness::{
+    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, send_signal, until, until_ok,
+};
 
 /// Returns the rows that describe the nodes in a status.
 fn rows(status: &Value) -> impl Iterator<Item = &Value> {
@@ -87,6 +89,33 @@ async fn a_node_can_be_drained_and_undrained() -> Result<()> {
     ensure!(error.contains("no other node is available to accept the clients"), "{error}");
     let response = ctl_json(&cluster, 3, &["node", "drain", "--force"]).await?;
     ensure!(response["state"] == "drained", "{response}");
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_drain_advises_stopping_only_while_the_quorum_survives_it() -> Result<()> {
+    let mut cluster = Cluster::start_with(3, &["cluster.failure_timeout=3600", "cluster.shards=4"]).await?;
+    let advice = async |cluster: &Cluster, expected: &str, is_safe: bool| {
+        let check = async || {
+            let output = ctl(cluster, 1, &["node", "drain"]).await?;
+            let text = String::from_utf8(output.stdout)?;
+            ensure!(output.status.success() && text.contains(expected), "{text}");
+            ensure!(text.contains("stop it") == is_safe, "{text}");
+            let json = ctl_json(cluster, 1, &["node", "drain"]).await?;
+            ensure!(json["state"] == "drained" && json["safe_to_stop"] == is_safe, "{json}");
+            ensure!(is_safe || json["stop_blockers"].to_string().contains(expected), "{json}");
+            Ok(())
+        };
+        until_ok(expected, DEADLINE, check).await.map(drop)
+    };
+    advice(&cluster, "node-1 is drained: stop it", true).await?;
+    let pid = cluster.node(3).pid().context("node 3 is not running")?;
+    send_signal(pid, Signal::STOP)?;
+    advice(&cluster, "node-3 is suspended", false).await?;
+    send_signal(pid, Signal::CONT)?;
+    advice(&cluster, "node-1 is drained: stop it", true).await?;
+    cluster.node_mut(3).kill().await?;
+    advice(&cluster, "node-3 is down; restart it", false).await?;
     cluster.finish().await
 }
 

@@ -27,6 +27,7 @@ mod retained;
 mod rights;
 mod role;
 mod selected_node;
+mod stop_advice;
 mod subscriptions;
 mod target;
 mod token;

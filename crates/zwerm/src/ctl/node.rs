@@ -15,6 +15,7 @@ use zwerm_terminal::{print, print_json};
 
 use super::departure::Departure;
 use super::selected_node::{SelectedNode, resolve};
+use super::stop_advice::StopAdvice;
 use super::target::{NodeClient, Target};
 use super::verify;
 use crate::status;
@@ -45,7 +46,10 @@ Examples:
 The node closes its listeners, reports not ready, transfers its Raft leaderships, and disconnects its clients at the
 rate of node.drain_rate. MQTT 5 clients receive 0x9C (0x9D with --permanent) and the address of another node. Wills
 are published as the specification requires: immediately, or after their delay unless the client has reconnected. A
-restarted node accepts clients again.";
+restarted node accepts clients again.
+
+A drained node still votes. The command says whether it can be stopped without losing a quorum, and otherwise names
+the nodes to wait for. The exit code is 0 in both cases, so a script should check safe_to_stop in the output of --json.";
 
 const UNDRAIN: &str = "\
 Examples:
@@ -172,7 +176,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Undrain(UndrainArguments { name, target }) => {
             let node = SelectedNode::find(&target, name.as_deref()).await?;
             let now: Drain = node.operate("undrain", &json!({})).await?;
-            print_drain_state(&target, &node, &now)
+            print_drain_state(&target, &node, &now).await
         }
         Command::Verify(arguments) => verify::run(arguments).await,
         Command::Leave(arguments) => leave(arguments).await,
@@ -265,28 +269,34 @@ async fn drain(arguments: DrainArguments) -> anyhow::Result<()> {
     if now.state == DrainState::Serving {
         bail!("{} accepts clients again: the drain was canceled", node.name);
     }
-    print_drain_state(&target, &node, &now)
+    print_drain_state(&target, &node, &now).await
 }
 
-/// Prints the drain state of a node.
-fn print_drain_state(target: &Target, node: &SelectedNode, now: &Drain) -> anyhow::Result<()> {
-    if target.json {
-        let mut json = serde_json::to_value(now)?;
-        if let Some(fields) = json.as_object_mut() {
-            fields.insert("name".to_owned(), node.name.clone().into());
-        }
-        return print_json(&json);
-    }
+/// The JSON output of `drain` and `undrain`.
+#[derive(Debug, Serialize)]
+struct DrainOutput<'a> {
+    name: &'a str,
+    #[serde(flatten)]
+    drain: &'a Drain,
+    /// Only a drained node has it.
+    #[serde(flatten)]
+    advice: Option<StopAdvice>,
+}
+
+/// Prints the drain state of a node and, if it is drained, whether it can be stopped.
+async fn print_drain_state(target: &Target, node: &SelectedNode, drain: &Drain) -> anyhow::Result<()> {
     let name = &node.name;
-    let left = now.clients_left;
-    print(&match now.state {
-        DrainState::Serving => format!("{name} accepts clients\n"),
-        DrainState::Draining => format!("{name} is draining: {left} clients left\n"),
-        DrainState::Drained => {
-            format!(
-                "{name} is drained: stop it, or accept clients again with `zwerm ctl node undrain {name}`\n"
-            )
-        }
+    let advice = match drain.state {
+        DrainState::Drained => Some(StopAdvice::of(&node.status().await?.known)),
+        DrainState::Serving | DrainState::Draining => None,
+    };
+    if target.json {
+        return print_json(&DrainOutput { name, drain, advice });
+    }
+    print(&match advice {
+        Some(advice) => advice.text(name),
+        None if drain.state == DrainState::Serving => format!("{name} accepts clients\n"),
+        None => format!("{name} is draining: {} clients left\n", drain.clients_left),
     })
 }
 
