@@ -3,6 +3,8 @@
 mod backup;
 mod damage;
 mod disk_space;
+mod faulty_disk;
 mod probes;
 mod recover;
 mod rereplication;
+mod shutdown;

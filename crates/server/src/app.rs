@@ -31,6 +31,7 @@ use crate::identity::Identity;
 use crate::metrics::View;
 use crate::peer_security::PeerSecurity;
 use crate::policy_file::{PolicyFile, apply};
+use crate::shutdown_deadline::ShutdownDeadline;
 use crate::space::{Monitor, Sizing};
 use crate::storage_view::StorageView;
 use crate::token_keys::KeyFetcher;
@@ -93,10 +94,13 @@ pub(crate) async fn run(
     config: Config,
     identity: Identity,
     shutdown: CancellationToken,
+    deadline: &ShutdownDeadline,
     hangups: Hangups,
     port: &mut HttpPort,
 ) -> anyhow::Result<Option<NodeFailure>> {
-    App::build(config, identity).await?.run(shutdown, hangups, port).await
+    let app = App::build(config, identity).await?;
+    deadline.watch_disk(&app.sync_timers);
+    app.run(shutdown, deadline, hangups, port).await
 }
 
 impl App {
@@ -154,6 +158,7 @@ impl App {
     async fn run(
         self,
         shutdown: CancellationToken,
+        deadline: &ShutdownDeadline,
         hangups: Hangups,
         port: &mut HttpPort,
     ) -> anyhow::Result<Option<NodeFailure>> {
@@ -225,7 +230,7 @@ impl App {
         let mut failed = None;
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
             record_membership(&mut identity, &config, &cluster_id)?;
-            (left, failed) = serve(&config, &cluster, &drainer, &shutdown, cluster_id).await;
+            (left, failed) = serve(&config, &cluster, &drainer, &shutdown, deadline, cluster_id).await;
         }
         if let Some(failure) = &failed
             && must_exit_at_once(failure, &config, &drainer, &stop).await
@@ -287,12 +292,16 @@ async fn serve(
     cluster: &Cluster,
     drainer: &Drainer,
     shutdown: &CancellationToken,
+    deadline: &ShutdownDeadline,
     cluster_id: String,
 ) -> (bool, Option<NodeFailure>) {
     let mut left = false;
     let drained = async {
         left = tokio::select! {
-            () = shutdown.cancelled() => pre_stop::run(config, cluster).await,
+            () = shutdown.cancelled() => {
+                let _postponement = deadline.postpone();
+                pre_stop::run(config, cluster).await
+            }
             () = cluster.decommissioned() => true,
         };
         if left {

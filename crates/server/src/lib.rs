@@ -31,6 +31,7 @@ mod required_policy;
 mod run;
 mod sampler;
 mod settings;
+mod shutdown_deadline;
 mod socketio_api;
 mod space;
 mod span_export;

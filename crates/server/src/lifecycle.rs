@@ -21,6 +21,7 @@ use crate::damage::{Damage, Successor, damaged_copy, set_aside};
 use crate::http_port::HttpPort;
 use crate::identity::{self, IdentityError};
 use crate::rebuild::{await_admission, with_peers};
+use crate::shutdown_deadline::ShutdownDeadline;
 
 /// The pause before a node that has no space, and no ballast left, tries again.
 const OUT_OF_SPACE_PAUSE: Duration = Duration::from_secs(2);
@@ -39,6 +40,7 @@ pub(crate) enum NextAction {
 pub(crate) async fn run_process(
     config: &Config,
     shutdown: &CancellationToken,
+    deadline: &ShutdownDeadline,
     port: &mut HttpPort,
 ) -> anyhow::Result<NextAction> {
     let mut config = config.clone();
@@ -46,7 +48,7 @@ pub(crate) async fn run_process(
     let Some(zone) = shutdown.run_until_cancelled(zone).await else { return Ok(NextAction::Exit) };
     config.node.zone = zone?;
     let dir = &config.node.data_dir;
-    let next = match run(&config, shutdown, port).await {
+    let next = match run(&config, shutdown, deadline, port).await {
         Err(error) if is_caused_by_full_volume(&error) => {
             tracing::error!(error = format!("{error:#}"), "the volume is full");
             free_space(dir, shutdown, port).await
@@ -59,11 +61,12 @@ pub(crate) async fn run_process(
 async fn run(
     config: &Config,
     shutdown: &CancellationToken,
+    deadline: &ShutdownDeadline,
     port: &mut HttpPort,
 ) -> anyhow::Result<NextAction> {
     let damage = match pending_damage(&config.node.data_dir)? {
         Some(damage) if damage.successor.is_none() => damage,
-        rebuilt => match start(config, rebuilt.as_ref(), shutdown, port).await {
+        rebuilt => match start(config, rebuilt.as_ref(), shutdown, deadline, port).await {
             Ok(None) => return Ok(NextAction::Exit),
             Ok(Some(failed)) => return after_failure(&config.node.data_dir, failed, shutdown, port).await,
             Err(error) => {
@@ -90,6 +93,7 @@ async fn start(
     config: &Config,
     rebuilt: Option<&Damage>,
     shutdown: &CancellationToken,
+    deadline: &ShutdownDeadline,
     port: &mut HttpPort,
 ) -> anyhow::Result<Option<NodeFailure>> {
     let mut config = config.clone();
@@ -107,7 +111,7 @@ async fn start(
         data = %std::path::absolute(&config.node.data_dir)?.display(),
         "starting"
     );
-    app::run(config, identity, shutdown.clone(), Hangups::listen()?, port).await
+    app::run(config, identity, shutdown.clone(), deadline, Hangups::listen()?, port).await
 }
 
 /// Sets the damaged data aside and writes the new identity, unless an earlier start has done so.

@@ -1,11 +1,14 @@
 //! The entry points of the server: validating a configuration, and running a node with it.
 
+use std::time::Duration;
+
 use zwerm_config::{Config, log_level_warning};
 use zwerm_terminal::{on_signal, one_line};
 
 use crate::http_port::HttpPort;
 use crate::lifecycle::{self, NextAction};
 use crate::peer_security::PeerSecurity;
+use crate::shutdown_deadline::ShutdownDeadline;
 use crate::{policy_file, settings, span_export};
 
 /// Reads the files that the configuration names, without starting a node, and returns warnings about them.
@@ -51,8 +54,9 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;
+        let deadline = ShutdownDeadline::start(Duration::from_secs(config.node.shutdown_grace))?;
         let mut port = HttpPort::open(config).await?;
-        let next = lifecycle::run_process(config, &shutdown, &mut port).await;
+        let next = lifecycle::run_process(config, &shutdown, &deadline, &mut port).await;
         let result = match next {
             Ok(NextAction::Restart) => {
                 let stdin = port.into_stdin().await;

@@ -1,51 +1,9 @@
-//! The probes and alarms of a node whose disk hangs or is full. `faulty_disk.c` injects the faults.
+//! The probes and alarms of a node whose disk hangs or is full.
 
-use std::fs;
-use std::path::PathBuf;
-
-use anyhow::{Context as _, Result, ensure};
-use tempfile::TempDir;
-use tokio::process::Command;
+use anyhow::{Result, ensure};
 use zwerm_harness::{Client, Cluster, DEADLINE, Node, Options, QoS, Version, get, skip, until, until_ok};
 
-const NOT_LINUX: &str = "injecting disk faults needs LD_PRELOAD";
-
-/// Switches the faults of one node's disk.
-struct FaultyDisk(TempDir);
-
-impl FaultyDisk {
-    /// Applies to the next start of `node`. The node gets one runtime thread, so one call that blocks it stops the probes.
-    async fn attach(node: &mut Node) -> Result<Self> {
-        let dir = TempDir::with_prefix("zwerm-disk-")?;
-        let source = dir.path().join("faulty_disk.c");
-        let library = dir.path().join("faulty_disk.so");
-        fs::write(&source, include_str!("probes/faulty_disk.c"))?;
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).arg("-ldl");
-        ensure!(compiler.status().await.context("running cc")?.success(), "failed to compile the library");
-        let disk = Self(dir);
-        node.set_launcher(&[
-            "env",
-            "TOKIO_WORKER_THREADS=1",
-            &format!("LD_PRELOAD={}", library.display()),
-            &format!("DISK_HUNG={}", disk.switch("hung").display()),
-            &format!("DISK_FULL={}", disk.switch("full").display()),
-        ]);
-        Ok(disk)
-    }
-
-    fn switch(&self, fault: &str) -> PathBuf {
-        self.0.path().join(fault)
-    }
-
-    fn inject(&self, fault: &str) -> Result<()> {
-        Ok(fs::write(self.switch(fault), "")?)
-    }
-
-    fn repair(&self, fault: &str) -> Result<()> {
-        Ok(fs::remove_file(self.switch(fault))?)
-    }
-}
+use super::faulty_disk::{FaultyDisk, NOT_LINUX};
 
 async fn ensure_alive(node: &Node) -> Result<()> {
     let answer = get(node.http(), "/healthz").await?;
