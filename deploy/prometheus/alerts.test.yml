@@ -382,6 +382,22 @@ tests:
               description: '`zwerm status` names the client. Let it catch up, delete its session, or raise the limits.'
               manual: docs/operations/monitoring.md#session_queue_near_limit
 
+  - name: ZwermOutboxStalled
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="outbox_stalled", job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_alarm{name="outbox_stalled", job="zwerm", instance="b"}', values: 0x100}
+    alert_rule_test:
+      - {alertname: ZwermOutboxStalled, eval_time: 10m, exp_alerts: []}
+      - alertname: ZwermOutboxStalled
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {name: outbox_stalled, instance: a, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'Wills, presence events or QoS 2 messages are waiting in an outbox on a.'
+              description: 'Find the slow subscriber with `zwerm ctl top slow`, or the suspended node with `zwerm status`.'
+              manual: docs/operations/monitoring.md#outbox_stalled
+
   - name: ZwermFileDescriptorsExhausted
     interval: 1m
     input_series:

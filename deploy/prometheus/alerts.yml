@@ -216,6 +216,15 @@ groups:
           description: '`zwerm status` names the client. Let it catch up, delete its session, or raise the limits.'
           manual: docs/operations/monitoring.md#session_queue_near_limit
 
+      - alert: ZwermOutboxStalled
+        expr: zwerm_alarm{name="outbox_stalled"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Wills, presence events or QoS 2 messages are waiting in an outbox on {{ $labels.instance }}.'
+          description: 'Find the slow subscriber with `zwerm ctl top slow`, or the suspended node with `zwerm status`.'
+          manual: docs/operations/monitoring.md#outbox_stalled
+
       - alert: ZwermFileDescriptorsExhausted
         expr: rate(zwerm_accepts_without_files_total[5m]) > 0
         labels: {severity: warning}

@@ -12,6 +12,7 @@ mod monitoring;
 mod node_commands;
 mod opentelemetry;
 mod operations;
+mod outbox_alarm;
 mod pagination;
 mod prometheus;
 mod reverse_proxy;

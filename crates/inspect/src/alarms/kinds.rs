@@ -37,7 +37,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 25] = [
+pub const KINDS: [Kind; 26] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -56,6 +56,7 @@ pub const KINDS: [Kind; 25] = [
     MEMORY_PRESSURE,
     MESSAGES_DROPPED,
     SESSION_QUEUE_NEAR_LIMIT,
+    OUTBOX_STALLED,
     CONNECTOR_FAILING,
     CONNECTOR_DEAD_LETTERS,
     AUTH_BACKEND_FAILING,
@@ -168,6 +169,12 @@ pub(crate) const CONNECTOR_QUEUE_NEAR_LIMIT: Kind = Kind {
 /// The same alarm, with the remedy for the dead letters of a connector.
 pub(crate) const DEAD_LETTERS_NEAR_LIMIT: Kind =
     Kind { remedy: CONNECTOR_DEAD_LETTERS.remedy, ..SESSION_QUEUE_NEAR_LIMIT };
+pub(crate) const OUTBOX_STALLED: Kind = Kind {
+    name: "outbox_stalled",
+    severity: Warning,
+    remedy: "Find the subscriber with `zwerm ctl top slow`, and disconnect it or give it a persistent session. If \
+             `zwerm status` shows a suspended node, repair that node.",
+};
 pub(crate) const CONNECTOR_FAILING: Kind = Kind {
     name: "connector_failing",
     severity: Warning,

@@ -9,6 +9,7 @@ mod connectors;
 pub(crate) mod history;
 pub(crate) mod kinds;
 mod node;
+mod outbox;
 mod stability;
 
 pub use self::authentication::{Authentication, CrlFile, FailingBackend};
@@ -17,6 +18,7 @@ pub use self::connectors::FailingConnectors;
 pub use self::history::AlarmHistory;
 pub use self::kinds::{KINDS, Kind};
 pub use self::node::{CertificateExpiry, FullQueue, NEAR_LIMIT_PERCENT, NodeCondition, Observed, evaluate};
+pub use self::outbox::{OUTBOX_STALL, StalledOutbox};
 pub use self::stability::PastPause;
 
 #[cfg(test)]

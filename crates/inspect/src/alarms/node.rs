@@ -10,6 +10,7 @@ use super::authentication::Authentication;
 use super::availability::Availability;
 use super::connectors::FailingConnectors;
 use super::kinds::{self, Kind};
+use super::outbox::{self, StalledOutbox};
 use super::stability::{self, PastPause};
 
 /// The share of its limit from which the queue of a persistent session raises an alarm.
@@ -78,6 +79,8 @@ pub struct Observed {
     pub certificates: Vec<CertificateExpiry>,
     /// The fullest queue in the shards that it leads, if that has reached [`NEAR_LIMIT_PERCENT`].
     pub fullest_queue: Option<FullQueue>,
+    /// The stalled outboxes of the shards that it leads.
+    pub stalled_outboxes: Vec<StalledOutbox>,
 }
 
 /// When a certificate expires.
@@ -114,9 +117,10 @@ pub fn evaluate(node: &NodeCondition) -> Vec<Alarm> {
         alarms.push(kinds::REPLICA_LAGGING.raise(Some(other), *now_ms, message));
     }
     alarms.extend(observed.fullest_queue.as_ref().map(|queue| full_queue(queue, *now_ms)));
-    // Without a quorum, no connector can run, and the node's view of the placement is outdated.
+    // Without a quorum, no connector or outbox can work, and the node's view of them is outdated.
     if !observed.is_cut_off {
         alarms.extend(node.connectors.alarms(name, *now_ms));
+        alarms.extend(outbox::stalled(node));
     }
     Alarm::merge(alarms)
 }

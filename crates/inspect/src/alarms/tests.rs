@@ -140,6 +140,11 @@ fn was_paused(node: &mut NodeCondition, minutes_ago: &[u64]) {
         minutes_ago.iter().map(|ago| PastPause { ended_ms: NOW_MS - ago * MINUTE_MS, length }).collect();
 }
 
+fn stall(node: &mut NodeCondition, outboxes: &[(u32, usize)]) {
+    node.observed.stalled_outboxes =
+        outboxes.iter().map(|&(shard, entries)| StalledOutbox { shard, entries }).collect();
+}
+
 type Change = fn(&mut NodeCondition);
 
 /// Changes that raise one alarm, with its severity, name, node and message.
@@ -245,6 +250,17 @@ const RAISING: &[(Change, &str)] = &[
         r#"Warning session_queue_near_limit -: The queue of connector "db" is 80% full."#,
     ),
     (
+        |node| stall(node, &[(3, 1)]),
+        "Warning outbox_stalled node-1: The outbox of shard-3 on node-1 holds 1 message, and the oldest has waited for \
+         at least 30 seconds. The likely cause is a slow subscriber with a clean session.",
+    ),
+    (
+        |node| stall(node, &[(3, 1), (5, 900), (7, 20)]),
+        "Warning outbox_stalled node-1: The outbox of shard-5 on node-1 holds 900 messages, and the oldest has waited \
+         for at least 30 seconds. The outboxes of 2 more shards are stalled too. The likely cause is a slow subscriber \
+         with a clean session.",
+    ),
+    (
         |node| node.connectors.local = ["db".into()].into(),
         "Warning connector_failing node-1: The connector db is failing on node-1.",
     ),
@@ -345,6 +361,18 @@ fn each_condition_raises_its_alarm_and_no_other() {
     for (change, case) in QUIET {
         assert_eq!(evaluate(&changed(change)), [], "{case}");
     }
+}
+
+#[test]
+fn a_stalled_outbox_is_attributed_to_a_suspended_node_or_a_lost_quorum() {
+    let alarm = |change: Change| {
+        let mut node = changed(change);
+        stall(&mut node, &[(3, 1)]);
+        evaluate(&node).into_iter().find(|alarm| alarm.name == "outbox_stalled")
+    };
+    let message = alarm(|node| suspend(node, Symptom::Silence)).unwrap().message;
+    assert!(message.ends_with("The likely cause is that node-3 is suspended."), "{message}");
+    assert_eq!(alarm(|node| node.observed.is_cut_off = true), None);
 }
 
 #[test]

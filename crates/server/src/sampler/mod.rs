@@ -4,6 +4,7 @@
 
 mod counts;
 mod history;
+mod outboxes;
 mod replication;
 mod survey;
 
@@ -18,12 +19,13 @@ use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Role};
 use zwerm_config::Config;
 use zwerm_gateway::Counters;
-use zwerm_inspect::alarms::{Observed, PastPause};
+use zwerm_inspect::alarms::{Observed, PastPause, StalledOutbox};
 use zwerm_store::{Stores, SyncTimers};
 
 use self::counts::Counts;
 pub(crate) use self::counts::drops;
 use self::history::{History, Reading};
+use self::outboxes::{Backlog, Outboxes};
 use self::replication::Replication;
 use self::survey::{Findings, Survey};
 
@@ -53,6 +55,9 @@ struct State {
     rates: RateWindow,
     history: History,
     replication: Replication,
+    outboxes: Outboxes,
+    /// The stalled outboxes of the shards that the node led at the last sample.
+    stalled_outboxes: Vec<StalledOutbox>,
     findings: Findings,
     /// When the node last had a lease, or was not in a cluster yet.
     leased_at: Instant,
@@ -72,6 +77,8 @@ impl Sampler {
             rates: RateWindow::default(),
             history: History::default(),
             replication: Replication::default(),
+            outboxes: Outboxes::default(),
+            stalled_outboxes: Vec::new(),
             findings: survey.run(&[]),
             leased_at: Instant::now(),
         };
@@ -126,15 +133,23 @@ impl Sampler {
         drop(state);
         let status = cluster.status();
         let led = status.groups.iter().filter(|group| group.state == Role::Leader);
-        let shards = led.filter_map(|group| cluster.replicas.get(group.id.0.checked_sub(1)?));
+        let led: Vec<u32> = led.filter_map(|group| group.id.0.checked_sub(1)).collect();
+        let shards = led.iter().filter_map(|shard| cluster.replicas.get(*shard));
         let reading = Reading {
             now_ms,
             connected: self.broker.connections() as u64,
             queued_messages: shards.map(|shard| shard.state().queued_messages()).sum(),
             counts: self.counts(),
         };
+        // Followers are sampled too, so that a change of leader does not hide how long an entry has waited.
+        let replicas = cluster.replicas.all();
+        let backlogs =
+            replicas.iter().filter_map(|(shard, view)| Some((*shard, Backlog::of(&view.state())?)));
+        let backlogs = backlogs.collect();
         let mut state = self.state();
         state.history.push(reading);
+        state.stalled_outboxes = state.outboxes.sample(elapsed, backlogs);
+        state.stalled_outboxes.retain(|outbox| led.contains(&outbox.shard));
         state.replication.push(status.groups.clone());
         Some(status)
     }
@@ -196,6 +211,7 @@ impl Sampler {
             size_bytes,
             certificates,
             fullest_queue,
+            stalled_outboxes: state.stalled_outboxes.clone(),
         }
     }
 }

@@ -5,6 +5,8 @@ use crate::{QoS, Version, Will};
 
 /// The identifier of the Session Expiry Interval property.
 const SESSION_EXPIRY_INTERVAL: u8 = 0x11;
+/// The identifier of the Receive Maximum property.
+const RECEIVE_MAXIMUM: u8 = 0x21;
 
 /// Encodes any packet from its first byte and the parts of its body.
 #[must_use]
@@ -57,6 +59,8 @@ pub struct Connect<'a> {
     pub keep_alive: u16,
     /// The session expiry in seconds. MQTT 3.1.1 does not send it.
     pub session_expiry: Option<u32>,
+    /// The Receive Maximum. MQTT 3.1.1 does not send it.
+    pub receive_maximum: Option<u16>,
     /// The will.
     pub will: Option<Will>,
     /// The user name.
@@ -75,6 +79,7 @@ impl<'a> Connect<'a> {
             clean_start: true,
             keep_alive: 0,
             session_expiry: None,
+            receive_maximum: None,
             will: None,
             username: None,
             password: None,
@@ -110,12 +115,16 @@ impl<'a> Connect<'a> {
                 payload.extend(string(text));
             }
         }
-        let mut expiry = Vec::new();
+        let mut encoded = Vec::new();
         if let Some(seconds) = self.session_expiry {
-            expiry.push(SESSION_EXPIRY_INTERVAL);
-            expiry.extend(seconds.to_be_bytes());
+            encoded.push(SESSION_EXPIRY_INTERVAL);
+            encoded.extend(seconds.to_be_bytes());
         }
-        let properties = properties(self.version, &expiry);
+        if let Some(limit) = self.receive_maximum {
+            encoded.push(RECEIVE_MAXIMUM);
+            encoded.extend(limit.to_be_bytes());
+        }
+        let properties = properties(self.version, &encoded);
         packet(
             CONNECT,
             &[&string("MQTT"), &[level, flags], &self.keep_alive.to_be_bytes(), &properties, &payload],
