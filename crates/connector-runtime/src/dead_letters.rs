@@ -70,6 +70,10 @@ impl<'a> DeadLetterWriter<'a> {
         self.waiting.push((unfinished, rejection));
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -82,6 +86,7 @@ impl<'a> DeadLetterWriter<'a> {
         let attempt = self.attempt.take().unwrap_or_else(|| self.start_attempt());
         let outcomes = self.attempt.insert(attempt).await;
         self.attempt = None;
+        debug_assert!((1..=self.waiting.len()).contains(&outcomes.len()), "each outcome has its letter");
         let error = outcomes.iter().find_map(|outcome| outcome.as_ref().err());
         self.has_failed = error.is_some();
         self.status.set_obstacle(error.map(describe));

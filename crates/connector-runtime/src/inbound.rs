@@ -50,7 +50,11 @@ impl Pending {
         for reason in reasons {
             if self.abandoned > 0 {
                 self.abandoned -= 1;
-            } else if let Some((_, outcome)) = unknown.next() {
+                continue;
+            }
+            let answered = unknown.next();
+            debug_assert!(answered.is_some(), "the broker answers each QoS 1 message once");
+            if let Some((_, outcome)) = answered {
                 *outcome = outcome_of(reason);
             }
         }

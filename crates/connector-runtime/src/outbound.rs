@@ -120,6 +120,8 @@ impl<'a> Outbound<'a> {
     fn admit(&mut self, attachment: &mut Attachment, delivery: &Delivery, now: Instant, now_ms: u64) {
         let Delivery { message: source, packet_id, retain, .. } = delivery;
         let position = packet_id.and_then(|packet_id| attachment.position_of(packet_id));
+        debug_assert_eq!(position.is_some(), packet_id.is_some(), "a queued delivery has a position");
+        debug_assert!(position.is_none_or(|it| it > self.position), "the queue is read once, in order");
         self.position = position.unwrap_or(self.position);
         let mut properties = source.properties().cloned().map(Box::new);
         if let Expiry::Remaining(seconds) = source.expiry(now) {

@@ -269,6 +269,11 @@ impl<'a> Transfer<'a> {
                 Event::Counted(name) => self.status.count(name),
             }
         }
+        debug_assert_eq!(
+            self.outbound.window.aside(),
+            self.dead_letters.len(),
+            "a rejected message stays in the window until its dead letter is stored"
+        );
     }
 
     /// Directs new messages to the other workers while this one is stalled.

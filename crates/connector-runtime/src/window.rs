@@ -54,6 +54,7 @@ impl Window {
         self.numbers.insert(unfinished.message.id, self.next);
         self.messages.insert(self.next, unfinished);
         self.next += 1;
+        self.debug_assert_consistent();
     }
 
     /// Returns the oldest message that the current link has not been given, and counts it as given.
@@ -67,6 +68,7 @@ impl Window {
     pub(crate) fn finish(&mut self, id: MessageId) -> Option<Unfinished> {
         let finished = self.messages.remove(&self.numbers.remove(&id)?)?;
         self.bytes -= finished.bytes;
+        self.debug_assert_consistent();
         Some(finished)
     }
 
@@ -74,12 +76,27 @@ impl Window {
     pub(crate) fn set_aside(&mut self, id: MessageId) -> Option<Unfinished> {
         let unfinished = self.messages.remove(&self.numbers.remove(&id)?)?;
         self.aside += 1;
+        self.debug_assert_consistent();
         Some(unfinished)
     }
 
     pub(crate) fn release(&mut self, unfinished: &Unfinished) {
+        debug_assert!(self.aside > 0, "only a message that was set aside is released");
         self.aside -= 1;
         self.bytes -= unfinished.bytes;
+        self.debug_assert_consistent();
+    }
+
+    fn debug_assert_consistent(&self) {
+        let count = self.messages.len() + self.aside;
+        debug_assert!(count <= MAX_MESSAGES, "no more is read than there is room for");
+        debug_assert!(count > 0 || self.bytes == 0, "an empty window has no bytes");
+        debug_assert_eq!(self.numbers.len(), self.messages.len(), "each message has its own ID");
+    }
+
+    /// Returns the number of messages that were set aside and not released yet.
+    pub(crate) fn aside(&self) -> usize {
+        self.aside
     }
 
     pub(crate) fn contains(&self, id: MessageId) -> bool {
