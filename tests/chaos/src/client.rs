@@ -246,6 +246,12 @@ impl Connection {
     }
 }
 
+/// Returns the number with which every payload starts. Any other payload is message 0, which no client publishes.
+pub(crate) fn message_number(payload: &[u8]) -> u64 {
+    let text = String::from_utf8_lossy(payload);
+    text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default()
+}
+
 /// Polls a connection until it closes.
 async fn drive(
     recorder: ConnectionRecorder,
@@ -350,15 +356,11 @@ impl ConnectionRecorder {
     }
 
     fn delivered(&self, incoming: &Incoming) -> ClientEvent {
-        let text = String::from_utf8_lossy(&incoming.payload);
-        // Every payload starts with its message number. Any other payload is recorded as message 0, which no client
-        // publishes.
-        let message = text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default();
         if incoming.qos == 2 {
             self.session.borrow_mut().received.insert(incoming.packet_id);
         }
         self.record(EventKind::Delivered {
-            message,
+            message: message_number(&incoming.payload),
             topic: incoming.topic.as_str().into(),
             qos: incoming.qos,
             retain: incoming.retain,

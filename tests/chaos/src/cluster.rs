@@ -17,7 +17,7 @@ use crate::balance::leaders;
 use crate::disk::SmallDisk;
 use crate::fault::{DiskState, Fault, Kind, SMALL_DISK_NODE};
 use crate::network::{CLIENTS, Network, Side};
-use crate::node::Node;
+use crate::node::{CLUSTER_PORT, Node};
 use crate::plan::ClusterShape;
 use crate::slow_disk::{self, SlowDisk};
 use crate::watchdog;
@@ -152,6 +152,9 @@ impl Cluster {
                 watchdog::wait_for_exit(&mut self.nodes, index_of(node)).await?;
             }
             Kind::DiskFull => drop(self.disk.as_ref().context("this run has no small disk")?.fill().await?),
+            Kind::RejectLink => {
+                self.network.reject(node, fault.other.context("the link has one end")?, CLUSTER_PORT).await?;
+            }
             Kind::Wipe => self.node(node)?.wipe().await?,
             Kind::Corrupt => return Ok(vec![self.node(node)?.corrupt().await?]),
             Kind::RollBack => self.node(node)?.take_snapshot().await?,

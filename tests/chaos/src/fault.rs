@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     CutLink,
     /// Drop the node's packets to one other node.
     CutOneWay,
+    /// Answer the node's connections to one other node with a TCP reset, as a firewall that rejects does.
+    RejectLink,
     /// Partition the node from both the other nodes and the clients.
     Vanish,
     /// Fill the node's disk.
@@ -90,7 +92,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The kinds of a default run. Each affects one node or link.
-    pub(crate) const BASIC: [Self; 12] = [
+    pub(crate) const BASIC: [Self; 13] = [
         Self::Kill,
         Self::Pause,
         Self::Restart,
@@ -99,6 +101,7 @@ impl Kind {
         Self::Deaf,
         Self::CutLink,
         Self::CutOneWay,
+        Self::RejectLink,
         Self::Vanish,
         Self::DiskFull,
         Self::Corrupt,
@@ -161,6 +164,7 @@ impl Kind {
             Self::Deaf => "inbound peer traffic dropped",
             Self::CutLink => "one link cut",
             Self::CutOneWay => "one link cut in one direction",
+            Self::RejectLink => "one link rejected by a firewall",
             Self::Vanish => "isolated from peers and clients",
             Self::DiskFull => "disk full",
             Self::Corrupt => "kill -9, log corrupted, restart",
@@ -269,7 +273,7 @@ impl FaultGenerator {
         let any = self.random.random_range(1..=self.nodes);
         let node = if kind == Kind::DiskFull { SMALL_DISK_NODE } else { any };
         let step = self.random.random_range(1..self.nodes);
-        let is_link = matches!(kind, Kind::CutLink | Kind::CutOneWay | Kind::FlapLink);
+        let is_link = matches!(kind, Kind::CutLink | Kind::CutOneWay | Kind::RejectLink | Kind::FlapLink);
         let other = is_link.then_some((node - 1 + step) % self.nodes + 1);
         let duration = self.max_duration.mul_f64(self.random.random_range(0.25..=1.0));
         Some(Fault { kind, node, other, duration })

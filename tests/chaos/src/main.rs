@@ -1,5 +1,5 @@
 //! Chaos tests. Nodes run as real processes in separate network namespaces, under a load of real MQTT clients
-//! (rumqttc), with faults at regular intervals. At the end, the oracle checks all acknowledgements against all
+//! (rumqttc) and impatient ones (`raw_client`), with faults at regular intervals. At the end, the oracle checks all acknowledgements against all
 //! deliveries. Clients that are pinned to each node measure the interruptions (`interruption`).
 //!
 //! With `--pods`, the nodes are instead the pods of an emulated StatefulSet (`pods`). With `--power-cuts`, one node's
@@ -29,6 +29,7 @@ mod node;
 mod plan;
 mod pods;
 mod power;
+mod raw_client;
 mod readiness;
 mod report;
 mod retransmission;
@@ -36,6 +37,7 @@ mod run;
 mod sandbox;
 mod scoreboard;
 mod slow_disk;
+mod small_queue;
 mod table;
 mod watchdog;
 mod world;

@@ -3,7 +3,8 @@
 //!
 //! Every side has a veth link to the router and the address 10.77.SIDE.2. The router forwards all packets between
 //! sides, so a fault is a routing rule there. It silently drops packets from one side to another, in one direction, and
-//! no interface goes down. This requires the namespaces of `crate::sandbox`. Start at `Network::build`.
+//! no interface goes down. To reject packets instead, a rule sends them to a firewall, which has the address of their
+//! destination but no listener. This requires the namespaces of `crate::sandbox`. Start at `Network::build`.
 
 use std::net::Ipv4Addr;
 use std::process::Stdio;
@@ -18,6 +19,8 @@ pub(crate) type Side = u8;
 pub(crate) const CLIENTS: Side = 0;
 
 const ROUTER: &str = "router";
+/// The side that rejects connections. It is also the number of the routing table that leads to it.
+const FIREWALL: Side = 250;
 
 /// The network and its current cuts.
 #[derive(Debug)]
@@ -25,6 +28,7 @@ pub(crate) struct Network {
     /// The priority of the last routing rule. Every rule of a run has a unique priority.
     last_priority: u32,
     cuts: Vec<u32>,
+    has_firewall: bool,
 }
 
 impl Network {
@@ -37,12 +41,13 @@ impl Network {
         run("mount", "-t tmpfs none /run", &[]).await?;
         ip("link set lo up").await?;
         ip("netns add router").await?;
-        let forward = ["echo 1 >/proc/sys/net/ipv4/ip_forward"];
+        // The firewall answers with addresses of other sides, which the reverse path filter would drop.
+        let forward = ["cd /proc/sys/net/ipv4 && echo 1 >ip_forward && echo 0 | tee conf/*/rp_filter"];
         run("nsenter", "--net=/run/netns/router sh -c", &forward).await?;
         for side in 0..=nodes {
             connect(side).await?;
         }
-        Ok(Self { last_priority: 100, cuts: Vec::new() })
+        Ok(Self { last_priority: 100, cuts: Vec::new(), has_firewall: false })
     }
 
     /// Returns the address of a side.
@@ -81,10 +86,32 @@ impl Network {
     /// # Errors
     /// The `ip` command fails.
     pub(crate) async fn cut(&mut self, from: Side, to: Side) -> Result<()> {
+        self.add_rule(from, to, "blackhole").await
+    }
+
+    /// Answers the packets from `from` to a TCP port of `to` with resets until `Network::heal` is called. That closes
+    /// established connections and refuses new ones.
+    ///
+    /// # Errors
+    /// The `ip` command fails.
+    pub(crate) async fn reject(&mut self, from: Side, to: Side, port: u16) -> Result<()> {
+        if !self.has_firewall {
+            connect(FIREWALL).await?;
+            ip(&format!("-n {ROUTER} route add default via {} table {FIREWALL}", Self::address(FIREWALL)))
+                .await?;
+            self.has_firewall = true;
+        }
+        // With the address of an earlier destination, the firewall could not answer that node.
+        ip(&format!("-n {} addr flush dev lo scope global", name(FIREWALL))).await?;
+        ip(&format!("-n {} addr add {}/32 dev lo", name(FIREWALL), Self::address(to))).await?;
+        self.add_rule(from, to, &format!("ipproto tcp dport {port} lookup {FIREWALL}")).await
+    }
+
+    async fn add_rule(&mut self, from: Side, to: Side, action: &str) -> Result<()> {
         self.last_priority += 1;
         let rule = self.last_priority;
         let address = Self::address(to);
-        ip(&format!("-n {ROUTER} rule add pref {rule} iif port{from} to {address} blackhole")).await?;
+        ip(&format!("-n {ROUTER} rule add pref {rule} iif port{from} to {address} {action}")).await?;
         self.cuts.push(rule);
         Ok(())
     }

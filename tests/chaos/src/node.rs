@@ -25,7 +25,7 @@ use crate::watchdog::STALL_LIMIT;
 const MQTT_PORT: u16 = 1883;
 const HTTP_PORT: u16 = 8080;
 const WS_PORT: u16 = 8083;
-const CLUSTER_PORT: u16 = 7100;
+pub(crate) const CLUSTER_PORT: u16 = 7100;
 
 /// The API token that nodes require for changes.
 const TOKEN: &str = "chaos-may-change-nodes";

@@ -29,6 +29,7 @@ use crate::node::token_path;
 use crate::plan::{ClusterShape, Plan};
 use crate::report::{Report, RunRecord};
 use crate::scoreboard;
+use crate::small_queue;
 use crate::watchdog::{self, POLL_INTERVAL};
 use crate::world::{ConnectionTarget, IN_FLIGHT_GRACE, Phase, World};
 
@@ -148,6 +149,7 @@ async fn course(
     ctl: CtlConfig,
 ) -> Result<(RunRecord, History, Vec<ConnectionTarget>)> {
     cluster.start(nodes).await?;
+    small_queue::create_user(cluster.nodes(), &ctl).await?;
     bug::inject(cluster.nodes(), arguments.inject)?;
     let world = Rc::new(World::new(cluster.addresses(), nodes, seed));
     let pace = Duration::from_millis(arguments.pace.max(1));

@@ -3,19 +3,16 @@
 //! It runs `zwerm ctl` against a random node and relies only on the exit code. Once a denial has succeeded, the oracle
 //! checks that the cluster enforces it. Start at `AclMutator::run`.
 
-use std::path::PathBuf;
-use std::process::Stdio;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::process::Command;
 use tokio::select;
 use tokio::time::{sleep, timeout};
 use zwerm_oracle::EventKind;
 
-use super::RETRY_DELAY;
+use super::{CtlConfig, RETRY_DELAY};
 use crate::node::http_address;
 use crate::world::{Phase, World};
 
@@ -25,17 +22,6 @@ pub(super) const GUARDED_TOPIC: &str = "guarded/g";
 const INTERVAL_MS: (u64, u64) = (1_000, 6_000);
 /// The timeout for `zwerm ctl`, because the chosen node may be unreachable.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The paths needed to run `zwerm ctl`.
-#[derive(Debug, Clone)]
-pub(crate) struct CtlConfig {
-    /// The `zwerm` binary.
-    pub(crate) binary: PathBuf,
-    /// The file with the API token that all nodes require.
-    pub(crate) token: PathBuf,
-    /// The file to which the policy is written.
-    pub(crate) policy: PathBuf,
-}
 
 /// The task that changes the policy.
 pub(super) struct AclMutator {
@@ -94,14 +80,7 @@ impl AclMutator {
         );
         std::fs::write(&self.ctl.policy, policy)?;
         let http = http_address(self.world.address(self.world.any_node())?);
-        let mut command = Command::new(&self.ctl.binary);
-        command
-            .args(["ctl", "policy", "apply"])
-            .arg(&self.ctl.policy)
-            .arg("--token-file")
-            .arg(&self.ctl.token);
-        command.args(["--http", &format!("http://{http}")]);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-        Ok(command.status().await?.success())
+        let mut command = self.ctl.command(["policy", "apply"], http);
+        Ok(command.arg(&self.ctl.policy).status().await?.success())
     }
 }

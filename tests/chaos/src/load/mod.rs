@@ -5,8 +5,11 @@
 
 mod acl_mutator;
 mod browsers;
+mod ctl;
 mod health_check;
+mod impatient;
 mod newcomers;
+mod profiles;
 mod publisher;
 mod reader;
 mod resident;
@@ -26,9 +29,10 @@ use crate::library::{Options, Version};
 use crate::network::Side;
 use crate::world::World;
 
-pub(crate) use acl_mutator::CtlConfig;
 use acl_mutator::{AclMutator, GUARDED_TOPIC};
 use browsers::Browsers;
+pub(crate) use ctl::CtlConfig;
+use impatient::ImpatientClient;
 use publisher::Publisher;
 use reader::Reader;
 use resident::Resident;
@@ -117,6 +121,12 @@ pub(crate) fn spawn(world: &Rc<World>, nodes: Side, config: LoadConfig, ctl: Ctl
     spawn_publishers(&mut tasks, world, nodes, config.pace);
     spawn_subscribers(&mut tasks, world, config.followers);
     spawn_special_clients(&mut tasks, world);
+    for (name, count, profile) in profiles::ALL {
+        for number in 1..=count {
+            tasks
+                .spawn_local(ImpatientClient::new(world, &format!("{name}-{number}"), profile.clone()).run());
+        }
+    }
     for node in 1..=nodes {
         tasks.spawn_local(health_check::run(Rc::clone(world), node));
     }
@@ -159,6 +169,7 @@ fn spawn_publishers(tasks: &mut JoinSet<()>, world: &Rc<World>, nodes: Side, pac
     publish("publisher-t", V311, Transient, "chaos/shared/t", 2, false, pace);
     publish("publisher-r", V5, Transient, "chaos/retained/r", 1, true, pace);
     publish("publisher-q", V5, Durable, "chaos/retained/q", 1, true, pace);
+    publish("publisher-j", V5, Durable, profiles::JOB_TOPIC, 2, false, pace);
     // These use MQTT 5.0, because MQTT 3.1.1 acknowledges denied messages too (section 3.3.5).
     publish("publisher-g", V5, Transient, GUARDED_TOPIC, 1, false, pace);
     publish("publisher-h", V5, Transient, GUARDED_TOPIC, 2, false, pace);
@@ -194,6 +205,7 @@ fn spawn_subscribers(tasks: &mut JoinSet<()>, world: &Rc<World>, followers: u16)
     subscribe("transient-c", V5, Transient, &[("chaos/#", 1)], Steady);
     subscribe("watcher-a", V5, Durable, &[("chaos/will/#", 2)], Steady);
     subscribe("watcher-b", V311, Durable, &[("chaos/will/#", 1)], Roaming);
+    subscribe("registry", V5, Durable, &[("devices/#", 2)], Steady);
     subscribe("guarded-a", V5, Durable, &[("guarded/+", 2)], Roaming);
     subscribe("guarded-b", V311, Transient, &[(GUARDED_TOPIC, 1)], Steady);
     let pool = [("$share/pool/chaos/shared/#", 2)];
@@ -247,8 +259,10 @@ fn spawn_special_clients(tasks: &mut JoinSet<()>, world: &Rc<World>) {
         let client = client(&format!("twin-{name}"), V5, Durable);
         tasks.spawn_local(TakeoverClient::new(Rc::clone(world), client, "chaos/least/#").run());
     }
-    for (name, version) in [("a", V5), ("b", V311)] {
+    let readers =
+        [("a", V5, "chaos/retained/#"), ("b", V311, "chaos/retained/#"), ("c", V5, "devices/+/status")];
+    for (name, version, filter) in readers {
         let client = client(&format!("reader-{name}"), version, Transient);
-        tasks.spawn_local(Reader::new(Rc::clone(world), client, "chaos/retained/#").run());
+        tasks.spawn_local(Reader::new(Rc::clone(world), client, filter).run());
     }
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use crate::program::{command, run};
 
 /// The number of kinds of faults in a default run, and with `--gray`.
-const ALL_KINDS: usize = 12;
+const ALL_KINDS: usize = 13;
 const GRAY_KINDS: usize = 16;
 const STORAGE_FAULTS: &str = "--only corrupt --only roll-back --only disk-full";
 
@@ -44,13 +44,13 @@ fn number(result: &Value, pointer: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
-    guarantees_hold("--seed 1 --seconds 0 --every 7 --all-kinds --residents 0", 13, ALL_KINDS).await
+    guarantees_hold("--seed 1 --seconds 0 --every 7 --all-kinds --residents 0", 14, ALL_KINDS).await
 }
 
 #[tokio::test]
 #[ignore = "slow: ./tests/run --full"]
 async fn guarantees_hold_under_longer_faults_of_every_kind() -> Result<()> {
-    guarantees_hold("--seed 1 --seconds 0 --every 15 --all-kinds", 13, ALL_KINDS).await
+    guarantees_hold("--seed 1 --seconds 0 --every 15 --all-kinds", 14, ALL_KINDS).await
 }
 
 #[tokio::test]
