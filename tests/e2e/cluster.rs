@@ -15,6 +15,7 @@ mod rolling_restart;
 mod session_limits;
 mod shared_subscriptions;
 mod slow_links;
+mod stale_actions;
 mod storm;
 mod takeover;
 mod transports;
