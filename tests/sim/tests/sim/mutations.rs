@@ -258,7 +258,9 @@ fn detects_proposals_that_time_out_before_a_slow_disk_commits_them() {
 
 #[test]
 fn detects_an_earlier_connect_that_takes_over_from_the_last() {
-    assert_detected("repeated-connect", "LastConnectWins", "P15 Closed");
+    // From level 6, the shard also refuses these attempts as stale.
+    let options = ["--scenario", "repeated-connect", "--max-level", "5"];
+    assert_detected_with(&options, "LastConnectWins", "P15 Closed");
 }
 
 #[test]

@@ -3,9 +3,13 @@
 use zwerm_oracle::{EventKind, PRESENCE_FILTER};
 use zwerm_wire::QoS;
 
-use super::script::{COMMIT_MS, Roles};
+use super::script::{COMMIT_MS, Followers, Roles};
 use crate::client::{Plan, SMALL_QUEUE_MESSAGES};
 use crate::world::{IN_FLIGHT_MS, World};
+
+/// Longer than a closed connection waits for its routed messages to be accepted, and shorter than the time in which the
+/// oracle expects them to take effect.
+const SLOW_STORE_MS: u64 = 680;
 
 impl World {
     pub(super) fn crash_before_commit(&mut self) -> anyhow::Result<()> {
@@ -60,14 +64,25 @@ impl World {
     }
 
     pub(super) fn close_after_publish(&mut self) -> anyhow::Result<()> {
-        self.connect("subscriber", 1, Plan::clean().subscribed("t", QoS::AtLeastOnce))?;
-        let publisher = self.connect("publisher", 2, Plan::clean())?;
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let topic = self.name_led_by(faulty, "t")?;
+        self.connect("subscriber", leader, Plan::clean().subscribed(&topic, QoS::AtLeastOnce))?;
+        let publisher = self.connect(&self.name_led_by(leader, "publisher")?, healthy, Plan::clean())?;
+        // This opens the connection to the leader of the topic's shard.
+        self.client(publisher).queue_publish(&topic, QoS::AtLeastOnce, true);
+        self.wait_settled(publisher)?;
+        self.run_for(COMMIT_MS)?;
+
+        // This is not recorded as a fault, so the message must take effect.
+        self.net.delay(healthy, faulty, Some((SLOW_STORE_MS, SLOW_STORE_MS + 1)));
         // With QoS 0, the connection owes its client no acknowledgement that would keep it open.
-        self.client(publisher).queue_publish("t", QoS::AtMostOnce, true);
+        self.client(publisher).queue_publish(&topic, QoS::AtMostOnce, true);
         self.client(publisher).close_without_waiting();
         self.wait_until("the message must have taken effect", |world| {
             world.count(|event| event.kind == EventKind::Taken) > 0
-        })
+        })?;
+        self.net.delay(healthy, faulty, None);
+        Ok(())
     }
 
     pub(super) fn overflowing_queue(&mut self) -> anyhow::Result<()> {
