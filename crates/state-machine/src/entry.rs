@@ -138,7 +138,9 @@ impl Entry {
     pub(crate) fn fire_will(&mut self, now_ms: u64) -> Option<Message> {
         let will = self.will.take()?.decode();
         let expires_at_ms = will.message_expiry_s.map_or(0, |seconds| after_seconds(now_ms, seconds));
-        will.message.map(|message| Message { expires_at_ms, ..message })
+        // It counts as newer than the retained messages of its own connection, one of which may still be on its way.
+        let publisher_epoch = if self.arrived_ms == 0 { 0 } else { self.owner.epoch + 1 };
+        will.message.map(|message| Message { expires_at_ms, publisher_epoch, ..message })
     }
 
     /// Records the end of the connection. A session expiry in DISCONNECT cannot make a clean session persistent

@@ -13,7 +13,7 @@ use bytestring::ByteString;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, timeout};
 use zwerm_access::RoleLimits;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
@@ -59,6 +59,9 @@ pub struct Accepted {
 /// How many bytes from one publisher may wait for slow local subscribers before backpressure applies. One message can
 /// exceed it.
 const MAX_HELD_BYTES: usize = 64 * 1024;
+
+/// How long a connection that has ended waits for its messages to be accepted. A slow subscriber delays its will by no more.
+const ACCEPT_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The broker's side of one connection.
 #[derive(Debug)]
@@ -509,6 +512,21 @@ impl Attachment {
         })
     }
 
+    /// Waits briefly until the destinations have accepted the routed messages of a connection that has ended. Its will
+    /// and the next connection's messages take other paths, and could overtake them (P9).
+    pub async fn wait_accepted(&mut self) {
+        let end = self.publish_position();
+        if self.has_accepted(end) {
+            return;
+        }
+        let accepted = async {
+            while !(self.has_accepted(end) || self.is_fenced()) {
+                self.ownership.mailbox.notifier().wait().await;
+            }
+        };
+        drop(Box::pin(timeout(ACCEPT_TIMEOUT, accepted)).await);
+    }
+
     /// Pauses the client's messages. The future resolves when all earlier ones have been routed. Later ones are routed when the
     /// future, or its result, has been dropped.
     pub fn pause(&mut self) -> impl Future<Output = BarrierGuard> + Send + use<> {
@@ -753,6 +771,7 @@ impl Attachment {
         if let Some(durable) = &mut self.durable {
             self.ownership.sent = durable.finish();
         }
-        self.ownership.release(ending).await;
+        let unreleased = self.durable.as_deref().map(Durable::unreleased).unwrap_or_default();
+        self.ownership.release(ending, unreleased).await;
     }
 }

@@ -9,13 +9,13 @@ use zwerm_state_machine::limits::CLAIM_TOLERANCE_MS;
 use super::context::ClientContext;
 use crate::durable::SendWindow;
 
-/// For how long after a pause a CONNECT may still come from the backlog of a listener.
+/// For how long after a pause a CONNECT that is read may have arrived during it.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 /// The circumstances of a CONNECT.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt {
-    /// When it was read.
+    /// When it was read, or since when it may have waited for that.
     pub read_at: Instant,
     /// Whether its client has closed the connection since.
     pub is_closed: bool,

@@ -77,7 +77,12 @@ impl Ownership {
     }
 
     /// Tears down the local state that other tasks can see, and returns a future that updates the cluster.
-    pub(super) fn release(&mut self, detach: Detach) -> impl Future<Output = ()> + Send + use<> {
+    /// `unreleased` are the positions of the QoS 2 messages in flight.
+    pub(super) fn release(
+        &mut self,
+        detach: Detach,
+        unreleased: Vec<u64>,
+    ) -> impl Future<Output = ()> + Send + use<> {
         self.released = true;
         let queued = self.mailbox.close();
         let context = Arc::clone(&self.context);
@@ -99,6 +104,7 @@ impl Ownership {
             fire_will,
             expiry_s,
             sent: self.sent,
+            unreleased,
             will_payload,
             presence: release_details(&context.cluster, reason, self.is_announced),
         };
@@ -146,11 +152,9 @@ impl Ownership {
 impl Drop for Ownership {
     fn drop(&mut self) {
         if !self.released {
-            let cleanup = self.release(Detach {
-                fire_will: true,
-                reason: DisconnectReason::ConnectionLost,
-                ..Detach::default()
-            });
+            let lost =
+                Detach { fire_will: true, reason: DisconnectReason::ConnectionLost, ..Detach::default() };
+            let cleanup = self.release(lost, Vec::new());
             self.context.tasks.spawn("session teardown", cleanup);
         }
     }

@@ -18,12 +18,22 @@ pub(crate) fn packet_id_of(position: u64) -> PacketId {
     id.and_then(PacketId::new).unwrap_or(PacketId::MIN)
 }
 
+/// The packet that a position waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// PUBACK.
+    Ack,
+    /// PUBREC.
+    Receipt,
+    /// PUBCOMP.
+    Completion,
+}
+
 /// Positions that were sent, or are about to be, and are not fully acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct InflightPositions {
-    /// Whether each is a QoS 2 message without a PUBREC.
-    positions: BTreeMap<u64, bool>,
-    /// The number of those that are.
+    positions: BTreeMap<u64, Awaited>,
+    /// The number of those that await a PUBREC.
     unreceived: usize,
 }
 
@@ -36,10 +46,10 @@ impl InflightPositions {
     }
 
     /// Marks a position as in flight.
-    pub(crate) fn insert(&mut self, position: u64, awaits_pubrec: bool) {
-        let previous = self.positions.insert(position, awaits_pubrec);
-        debug_assert!(previous != Some(true), "a connection takes each position once");
-        self.unreceived += usize::from(awaits_pubrec);
+    pub(crate) fn insert(&mut self, position: u64, awaited: Awaited) {
+        let previous = self.positions.insert(position, awaited);
+        debug_assert!(previous != Some(Awaited::Receipt), "a connection takes each position once");
+        self.unreceived += usize::from(awaited == Awaited::Receipt);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -53,7 +63,15 @@ impl InflightPositions {
 
     /// Records the PUBREC of a position.
     pub(crate) fn received(&mut self, position: u64) {
-        self.unreceived -= usize::from(self.positions.get_mut(&position).is_some_and(std::mem::take));
+        if let Some(awaited @ Awaited::Receipt) = self.positions.get_mut(&position) {
+            *awaited = Awaited::Completion;
+            self.unreceived -= 1;
+        }
+    }
+
+    /// Returns the positions that have QoS 2.
+    pub(crate) fn qos2(&self) -> impl Iterator<Item = u64> {
+        self.positions.iter().filter(|(_, awaited)| **awaited != Awaited::Ack).map(|(position, _)| *position)
     }
 
     /// Returns the in-flight position with this packet ID.
@@ -65,9 +83,11 @@ impl InflightPositions {
         self.positions.contains_key(&position).then_some(position)
     }
 
-    /// Removes a completed position. Returns whether it awaited a PUBREC, or `None` if it was not in flight.
-    pub(crate) fn remove(&mut self, position: u64) -> Option<bool> {
-        self.positions.remove(&position).inspect(|awaited| self.unreceived -= usize::from(*awaited))
+    /// Removes a completed position. Returns what it waited for, or `None` if it was not in flight.
+    pub(crate) fn remove(&mut self, position: u64) -> Option<Awaited> {
+        self.positions
+            .remove(&position)
+            .inspect(|awaited| self.unreceived -= usize::from(*awaited == Awaited::Receipt))
     }
 }
 
@@ -89,7 +109,7 @@ mod tests {
             let mut under_way = InflightPositions::default();
             for position in [first, first + 3, first + 65_534] {
                 assert!(under_way.can_insert(position));
-                under_way.insert(position, position == first);
+                under_way.insert(position, if position == first { Awaited::Receipt } else { Awaited::Ack });
             }
             assert!(!under_way.can_insert(first + 65_535));
             for position in [first, first + 3, first + 65_534] {
@@ -97,7 +117,7 @@ mod tests {
             }
             assert_eq!(under_way.position_of(packet_id_of(first + 4)), None);
             assert_eq!(under_way.unreceived(), 1);
-            assert_eq!((under_way.remove(first), under_way.remove(first)), (Some(true), None));
+            assert_eq!((under_way.remove(first), under_way.remove(first)), (Some(Awaited::Receipt), None));
             assert_eq!(under_way.unreceived(), 0);
             assert!(under_way.can_insert(first + 65_535 + 2));
         }

@@ -25,8 +25,8 @@ use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
 
 use self::acknowledgements::{Acknowledgements, Ending, MAX_UNCOMMITTED};
 use self::inbound::Inbound;
-use self::inflight::InflightPositions;
 pub(crate) use self::inflight::packet_id_of;
+use self::inflight::{Awaited, InflightPositions};
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};
@@ -102,7 +102,7 @@ impl Durable {
         limits: SessionQueue,
     ) -> Self {
         let mut inflight = InflightPositions::default();
-        resumed.released.iter().for_each(|position| inflight.insert(*position, false));
+        resumed.released.iter().for_each(|position| inflight.insert(*position, Awaited::Completion));
         let owner = Owner {
             cluster: cluster.clone(),
             client_id: client_id.clone(),
@@ -176,7 +176,7 @@ impl Durable {
                 break;
             }
             self.taken = position;
-            self.inflight.insert(position, is_qos2);
+            self.inflight.insert(position, if is_qos2 { Awaited::Receipt } else { Awaited::Ack });
             match delivery {
                 Some(delivery) if allowed => {
                     if delivery.packet_id.is_none() {
@@ -279,9 +279,11 @@ impl Durable {
     fn done(&mut self, position: u64, stage: Stage) {
         // Only an MQTT client has a window, and expects a PUBREL.
         let ending = match self.inflight.remove(position).filter(|_| self.window.is_some()) {
-            Some(true) if stage == Stage::Unsent && position <= self.maybe_sent => Ending::Withdrawn,
-            Some(true) => Ending::Unreceived,
-            Some(false) | None => Ending::Normal,
+            Some(Awaited::Receipt) if stage == Stage::Unsent && position <= self.maybe_sent => {
+                Ending::Withdrawn
+            }
+            Some(Awaited::Receipt) => Ending::Unreceived,
+            _ => Ending::Normal,
         };
         self.acknowledgements.done(position, ending);
         if std::mem::take(&mut self.waits_for_packet_id) {
@@ -380,6 +382,11 @@ impl Durable {
         } else {
             std::future::pending().await
         }
+    }
+
+    /// Returns the positions of the QoS 2 messages whose packet IDs an MQTT client may still hold.
+    pub(crate) fn unreleased(&self) -> Vec<u64> {
+        self.inflight.qos2().filter(|_| self.window.is_some()).collect()
     }
 
     /// Submits pending acknowledgements where possible, and returns the highest position that the client may have been

@@ -71,6 +71,8 @@ struct MessageExtras {
     user: Option<ByteString>,
     /// When the shard that it was read from stored it, or 0.
     received_ms: u64,
+    /// For a will, the epoch with which it is retained. Otherwise 0.
+    publisher_epoch: u64,
     /// Set if it was moved from another queue of a connector.
     moved: Option<Box<records::Relocation>>,
 }
@@ -157,12 +159,13 @@ impl Message {
         })
     }
 
-    /// Adds the fields of its record that only connectors need.
+    /// Adds the fields of its record that only connectors and outboxes need.
     pub(crate) fn with_provenance(self, record: &records::Message) -> Self {
         let user = (!record.user.is_empty()).then(|| record.user.as_str().into());
         self.with_extras(|extras| {
             extras.user = user;
             extras.received_ms = record.received_ms;
+            extras.publisher_epoch = record.publisher_epoch;
             extras.moved.clone_from(&record.moved);
         })
     }
@@ -424,7 +427,9 @@ impl Message {
         let PublishSource { node, incarnation, epoch } = source;
         let origin = self.origin_record();
         let incarnation = self.fence(incarnation);
-        let message = records::Message { publisher_epoch: epoch, ..self.to_record(stamp) };
+        let publisher_epoch =
+            self.extras.as_ref().filter(|_| origin.is_some()).map_or(epoch, |extras| extras.publisher_epoch);
+        let message = records::Message { publisher_epoch, ..self.to_record(stamp) };
         Retain { message: Some(message), origin, node, incarnation, ..Retain::default() }
     }
 

@@ -589,11 +589,13 @@ impl Socket {
         if departure == LeaveReason::Closed(CloseReason::Migrated) {
             // Its messages must take effect before any that it sends through the new node.
             let _ = flush(&mut self.attachment).await;
+            self.attachment.wait_accepted().await;
             self.attachment.detach(keeps_session).await;
             return sleep(MOVE_GRACE).await;
         }
         let was_announced = self.registration.take().is_some();
         if self.attachment.kicked() == Some(ReasonCode::SessionTakenOver) {
+            self.attachment.wait_accepted().await;
             return self.attachment.detach(keeps_session).await;
         }
         let reason = match departure {

@@ -4,11 +4,14 @@
 //! [`Listener::run`].
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::{SemaphorePermit, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, consume_budget, unconstrained};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
@@ -68,6 +71,7 @@ impl<A: Accept> Listener<A> {
         let mut connections = JoinSet::new();
         let mut pause = BACKOFF_RANGE.0;
         let mut closed = self.options.closed.clone();
+        let mut queued_since = None;
         loop {
             let is_closed = closed.borrow_and_update().is_some();
             self.sync_socket(is_closed);
@@ -79,7 +83,7 @@ impl<A: Accept> Listener<A> {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {
                     self.options.admission.descriptors.release();
                 }
-                accepted = self.accept(), if !is_closed => match accepted {
+                accepted = self.accept(&mut queued_since), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
                         pause = BACKOFF_RANGE.0;
                         self.options.admission.record_accept();
@@ -120,14 +124,29 @@ impl<A: Accept> Listener<A> {
     }
 
     /// Waits for a file descriptor and the rate limit, and then accepts a connection. Cancel safe.
-    async fn accept(&self) -> io::Result<(A::Stream, Peer, Option<SemaphorePermit<'_>>)> {
+    ///
+    /// `queued_since` is the first accept after the socket's queue was last found empty.
+    async fn accept(
+        &self,
+        queued_since: &mut Option<Instant>,
+    ) -> io::Result<(A::Stream, Peer, Option<SemaphorePermit<'_>>)> {
         let permit = self.options.admission.descriptors.acquire(&self.counters).await;
         self.options.admission.pace(&self.counters).await;
-        match &self.socket {
-            Some(socket) => socket.accept().await.map(|(stream, peer)| (stream, peer, permit)),
-            // Reopening the socket failed.
-            None => Err(io::ErrorKind::AddrNotAvailable.into()),
-        }
+        consume_budget().await;
+        // There is none if reopening it failed.
+        let socket = self.socket.as_ref().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let mut accepting = pin!(socket.accept());
+        // Tokio would otherwise report a queue as empty in order to make this task yield.
+        let (stream, peer) = match unconstrained(accepting.as_mut()).now_or_never() {
+            Some(accepted) => accepted?,
+            None => {
+                *queued_since = None;
+                accepting.await?
+            }
+        };
+        let now = Instant::now();
+        self.options.admission.backlog.record_accept(*queued_since.get_or_insert(now), now);
+        Ok((stream, peer, permit))
     }
 
     fn admits(&self, stream: &A::Stream, peer: &Peer, open: usize) -> bool {

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use tokio::time::{Duration, Instant, timeout};
+use tokio::time::Instant;
 use tracing::debug;
 use zwerm_broker::{Attachment, DisconnectReason, kick_reason};
 use zwerm_session::{Cause, Deadline, Input};
@@ -13,9 +13,6 @@ use zwerm_transport::{Link, Output};
 
 use super::driver::{Driver, PendingResponses, next_response};
 use crate::extension::Extension;
-
-/// How long a closed connection waits for its messages to be accepted. A slow subscriber delays its will by no more.
-const ACCEPT_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// A close that is waiting for earlier packets to be processed.
 #[derive(Debug)]
@@ -143,21 +140,6 @@ pub(super) async fn wait_flushed(attachment: &mut Attachment, responses: &mut Op
             _ = next_response(responses), if responses.is_some() => {}
         }
     }
-}
-
-/// Waits briefly until the destinations have accepted the routed messages. The will and the next connection's messages
-/// take other paths, and could overtake them (P9).
-pub(super) async fn wait_accepted(attachment: &mut Attachment) {
-    let end = attachment.publish_position();
-    if attachment.has_accepted(end) {
-        return;
-    }
-    let accepted = async {
-        while !(attachment.has_accepted(end) || attachment.is_fenced()) {
-            attachment.wait().await;
-        }
-    };
-    drop(Box::pin(timeout(ACCEPT_TIMEOUT, accepted)).await);
 }
 
 /// Returns the reason for the presence event of a connection that has ended.

@@ -26,7 +26,7 @@ use zwerm_session::{Cause, Ending, Input, Outputs, Session};
 use zwerm_transport::{Link, Output, Peer, linger};
 use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
 
-use super::closing::{Closing, disconnect_reason, wait_accepted, wait_flushed};
+use super::closing::{Closing, disconnect_reason, wait_flushed};
 use super::cold_state::ColdState;
 use super::leased_input::LeasedInput;
 use super::monitoring::describe;
@@ -432,7 +432,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
         let window =
             SendWindow { messages: self.session.inflight_limit(), qos2: self.session.inflight_limit_qos2() };
-        let attempt = Attempt { read_at, is_closed: self.link.is_read_closed(), window: Some(window) };
+        let is_closed = self.link.is_read_closed();
+        let read_at = if is_closed { self.shared.admission.backlog.queued_since(read_at) } else { read_at };
+        let attempt = Attempt { read_at, is_closed, window: Some(window) };
         match self.shared.broker.attach_attempt(connect, identity, attempt).await {
             Ok(attached) => {
                 if attached.must_ignore_qos2(self.link.is_read_closed()) {
@@ -564,7 +566,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 attachment.mark_closing();
                 // Anything that is lost on timeout was never acknowledged.
                 drop(timeout(FLUSH_TIMEOUT, wait_flushed(&mut attachment, &mut responses)).await);
-                wait_accepted(&mut attachment).await;
+                attachment.wait_accepted().await;
                 if let Some(shares) = cold.and_then(|cold| cold.unacked_shared) {
                     attachment.return_unacknowledged(shares.into_deliveries());
                 }

@@ -214,12 +214,12 @@ fn pubrel_for_an_unknown_message_is_answered() {
         (Protocol::V31, ReasonCode::Success),
     ] {
         let expected = [Output::Send(Packet::PubComp(ack(7, reason)))];
-        assert_eq!(durable(protocol).packet(pubrel(7)), expected, "unknown to the session");
-
-        let (mut stage, _) = resumed(protocol, 2, &[7], &[]);
-        stage.packet(pubrel(7));
-        let outputs = completed(&mut stage, 7, ReasonCode::PacketIdentifierNotFound);
-        assert_eq!(outputs, expected, "unknown to the broker");
+        // Even if the session does not know the ID, the broker may still be storing its message.
+        for received in [&[][..], &[7]] {
+            let (mut stage, _) = resumed(protocol, 2, received, &[]);
+            assert_eq!(stage.packet(pubrel(7)), [Output::Complete(id(7))]);
+            assert_eq!(completed(&mut stage, 7, ReasonCode::PacketIdentifierNotFound), expected);
+        }
     }
 }
 

@@ -172,9 +172,9 @@ impl Model {
                     assert_eq!(self.owed.take(), Some((packet_id, stage)));
                 }
                 Output::Complete(packet_id) => {
-                    let known = self.durable && self.unreleased.remove(&packet_id);
+                    self.unreleased.remove(&packet_id);
                     assert!(
-                        known && self.completing.insert(packet_id),
+                        self.durable && self.completing.insert(packet_id),
                         "unexpected completion of {packet_id}"
                     );
                 }
@@ -233,7 +233,7 @@ impl Model {
             Packet::PubComp(ack) => {
                 let known = self.unreleased.contains(&ack.packet_id);
                 assert!(!self.completing.contains(&ack.packet_id), "S3: {ack:?}");
-                assert!(!(known && self.durable), "S3: {ack:?}");
+                assert!(!self.durable, "S3: {ack:?}");
                 assert_eq!(known || !self.is_v5(), ack.reason == ReasonCode::Success, "{ack:?}");
                 self.unreleased.remove(&ack.packet_id);
             }

@@ -80,6 +80,24 @@ impl Queue {
         self.change(position, Chunk::release)
     }
 
+    /// Makes a position that is done await its PUBCOMP again. It has no effect on any other position.
+    pub(crate) fn reopen(&mut self, position: u64) {
+        if !(1..=self.last).contains(&position) {
+            return;
+        }
+        let (index, offset) = locate(position);
+        if !self.chunks.contains_key(&index) {
+            // Only the last chunk may have unused slots.
+            let (_, end) = locate(self.last.min(index * CHUNK_SIZE + CHUNK_SIZE - 1));
+            self.chunks.insert(index, Arc::new(Chunk::new(end + 1)));
+        }
+        if let Some(chunk) =
+            self.chunks.get_mut(&index).filter(|chunk| chunk.unfinished() & (1 << offset) == 0)
+        {
+            Arc::make_mut(chunk).reopen(offset);
+        }
+    }
+
     fn change(
         &mut self,
         position: u64,

@@ -130,7 +130,10 @@ fn the_bytes_of_every_shard_command_are_frozen() {
         ("owner_lost", Shards::OwnerLost(OwnerLost { node: 1, incarnation: 2, presence: None })),
         ("retain", Shards::Retain(Retain { message: Some(full_message()), origin, ..Retain::default() })),
         ("tick", Shards::Tick(Tick {})),
-        ("delay", Shards::Delay(Delay { message: Some(full_message()), delay_s: 300, origin })),
+        (
+            "delay",
+            Shards::Delay(Delay { incarnation: 0, message: Some(full_message()), delay_s: 300, origin }),
+        ),
         ("drained", Shards::OutboxPublished(OutboxPublished { upto: 5 })),
         ("pick", Shards::Pick(full_pick(300))),
         ("subscribe", Shards::Subscribe(full_subscribe(4))),
@@ -224,6 +227,7 @@ fn the_bytes_of_every_reply_are_frozen() {
         shard_reply::Reply::Applied(Applied {}),
         shard_reply::Reply::Ignored(Ignored { reason: Refusal::Busy.into() }),
         shard_reply::Reply::Claimed(Claimed {
+            unpublished: Vec::new(),
             epoch: 4,
             announced: false,
             session_present: true,
@@ -338,7 +342,10 @@ fn shard() -> Replica {
     shard.take_effects();
     shard.retain(full_message());
     shard.retain(message("$internal", "x"));
-    shard.apply_ok(NOW, Shards::Delay(Delay { message: Some(full_message()), delay_s: 300, origin: None }));
+    shard.apply_ok(
+        NOW,
+        Shards::Delay(Delay { incarnation: 0, message: Some(full_message()), delay_s: 300, origin: None }),
+    );
     shard.reply(NOW, Shards::AcquireExclusive(full_exclude()));
     shard
 }

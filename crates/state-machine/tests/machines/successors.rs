@@ -138,3 +138,17 @@ fn the_messages_of_a_dead_incarnation_are_rejected() {
         assert_eq!(rejected, [is_rejected; 2], "node {producer_node}, incarnation {incarnation}");
     }
 }
+
+#[test]
+fn a_late_retained_message_does_not_replace_the_will_of_its_connection() {
+    let mut shard = Replica::new();
+    let epoch = shard.claim(&aged(with_will(transient(), "offline", 0), 0)).epoch;
+    shard.apply_ok(NOW, Command::Release(vanished(epoch)));
+    let will = shard.outbox().map(|(_, entry)| shard.message(entry.message).clone()).next().unwrap();
+    shard.retain(will);
+    shard.retain(Message { publisher_epoch: epoch, ..message("will", "online") });
+    assert_eq!(shard.retained_payloads("will", NOW), ["offline"]);
+    let publisher_epoch = shard.claim(&aged(transient(), 0)).epoch;
+    shard.retain(Message { publisher_epoch, ..message("will", "online") });
+    assert_eq!(shard.retained_payloads("will", NOW), ["online"]);
+}

@@ -50,3 +50,23 @@ fn overflow_releases_the_packet_ids_that_an_offline_client_may_hold() {
     assert_eq!(shard.claim(&claim).resumed.unwrap().released, [1, 3]);
     assert_eq!(shard.messages.len(), 4);
 }
+
+#[test]
+fn a_message_that_was_dropped_while_its_owner_sent_it_is_released() {
+    // The positions are in a chunk that is gone, before the first slot of the last chunk, and still pending.
+    let (mut shard, claim, epoch) = with_queue(0, &[2; 70]);
+    shard.apply_ok(NOW, acknowledge("c", epoch, &Vec::from_iter(1..=70), &[]));
+    shard.publish("a", "71");
+    let release = Release {
+        client_id: "c".into(),
+        epoch,
+        sent: 71,
+        unreleased: vec![5, 66, 71, 72],
+        ..Release::default()
+    };
+    shard.apply_ok(NOW, Command::Release(release));
+    let mut shard = shard.restored();
+    shard.publish("a", "72");
+    assert_eq!(shard.claim(&claim).resumed.unwrap().released, [5, 66]);
+    assert_eq!(shard.restored().queued_payloads("c"), ["71", "72"]);
+}
