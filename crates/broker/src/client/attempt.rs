@@ -9,8 +9,10 @@ use zwerm_state_machine::limits::CLAIM_TOLERANCE_MS;
 use super::context::ClientContext;
 use crate::durable::SendWindow;
 
-/// For how long after a pause a CONNECT that is read may have arrived during it.
-const BACKLOG_TIME: Duration = Duration::from_secs(1);
+/// For how long after a pause a CONNECT that is read counts as having arrived during it. A fresh one can be refused for
+/// that, so the time is short unless the client has closed the connection.
+const AFTER_PAUSE: Duration = Duration::from_millis(200);
+const AFTER_PAUSE_IF_CLOSED: Duration = Duration::from_secs(1);
 
 /// The circumstances of a CONNECT.
 #[derive(Debug, Clone, Copy)]
@@ -36,10 +38,10 @@ impl Attempt {
             return 0;
         }
         let now = Instant::now();
-        let pause = context
-            .interruptions
-            .last_pause(now)
-            .filter(|pause| pause.start < self.read_at && self.read_at <= pause.end + BACKLOG_TIME);
+        let after_pause = if self.is_closed { AFTER_PAUSE_IF_CLOSED } else { AFTER_PAUSE };
+        let pause = context.interruptions.last_pause(now);
+        let pause =
+            pause.filter(|pause| pause.start < self.read_at && self.read_at <= pause.end + after_pause);
         // The attempts that waited in one pause are read in any order. One that was given up counts as the older.
         let handicap_ms = if pause.is_some() && self.is_closed { 2 * CLAIM_TOLERANCE_MS } else { 0 };
         let age = now.saturating_duration_since(pause.map_or(self.read_at, |pause| pause.start));

@@ -34,6 +34,8 @@ struct History {
     was_serving: bool,
     /// The interruptions up to the last tick, oldest first.
     past: VecDeque<Range<Instant>>,
+    /// The last time at which the process is known to have run, before any pause that no tick has recorded yet.
+    ran_at: Instant,
     /// The last time between two ticks that exceeded [`MAX_BRIEF_PAUSE`].
     last_pause: Option<Range<Instant>>,
 }
@@ -41,7 +43,7 @@ struct History {
 impl History {
     fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
         (now > self.last_tick + MAX_BRIEF_PAUSE)
-            .then_some(self.last_tick..now)
+            .then_some(self.ran_at..now)
             .or_else(|| self.last_pause.clone())
     }
 
@@ -61,6 +63,7 @@ impl Interruptions {
             last_tick: now,
             was_serving: true,
             past: VecDeque::new(),
+            ran_at: now,
             last_pause: None,
         }))
     }
@@ -79,12 +82,18 @@ impl Interruptions {
         }
         history.was_serving = is_serving;
         history.last_pause = history.last_pause(now);
+        history.ran_at = now;
         now.saturating_duration_since(std::mem::replace(&mut history.last_tick, now)).min(MAX_TICK)
     }
 
-    /// Returns the last time in which this process may not have run for long enough that clients gave up.
+    /// Returns the last time in which this process may not have run for long enough that clients gave up. No later pause
+    /// starts before `now`, so a CONNECT that waits in one never counts as older than one that this node has read before.
     pub(super) fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
-        self.0.lock().last_pause(now)
+        let mut history = self.0.lock();
+        if now <= history.last_tick + MAX_BRIEF_PAUSE {
+            history.ran_at = now;
+        }
+        history.last_pause(now)
     }
 
     /// Returns for how long the node was interrupted between `since` and `now`.
@@ -99,6 +108,18 @@ impl Interruptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_starts_after_the_last_connect_that_was_read_before_it() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let interruptions = Interruptions::new(start);
+        assert_eq!(interruptions.last_pause(at(300)), None);
+        assert_eq!(interruptions.last_pause(at(5_000)), Some(at(300)..at(5_000)), "no tick has run yet");
+        interruptions.tick(at(5_001), true);
+        interruptions.tick(at(5_400), true);
+        assert_eq!(interruptions.last_pause(at(5_500)), Some(at(300)..at(5_001)));
+    }
 
     const TICK: Duration = Duration::from_millis(400);
 

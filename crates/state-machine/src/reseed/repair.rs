@@ -293,6 +293,7 @@ mod tests {
     fn forgotten_arrivals_are_not_taken_for_repeats() {
         let delay = |sequence| {
             Command::Delay(Delay {
+                incarnation: 0,
                 message: message(),
                 delay_s: 60,
                 origin: Some(Origin { shard: 3, sequence }),
