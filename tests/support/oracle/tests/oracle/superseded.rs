@@ -26,7 +26,7 @@ impl Script {
         self.transient("r", 1).subscribed("r", 1, "t").received_with("r", 1, message, "t", 1, true)
     }
 
-    fn is_superseded(self, message: impl Into<Option<u64>>) {
+    fn fails_as_superseded(self, message: impl Into<Option<u64>>) {
         assert_eq!(
             self.violations_with(&CheckOptions { check_stale_actions: false, ..CheckOptions::default() }),
             []
@@ -48,14 +48,14 @@ fn connected() -> Script {
 fn a_will_precedes_the_next_connection_on_its_topic() {
     let online = || connected().with_fault().successor("t");
     online().received("s", 1, 9, "t").received("s", 1, 2, "t").passes();
-    online().received("s", 1, 2, "t").received("s", 1, 9, "t").is_superseded(9);
+    online().received("s", 1, 2, "t").received("s", 1, 9, "t").fails_as_superseded(9);
     connected().successor("u").received("s", 1, 2, "u").received("s", 1, 9, "t").passes();
 }
 
 #[test]
 fn a_will_does_not_replace_the_retained_value_of_the_next_connection() {
     connected().successor("t").reads(2).passes();
-    connected().successor("t").reads(9).is_superseded(9);
+    connected().successor("t").reads(9).fails_as_superseded(9);
     connected().lost("c", 1).reads(9).passes();
 }
 
@@ -63,7 +63,7 @@ fn a_will_does_not_replace_the_retained_value_of_the_next_connection() {
 fn a_retained_will_replaces_the_value_of_its_own_connection() {
     let lost = || connected().published_retained("c", 1, "t").lost("c", 1);
     lost().reads(1).passes();
-    lost().received("s", 1, 9, "t").reads(1).is_superseded(1);
+    lost().received("s", 1, 9, "t").reads(1).fails_as_superseded(1);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_topic_with_a_retained_will_still_has_a_value() {
 #[test]
 fn an_unacknowledged_value_replaces_only_that_of_another_client() {
     let replaced = || connected().publish_with("c", 1, 1, "t", 1, true, false).with_fault().successor("t");
-    replaced().reads(1).is_superseded(1);
+    replaced().reads(1).fails_as_superseded(1);
     replaced().transient("q", 1).published_retained("q", 3, "t").reads(1).passes();
 }
 
@@ -90,9 +90,9 @@ fn a_routed_copy_may_be_late_only_during_a_fault_and_until_its_node_is_declared_
         marker.received("s", 1, 1, "t")
     };
     let down = |node| overtaken(sent().with_fault()).event("nemesis", 0, EventKind::DeclaredDown { node });
-    late(overtaken(sent())).is_superseded(1);
+    late(overtaken(sent())).fails_as_superseded(1);
     late(overtaken(sent().with_fault())).passes();
-    late(down(1)).is_superseded(1);
+    late(down(1)).fails_as_superseded(1);
     late(down(2)).passes();
     // The copy may have been queued before the node was declared down.
     down(1).wait(2).received("s", 1, 1, "t").passes();
@@ -101,7 +101,7 @@ fn a_routed_copy_may_be_late_only_during_a_fault_and_until_its_node_is_declared_
 #[test]
 fn an_abandoned_attempt_takes_over_only_if_it_is_recent_or_was_delayed_on_its_way() {
     let taken_over = |script: Script| script.successor("t").event("c", 2, EventKind::TakenOver);
-    taken_over(attempted().wait(2)).is_superseded(None);
+    taken_over(attempted().wait(2)).fails_as_superseded(None);
     taken_over(attempted()).passes();
     taken_over(attempted().event("c", 1, EventKind::Stalled).wait(2)).passes();
     attempted().wait(2).successor("t").connect("c", 3, true, 0).event("c", 2, EventKind::TakenOver).passes();
