@@ -4,7 +4,7 @@
 //! ID (MQTT 5.0 section 4.4). In-flight positions always span fewer values than there are IDs, so the function is
 //! invertible. Start at [`packet_id_of`].
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use zwerm_wire::PacketId;
 
@@ -17,6 +17,9 @@ pub(crate) fn packet_id_of(position: u64) -> PacketId {
     let id = u16::try_from(index + 1).ok();
     id.and_then(PacketId::new).unwrap_or(PacketId::MIN)
 }
+
+/// The capacity that is kept while nothing is in flight.
+const IDLE_CAPACITY: usize = 16;
 
 /// The packet that a position waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +35,8 @@ pub(crate) enum Awaited {
 /// Positions that were sent, or are about to be, and are not fully acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct InflightPositions {
-    positions: BTreeMap<u64, Awaited>,
+    /// In ascending order. Clients acknowledge in the order of sending, so most changes are at its ends.
+    positions: VecDeque<(u64, Awaited)>,
     /// The number of those that await a PUBREC.
     unreceived: usize,
 }
@@ -40,15 +44,18 @@ pub(crate) struct InflightPositions {
 impl InflightPositions {
     /// Returns whether this position is close enough to the oldest in-flight one that packet IDs stay unique.
     pub(crate) fn can_insert(&self, position: u64) -> bool {
-        self.positions
-            .first_key_value()
-            .is_none_or(|(oldest, _)| position.saturating_sub(*oldest) < PACKET_IDS)
+        self.positions.front().is_none_or(|(oldest, _)| position.saturating_sub(*oldest) < PACKET_IDS)
     }
 
     /// Marks a position as in flight.
     pub(crate) fn insert(&mut self, position: u64, awaited: Awaited) {
-        let previous = self.positions.insert(position, awaited);
-        debug_assert!(previous != Some(Awaited::Receipt), "a connection takes each position once");
+        match self.search(position) {
+            Ok(index) => {
+                let (_, previous) = std::mem::replace(&mut self.positions[index], (position, awaited));
+                debug_assert!(previous != Awaited::Receipt, "a connection takes each position once");
+            }
+            Err(index) => self.positions.insert(index, (position, awaited)),
+        }
         self.unreceived += usize::from(awaited == Awaited::Receipt);
     }
 
@@ -63,7 +70,8 @@ impl InflightPositions {
 
     /// Records the PUBREC of a position.
     pub(crate) fn received(&mut self, position: u64) {
-        if let Some(awaited @ Awaited::Receipt) = self.positions.get_mut(&position) {
+        let Ok(index) = self.search(position) else { return };
+        if let (_, awaited @ Awaited::Receipt) = &mut self.positions[index] {
             *awaited = Awaited::Completion;
             self.unreceived -= 1;
         }
@@ -71,23 +79,40 @@ impl InflightPositions {
 
     /// Returns the positions that have QoS 2.
     pub(crate) fn qos2(&self) -> impl Iterator<Item = u64> {
-        self.positions.iter().filter(|(_, awaited)| **awaited != Awaited::Ack).map(|(position, _)| *position)
+        self.positions.iter().filter(|(_, awaited)| *awaited != Awaited::Ack).map(|(position, _)| *position)
     }
 
     /// Returns the in-flight position with this packet ID.
     pub(crate) fn position_of(&self, packet_id: PacketId) -> Option<u64> {
-        let oldest = *self.positions.first_key_value()?.0;
+        let oldest = self.positions.front()?.0;
         let wanted = u64::from(packet_id.get()) - 1;
         let first = oldest.saturating_sub(1) % PACKET_IDS;
         let position = oldest + (wanted + PACKET_IDS - first) % PACKET_IDS;
-        self.positions.contains_key(&position).then_some(position)
+        self.search(position).is_ok().then_some(position)
     }
 
     /// Removes a completed position. Returns what it waited for, or `None` if it was not in flight.
     pub(crate) fn remove(&mut self, position: u64) -> Option<Awaited> {
-        self.positions
-            .remove(&position)
-            .inspect(|awaited| self.unreceived -= usize::from(*awaited == Awaited::Receipt))
+        let (_, awaited) = match self.search(position).ok()? {
+            0 => self.positions.pop_front(),
+            index => self.positions.remove(index),
+        }?;
+        self.unreceived -= usize::from(awaited == Awaited::Receipt);
+        if self.positions.is_empty() {
+            self.positions.shrink_to(IDLE_CAPACITY);
+        }
+        Some(awaited)
+    }
+
+    /// Returns the index of a position, or the index at which it belongs.
+    fn search(&self, position: u64) -> Result<usize, usize> {
+        if self.positions.front().is_some_and(|(first, _)| *first == position) {
+            Ok(0)
+        } else if self.positions.back().is_none_or(|(last, _)| *last < position) {
+            Err(self.positions.len())
+        } else {
+            self.positions.binary_search_by_key(&position, |(position, _)| *position)
+        }
     }
 }
 
@@ -101,6 +126,24 @@ mod tests {
         {
             assert_eq!(packet_id_of(position).get(), id, "position {position}");
         }
+    }
+
+    #[test]
+    fn positions_may_begin_and_end_in_any_order() {
+        let mut inflight = InflightPositions::default();
+        // A resumed session has released positions that follow pending ones.
+        inflight.insert(7, Awaited::Completion);
+        inflight.insert(3, Awaited::Receipt);
+        inflight.insert(5, Awaited::Receipt);
+        inflight.insert(9, Awaited::Ack);
+        assert_eq!(inflight.qos2().collect::<Vec<_>>(), [3, 5, 7]);
+        inflight.received(5);
+        inflight.received(6);
+        assert_eq!(inflight.unreceived(), 1);
+        let removed = [5, 4, 9, 3, 7, 7].map(|position| inflight.remove(position));
+        let (completion, receipt) = (Some(Awaited::Completion), Some(Awaited::Receipt));
+        assert_eq!(removed, [completion, None, Some(Awaited::Ack), receipt, completion, None]);
+        assert_eq!((inflight.len(), inflight.unreceived()), (0, 0));
     }
 
     #[test]

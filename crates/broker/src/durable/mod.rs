@@ -150,6 +150,7 @@ impl Durable {
         let max = max.min(self.acknowledgements.capacity());
         let mut batch = std::mem::take(&mut self.batch);
         self.reader.read(self.taken, max, &mut batch);
+        let mut now = None;
         for queued in batch.drain(..) {
             if self
                 .reassignments
@@ -169,7 +170,8 @@ impl Durable {
             }
             let position = queued.position;
             self.acknowledgements.record_size(queued.message.topic.len() + queued.message.payload.len());
-            let delivery = self.delivery(queued);
+            let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
+            let delivery = self.delivery(queued, now_ms, now);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
             let Some(allowed) = topic.map_or(Some(false), &may_receive) else { break };
             if allowed && topic.is_some_and(|topic| self.acknowledgements.would_overtake(topic)) {
@@ -226,9 +228,9 @@ impl Durable {
     }
 
     /// Converts a queued message, or returns `None` if its record is malformed or it must not be sent again.
-    fn delivery(&self, queued: QueuedMessage) -> Option<Delivery> {
+    fn delivery(&self, queued: QueuedMessage, now_ms: u64, now: Instant) -> Option<Delivery> {
         let QueuedMessage { position, message, qos, retain, identifiers, .. } = queued;
-        let recorded = Message::from_record(&message, self.owner.cluster.now_ms(), Instant::now());
+        let recorded = Message::from_record(&message, now_ms, now);
         let recorded = recorded.inspect_err(|error| {
             tracing::error!(%error, topic = message.topic, "dropping a malformed queued message");
         });
