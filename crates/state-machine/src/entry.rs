@@ -140,6 +140,9 @@ impl Entry {
         let expires_at_ms = will.message_expiry_s.map_or(0, |seconds| after_seconds(now_ms, seconds));
         // It counts as newer than the retained messages of its own connection, one of which may still be on its way.
         let publisher_epoch = if self.arrived_ms == 0 { 0 } else { self.owner.epoch + 1 };
+        #[cfg(feature = "sabotage")]
+        let publisher_epoch =
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::WillIsNewest) { 0 } else { publisher_epoch };
         will.message.map(|message| Message { expires_at_ms, publisher_epoch, ..message })
     }
 

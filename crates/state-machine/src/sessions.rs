@@ -41,7 +41,7 @@ impl Shard {
         if let Some(session) = self.session_mut_if(session, changes) {
             session.record_sent(*sent);
             #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReleaseDroppedQos2) {
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReportUnreleased) {
                 return;
             }
             unreleased.iter().for_each(|position| session.queue.reopen(*position));

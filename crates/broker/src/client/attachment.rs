@@ -515,6 +515,10 @@ impl Attachment {
     /// Waits briefly until the destinations have accepted the routed messages of a connection that has ended. Its will
     /// and the next connection's messages take other paths, and could overtake them (P9).
     pub async fn wait_accepted(&mut self) {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AwaitRoutedMessages) {
+            return;
+        }
         let end = self.publish_position();
         if self.has_accepted(end) {
             return;

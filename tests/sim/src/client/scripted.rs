@@ -94,6 +94,11 @@ impl Client {
         self.plan.clean = false;
     }
 
+    /// Makes its later connections set no will and publish no status.
+    pub(crate) fn stop_reporting_status(&mut self) {
+        (self.plan.will_delay_s, self.plan.status_topic) = (None, None);
+    }
+
     /// Stops acknowledging messages, until it is told to do something else.
     pub(crate) fn hang(&mut self) {
         self.plan.behavior = Behavior::Hangs;

@@ -45,6 +45,8 @@ pub(crate) enum Scenario {
     LostClient,
     /// A queue overflows while its client holds the packet IDs of QoS 2 messages.
     OverflowingQueue,
+    /// A node sends a QoS 2 message from a lagging replica after the queue has dropped it.
+    DroppedWhileSent,
 
     /// A client abandons a clean start at a node that was just cut off, and creates a session elsewhere.
     AbandonedCleanStart,
@@ -65,6 +67,10 @@ pub(crate) enum Scenario {
     CopyAfterLongCut,
     /// A client moves to another node while a message of its old connection waits to be routed.
     SlowTakeover,
+    /// A client moves to another node while a message of its old connection crosses a long link.
+    TakeoverOnLongLink,
+    /// A retained message reaches its shard after the will of its connection.
+    StatusAfterWill,
 
     /// A deposed shard leader has unsent QoS 2 copies for a member of a shared subscription, whose node then dies.
     DeposedSender,
@@ -235,6 +241,7 @@ impl World {
             Scenario::CloseAfterPublish => Self::close_after_publish,
             Scenario::LostClient => Self::lost_client,
             Scenario::OverflowingQueue => Self::overflowing_queue,
+            Scenario::DroppedWhileSent => Self::dropped_while_sent,
             Scenario::AbandonedCleanStart => Self::abandoned_clean_start,
             Scenario::ConnectAtPausedNode => Self::connect_at_paused_node,
             Scenario::DelayedConnect => Self::delayed_connect,
@@ -244,6 +251,8 @@ impl World {
             Scenario::UnstoredQos2 => Self::unstored_qos2,
             Scenario::CopyAfterLongCut => Self::copy_after_long_cut,
             Scenario::SlowTakeover => Self::slow_takeover,
+            Scenario::TakeoverOnLongLink => Self::takeover_on_long_link,
+            Scenario::StatusAfterWill => Self::status_after_will,
             Scenario::DeposedSender => Self::deposed_sender,
             Scenario::StalledOutbox => Self::stalled_outbox,
             Scenario::FarBehindEntry => Self::far_behind_entry,

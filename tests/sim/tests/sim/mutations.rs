@@ -327,3 +327,18 @@ fn detects_unsent_jobs_that_expire_with_a_crashed_member() {
 fn detects_packet_ids_that_an_overflow_never_releases() {
     assert_detected("overflowing-queue", "ReleaseDroppedQos2", "P2 Unreleased");
 }
+
+#[test]
+fn detects_the_packet_id_of_a_message_that_was_dropped_while_it_was_sent() {
+    assert_detected("dropped-while-sent", "ReportUnreleased", "P2 Unreleased");
+}
+
+#[test]
+fn detects_a_status_that_replaces_the_will_of_its_connection() {
+    assert_detected("status-after-will", "WillIsNewest", "P9 Superseded");
+}
+
+#[test]
+fn detects_a_routed_message_that_the_next_connection_overtakes() {
+    assert_detected("takeover-on-long-link", "AwaitRoutedMessages", "P9 Superseded");
+}

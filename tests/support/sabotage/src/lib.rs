@@ -137,11 +137,17 @@ pub enum Rule {
     BoundPossiblySent,
     /// A queue that drops a QoS 2 message in flight still releases its packet ID (P2).
     ReleaseDroppedQos2,
+    /// An owner reports the QoS 2 messages in flight when it releases a session, because the queue may have dropped them (P2).
+    ReportUnreleased,
+    /// A retained will is not replaced by a message of its own connection (P9).
+    WillIsNewest,
+    /// A connection that has ended waits until its routed messages are accepted (P9).
+    AwaitRoutedMessages,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 64] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -203,6 +209,9 @@ impl Rule {
         Self::RedispatchFarBehind,
         Self::BoundPossiblySent,
         Self::ReleaseDroppedQos2,
+        Self::ReportUnreleased,
+        Self::WillIsNewest,
+        Self::AwaitRoutedMessages,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

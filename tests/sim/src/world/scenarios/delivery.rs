@@ -1,5 +1,7 @@
 //! Scenarios about acknowledgements, takeovers and the end of a connection (P1, P2, P3, P6, P9 and P14).
 
+use std::num::NonZeroU16;
+
 use zwerm_oracle::{EventKind, PRESENCE_FILTER};
 use zwerm_wire::QoS;
 
@@ -105,6 +107,31 @@ impl World {
             self.run_for(10 * COMMIT_MS)?;
         }
         Ok(())
+    }
+
+    pub(super) fn dropped_while_sent(&mut self) -> anyhow::Result<()> {
+        self.add_small_queue_user()?;
+        let Roles { shard_leader, follower, shard, .. } = self.roles()?;
+        let plan = Plan { receive_maximum: Some(NonZeroU16::MIN), ..Plan::persistent() };
+        let plan = plan.with_small_queue().subscribed("t", QoS::ExactlyOnce);
+        let host = self.next_host();
+        let subscriber = self.connect(&self.name_in(shard, "subscriber")?, follower, plan)?;
+        let publisher = self.connect("publisher", shard_leader, Plan::clean())?;
+
+        // The first message fills the window. The second is dropped, which the subscriber's node does not learn.
+        self.slow_down(host, follower);
+        self.publish(publisher, "t", QoS::ExactlyOnce, 2)?;
+        self.wait_received(subscriber, 1)?;
+        self.stall_opened_by(shard_leader, follower);
+        self.publish(publisher, "t", QoS::ExactlyOnce, SMALL_QUEUE_MESSAGES.into())?;
+        self.wait_received(subscriber, 2)?;
+
+        // Its PUBREC is lost with the connection.
+        self.cut(host, follower);
+        self.heal(shard_leader, follower);
+        self.run_for(COMMIT_MS)?;
+        self.heal(host, follower);
+        self.run_for(10 * COMMIT_MS)
     }
 
     pub(super) fn lost_client(&mut self) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use zwerm_oracle::{EventKind, RetainedRead};
 use zwerm_wire::QoS;
 
-use super::script::{COMMIT_MS, Followers};
+use super::script::{COMMIT_MS, Followers, SLOW_LINK_MS};
 use crate::client::Plan;
 use crate::net::HostId;
 use crate::world::World;
@@ -87,6 +87,42 @@ impl World {
         ensure!(self.is_node_ready(faulty), "the old node has lost its lease");
         self.heal(faulty, healthy);
         self.run_for(STALL_MS)
+    }
+
+    pub(super) fn takeover_on_long_link(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let subscriber =
+            self.connect("subscriber", leader, Plan::clean().subscribed(TOPIC, QoS::AtLeastOnce))?;
+        let publisher = self.connect(&self.name_led_by(healthy, "publisher")?, faulty, Plan::clean())?;
+
+        // The delay is not recorded as a fault, because the order must hold on such a link.
+        self.net.delay(faulty, leader, Some((SLOW_LINK_MS, SLOW_LINK_MS + 1)));
+        self.client(publisher).queue_publish(TOPIC, QoS::AtLeastOnce, false);
+        self.run_for(SLOW_LINK_MS / 10)?;
+        self.retry_at(publisher, healthy)?;
+        self.publish(publisher, TOPIC, QoS::AtLeastOnce, 1)?;
+        self.wait_received(subscriber, 2)
+    }
+
+    pub(super) fn status_after_will(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let topic = self.name_led_by(healthy, "status")?;
+        let dashboard =
+            self.connect("dashboard", leader, Plan::clean().subscribed(&topic, QoS::AtLeastOnce))?;
+        let device =
+            self.connect(&self.name_led_by(leader, "device")?, faulty, Plan::clean().with_status(&topic))?;
+        self.wait_received(dashboard, 1)?;
+
+        // The takeover ends the connection while its message is on the way to the topic's shard.
+        self.stall(faulty, healthy);
+        self.client(device).queue_publish(&topic, QoS::AtLeastOnce, true);
+        self.run_for(COMMIT_MS)?;
+        self.client(device).stop_reporting_status();
+        self.retry_at(device, leader)?;
+        self.wait_received(dashboard, 2)?;
+        self.heal(faulty, healthy);
+        self.run_for(COMMIT_MS)?;
+        self.read_retained(&topic, leader)
     }
 
     /// Connects a new client to `node`, and waits until it has the retained value of `topic`.
