@@ -155,7 +155,7 @@ impl LocalSessions {
     /// Returns whether an outbox message was already delivered here for this shared subscription. If not, it is marked
     /// as delivered, so that a late copy is dropped.
     pub(crate) fn check_and_mark_delivered(&self, origin: Origin, group: &TopicFilter) -> bool {
-        !self.outbox_dedup.lock().is_new(origin, Some(group))
+        !self.outbox_dedup.lock().confirm_missing(origin, group)
     }
 
     /// Puts a copy into each client's mailbox.

@@ -1,7 +1,8 @@
 //! Deduplicates the outbox messages that reach this node, as `state-machine/src/outbox_dedup.rs` does for a shard.
 //!
 //! A node is also asked which messages it missed while it was declared down (`lanes/src/in_doubt.rs`). It therefore
-//! forgets arrivals only when there are many, and not when the first new one is far ahead. Start at [`OutboxArrivals::is_new`].
+//! forgets arrivals only when there are many, and then keeps one bit for each. The messages that it missed may be redispatched
+//! to it while it is still being asked about others. Start at [`OutboxArrivals::is_new`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,8 @@ use zwerm_wire::TopicFilter;
 
 /// The number of arrivals from one shard that are always remembered.
 const MIN_REMEMBERED: usize = 1_024;
+/// The number of blocks of 64 positions in which forgotten arrivals from one shard are marked.
+const MAX_BLOCKS: usize = 4_096;
 
 /// The recent arrivals, by shard.
 #[derive(Debug, Default)]
@@ -21,24 +24,53 @@ struct Arrivals {
     /// Entries up to this one count as duplicates.
     forgotten: u64,
     seen: BTreeSet<(u64, Option<TopicFilter>)>,
+    /// The forgotten entries that had arrived, by block. Nothing is known about the blocks before `first_block`.
+    blocks: BTreeMap<u64, u64>,
+    first_block: u64,
+}
+
+impl Arrivals {
+    fn forget(&mut self, sequence: u64) {
+        self.forgotten = sequence;
+        *self.blocks.entry(sequence / 64).or_default() |= 1 << (sequence % 64);
+        if self.blocks.len() > MAX_BLOCKS
+            && let Some((evicted, _)) = self.blocks.pop_first()
+        {
+            self.first_block = evicted + 1;
+        }
+    }
+
+    /// Returns whether an entry that now counts as a duplicate is known never to have arrived.
+    fn was_skipped(&self, sequence: u64) -> bool {
+        let block = sequence / 64;
+        sequence <= self.forgotten
+            && block >= self.first_block
+            && self.blocks.get(&block).is_none_or(|arrived| arrived & (1 << (sequence % 64)) == 0)
+    }
 }
 
 impl OutboxArrivals {
     /// Records an arrival for a shared subscription, or with `None` for all others. Returns false if it is a duplicate.
     pub(super) fn is_new(&mut self, origin: Origin, group: Option<&TopicFilter>) -> bool {
-        let Arrivals { forgotten, seen } = self.0.entry(origin.shard).or_default();
-        if origin.sequence <= *forgotten || !seen.insert((origin.sequence, group.cloned())) {
+        let arrivals = self.0.entry(origin.shard).or_default();
+        if origin.sequence <= arrivals.forgotten || !arrivals.seen.insert((origin.sequence, group.cloned())) {
             return false;
         }
-        let newest = seen.last().map_or(0, |(sequence, _)| *sequence);
-        while seen.len() > MIN_REMEMBERED
-            && let Some(&(oldest, _)) = seen.first()
+        let newest = arrivals.seen.last().map_or(0, |(sequence, _)| *sequence);
+        while arrivals.seen.len() > MIN_REMEMBERED
+            && let Some(&(oldest, _)) = arrivals.seen.first()
             && oldest.saturating_add(OUTBOX_WINDOW) <= newest
         {
-            seen.pop_first();
-            *forgotten = oldest;
+            arrivals.seen.pop_first();
+            arrivals.forget(oldest);
         }
         true
+    }
+
+    /// Returns whether an entry is known not to have arrived for a shared subscription. A later copy is then a duplicate.
+    pub(super) fn confirm_missing(&mut self, origin: Origin, group: &TopicFilter) -> bool {
+        self.is_new(origin, Some(group))
+            || self.0.get(&origin.shard).is_some_and(|arrivals| arrivals.was_skipped(origin.sequence))
     }
 }
 
@@ -57,6 +89,27 @@ mod tests {
         assert!(arrivals.is_new(at(50_000), None));
         assert!(arrivals.is_new(at(5_001), None));
         assert!(!arrivals.is_new(at(5_001), None));
+    }
+
+    #[test]
+    fn missed_entries_are_reported_after_many_later_arrivals() {
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let mut arrivals = OutboxArrivals::default();
+        for sequence in (1..=100).chain((30_000..130_000).step_by(3)) {
+            assert!(arrivals.is_new(at(sequence), Some(&group)));
+        }
+        let missing = (1..=30_000).filter(|sequence| arrivals.confirm_missing(at(*sequence), &group));
+        assert!(missing.eq(101..30_000));
+        assert!(!arrivals.is_new(at(101), Some(&group)), "a late copy is dropped");
+    }
+
+    #[test]
+    fn an_entry_is_not_reported_missing_once_its_block_is_evicted() {
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let mut arrivals = OutboxArrivals::default();
+        assert!((1..=10_000).all(|number| arrivals.is_new(at(100 * number), Some(&group))));
+        assert_eq!(arrivals.0[&3].blocks.len(), MAX_BLOCKS);
+        assert!((1..=10_000).all(|number| !arrivals.confirm_missing(at(100 * number), &group)));
     }
 
     #[test]
