@@ -320,6 +320,11 @@ impl Mailbox {
         }
     }
 
+    /// Returns whether a replayed retained message, or a newer one for its topic, was delivered live.
+    pub(crate) fn is_outdated(&self, delivery: &Delivery) -> bool {
+        self.queue.lock().is_outdated(delivery)
+    }
+
     /// Queues a retained message that was read before the SUBACK, unless a newer one for its topic was delivered live.
     pub(crate) fn replay_now(&self, delivery: Delivery) {
         let queue = self.queue.lock();

@@ -320,6 +320,10 @@ impl Replay {
                 if let Some(durable) =
                     self.durable.as_mut().filter(|_| !self.subscriber.uses_mailbox(delivery.qos))
                 {
+                    // The shard knows only the live messages that it has queued.
+                    if self.subscriber.mailbox.is_outdated(&delivery) {
+                        continue;
+                    }
                     let qos = delivery.qos.max(QoS::AtLeastOnce);
                     durable.queue(&retained.cluster, &self.subscriber, &record, qos).await?;
                 } else if !self.queue(delivery).await {

@@ -1,11 +1,12 @@
 //! Tests of retained messages (P5): a new subscription on any node receives the last acknowledged value.
 
+use std::num::NonZeroU16;
 use std::pin::pin;
 use std::time::Duration;
 
 use zwerm_broker::Config;
 use zwerm_cluster::{CaughtUp, Found};
-use zwerm_wire::{Publish, QoS, ReasonCode, TopicFilter};
+use zwerm_wire::{Publish, QoS, ReasonCode, Subscribe, TopicFilter};
 
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 use zwerm_fixture::{soon, until};
@@ -116,6 +117,36 @@ async fn unsubscribing_cancels_the_replay() {
     world.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_persistent_session_is_not_replayed_a_value_that_a_live_qos_0_message_has_replaced() {
+    const TOPICS: u16 = 30;
+    let queue = zwerm_broker::QueueLimits { messages: 1, ..Config::default().queue };
+    let world = Brokers::formed(Config { queue, ..Config::default() }).await;
+    let at_most_once =
+        |topic: &str, payload| Publish { retain: true, ..publish(topic, payload, QoS::AtMostOnce, 0) };
+    let mut publisher = world.client(1, "publisher").await;
+    // Each shard is read in the order of its topics, so the replay stops at the mailbox before it reaches `r/m`.
+    for number in 0..TOPICS {
+        (0..5).for_each(|part| publisher.offer(at_most_once(&format!("r/a/{number}/{part}"), "first")));
+        publisher.publish_accepted(retained(&format!("r/z/{number}"), "last", 1)).await;
+    }
+    publisher.publish_accepted(retained("r/m", "old", 1)).await;
+    let mut subscriber = world.durable(1, "subscriber").await;
+    let filters = vec![sub_filter("r/#", QoS::AtLeastOnce)];
+    let subscribe =
+        Subscribe { packet_id: NonZeroU16::MIN, subscription_id: None, user: Vec::new(), filters };
+    let subscribed = tokio::spawn(subscriber.attachment.subscribe(subscribe));
+    subscriber.until("the start of the replay", |client| !client.taken.is_empty()).await;
+    publisher.offer(at_most_once("r/m", "new"));
+    publisher.publish_accepted(retained("other", "routed after the new value", 1)).await;
+
+    let count = |client: &Client, text| client.taken_payloads().iter().filter(|taken| *taken == text).count();
+    subscriber.until("the end of the replay", |client| count(client, "last") == usize::from(TOPICS)).await;
+    assert_eq!(soon("a SUBACK", subscribed).await.unwrap(), [ReasonCode::GrantedQoS1]);
+    assert_eq!(count(&subscriber, "old"), 0, "{:?}", subscriber.taken_payloads());
+    world.shutdown().await;
+}
+
 #[tokio::test]
 async fn read_waits_for_unreachable_shards_however_long_it_takes() {
     let world = Brokers::formed(Config::default()).await;
@@ -149,7 +180,7 @@ async fn pending_replays_of_a_stalled_client_are_limited() {
     for _ in 0..4 {
         subscriber.subscribe(vec![sub_filter("r/#", QoS::AtLeastOnce)], 0).await;
     }
-    let fifth = subscriber.attachment.subscribe(zwerm_wire::Subscribe {
+    let fifth = subscriber.attachment.subscribe(Subscribe {
         packet_id: 1.try_into().unwrap(),
         subscription_id: None,
         user: Vec::new(),
