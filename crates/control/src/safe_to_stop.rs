@@ -16,7 +16,6 @@ use crate::context::NodeContext;
 use crate::groups::Groups;
 use crate::lease::Lease;
 use crate::moving::has_caught_up;
-use crate::view::can_take_over;
 
 /// The interval for checking which replicas have caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -135,8 +134,8 @@ fn blocker(
     before: &BTreeSet<NodeId>,
 ) -> ShutdownBlocker {
     let mut needed = ShutdownBlocker::default();
-    if !control.nodes().any(|node| node.id != own && can_take_over(control, node)) {
-        // This is the only node, or all nodes are stopping.
+    if !control.nodes().any(|node| node.id != own && node.up && !node.draining) {
+        // This is the only node, or all nodes are stopping. A suspended node may resume, and needs the quorum then.
         return needed;
     }
     let stops_first = |node: &Node| node.draining && before.contains(&node.id);
@@ -169,7 +168,10 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use zwerm_raft::GroupId;
-    use zwerm_state_machine::records::{Bootstrap, ControlCommand, Placement, control_command::Command};
+    use zwerm_state_machine::level::NEWEST;
+    use zwerm_state_machine::records::{
+        Bootstrap, ControlCommand, Placement, Suspend, control_command::Command,
+    };
 
     use super::*;
 
@@ -181,11 +183,19 @@ pub(crate) mod tests {
             name: format!("n{id}"),
             up: !down.contains(&id),
             draining: ending.contains(&id),
+            newest_level: NEWEST,
             ..Node::default()
         };
         let placement = vec![Placement { shard: 0, voters: vec![1], ..Placement::default() }];
         let nodes = (1..=count).map(node).collect();
-        let form = Bootstrap { cluster_id: "c".into(), nodes, shards: 1, placement, ..Bootstrap::default() };
+        let form = Bootstrap {
+            cluster_id: "c".into(),
+            nodes,
+            shards: 1,
+            level: NEWEST,
+            placement,
+            ..Bootstrap::default()
+        };
         let mut control = Control::new();
         control.apply(&ControlCommand { at_ms: 1, ..ControlCommand::from(Command::Bootstrap(form)) });
         assert_eq!(control.nodes().count() as u64, count);
@@ -246,6 +256,14 @@ pub(crate) mod tests {
             assert_eq!(found.missing, missing.iter().copied().collect(), "{case}");
             assert_eq!(found.groups, usize::from(!missing.is_empty()), "{case}");
         }
+    }
+
+    #[test]
+    fn a_suspended_node_is_waited_for_although_the_only_other_is_drained() {
+        let mut control = control(3, &[], &[1, 2]);
+        control.apply(&Command::Suspend(Suspend { id: 3, incarnation: 1, ..Suspend::default() }).into());
+        let found = blocker(&control, &[group(&[1, 2, 3], Role::Follower, &[])], 2, &BTreeSet::from([1]));
+        assert_eq!(found.missing, BTreeSet::from([1, 3]));
     }
 
     #[test]

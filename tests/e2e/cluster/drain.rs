@@ -115,6 +115,8 @@ async fn a_drain_advises_stopping_only_while_the_quorum_survives_it() -> Result<
     send_signal(pid, Signal::CONT)?;
     advice(&cluster, "node-1 is drained: stop it", true).await?;
     cluster.node_mut(3).kill().await?;
+    let at_once = ctl_json(&cluster, 1, &["node", "drain"]).await?;
+    ensure!(at_once["safe_to_stop"] == false, "before the cluster has noticed the failure: {at_once}");
     advice(&cluster, "node-3 is down; restart it", false).await?;
     cluster.finish().await
 }

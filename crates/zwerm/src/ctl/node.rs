@@ -287,7 +287,10 @@ struct DrainOutput<'a> {
 async fn print_drain_state(target: &Target, node: &SelectedNode, drain: &Drain) -> anyhow::Result<()> {
     let name = &node.name;
     let advice = match drain.state {
-        DrainState::Drained => Some(StopAdvice::of(&node.status().await?.known)),
+        DrainState::Drained => {
+            let status = node.status().await?.known;
+            Some(StopAdvice::of(&status, &node.silent_peers(&status).await))
+        }
         DrainState::Serving | DrainState::Draining => None,
     };
     if target.json {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use zwerm_api_types::{NodeId, NodeStatus, Status};
+use zwerm_api_types::{NodeId, NodeRow, NodeState, NodeStatus, Status};
 use zwerm_http_client::HttpAddress;
 
 use super::target::{NodeClient, Target, UnknownRoute};
@@ -108,6 +108,15 @@ impl SelectedNode {
             },
             status => status,
         }
+    }
+
+    /// Returns the other nodes that count as up in its status, but do not answer. The cluster takes seconds to notice a failure.
+    pub(super) async fn silent_peers(&self, status: &NodeStatus) -> Vec<NodeId> {
+        let address = self.own_address.as_ref().unwrap_or(&self.client.address);
+        let is_up = |node: &&NodeRow| node.state != NodeState::Down && !node.suspended;
+        let peers = status.nodes.iter().filter(is_up).map(|node| node.id).filter(|id| *id != status.node.id);
+        let if_silent = async |id| fetch_forwarded(address, id).await.is_err().then_some(id);
+        join_all(peers.map(if_silent)).await.into_iter().flatten().collect()
     }
 }
 

@@ -19,10 +19,11 @@ pub(super) struct StopAdvice {
 }
 
 impl StopAdvice {
-    /// Checks the groups in which the node with this status votes.
-    pub(super) fn of(status: &NodeStatus) -> Self {
+    /// Checks the groups in which the node with this status votes. `silent` are the nodes that do not answer.
+    pub(super) fn of(status: &NodeStatus, silent: &[NodeId]) -> Self {
         let own = status.node.id;
-        let absence_of = |id: &NodeId| status.nodes.iter().find(|node| node.id == *id).and_then(absence);
+        let absence_of =
+            |id: &NodeId| absence(status.nodes.iter().find(|node| node.id == *id)?, silent.contains(id));
         let mut absences = BTreeSet::new();
         let mut has_too_few_voters = false;
         for group in status.groups.iter().filter(|group| group.voters.contains(&own)) {
@@ -65,7 +66,7 @@ impl StopAdvice {
 }
 
 /// Returns why a quorum cannot rely on a node, with the remedy.
-fn absence(node: &NodeRow) -> Option<String> {
+fn absence(node: &NodeRow, is_silent: bool) -> Option<String> {
     let name = &node.name;
     let reason = if node.state == NodeState::Down {
         format!("is down; restart it, or remove it with `zwerm ctl node remove {name}` if it will not return")
@@ -76,6 +77,8 @@ fn absence(node: &NodeRow) -> Option<String> {
         "has damaged storage; wait until it has been rebuilt".to_owned()
     } else if node.draining {
         format!("is drained or shutting down; wait until it is back, or run `zwerm ctl node undrain {name}`")
+    } else if is_silent {
+        "does not answer; find the cause with `zwerm status`".to_owned()
     } else {
         return None;
     };
@@ -119,7 +122,7 @@ mod tests {
             for id in down {
                 status.nodes[id - 1].state = NodeState::Down;
             }
-            let advice = StopAdvice::of(&status);
+            let advice = StopAdvice::of(&status, &[]);
             let found: Vec<_> = advice.stop_blockers.iter().filter_map(|it| it.split(';').next()).collect();
             assert_eq!(found, expected, "voters {voters:?}, down {down:?}");
             assert_eq!(advice.text("node-1").contains("stop it"), expected.is_empty());
@@ -131,13 +134,15 @@ mod tests {
         let text = |change: fn(&mut NodeStatus)| {
             let mut status = drained(&[1, 2, 3]);
             change(&mut status);
-            StopAdvice::of(&status).text("node-1")
+            StopAdvice::of(&status, &[]).text("node-1")
         };
         assert!(
             text(|status| status.nodes[1].draining = true).contains("node-2 is drained or shutting down")
         );
         assert!(text(|status| status.nodes[1].damaged = true).contains("node-2 has damaged storage"));
         assert!(text(|status| status.shards.unavailable = 16).contains("shards without a quorum"));
+        let silent = StopAdvice::of(&drained(&[1, 2, 3]), &[NodeId(2)]);
+        assert!(silent.text("node-1").contains("node-2 does not answer"));
         let suspended = text(|status| {
             status.nodes[2].suspended = true;
             status.nodes[2].last_suspension =
