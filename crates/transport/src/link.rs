@@ -4,6 +4,7 @@
 //! TLS and WebSocket are links layered on other links. Start at [`Link`].
 
 use std::io::{self, IoSlice, Write};
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
@@ -99,6 +100,12 @@ fn poll_to_result<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
     }
 }
 
+/// Returns whether the next read of a non-blocking socket would find that the connection has ended.
+fn is_at_end(socket: &SockRef<'_>) -> bool {
+    let peeked = socket.peek(&mut [MaybeUninit::uninit()]);
+    peeked.map_or_else(|error| error.kind() == io::ErrorKind::ConnectionReset, |count| count == 0)
+}
+
 macro_rules! links {
     ($($stream:ty),*) => {$(
         impl Link for $stream {
@@ -138,7 +145,8 @@ macro_rules! links {
 
             fn is_read_closed(&self) -> bool {
                 let ready = pin!(self.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
-                matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+                // Tokio lets a new connection read before its first event, so the kernel may know more.
+                matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed()) || is_at_end(&SockRef::from(self))
             }
 
             fn finish(&mut self) -> io::Result<()> {

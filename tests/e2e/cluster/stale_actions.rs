@@ -36,7 +36,27 @@ async fn abandoned_attempts_and_late_wills_do_not_act_after_their_successors() -
     }
     check_qos_2_is_not_replayed(&mut cluster).await.context("an abandoned QoS 2 message")?;
     check_session_is_not_deleted(&mut cluster).await.context("an abandoned clean start")?;
+    check_last_attempt_is_served(&mut cluster).await.context("a message that was sent during a pause")?;
     check_devices_end_up_online(&mut cluster).await.context("retained wills")?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn an_attempt_that_was_abandoned_in_the_accept_queue_does_not_take_over() -> Result<()> {
+    let cluster = Cluster::start_with(1, &["limits.connect_rate=10", "limits.connect_burst=1"]).await?;
+    let address = cluster.mqtt(HEALTHY);
+    let connect = Connect::new(Version::V5, "valve");
+    // This socket stands in for a connection to another node, which has no backlog.
+    let mut newer = Connection::open(address).await?;
+    let mut storm = Vec::new();
+    for _ in 0..30 {
+        storm.push(TcpStream::connect(address).await?);
+    }
+    let request = subscribe(Version::V5, 1, &["commands/valve"], QoS::One);
+    let mut abandoned = abandon(address, &[connect.encode(), request]).await?;
+    newer.handshake(&connect).await?;
+    abandoned.until_closed().await?;
+    newer.ping().await.context("the abandoned attempt took over")?;
     cluster.finish().await
 }
 
@@ -55,7 +75,8 @@ async fn check_qos_2_is_not_replayed(cluster: &mut Cluster) -> Result<()> {
     paho.send_line("paused").await?;
     expect_event(&mut paho, "resume").await?;
     // The node accepts this connection after that of Paho, so its end shows that both have been read.
-    let abandoned = abandon(cluster, &[till.encode(), payment("first").encode(Version::V311)]).await?;
+    let abandoned =
+        abandon(cluster.mqtt(FAULTY), &[till.encode(), payment("first").encode(Version::V311)]).await?;
     publish_exactly_once(healthy, &till, Publish { dup: true, ..payment("first") }).await?;
     resume(cluster, abandoned).await?;
 
@@ -79,7 +100,7 @@ async fn check_session_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
     let request = subscribe(Version::V5, 1, &["commands/valve"], QoS::One);
 
     suspend(cluster).await?;
-    let abandoned = abandon(cluster, &[connect.encode(), request.clone()]).await?;
+    let abandoned = abandon(cluster.mqtt(FAULTY), &[connect.encode(), request.clone()]).await?;
     let mut valve = connect_eventually(healthy, &connect).await?;
     valve.send(&request).await?;
     valve.expect(SUBACK).await?;
@@ -157,6 +178,24 @@ async fn expect_event(program: &mut Program, expected: &str) -> Result<()> {
     }
 }
 
+/// A sensor that does not wait reports just before a pause and during it. Nothing has overtaken its second report.
+async fn check_last_attempt_is_served(cluster: &mut Cluster) -> Result<()> {
+    let healthy = cluster.mqtt(HEALTHY);
+    let options = || Options::new(healthy, "logger", Version::V5).durable();
+    Client::leave_session(options(), "readings", QoS::One).await?;
+    let sensor = Connect::new(Version::V311, "sensor");
+    let reading = Publish::new("readings", b"21", QoS::One, 1).encode(Version::V311);
+
+    let before = connect_eventually(cluster.mqtt(FAULTY), &sensor).await?;
+    suspend(cluster).await?;
+    drop(before);
+    let last = abandon(cluster.mqtt(FAULTY), &[sensor.encode(), reading]).await?;
+    resume(cluster, last).await?;
+    let mut logger = Client::connect_to_any(&[healthy], 0, options()).await?;
+    ensure!(logger.next().await?.text() == "21");
+    logger.close().await
+}
+
 /// Connects, and retries while the client's shard elects a leader.
 async fn connect_eventually(address: SocketAddr, connect: &Connect<'_>) -> Result<Connection> {
     Ok(until_ok("a CONNACK", DEADLINE, async || Connection::connect(address, connect).await).await?.0)
@@ -173,10 +212,10 @@ async fn publish_exactly_once(
     connection.release(publish.packet_id).await
 }
 
-/// Sends packets to the paused node, and gives up. Only the sending half is closed, which the node cannot tell from a full
+/// Sends packets that the node does not read yet, and gives up. Only the sending half is closed, which the node cannot tell from a full
 /// close, so that the test can see when the node is done with the connection.
-async fn abandon(cluster: &Cluster, packets: &[Vec<u8>]) -> Result<Connection> {
-    let mut stream = TcpStream::connect(cluster.mqtt(FAULTY)).await?;
+async fn abandon(address: SocketAddr, packets: &[Vec<u8>]) -> Result<Connection> {
+    let mut stream = TcpStream::connect(address).await?;
     stream.write_all(&packets.concat()).await?;
     sleep(CONNACK_TIMEOUT).await;
     stream.shutdown().await?;

@@ -8,8 +8,11 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-/// The time for which a queue must not have been empty to count as a backlog, and for which it counts after its last accept.
-const MIN_BACKLOG: Duration = Duration::from_millis(500);
+/// The time for which a queue must not have been empty to count as a backlog. It is below the shards' tolerance, so that
+/// no CONNECT is refused because of one that was ahead of it in the queue.
+const MIN_BACKLOG: Duration = Duration::from_millis(50);
+/// For how long after the last accept of a backlog a CONNECT that is read may come from it.
+const AFTER_BACKLOG: Duration = Duration::from_millis(500);
 /// The longest wait that is assumed. A queue that is never empty under load still moves.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
@@ -27,7 +30,7 @@ impl Backlog {
 
     /// Returns the earliest time at which a CONNECT that was read at `read_at` may have been queued.
     pub(crate) fn queued_since(&self, read_at: Instant) -> Instant {
-        let backlog = self.0.lock().clone().filter(|backlog| read_at < backlog.end + MIN_BACKLOG);
+        let backlog = self.0.lock().clone().filter(|backlog| read_at < backlog.end + AFTER_BACKLOG);
         read_at
             - backlog.map_or(Duration::ZERO, |backlog| {
                 read_at.saturating_duration_since(backlog.start).min(MAX_WAIT)
@@ -44,8 +47,14 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let backlog = Backlog::default();
+        backlog.record_accept(start, at(40));
+        assert_eq!(backlog.queued_since(at(41)), at(41), "a short burst is no backlog");
         backlog.record_accept(start, at(100));
-        assert_eq!(backlog.queued_since(at(101)), at(101), "a short burst is no backlog");
+        assert_eq!(
+            backlog.queued_since(at(101)),
+            start,
+            "or a later CONNECT would count as older than this one"
+        );
         backlog.record_accept(start, at(3_000));
         assert_eq!(backlog.queued_since(at(3_001)), start);
         assert_eq!(backlog.queued_since(at(4_000)), at(4_000), "it has drained");

@@ -41,6 +41,7 @@ impl Attachment {
         if let Some(predecessors) = &mut publisher.predecessors {
             ready!(predecessors.poll(message.topic(), context, mailbox.notifier()));
         }
+        publisher.predecessors.take_if(|predecessors| predecessors.is_empty());
         let rejection = match publisher.authorizer.check(context, mailbox, message, since) {
             PublishDecision::Wait => return Poll::Pending,
             PublishDecision::Allow => self.rejection_reason(message),

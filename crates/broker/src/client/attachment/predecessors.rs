@@ -30,6 +30,10 @@ impl Predecessors {
         Self { shard, entries, wait: None }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Returns an entry that a message on this topic must wait for.
     pub(super) fn find(&self, topic: &TopicName) -> Option<u64> {
         #[cfg(feature = "sabotage")]
