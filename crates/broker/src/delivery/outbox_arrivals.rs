@@ -24,28 +24,27 @@ struct Arrivals {
     /// Entries up to this one count as duplicates.
     forgotten: u64,
     seen: BTreeSet<(u64, Option<TopicFilter>)>,
-    /// The forgotten entries that had arrived, by block. Nothing is known about the blocks before `first_block`.
-    blocks: BTreeMap<u64, u64>,
+    /// The forgotten entries that had arrived, by block and shared subscription. Nothing is known about the blocks before `first_block`.
+    blocks: BTreeMap<(u64, TopicFilter), u64>,
     first_block: u64,
 }
 
 impl Arrivals {
-    fn forget(&mut self, sequence: u64) {
-        self.forgotten = sequence;
-        *self.blocks.entry(sequence / 64).or_default() |= 1 << (sequence % 64);
+    /// Marks a forgotten entry as arrived. Returns whether it is known not to have arrived before.
+    fn mark(&mut self, sequence: u64, group: TopicFilter) -> bool {
+        let (block, bit) = (sequence / 64, 1 << (sequence % 64));
+        if block < self.first_block {
+            return false;
+        }
+        let arrived = self.blocks.entry((block, group)).or_default();
+        let is_first = *arrived & bit == 0;
+        *arrived |= bit;
         if self.blocks.len() > MAX_BLOCKS
-            && let Some((evicted, _)) = self.blocks.pop_first()
+            && let Some(((evicted, _), _)) = self.blocks.pop_first()
         {
             self.first_block = evicted + 1;
         }
-    }
-
-    /// Returns whether an entry that now counts as a duplicate is known never to have arrived.
-    fn was_skipped(&self, sequence: u64) -> bool {
-        let block = sequence / 64;
-        sequence <= self.forgotten
-            && block >= self.first_block
-            && self.blocks.get(&block).is_none_or(|arrived| arrived & (1 << (sequence % 64)) == 0)
+        is_first
     }
 }
 
@@ -61,8 +60,10 @@ impl OutboxArrivals {
             && let Some(&(oldest, _)) = arrivals.seen.first()
             && oldest.saturating_add(OUTBOX_WINDOW) <= newest
         {
-            arrivals.seen.pop_first();
-            arrivals.forget(oldest);
+            arrivals.forgotten = oldest;
+            if let Some((_, Some(group))) = arrivals.seen.pop_first() {
+                arrivals.mark(oldest, group);
+            }
         }
         true
     }
@@ -70,7 +71,10 @@ impl OutboxArrivals {
     /// Returns whether an entry is known not to have arrived for a shared subscription. A later copy is then a duplicate.
     pub(super) fn confirm_missing(&mut self, origin: Origin, group: &TopicFilter) -> bool {
         self.is_new(origin, Some(group))
-            || self.0.get(&origin.shard).is_some_and(|arrivals| arrivals.was_skipped(origin.sequence))
+            || self.0.get_mut(&origin.shard).is_some_and(|arrivals| {
+                !arrivals.seen.contains(&(origin.sequence, Some(group.clone())))
+                    && arrivals.mark(origin.sequence, group.clone())
+            })
     }
 }
 
@@ -101,6 +105,19 @@ mod tests {
         let missing = (1..=30_000).filter(|sequence| arrivals.confirm_missing(at(*sequence), &group));
         assert!(missing.eq(101..30_000));
         assert!(!arrivals.is_new(at(101), Some(&group)), "a late copy is dropped");
+        assert!(!arrivals.confirm_missing(at(101), &group), "it is reported once");
+        let other = TopicFilter::new("$share/other/t").unwrap();
+        assert!(arrivals.confirm_missing(at(100), &other) && arrivals.confirm_missing(at(101), &other));
+    }
+
+    #[test]
+    fn an_entry_that_is_forgotten_for_one_subscription_has_still_arrived_for_another() {
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let mut arrivals = OutboxArrivals::default();
+        assert!(arrivals.is_new(at(1), None) && arrivals.is_new(at(1), Some(&group)));
+        assert!((5_000..).take(MIN_REMEMBERED - 1).all(|sequence| arrivals.is_new(at(sequence), None)));
+        assert_eq!(arrivals.0[&3].forgotten, 1);
+        assert!(!arrivals.confirm_missing(at(1), &group));
     }
 
     #[test]
