@@ -230,7 +230,8 @@ impl Gateway {
             OpenSocket::Tcp(socket) if handshake.is_empty() => {
                 let listener = Listener::new(socket, bind, options, counters);
                 let connections = connections.clone();
-                let serve = move |stream, peer, stop| connections.serve(stream, peer, stop);
+                let serve =
+                    move |stream, peer, waited, stop| connections.serve_queued(stream, peer, waited, stop);
                 self.tasks.spawn_service("listener", listener.run(serve, stop));
             }
             OpenSocket::Tcp(socket) => {
@@ -255,8 +256,9 @@ impl Gateway {
     {
         let handshake = Arc::new(handshake);
         let connections = connections.clone();
-        let serve =
-            move |stream, peer, stop| Arc::clone(&handshake).serve(connections.clone(), stream, peer, stop);
+        let serve = move |stream, peer, waited, stop| {
+            Arc::clone(&handshake).serve(connections.clone(), stream, peer, waited, stop)
+        };
         self.tasks.spawn_service("listener", listener.run(serve, stop));
     }
 

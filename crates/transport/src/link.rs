@@ -4,13 +4,12 @@
 //! TLS and WebSocket are links layered on other links. Start at [`Link`].
 
 use std::io::{self, IoSlice, Write};
-use std::mem::MaybeUninit;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use tokio::io::{AsyncWrite, Interest};
+use tokio::io::AsyncWrite;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::poll_read_buf;
 
@@ -100,12 +99,6 @@ fn poll_to_result<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
     }
 }
 
-/// Returns whether the next read of a non-blocking socket would find that the connection has ended.
-fn is_at_end(socket: &SockRef<'_>) -> bool {
-    let peeked = socket.peek(&mut [MaybeUninit::uninit()]);
-    peeked.map_or_else(|error| error.kind() == io::ErrorKind::ConnectionReset, |count| count == 0)
-}
-
 macro_rules! links {
     ($($stream:ty),*) => {$(
         impl Link for $stream {
@@ -143,10 +136,20 @@ macro_rules! links {
                 drop(SockRef::from(self).set_tcp_notsent_lowat(MAX_UNSENT));
             }
 
+            /// Asks the kernel, because Tokio lets a new connection read before it has seen any event.
+            #[cfg(target_os = "linux")]
             fn is_read_closed(&self) -> bool {
-                let ready = pin!(self.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
-                // Tokio lets a new connection read before its first event, so the kernel may know more.
-                matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed()) || is_at_end(&SockRef::from(self))
+                use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+                use std::os::fd::AsFd as _;
+                let closed = PollFd::new(self.as_fd(), PollFlags::from_bits_retain(nix::libc::POLLRDHUP));
+                poll(&mut [closed], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+            }
+
+            #[cfg(not(target_os = "linux"))]
+            fn is_read_closed(&self) -> bool {
+                let ready = std::pin::pin!(self.ready(tokio::io::Interest::READABLE));
+                let ready = ready.poll(&mut Context::from_waker(Waker::noop()));
+                matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
             }
 
             fn finish(&mut self) -> io::Result<()> {

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::backlog::Backlog;
 use super::bucket::TokenBucket;
 use super::descriptors::DescriptorBudget;
 use super::rate_controller::RateController;
@@ -30,7 +29,6 @@ pub(crate) struct Admission {
     accepted: AtomicU32,
     /// Notified when the rate limit delays an accept.
     pub(super) throttled: Notify,
-    pub(crate) backlog: Backlog,
     pub(crate) descriptors: DescriptorBudget,
     pub(crate) tls: WaitQueue,
     pub(crate) connects: WaitQueue,
@@ -54,7 +52,6 @@ impl Admission {
             initial_controller,
             accepted: AtomicU32::new(0),
             throttled: Notify::new(),
-            backlog: Backlog::default(),
             descriptors: DescriptorBudget::new(config.max_files),
             tls: line(config.max_tls_handshakes),
             connects: line(config.max_handshakes),

@@ -117,12 +117,13 @@ impl<E: Extension> Handshake<E> {
         connections: Connections<E>,
         stream: S,
         peer: Peer,
+        waited: Duration,
         stop: CancellationToken,
     ) -> impl Future<Output = ()> + Send
     where
         S: Link + AsyncRead + Unpin + Sync,
     {
-        let handshake_phase = Box::pin(self.begin(connections, stream, peer, stop));
+        let handshake_phase = Box::pin(self.begin(connections, stream, peer, waited, stop));
         async move {
             let rest = handshake_phase.await;
             rest.await;
@@ -135,6 +136,7 @@ impl<E: Extension> Handshake<E> {
         connections: Connections<E>,
         stream: S,
         peer: Peer,
+        waited: Duration,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()>
     where
@@ -143,7 +145,12 @@ impl<E: Extension> Handshake<E> {
         let handshake = timeout(self.timeout, self.perform(stream, peer.clone(), &connections, &stop));
         let Some(done) = stop.run_until_cancelled(handshake).await else { return Box::pin(ready(())) };
         match done.unwrap_or_else(|_| Err((HandshakeError::TimedOut(self.timeout), None))) {
-            Ok((Established::Mqtt(link), peer)) => Box::pin(connections.serve(link, peer, stop)),
+            Ok((Established::Mqtt(link), peer)) => {
+                // With TLS or WebSocket, a client sends its CONNECT only after this node has answered.
+                let is_plain = self.certificates.is_none() && self.upgrade.is_none();
+                let waited = if is_plain { waited } else { Duration::ZERO };
+                Box::pin(connections.serve_queued(link, peer, waited, stop))
+            }
             Ok((Established::Http(link, early), peer)) => match self.http_handler.clone() {
                 Some(handler) => {
                     let router = Router { handshake: self, peer, connections };

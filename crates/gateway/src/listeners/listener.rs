@@ -27,6 +27,9 @@ const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration
 /// `ENFILE` and `EMFILE`: the system or the process is out of file descriptors.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
 
+/// The longest wait in the accept queue that is assumed. A queue that is never empty under load still moves.
+const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
+
 /// The listener for one address.
 #[derive(Debug)]
 pub(crate) struct Listener<A> {
@@ -61,9 +64,12 @@ impl<A: Accept> Listener<A> {
 
     /// Accepts connections and spawns a task for each, until `stop` is cancelled. It then waits for them to close, and
     /// aborts those that take too long. It does not listen while the gateway is closed to clients.
+    ///
+    /// `serve` is told for how long a connection may have waited in the accept queue, which the kernel does not report. A
+    /// CONNECT that its client has given up meanwhile must not count as newer than the client's next connection (P9).
     pub(crate) async fn run<F>(
         mut self,
-        serve: impl Fn(A::Stream, Peer, CancellationToken) -> F,
+        serve: impl Fn(A::Stream, Peer, Duration, CancellationToken) -> F,
         stop: CancellationToken,
     ) where
         F: Future<Output = ()> + Send + 'static,
@@ -86,13 +92,14 @@ impl<A: Accept> Listener<A> {
                 accepted = self.accept(&mut queued_since), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
                         pause = BACKOFF_RANGE.0;
+                        let waited = queued_since.get_or_insert_with(Instant::now).elapsed().min(MAX_QUEUE_WAIT);
                         self.options.admission.record_accept();
                         if self.admits(&stream, &peer, connections.len()) {
                             if let Some(permit) = permit {
                                 permit.forget();
                             }
                             // Each connection gets a child token, to avoid contention on the lock of a shared one.
-                            connections.spawn(serve(stream, peer, stop.child_token()));
+                            connections.spawn(serve(stream, peer, waited, stop.child_token()));
                         }
                     }
                     Err(error) => pause = self.back_off(&error, pause).await,
@@ -125,7 +132,7 @@ impl<A: Accept> Listener<A> {
 
     /// Waits for a file descriptor and the rate limit, and then accepts a connection. Cancel safe.
     ///
-    /// `queued_since` is the first accept after the socket's queue was last found empty.
+    /// `queued_since` is cleared if the socket's queue is empty.
     async fn accept(
         &self,
         queued_since: &mut Option<Instant>,
@@ -144,8 +151,6 @@ impl<A: Accept> Listener<A> {
                 accepting.await?
             }
         };
-        let now = Instant::now();
-        self.options.admission.backlog.record_accept(*queued_since.get_or_insert(now), now);
         Ok((stream, peer, permit))
     }
 
@@ -244,7 +249,8 @@ mod tests {
         let address = socket.local_addr().unwrap();
         let stop = CancellationToken::new();
         let listener = Listener::new(socket, address.into(), options, Arc::clone(&counters));
-        let task = tokio::spawn(listener.run(serve, stop.clone()));
+        let task =
+            tokio::spawn(listener.run(move |stream, peer, _, stop| serve(stream, peer, stop), stop.clone()));
         Running { address, counters, closed, stop, task }
     }
 

@@ -75,12 +75,23 @@ impl<E: Extension> Connections<E> {
         peer: P,
         stop: CancellationToken,
     ) -> impl Future<Output = ()> + use<E, L, P> {
+        self.serve_queued(link, peer.into(), Duration::ZERO, stop)
+    }
+
+    /// Like [`serve`](Self::serve), for a connection whose CONNECT may have `waited` in the accept queue.
+    pub(crate) fn serve_queued<L: Link>(
+        &self,
+        link: L,
+        peer: Peer,
+        waited: Duration,
+        stop: CancellationToken,
+    ) -> impl Future<Output = ()> + use<E, L> {
         let shared = Arc::clone(&self.0);
         shared.counters.connections_current.increment();
         let open = ConnectionGuard(Arc::clone(&shared.counters));
         // Box the driver before the future is created. A future is as large as its largest state and keeps space for
         // everything it captures, even while the connection is idle.
-        let mut driver = Box::new(Driver::new(link, peer.into(), shared));
+        let mut driver = Box::new(Driver::new(link, peer, waited, shared));
         async move {
             let _open = open;
             driver.serve(stop).await;
@@ -119,6 +130,8 @@ pub(super) struct Driver<L, E: Extension> {
     pub(super) has_deliveries: bool,
     /// The pending close, if any. Boxed because it is needed only once.
     pub(super) closing: Option<Box<Closing>>,
+    /// For how long the CONNECT may have waited in the accept queue.
+    waited_ms: u16,
 }
 
 /// The event that ended a wait.
@@ -150,7 +163,7 @@ impl DeadlineTimer<'_> {
 }
 
 impl<L: Link, E: Extension> Driver<L, E> {
-    fn new(link: L, peer: Peer, shared: Arc<Shared<E>>) -> Self {
+    fn new(link: L, peer: Peer, waited: Duration, shared: Arc<Shared<E>>) -> Self {
         let config = &shared.config;
         let session = Session::new(Arc::clone(&shared.limits), Instant::now().into_std());
         let decoder =
@@ -175,6 +188,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             readable: false,
             has_deliveries: false,
             closing: None,
+            waited_ms: u16::try_from(waited.as_millis()).unwrap_or(u16::MAX),
         }
     }
 
@@ -433,7 +447,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let window =
             SendWindow { messages: self.session.inflight_limit(), qos2: self.session.inflight_limit_qos2() };
         let is_closed = self.link.is_read_closed();
-        let read_at = if is_closed { self.shared.admission.backlog.queued_since(read_at) } else { read_at };
+        // The wait is an upper bound, so it must not cause the refusal of a client that is still there.
+        let read_at = read_at - Duration::from_millis(if is_closed { self.waited_ms.into() } else { 0 });
         let attempt = Attempt { read_at, is_closed, window: Some(window) };
         match self.shared.broker.attach_attempt(connect, identity, attempt).await {
             Ok(attached) => {
