@@ -84,7 +84,7 @@ pub struct Attachment {
 struct Publisher {
     authorizer: PublishAuthorizer,
     timer: AckTimer,
-    /// Whether the pipeline has messages that wait for the lease, the authorization service or `predecessors`.
+    /// Whether the pipeline has messages that wait for the lease, the authorization service, `predecessors` or a barrier.
     has_unauthorized: bool,
     predecessors: Option<Box<Predecessors>>,
     /// The authorization service's decisions about the topics of the current request.
@@ -191,7 +191,10 @@ impl Attachment {
             timer.start(qos, packet_id, now);
         }
         let is_held = predecessors.as_ref().is_some_and(|entries| entries.find(message.topic()).is_some());
-        let must_wait = lease.is_none() || *has_unauthorized || is_held;
+        let would_overtake = qos == QoS::ExactlyOnce
+            && self.durable.is_some()
+            && self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_barrier());
+        let must_wait = lease.is_none() || *has_unauthorized || is_held || would_overtake;
         #[cfg(feature = "sabotage")]
         let (must_wait, lease) = {
             use zwerm_sabotage::{Rule, is_broken};

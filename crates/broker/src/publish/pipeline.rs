@@ -259,14 +259,21 @@ impl<T> Pipeline<T> {
 
     /// Passes each unauthorized message to `decide` in order, with its arrival time, its token and whether it is a
     /// retransmission. The result is its authorization, or `None` if this pipeline must neither publish nor acknowledge it.
-    /// This stops at the first message that has to keep waiting.
+    /// This stops at the first message that has to keep waiting. If `diverts_qos2`, that includes a QoS 2 message behind a
+    /// barrier, because `decide` would take it out of this pipeline.
     pub(crate) fn authorize(
         &mut self,
+        diverts_qos2: bool,
         mut decide: impl FnMut(&Arc<Message>, Instant, Option<&T>, bool) -> Poll<Option<Result<(), ReasonCode>>>,
     ) -> Poll<()> {
+        let mut is_behind_barrier = false;
         for pending in self.pending.iter_mut().skip(self.routed) {
+            is_behind_barrier |= pending.stage.is_pending_barrier();
             let Stage::ToAuthorize(waiting) = &pending.stage else { continue };
             let (message, since) = &**waiting;
+            if is_behind_barrier && diverts_qos2 && message.qos() == QoS::ExactlyOnce {
+                return Poll::Pending;
+            }
             pending.stage =
                 match std::task::ready!(decide(message, *since, pending.token.as_ref(), pending.is_resent)) {
                     Some(Ok(())) => Stage::new(Arc::clone(message)),
@@ -279,6 +286,15 @@ impl<T> Pipeline<T> {
         }
         self.waits_for_authorization = false;
         Poll::Ready(())
+    }
+
+    /// Returns whether a subscription change is not in effect yet, so that later messages must wait.
+    pub(crate) fn has_barrier(&self) -> bool {
+        #[cfg(feature = "sabotage")]
+        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SubscribeBeforeQos2) {
+            return false;
+        }
+        self.pending.range(self.routed..).any(|pending| pending.stage.is_pending_barrier())
     }
 
     /// Returns whether the next message can be routed immediately.

@@ -113,6 +113,11 @@ impl Stage {
         };
         Some(routed.ack_waiter.get_or_insert_with(|| AckWaiter::new(notifier.clone())).guard())
     }
+
+    /// Returns whether this is a subscription change that is not in effect yet.
+    pub(super) fn is_pending_barrier(&self) -> bool {
+        matches!(self, Self::Barrier(barrier) if !barrier.is_complete())
+    }
 }
 
 impl Routed {

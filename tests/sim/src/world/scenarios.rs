@@ -81,6 +81,8 @@ pub(crate) enum Scenario {
 
     /// A message is published right after a SUBACK, on a node that learns of routes late.
     SlowRoute,
+    /// A persistent session sends a QoS 2 request without waiting for the SUBACK of the response's topic.
+    RequestBeforeSuback,
     /// A subscription ends whose route has the same hash as another one.
     CollidingRoutes,
     /// All nodes are upgraded to compact routes while a persistent session is subscribed.
@@ -257,6 +259,7 @@ impl World {
             Scenario::StalledOutbox => Self::stalled_outbox,
             Scenario::FarBehindEntry => Self::far_behind_entry,
             Scenario::SlowRoute => Self::slow_route,
+            Scenario::RequestBeforeSuback => Self::request_before_suback,
             Scenario::CollidingRoutes => Self::colliding_routes,
             Scenario::RouteConversion => Self::route_conversion,
             Scenario::StaleReplica => Self::stale_replica,

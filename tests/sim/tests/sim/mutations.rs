@@ -51,6 +51,11 @@ fn detects_a_suback_before_all_nodes_have_the_route() {
 }
 
 #[test]
+fn detects_a_qos_2_message_that_overtakes_a_subscribe() {
+    assert_detected("request-before-suback", "SubscribeBeforeQos2", "P4 Lost");
+}
+
+#[test]
 fn detects_a_barrier_that_skips_one_node() {
     assert_detected("slow-route", "BarrierCoversAllNodes", "P4 Lost");
 }

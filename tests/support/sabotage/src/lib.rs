@@ -143,11 +143,13 @@ pub enum Rule {
     WillIsNewest,
     /// A connection that has ended waits until its routed messages are accepted (P9).
     AwaitRoutedMessages,
+    /// A persistent session's QoS 2 message waits until its earlier SUBSCRIBE is in effect (P9).
+    SubscribeBeforeQos2,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 65] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -212,6 +214,7 @@ impl Rule {
         Self::ReportUnreleased,
         Self::WillIsNewest,
         Self::AwaitRoutedMessages,
+        Self::SubscribeBeforeQos2,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -1,5 +1,6 @@
 //! The messages of a connection that are not authorized at once: they wait for the lease, the authorization service or an
-//! earlier connection's will, or are refused.
+//! earlier connection's will, or are refused. The QoS 2 messages of a persistent session also wait here for its subscription
+//! changes, because they go to its shard instead of through the pipeline.
 //!
 //! A waiting message keeps its place in the pipeline, so the client's packets take effect in order (P9). The connection is
 //! still read until the pipeline is full, and its PINGREQs and acknowledgements are not delayed.
@@ -21,7 +22,7 @@ impl Attachment {
     #[cold]
     pub(super) fn authorize_all(&mut self) {
         let Some(mut pipeline) = self.pipeline.take() else { return };
-        let progress = pipeline.authorize(|message, since, token, is_resent| {
+        let progress = pipeline.authorize(self.durable.is_some(), |message, since, token, is_resent| {
             self.authorize_late(message, since, token.copied(), is_resent)
         });
         self.publisher.get_or_insert_default().has_unauthorized = progress.is_pending();

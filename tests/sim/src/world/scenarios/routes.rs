@@ -36,6 +36,23 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn request_before_suback(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, faulty, .. } = self.followers()?;
+        let service =
+            self.connect("service", leader, Plan::clean().subscribed("request", QoS::AtLeastOnce))?;
+        let responder = self.connect("responder", faulty, Plan::clean())?;
+        let caller = self.connect(&self.name_led_by(leader, "caller")?, leader, Plan::persistent())?;
+
+        self.slow_down(leader, faulty);
+        self.client(caller).add_subscription("response", QoS::AtLeastOnce, RetainedRead::Never);
+        self.run_for(2)?;
+        self.client(caller).queue_publish("request", QoS::ExactlyOnce, false);
+        self.wait_received(service, 1)?;
+        self.publish(responder, "response", QoS::AtLeastOnce, 1)?;
+        self.heal(leader, faulty);
+        Ok(())
+    }
+
     pub(super) fn colliding_routes(&mut self) -> anyhow::Result<()> {
         let publisher = self.connect("publisher", 1, Plan::clean())?;
         self.connect("staying", 2, Plan::clean().subscribed("t/0", QoS::AtLeastOnce))?;
