@@ -222,12 +222,14 @@ def drain_and_undrain(release, name):
 
 @scene("a node is drained from its pod")
 def drained_by_ctl(stage):
-    """Without a token a pod may change itself, and no other."""
+    """Without a token, only a program in a pod may drain a node. Its pod forwards the request to any other."""
     with stage.load():
-        refused = stage.main.ctl(1, "node", "drain", "zwerm-2", ok=False)
+        address = f"http://{stage.main.pod(1)['status']['podIP']}:8080"
+        refused = run(ZWERM, "ctl", "node", "drain", "zwerm-2", "--http", address, ok=False)
         if refused.returncode == 0 or "token" not in refused.stderr:
-            raise AssertionError(f"without a token another node was drained, or it did not say why not: {refused.stderr}")
+            raise AssertionError(f"a node was drained from outside without a token, or the error does not say why not: {refused.stderr}")
         drain_and_undrain(stage.main, "zwerm-1")
+        drain_and_undrain(stage.main, "zwerm-2")
 
 
 @scene("nodes are drained with a token")
