@@ -145,8 +145,8 @@ fn lost_in_stream(
 /// Returns whether the queue of a subscription may have been full while it held a publication. `live` has the session's
 /// deliveries from the same stream.
 ///
-/// The queue can only have held messages that were published after what the client had received by then, and before the
-/// next message of the stream arrived. Each of them may have been queued again for every retransmission.
+/// The queue can only have held messages that were published after what the client had acknowledged by then, and before
+/// the next message of the stream arrived. Each of them may have been queued again for every retransmission.
 fn may_have_overflowed(
     index: &HistoryIndex<'_>,
     sub: &Subscription<'_>,
@@ -155,13 +155,26 @@ fn may_have_overflowed(
 ) -> bool {
     let Some(limit) = index.sessions[sub.session].queue_limit else { return false };
     let sent = index.at(index.publications[publication].sent);
-    let settled = live.iter().rfind(|(event, _)| index.at(*event) + ACKNOWLEDGEMENT_DELAY < sent);
+    let settled = live.iter().rfind(|(delivery, _)| is_acknowledged_by(index, *delivery, sent));
     let from = settled.map_or(0, |(_, earlier)| index.publications[*earlier].sent);
     let next = live.iter().find(|(_, later)| *later > publication);
     let until = next.map_or(index.events.len(), |(event, _)| *event);
     let is_queued =
         |event: &&Event| matches!(&event.kind, EventKind::Publish { topic, .. } if sub.matches(topic));
     index.events[from.min(until)..until].iter().filter(is_queued).nth(limit).is_some()
+}
+
+/// Returns whether the broker has had the acknowledgement of a delivery by `time`. The acknowledgement is lost if the
+/// connection ends first.
+fn is_acknowledged_by(index: &HistoryIndex<'_>, delivery: usize, time: Duration) -> bool {
+    let delivered = &index.events[delivery];
+    let due = delivered.at + ACKNOWLEDGEMENT_DELAY;
+    let ends_connection = |event: &Event| {
+        matches!(event.kind, EventKind::End(_))
+            && event.client == delivered.client
+            && event.connection == delivered.connection
+    };
+    due < time && !index.events[delivery..].iter().take_while(|event| event.at <= due).any(ends_connection)
 }
 
 /// Finds QoS 0 messages that the broker is known to have processed, but that did not reach a continuously connected

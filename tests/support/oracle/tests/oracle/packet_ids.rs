@@ -45,3 +45,23 @@ fn a_queue_drops_a_message_only_if_it_is_full() {
     without_message_3(7).passes();
     without_message_3(4).fails(Guarantee::P4, ViolationKind::Lost, 3);
 }
+
+#[test]
+fn a_message_that_arrived_just_before_its_connection_ended_may_still_be_queued() {
+    let without_message_5 = |seconds_until_end| {
+        let limited = Script::new().transient("p", 1).connect("s", 1, false, 60).event(
+            "s",
+            1,
+            EventKind::QueueLimit(4),
+        );
+        let subscribed = limited.connack("s", 1, false).subscribed("s", 1, "t");
+        let received = (1..=4).fold(subscribed, |script, message| {
+            script.published_qos_1("p", message, "t").received("s", 1, message, "t")
+        });
+        let offline = received.wait(seconds_until_end).lost("s", 1).wait(2);
+        let queued = offline.published_qos_1("p", 5, "t").published_qos_1("p", 6, "t");
+        queued.durable("s", 2, true).received("s", 2, 6, "t")
+    };
+    without_message_5(0).passes();
+    without_message_5(2).fails(Guarantee::P1, ViolationKind::Lost, 5);
+}
