@@ -140,21 +140,22 @@ impl<'a, 'h> Checker<'a, 'h> {
         progress: usize,
     ) -> bool {
         let index = self.index;
-        // Such a message belongs to its session, and is published when any of its connections releases it.
-        let is_in_session = copy.qos == 2 && index.connections[copy.connection].expiry > 0;
+        // Such a message belongs to its session, and is published when any of its connections releases it. It has no
+        // order with the QoS 1 messages of that connection, including those that the connection retransmits.
+        let is_in_session = |it: &Publication<'_>| it.qos == 2 && index.connections[it.connection].expiry > 0;
         let was_accepted = copy.guaranteed.is_some_and(|guaranteed| guaranteed < successor.sent);
         let is_fenced = |connection: usize| {
             let declared_down = index.connections[connection].declared_down;
             declared_down.is_some_and(|down| index.at(down) + FENCE_PROPAGATION < index.at(progress))
         };
         let is_excluded = |connection: usize| {
-            connection == successor.connection
+            (connection == successor.connection && !is_in_session(successor))
                 || (self.supersedes(successor, connection)
                     && (arrival < self.first_fault
                         || is_fenced(connection)
                         || (was_accepted && copy.acknowledged_on == Some(connection))))
         };
-        copy.connection < successor.connection && !is_in_session && copy.connections().all(is_excluded)
+        copy.connection < successor.connection && !is_in_session(copy) && copy.connections().all(is_excluded)
     }
 
     /// Finds retained deliveries of values that had been replaced before the SUBSCRIBE.

@@ -99,6 +99,21 @@ fn a_routed_copy_may_be_late_only_during_a_fault_and_until_its_node_is_declared_
 }
 
 #[test]
+fn a_qos_2_message_of_a_session_may_overtake_a_retransmission_on_its_own_connection() {
+    let resumed = || {
+        let subscribed = Script::new().transient("s", 1).subscribed("s", 1, "t");
+        subscribed.durable("c", 1, false).publish("c", 1, 1, "t", 1).lost("c", 1).durable("c", 2, true)
+    };
+    let overtaken = |script: Script| {
+        let sent = script.publish("c", 2, 2, "t", 2);
+        let completed = sent.acked("c", 2, 2, Stage::PubRec).acked("c", 2, 2, Stage::PubComp);
+        completed.received("s", 1, 2, "t").received("s", 1, 1, "t")
+    };
+    overtaken(resumed().publish("c", 2, 1, "t", 1)).passes();
+    overtaken(resumed()).fails_as_superseded(1);
+}
+
+#[test]
 fn an_abandoned_attempt_takes_over_only_if_it_is_recent_or_was_delayed_on_its_way() {
     let taken_over = |script: Script| script.successor("t").event("c", 2, EventKind::TakenOver);
     taken_over(attempted().wait(2)).fails_as_superseded(None);
