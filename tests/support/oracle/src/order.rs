@@ -8,15 +8,20 @@
 //!   one began.
 //! * Deliveries to a member of a shared subscription, which has no ordering guarantee.
 //! * Messages in flight on an older connection that arrive after deliveries on a newer one.
+//! * Messages that a full disk rejected, and that their publisher retransmitted because it never got the rejection.
 //!
 //! Start at [`check`].
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::history::CheckOptions;
+use crate::history::{CheckOptions, Event, EventKind};
 use crate::index::{HistoryIndex, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
+
+/// How long the nodes may take to learn that a disk has space again.
+const SPACE_PROPAGATION: Duration = Duration::from_secs(2);
 
 /// Finds messages that were overtaken by later ones.
 pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
@@ -59,7 +64,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
             continue;
         }
         let connection = |event: usize| index.events[event].connection;
-        if connection(arrival.event) < connection(latest.1) {
+        if connection(arrival.event) < connection(latest.1) || may_be_rejected(index, publication, latest.1) {
             continue;
         }
         let overtaking = &index.publications[latest.0];
@@ -78,4 +83,23 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
         });
     }
     violations
+}
+
+/// Returns whether a full disk may have rejected the first copy of a publication before the event `overtaken`. If so, it
+/// reached no subscriber until it was retransmitted.
+fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, overtaken: usize) -> bool {
+    let published = &index.publications[publication];
+    let Some(second) = published.connections().nth(1) else { return false };
+    let mut earlier = index.arrivals.iter().take_while(|it| it.event < index.connections[second].connect);
+    let mut full_until = index.events[..overtaken].iter().filter_map(end_of_full_disk);
+    full_until.any(|end| end + SPACE_PROPAGATION > index.at(published.sent))
+        && earlier.all(|arrival| arrival.publication != Some(publication))
+}
+
+/// Returns when a full disk gets space again, if the event is a fault such as `LowSpace 2 4 until 14114 ms`.
+fn end_of_full_disk(event: &Event) -> Option<Duration> {
+    let EventKind::Fault(description) = &event.kind else { return None };
+    let details = description.strip_prefix("LowSpace ").or_else(|| description.strip_prefix("NoSpace "))?;
+    let (_, end) = details.strip_suffix(" ms")?.split_once(" until ")?;
+    end.parse().ok().map(Duration::from_millis)
 }

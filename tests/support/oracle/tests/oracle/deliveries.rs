@@ -178,6 +178,26 @@ fn overtaking_message_violates_ordering() {
 }
 
 #[test]
+fn retransmission_may_arrive_late_only_if_a_full_disk_may_have_rejected_the_first_copy() {
+    let sent_after = |fault: &str, seconds| {
+        let clients = Script::new().durable("p", 1, false).transient("s", 1).subscribed("s", 1, "t");
+        let faulty = clients.event("nemesis", 0, EventKind::Fault(fault.into())).wait(seconds);
+        faulty.publish("p", 1, 1, "t", 1).publish("p", 1, 2, "t", 1).received("s", 1, 2, "t")
+    };
+    let resent = |script: Script| script.lost("p", 1).durable("p", 2, true).publish("p", 2, 1, "t", 1);
+    let is_reordered =
+        |script: Script| script.received("s", 1, 1, "t").fails(Guarantee::P9, ViolationKind::Reordered, 1);
+    let full = "LowSpace 1 1 until 1000 ms";
+    resent(sent_after(full, 0)).received("s", 1, 1, "t").passes();
+    is_reordered(sent_after(full, 0));
+    is_reordered(resent(sent_after(full, 4)));
+    is_reordered(resent(sent_after("Isolate 1 1 until 1000 ms", 0)));
+    is_reordered(resent(
+        sent_after(full, 0).transient("r", 1).subscribed("r", 1, "t").received("r", 1, 1, "t"),
+    ));
+}
+
+#[test]
 fn message_published_while_unsubscribed_may_arrive_late() {
     let offline = || pair().unsubscribe("s", 1, "t/#").publish("p", 1, 1, "t/a", 1).subscribed("s", 1, "t/#");
     offline().published_qos_1("p", 2, "t/a").received("s", 1, 2, "t/a").received("s", 1, 1, "t/a").passes();
