@@ -14,12 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::history::{CheckOptions, Ending, Event, EventKind};
-use crate::index::{HistoryIndex, Publication, Subscription};
+use crate::index::{Connection, HistoryIndex, Publication, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
 /// election.
 const MEMBERSHIP_PROPAGATION: Duration = Duration::from_secs(2);
+/// How long after a fault a client may notice that it has ended its connection.
+const FAULT_DELAY: Duration = Duration::from_secs(1);
 
 /// How many messages beyond its window a session that still exists may keep after the failure of its node.
 const UNCOMMITTED_MESSAGES: usize = 256;
@@ -68,7 +70,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
         for publication in streams.flat_map(|stream| &index.streams[*stream].publications) {
             let published = &index.publications[*publication];
             let was_received = subs.iter().any(|sub| received.all.contains(&(sub.session, *publication)));
-            match possible_holders(index, subs, published).filter(|_| !was_received) {
+            match possible_holders(index, options, subs, published).filter(|_| !was_received) {
                 Some(holders) if holders.is_empty() => {
                     violations.extend(lost_in_group(index, subs, published))
                 }
@@ -284,6 +286,7 @@ fn positions(positions: impl IntoIterator<Item = Option<usize>>) -> Vec<usize> {
 /// Returns the members with which a message may have been lost, or `None` if no member had to receive it.
 fn possible_holders<'a, 'h>(
     index: &HistoryIndex<'_>,
+    options: &CheckOptions,
     subs: &[&'a Subscription<'h>],
     published: &Publication<'_>,
 ) -> Option<Vec<&'a Subscription<'h>>> {
@@ -297,7 +300,8 @@ fn possible_holders<'a, 'h>(
         possible.clone().find(|sub| had_subscribed(sub) && stays_subscribed(index, sub, published))?;
     let drained = index.sessions[survivor.session].drained?;
     let holders = possible.filter(|sub| {
-        !stays_subscribed(index, sub, published) && may_be_lost_with_member(index, sub, published, drained)
+        !stays_subscribed(index, sub, published)
+            && may_be_lost_with_member(index, options, sub, published, drained)
     });
     Some(holders.collect())
 }
@@ -472,6 +476,7 @@ fn may_keep_unsent(index: &HistoryIndex<'_>, sub: &Subscription<'_>) -> bool {
 /// never redispatched (MQTT-4.8.2-5).
 fn may_be_lost_with_member(
     index: &HistoryIndex<'_>,
+    options: &CheckOptions,
     sub: &Subscription<'_>,
     published: &Publication<'_>,
     drained: usize,
@@ -487,13 +492,32 @@ fn may_be_lost_with_member(
         index.connections.iter().filter(|connection| connection.session == Some(sub.session));
     let is_confirmed_disconnect = |ending| matches!(ending, Ending::Disconnected { confirmed: true, .. });
     match (published.qos, session.is_durable()) {
-        (2, _) => {
+        (2, is_durable) => {
             is_in_doubt(index, sub, published)
-                || connections
-                    .any(|connection| connection.ended.is_none_or(|(ended, _)| ended > published.sent))
+                || connections.any(|connection| {
+                    connection.ended.is_none_or(|(ended, _)| ended > published.sent)
+                        || (is_durable && may_seem_connected(index, options, connection, published.sent))
+                })
         }
         (_, true) => session.ended.is_some_and(|ended| ended > gone),
         (_, false) => !connections
             .all(|connection| connection.ended.is_some_and(|(_, ending)| is_confirmed_disconnect(ending))),
     }
+}
+
+/// Returns whether a shard may not know yet, at the event `sent`, that a fault has ended a connection. It then counts the
+/// connection's window as sent, which [`lost_beyond_windows`] limits.
+fn may_seem_connected(
+    index: &HistoryIndex<'_>,
+    options: &CheckOptions,
+    connection: &Connection,
+    sent: usize,
+) -> bool {
+    let Some((ended, Ending::Lost)) = connection.ended else { return false };
+    let ended_at = index.at(ended);
+    let mut recent = index.events[..sent].iter().rev().take_while(|event| event.at + FAULT_DELAY > ended_at);
+    options.check_stale_actions
+        && connection.receive_maximum.is_some()
+        && index.at(sent) < ended_at + MEMBERSHIP_PROPAGATION
+        && recent.any(|event| matches!(event.kind, EventKind::Fault(_)))
 }
