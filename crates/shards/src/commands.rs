@@ -15,7 +15,7 @@ use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
 use zwerm_state_machine::level::{
-    DATED_CLAIMS, DISOWN, FENCED_MESSAGES, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
+    DISOWN, FENCED_MESSAGES, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
     SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
 };
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_TRIMMED};
@@ -161,7 +161,6 @@ impl Shards {
     /// [`ShardError::Unavailable`] if the node shuts down first.
     pub async fn release(&self, mut release: Release) -> Result<(), ShardError> {
         release.will_payload.take_if(|_| self.level() < WILL_OVERRIDE);
-        release.unreleased.retain(|_| self.level() >= DATED_CLAIMS);
         self.client_of(&release.client_id)?.release(release).await
     }
 

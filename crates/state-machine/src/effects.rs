@@ -13,7 +13,7 @@ pub struct Effects {
     /// The numbers of messages to delete, ascending. They will never be referenced again. Some may never have appeared
     /// in `stored`.
     pub deleted: Vec<u64>,
-    /// The client IDs whose queue grew or whose owner changed, sorted and without duplicates.
+    /// The client IDs that may have more to send or whose owner changed, sorted and without duplicates.
     pub touched: Vec<SmolStr>,
     /// The client IDs whose queue dropped a message because it was full. An ID may appear more than once.
     pub overflowed: Vec<SmolStr>,

@@ -1,6 +1,8 @@
 //! The QoS state of persistent sessions: inbound QoS 2 messages, and acknowledgements of outbound messages. Start at
 //! [`Shard::receive`] and [`Shard::acknowledge`].
 
+use zwerm_wire::QoS;
+
 use crate::Shard;
 use crate::message;
 use crate::outbox::{Author, OutboxEntry, Target};
@@ -71,8 +73,13 @@ impl Shard {
             return Err(Refusal::NoSession);
         };
         self.queued.subtract(session.queue.usage());
+        let exceeded_window = session.exceeds_qos2_window();
+        let mut has_removed_qos2 = false;
         let messages = &mut self.messages;
-        let mut release = |removed: Removed| messages.release(removed.message);
+        let mut release = |removed: Removed| {
+            has_removed_qos2 |= removed.options.qos == QoS::ExactlyOnce;
+            messages.release(removed.message);
+        };
         for position in &acknowledge.received {
             session.queue.release(*position).into_iter().for_each(&mut release);
         }
@@ -83,6 +90,9 @@ impl Shard {
             }
         }
         self.queued.add(session.queue.usage());
+        if exceeded_window && has_removed_qos2 {
+            self.touched.push(session.client().clone());
+        }
         APPLIED
     }
 }

@@ -73,8 +73,8 @@ pub const FEATURES: &[(Level, &str)] = &[
     (
         6,
         "refusing stale claims, and ordering a connection after the outbox entries of its predecessor: `Claim.arrived_ms`, \
-         `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`, \
-         `Release.unreleased`; fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
+         `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`; \
+         fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
          `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`",
     ),
 ];
@@ -320,7 +320,6 @@ impl ShardBatch {
             shard_command::Command::Claim(claim) if claim.arrived_ms > 0 || claim.qos2_window > 0 => {
                 Some(DATED_CLAIMS)
             }
-            shard_command::Command::Release(release) if !release.unreleased.is_empty() => Some(DATED_CLAIMS),
             shard_command::Command::CheckOutbox(_) => Some(DATED_CLAIMS),
             shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })
             | shard_command::Command::Delay(Delay { incarnation: 1.., .. }) => Some(FENCED_MESSAGES),

@@ -64,6 +64,7 @@ impl Shard {
             removed.map(|removed| moved.push(removed)).is_some()
         });
         self.queued.add(session.queue.usage());
+        self.touched.push(session.client().clone());
         for removed in moved {
             self.redispatch(group.clone(), removed.message, removed.bytes);
         }

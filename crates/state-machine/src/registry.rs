@@ -169,7 +169,7 @@ impl Shard {
             entry.set_will_payload(payload);
         }
         if let Some(session) = entry.session {
-            self.session_released(session, release);
+            self.session_released(session, release.sent);
         }
         self.disconnect(&client, entry, release.expiry_s, now_ms);
         APPLIED

@@ -15,7 +15,7 @@ use crate::outbox::{OutboxEntry, Target};
 use crate::outcome::{APPLIED, Outcome};
 use crate::records::shard_reply::Reply;
 use crate::records::{
-    Claim, EndReplay, Refusal, Release, Subscribe, Subscribed, SubscribedFilter, Unsubscribe, Unsubscribed,
+    Claim, EndReplay, Refusal, Subscribe, Subscribed, SubscribedFilter, Unsubscribe, Unsubscribed,
 };
 use crate::session::{Options, Removed, Session};
 
@@ -35,16 +35,10 @@ impl Shard {
         self.set_online(session, true);
     }
 
-    /// Records what an owner that released the session has sent. It may have read a message just before the queue dropped it.
-    pub(crate) fn session_released(&mut self, session: u64, Release { sent, unreleased, .. }: &Release) {
-        let changes = |session: &Session| *sent > session.maybe_sent() || !unreleased.is_empty();
-        if let Some(session) = self.session_mut_if(session, changes) {
-            session.record_sent(*sent);
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReportUnreleased) {
-                return;
-            }
-            unreleased.iter().for_each(|position| session.queue.reopen(*position));
+    /// Records the highest position that an owner has sent, when it releases the session.
+    pub(crate) fn session_released(&mut self, session: u64, sent: u64) {
+        if let Some(session) = self.session_mut_if(session, |session| sent > session.maybe_sent()) {
+            session.record_sent(sent);
         }
     }
 

@@ -778,7 +778,6 @@ impl Attachment {
         if let Some(durable) = &mut self.durable {
             self.ownership.sent = durable.finish();
         }
-        let unreleased = self.durable.as_deref().map(Durable::unreleased).unwrap_or_default();
-        self.ownership.release(ending, unreleased).await;
+        self.ownership.release(ending).await;
     }
 }

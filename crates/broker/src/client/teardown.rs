@@ -77,12 +77,7 @@ impl Ownership {
     }
 
     /// Tears down the local state that other tasks can see, and returns a future that updates the cluster.
-    /// `unreleased` are the positions of the QoS 2 messages in flight.
-    pub(super) fn release(
-        &mut self,
-        detach: Detach,
-        unreleased: Vec<u64>,
-    ) -> impl Future<Output = ()> + Send + use<> {
+    pub(super) fn release(&mut self, detach: Detach) -> impl Future<Output = ()> + Send + use<> {
         self.released = true;
         let queued = self.mailbox.close();
         let context = Arc::clone(&self.context);
@@ -104,7 +99,6 @@ impl Ownership {
             fire_will,
             expiry_s,
             sent: self.sent,
-            unreleased,
             will_payload,
             presence: release_details(&context.cluster, reason, self.is_announced),
         };
@@ -154,7 +148,7 @@ impl Drop for Ownership {
         if !self.released {
             let lost =
                 Detach { fire_will: true, reason: DisconnectReason::ConnectionLost, ..Detach::default() };
-            let cleanup = self.release(lost, Vec::new());
+            let cleanup = self.release(lost);
             self.context.tasks.spawn("session teardown", cleanup);
         }
     }

@@ -39,8 +39,6 @@ pub(super) struct Acknowledgements {
     committing: VecDeque<PendingCommand>,
     /// The number of completed positions in `committing`.
     committing_done: usize,
-    /// The number of QoS 2 positions here that the shard still has as pending.
-    uncommitted_qos2: usize,
     /// PUBRECs that are committed.
     committed: VecDeque<PacketId>,
     /// The [withdrawn](Ending::Withdrawn) messages whose end is committed.
@@ -92,18 +90,12 @@ impl Acknowledgements {
     }
 
     pub(super) fn done(&mut self, position: u64, ending: Ending) {
-        self.uncommitted_qos2 += usize::from(ending != Ending::Normal);
         self.done.push_back((position, ending));
     }
 
     /// Returns the number of completed positions that the shard still has as unfinished.
     pub(super) fn uncommitted(&self) -> usize {
         self.done.len() + self.committing_done
-    }
-
-    /// Returns the number of QoS 2 positions that the shard still has as pending. The connection is woken when it falls.
-    pub(super) fn uncommitted_qos2(&self) -> usize {
-        self.uncommitted_qos2
     }
 
     /// Records that the most recently completed message, on this topic, was withheld by the ACL.
@@ -118,7 +110,6 @@ impl Acknowledgements {
     }
 
     pub(super) fn received(&mut self, packet_id: PacketId, position: u64) {
-        self.uncommitted_qos2 += 1;
         self.received.push_back((packet_id, position));
     }
 
@@ -203,7 +194,6 @@ impl Acknowledgements {
             };
             self.committing_done -= done;
             if ack_waiter.refusal().is_none() {
-                self.uncommitted_qos2 -= received.len() + unreceived.len();
                 self.committed.extend(received);
                 let withdrawn = unreceived.iter().filter(|(_, ending)| *ending == Ending::Withdrawn);
                 self.withdrawn.extend(withdrawn.map(|(position, _)| packet_id_of(*position)));

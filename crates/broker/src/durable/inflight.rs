@@ -77,11 +77,6 @@ impl InflightPositions {
         }
     }
 
-    /// Returns the positions that have QoS 2.
-    pub(crate) fn qos2(&self) -> impl Iterator<Item = u64> {
-        self.positions.iter().filter(|(_, awaited)| *awaited != Awaited::Ack).map(|(position, _)| *position)
-    }
-
     /// Returns the in-flight position with this packet ID.
     pub(crate) fn position_of(&self, packet_id: PacketId) -> Option<u64> {
         let oldest = self.positions.front()?.0;
@@ -136,7 +131,6 @@ mod tests {
         inflight.insert(3, Awaited::Receipt);
         inflight.insert(5, Awaited::Receipt);
         inflight.insert(9, Awaited::Ack);
-        assert_eq!(inflight.qos2().collect::<Vec<_>>(), [3, 5, 7]);
         inflight.received(5);
         inflight.received(6);
         assert_eq!(inflight.unreceived(), 1);

@@ -48,8 +48,9 @@ pub enum Stage {
 
 /// How many messages of its queue a client may be sent before it acknowledges any.
 ///
-/// The claim carries these numbers, and [`Durable::take`] enforces them, so that the shard can tell which messages a node
-/// that crashed cannot have sent. Those may go to other members of a shared subscription (P2, P13).
+/// The claim carries these numbers, so that the shard can tell which messages a node that crashed cannot have sent. Those may
+/// go to other members of a shared subscription (P2, P13). [`Durable::take`] enforces the first, and the queue's reader the
+/// second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SendWindow {
     /// The messages of any QoS.
@@ -164,11 +165,11 @@ impl Durable {
             }
             // If its packet ID is still in use, the message is taken once that is free.
             self.waits_for_packet_id = !self.inflight.can_insert(queued.position);
-            let is_qos2 = queued.qos == QoS::ExactlyOnce;
-            if self.waits_for_packet_id || self.is_window_full(is_qos2) {
+            if self.waits_for_packet_id || self.is_window_full() {
                 break;
             }
             let position = queued.position;
+            let is_qos2 = queued.qos == QoS::ExactlyOnce;
             self.acknowledgements.record_size(queued.message.topic.len() + queued.message.payload.len());
             let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
             let delivery = self.delivery(queued, now_ms, now);
@@ -202,11 +203,9 @@ impl Durable {
 
     /// Returns whether another message would exceed the window. The client's acknowledgements and their commits free it,
     /// and wake the connection.
-    fn is_window_full(&self, is_qos2: bool) -> bool {
-        let Some(window) = self.window else { return false };
-        let Self { inflight, acknowledgements, .. } = self;
-        inflight.len() + acknowledgements.uncommitted() >= window.unfinished().into()
-            || (is_qos2 && inflight.unreceived() + acknowledgements.uncommitted_qos2() >= window.qos2.into())
+    fn is_window_full(&self) -> bool {
+        let unfinished = self.inflight.len() + self.acknowledgements.uncommitted();
+        self.window.is_some_and(|window| unfinished >= window.unfinished().into())
     }
 
     /// Takes the shard's reply to the last reassignment, and begins the requested one if messages are waiting. Returns the number
@@ -218,10 +217,13 @@ impl Durable {
         if reassignments.is_pending() {
             return moved;
         }
-        if !reassignments.has_moved {
+        // The reader does not show what waits behind a full QoS 2 window.
+        let may_have_backlog = reassignments.has_moved
+            || self.window.is_some_and(|window| self.inflight.unreceived() >= window.qos2.into());
+        if !may_have_backlog {
             self.reader.read(self.taken, 1, &mut self.batch);
         }
-        if reassignments.has_moved || self.batch.pop().is_some() {
+        if may_have_backlog || self.batch.pop().is_some() {
             reassignments.begin(&self.owner, tasks, &request, self.taken);
         }
         moved
@@ -384,11 +386,6 @@ impl Durable {
         } else {
             std::future::pending().await
         }
-    }
-
-    /// Returns the positions of the QoS 2 messages whose packet IDs an MQTT client may still hold.
-    pub(crate) fn unreleased(&self) -> Vec<u64> {
-        self.inflight.qos2().filter(|_| self.window.is_some()).collect()
     }
 
     /// Submits pending acknowledgements where possible, and returns the highest position that the client may have been

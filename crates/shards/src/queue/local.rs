@@ -1,8 +1,8 @@
 //! Reads a session queue from the local replica: entries from the view, and message bodies from memory or disk.
 //!
 //! It reads only while the view shows the reader as the session's owner, and waits if the view is older than the claim.
-//! It never blocks on the disk: messages that are not in memory are loaded in the background, and the reader is then
-//! woken. Start at [`LocalReader::read`].
+//! It stops at the end of the session's QoS 2 window. It never blocks on the disk: messages that are not in memory are
+//! loaded in the background, and the reader is then woken. Start at [`LocalReader::read`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl LocalReader {
             ClaimStatus::Superseded => return false,
             ClaimStatus::Owner => {}
         }
-        let queued: Vec<Queued> = state.queue(&self.client_id, after).take(max).collect();
+        let queued: Vec<Queued> = state.sendable(&self.client_id, after).take(max).collect();
         let is_full_batch = queued.len() == max;
         match self.take_in_memory(queued, into) {
             Some(ShortRead::Missing(position)) => {

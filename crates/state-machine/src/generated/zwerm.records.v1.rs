@@ -1423,9 +1423,6 @@ pub struct Release {
     /// From level 4: set if the release produces a presence event.
     #[prost(message, optional, tag = "7")]
     pub presence: ::core::option::Option<Presence>,
-    /// From level 6: the positions of the QoS 2 messages in flight. One that the queue has dropped still gets its PUBREL.
-    #[prost(uint64, repeated, tag = "8")]
-    pub unreleased: ::prost::alloc::vec::Vec<u64>,
 }
 /// Releases all connections of this and all earlier incarnations of a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

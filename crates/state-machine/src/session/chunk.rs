@@ -136,22 +136,6 @@ impl Chunk {
         self.take(offset)
     }
 
-    /// Marks an offset that is done as released, and adds empty slots if it precedes the first.
-    pub(super) fn reopen(&mut self, offset: u8) {
-        if self.options.is_empty() {
-            let options = DeliveryOptions {
-                qos: QoS::ExactlyOnce,
-                retain: false,
-                identifiers: SmallVec::new(),
-                group: None,
-            };
-            self.options.push(Arc::new(options));
-        }
-        self.slots.splice(..0, (offset..self.first).map(|_| Slot { message: 0, bytes: 0, options: 0 }));
-        self.first = self.first.min(offset);
-        self.released |= 1 << offset;
-    }
-
     fn take(&mut self, offset: u8) -> Option<Removed> {
         let bit = 1 << offset;
         let slot = *self.slot(offset).filter(|_| self.pending & bit != 0)?;

@@ -204,7 +204,8 @@ impl Session {
     ///
     /// A client that has received a QoS 2 message takes the next one with that packet ID for a duplicate, until it gets
     /// a PUBREL (P2). For an offline client, such a position therefore stays open, and its PUBREL is sent on resumption.
-    /// The owner of a connected client would not learn of that, so the messages that it may have sent are not dropped.
+    /// The owner of a connected client would not learn of that, so the QoS 2 messages that are
+    /// [sendable](Self::sendable) are not dropped.
     pub(crate) fn drop_oldest(&mut self, is_connected: bool) -> Option<Removed> {
         let releases = self.qos2_window > 0;
         #[cfg(feature = "sabotage")]
@@ -216,6 +217,32 @@ impl Session {
         }?;
         let released = (releases && position <= self.maybe_sent).then(|| self.queue.release(position));
         released.flatten().or_else(|| self.queue.finish(position))
+    }
+
+    /// Returns the pending messages after a position that the owner may send, in order.
+    ///
+    /// They end before the first QoS 2 message that [`drop_oldest`](Self::drop_oldest) may still drop. A message only moves
+    /// toward the front of the queue, so one that is spared in a lagging replica is spared in every later state. The shard
+    /// thus keeps each message that was sent, and can release its packet ID even if the owner crashes (P2).
+    pub(crate) fn sendable(&self, after: u64) -> impl Iterator<Item = Queued> {
+        let window = u32::from(self.qos2_window);
+        #[cfg(feature = "sabotage")]
+        let window =
+            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SendOnlySparedQos2) { 0 } else { window };
+        let mut rank = None;
+        self.queue.queued(after).take_while(move |queued| {
+            if queued.qos != QoS::ExactlyOnce || window == 0 {
+                return true;
+            }
+            let rank = rank.get_or_insert_with(|| self.queue.qos2_before(queued.position));
+            *rank += 1;
+            *rank <= window || queued.position <= self.maybe_sent
+        })
+    }
+
+    /// Returns whether the removal of a QoS 2 message can make another one [sendable](Self::sendable).
+    pub(crate) fn exceeds_qos2_window(&self) -> bool {
+        self.qos2_window > 0 && self.queued_messages() > self.qos2_window.into()
     }
 
     /// Queues a message regardless of the limits.

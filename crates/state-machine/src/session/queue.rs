@@ -80,24 +80,6 @@ impl Queue {
         self.change(position, Chunk::release)
     }
 
-    /// Makes a position that is done await its PUBCOMP again. It has no effect on any other position.
-    pub(crate) fn reopen(&mut self, position: u64) {
-        if !(1..=self.last).contains(&position) {
-            return;
-        }
-        let (index, offset) = locate(position);
-        if !self.chunks.contains_key(&index) {
-            // Only the last chunk may have unused slots.
-            let (_, end) = locate(self.last.min(index * CHUNK_SIZE + CHUNK_SIZE - 1));
-            self.chunks.insert(index, Arc::new(Chunk::new(end + 1)));
-        }
-        if let Some(chunk) =
-            self.chunks.get_mut(&index).filter(|chunk| chunk.unfinished() & (1 << offset) == 0)
-        {
-            Arc::make_mut(chunk).reopen(offset);
-        }
-    }
-
     fn change(
         &mut self,
         position: u64,
@@ -141,6 +123,17 @@ impl Queue {
                 (!is_spared).then_some(position)
             })
         })
+    }
+
+    /// Returns the number of pending QoS 2 messages before a position.
+    pub(crate) fn qos2_before(&self, position: u64) -> u32 {
+        let (last, offset) = locate(position);
+        let chunks = self.chunks.iter().take_while(|(index, _)| **index <= last);
+        let counts = chunks.map(|(index, chunk)| {
+            let earlier = if *index == last { (1 << offset) - 1 } else { u64::MAX };
+            (chunk.pending_qos2() & earlier).count_ones()
+        });
+        counts.sum()
     }
 
     /// Returns the pending messages after a position, in order.

@@ -45,7 +45,7 @@ pub(crate) enum Scenario {
     LostClient,
     /// A queue overflows while its client holds the packet IDs of QoS 2 messages.
     OverflowingQueue,
-    /// A node sends a QoS 2 message from a lagging replica after the queue has dropped it.
+    /// A node crashes while its lagging replica still has a QoS 2 message that the queue has dropped.
     DroppedWhileSent,
 
     /// A client abandons a clean start at a node that was just cut off, and creates a session elsewhere.

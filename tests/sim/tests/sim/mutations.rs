@@ -335,7 +335,7 @@ fn detects_packet_ids_that_an_overflow_never_releases() {
 
 #[test]
 fn detects_the_packet_id_of_a_message_that_was_dropped_while_it_was_sent() {
-    assert_detected("dropped-while-sent", "ReportUnreleased", "P2 Unreleased");
+    assert_detected("dropped-while-sent", "SendOnlySparedQos2", "P2 Unreleased");
 }
 
 #[test]

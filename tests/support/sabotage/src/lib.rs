@@ -137,8 +137,8 @@ pub enum Rule {
     BoundPossiblySent,
     /// A queue that drops a QoS 2 message in flight still releases its packet ID (P2).
     ReleaseDroppedQos2,
-    /// An owner reports the QoS 2 messages in flight when it releases a session, because the queue may have dropped them (P2).
-    ReportUnreleased,
+    /// An owner sends only those QoS 2 messages that a full queue can no longer drop (P2).
+    SendOnlySparedQos2,
     /// A retained will is not replaced by a message of its own connection (P9).
     WillIsNewest,
     /// A connection that has ended waits until its routed messages are accepted (P9).
@@ -211,7 +211,7 @@ impl Rule {
         Self::RedispatchFarBehind,
         Self::BoundPossiblySent,
         Self::ReleaseDroppedQos2,
-        Self::ReportUnreleased,
+        Self::SendOnlySparedQos2,
         Self::WillIsNewest,
         Self::AwaitRoutedMessages,
         Self::SubscribeBeforeQos2,

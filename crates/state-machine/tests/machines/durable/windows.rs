@@ -51,22 +51,39 @@ fn overflow_releases_the_packet_ids_that_an_offline_client_may_hold() {
     assert_eq!(shard.messages.len(), 4);
 }
 
+fn sendable(shard: &Replica, after: u64) -> Vec<u64> {
+    shard.sendable("c", after).map(|queued| queued.position).collect()
+}
+
 #[test]
-fn a_message_that_was_dropped_while_its_owner_sent_it_is_released() {
-    // The positions are in a chunk that is gone, before the first slot of the last chunk, and still pending.
-    let (mut shard, claim, epoch) = with_queue(0, &[2; 70]);
-    shard.apply_ok(NOW, acknowledge("c", epoch, &Vec::from_iter(1..=70), &[]));
-    shard.publish("a", "71");
-    let release = Release {
-        client_id: "c".into(),
-        epoch,
-        sent: 71,
-        unreleased: vec![5, 66, 71, 72],
-        ..Release::default()
-    };
-    shard.apply_ok(NOW, Command::Release(release));
-    let mut shard = shard.restored();
-    shard.publish("a", "72");
-    assert_eq!(shard.claim(&claim).resumed.unwrap().released, [5, 66]);
-    assert_eq!(shard.restored().queued_payloads("c"), ["71", "72"]);
+fn an_owner_may_send_only_the_qos_2_messages_that_overflow_spares() {
+    let (shard, ..) = with_queue(0, &[1, 2, 1, 2, 1, 2, 1]);
+    assert_eq!(sendable(&shard, 0), [1, 2, 3, 4, 5]);
+    assert_eq!(sendable(&shard, 3), [4, 5]);
+    assert!(sendable(&shard, 5).is_empty());
+
+    // The window spans two chunks.
+    let (mut shard, _, epoch) = with_queue(0, &[2; 70]);
+    shard.apply_ok(NOW, acknowledge("c", epoch, &Vec::from_iter(1..=62), &[]));
+    assert_eq!(sendable(&shard, 63), [64]);
+}
+
+#[test]
+fn a_smaller_window_still_includes_what_an_earlier_owner_may_have_sent() {
+    let (mut shard, claim, epoch) = with_queue(0, &[2; 4]);
+    shard.apply_ok(NOW, disconnected("c", epoch, 2));
+    shard.claim(&Claim { qos2_window: 1, ..claim });
+    assert_eq!(sendable(&shard, 0), [1, 2]);
+}
+
+#[test]
+fn the_owner_is_woken_when_an_acknowledgement_opens_its_qos_2_window() {
+    let (mut shard, _, epoch) = with_queue(0, &[1, 2, 2, 2, 2]);
+    for (done, received, is_woken, last) in
+        [(&[1][..], &[][..], false, 3), (&[], &[2], true, 4), (&[3], &[], true, 5), (&[], &[4], false, 5)]
+    {
+        shard.touched.clear();
+        shard.apply_ok(NOW, acknowledge("c", epoch, done, received));
+        assert_eq!((shard.touched.contains("c"), sendable(&shard, 0).pop()), (is_woken, Some(last)));
+    }
 }

@@ -124,13 +124,16 @@ impl World {
         self.wait_received(subscriber, 1)?;
         self.stall_opened_by(shard_leader, follower);
         self.publish(publisher, "t", QoS::ExactlyOnce, SMALL_QUEUE_MESSAGES.into())?;
-        self.wait_received(subscriber, 2)?;
+        let deadline_ms = self.now_ms + 10 * COMMIT_MS;
+        self.wait_until("the second message is due", |world| {
+            world.received(subscriber) >= 2 || world.now_ms >= deadline_ms
+        })?;
 
-        // Its PUBREC is lost with the connection.
-        self.cut(host, follower);
+        // If the node has sent it, the PUBREC is lost, and only the node knew that the client holds its packet ID.
+        self.crash(follower)?;
         self.heal(shard_leader, follower);
-        self.run_for(COMMIT_MS)?;
         self.heal(host, follower);
+        self.restart(follower)?;
         self.run_for(10 * COMMIT_MS)
     }
 
