@@ -20,8 +20,10 @@ use crate::report::{Guarantee, Violation, ViolationKind};
 /// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
 /// election.
 const MEMBERSHIP_PROPAGATION: Duration = Duration::from_secs(2);
-/// How long after a fault a client may notice that it has ended its connection.
-const FAULT_DELAY: Duration = Duration::from_secs(1);
+/// How long after a crash a client may notice that its connection has ended.
+const CRASH_DELAY: Duration = Duration::from_secs(1);
+/// How the simulation and the chaos run begin the descriptions of the faults that end a node's process.
+const CRASHES: [&str; 3] = ["Crash", "kill -9", "volume rolled back"];
 
 /// How many messages beyond its window a session that still exists may keep after the failure of its node.
 const UNCOMMITTED_MESSAGES: usize = 256;
@@ -166,17 +168,15 @@ fn may_have_overflowed(
     index.events[from.min(until)..until].iter().filter(is_queued).nth(limit).is_some()
 }
 
-/// Returns whether the broker has had the acknowledgement of a delivery by `time`. The acknowledgement is lost if the
-/// connection ends first.
+/// Returns whether the broker has had the acknowledgement of a delivery by `time`. That needs a connection that lasts long
+/// enough, either the one of the delivery or a later one, on which it would have been repeated.
 fn is_acknowledged_by(index: &HistoryIndex<'_>, delivery: usize, time: Duration) -> bool {
-    let delivered = &index.events[delivery];
-    let due = delivered.at + ACKNOWLEDGEMENT_DELAY;
-    let ends_connection = |event: &Event| {
-        matches!(event.kind, EventKind::End(_))
-            && event.client == delivered.client
-            && event.connection == delivered.connection
-    };
-    due < time && !index.events[delivery..].iter().take_while(|event| event.at <= due).any(ends_connection)
+    let own =
+        index.connections.iter().filter(|connection| connection.client == index.events[delivery].client);
+    own.filter_map(|connection| Some((connection.connack?, connection.ended))).any(|(connack, ended)| {
+        let due = index.at(connack.max(delivery)) + ACKNOWLEDGEMENT_DELAY;
+        due < time && ended.is_none_or(|(ended, _)| index.at(ended) > due)
+    })
 }
 
 /// Finds QoS 0 messages that the broker is known to have processed, but that did not reach a continuously connected
@@ -492,11 +492,14 @@ fn may_be_lost_with_member(
         index.connections.iter().filter(|connection| connection.session == Some(sub.session));
     let is_confirmed_disconnect = |ending| matches!(ending, Ending::Disconnected { confirmed: true, .. });
     match (published.qos, session.is_durable()) {
-        (2, is_durable) => {
+        (2, _) => {
+            let is_limited = options.check_stale_actions
+                && sub.until.is_none()
+                && max_kept(index, options, sub, drained).is_some();
             is_in_doubt(index, sub, published)
                 || connections.any(|connection| {
                     connection.ended.is_none_or(|(ended, _)| ended > published.sent)
-                        || (is_durable && may_seem_connected(index, options, connection, published.sent))
+                        || (is_limited && may_seem_connected(index, connection, published.sent))
                 })
         }
         (_, true) => session.ended.is_some_and(|ended| ended > gone),
@@ -505,19 +508,13 @@ fn may_be_lost_with_member(
     }
 }
 
-/// Returns whether a shard may not know yet, at the event `sent`, that a fault has ended a connection. It then counts the
+/// Returns whether a shard may not know yet, at the event `sent`, that a crash has ended a connection. It then counts the
 /// connection's window as sent, which [`lost_beyond_windows`] limits.
-fn may_seem_connected(
-    index: &HistoryIndex<'_>,
-    options: &CheckOptions,
-    connection: &Connection,
-    sent: usize,
-) -> bool {
+fn may_seem_connected(index: &HistoryIndex<'_>, connection: &Connection, sent: usize) -> bool {
     let Some((ended, Ending::Lost)) = connection.ended else { return false };
     let ended_at = index.at(ended);
-    let mut recent = index.events[..sent].iter().rev().take_while(|event| event.at + FAULT_DELAY > ended_at);
-    options.check_stale_actions
-        && connection.receive_maximum.is_some()
-        && index.at(sent) < ended_at + MEMBERSHIP_PROPAGATION
-        && recent.any(|event| matches!(event.kind, EventKind::Fault(_)))
+    let mut recent = index.events[..ended].iter().rev().take_while(|event| event.at + CRASH_DELAY > ended_at);
+    let is_crash = |description: &str| CRASHES.iter().any(|crash| description.starts_with(crash));
+    index.at(sent) < ended_at + MEMBERSHIP_PROPAGATION
+        && recent.any(|event| matches!(&event.kind, EventKind::Fault(description) if is_crash(description)))
 }

@@ -64,7 +64,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
             continue;
         }
         let connection = |event: usize| index.events[event].connection;
-        if connection(arrival.event) < connection(latest.1) || may_be_rejected(index, publication, latest.1) {
+        if connection(arrival.event) < connection(latest.1) || may_be_rejected(index, publication, latest.0) {
             continue;
         }
         let overtaking = &index.publications[latest.0];
@@ -85,14 +85,16 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
     violations
 }
 
-/// Returns whether a full disk may have rejected the first copy of a publication before the event `overtaken`. If so, it
-/// reached no subscriber until it was retransmitted.
-fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, overtaken: usize) -> bool {
+/// Returns whether a full disk may have rejected the first copy of a publication, and the client sent `overtaking` before it
+/// retransmitted that. A rejected copy reaches no subscriber.
+fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, overtaking: usize) -> bool {
     let published = &index.publications[publication];
     let Some(second) = published.connections().nth(1) else { return false };
-    let mut earlier = index.arrivals.iter().take_while(|it| it.event < index.connections[second].connect);
-    let mut full_until = index.events[..overtaken].iter().filter_map(end_of_full_disk);
-    full_until.any(|end| end + SPACE_PROPAGATION > index.at(published.sent))
+    let reconnected = index.connections[second].connect;
+    let mut earlier = index.arrivals.iter().take_while(|arrival| arrival.event < reconnected);
+    let mut full_until = index.events[..reconnected].iter().filter_map(end_of_full_disk);
+    index.publications[overtaking].connection < second
+        && full_until.any(|end| end + SPACE_PROPAGATION > index.at(published.sent))
         && earlier.all(|arrival| arrival.publication != Some(publication))
 }
 

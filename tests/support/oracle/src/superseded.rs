@@ -94,8 +94,9 @@ impl<'a, 'h> Checker<'a, 'h> {
     /// Finds live deliveries that follow a message of a later connection.
     fn late_deliveries(&self) -> Vec<Violation> {
         let index = self.index;
-        // The last acknowledged publication and its arrival, by session, publishing client and topic.
-        let mut newest: HashMap<(usize, &str, &str), (&Publication<'_>, usize)> = HashMap::new();
+        // The last acknowledged publication and its arrival, by session, publishing client and topic, and by whether it
+        // belongs to the publisher's session.
+        let mut newest: HashMap<(_, bool), (&Publication<'_>, usize)> = HashMap::new();
         // The last PUBLISH whose message has arrived, by session and connection.
         let mut progress: HashMap<(usize, u32), usize> = HashMap::new();
         let mut seen = HashSet::new();
@@ -107,13 +108,17 @@ impl<'a, 'h> Checker<'a, 'h> {
             let is_redelivery = !is_first && matches!(event.kind, EventKind::Delivered { dup: true, .. });
             let progress = progress.entry((arrival.session, event.connection)).or_default();
             let key = (arrival.session, self.client(source.connection), source.topic);
-            if let Some(&(successor, received)) = newest.get(&key)
+            let mut successors =
+                [false, true].into_iter().filter_map(|kind| newest.get(&(key, kind)).copied());
+            let overtaken = successors.find(|&(successor, received)| {
+                event.connection >= index.events[received].connection
+                    && match source.publication {
+                        Some(copy) => self.is_stale_copy(copy, successor, arrival.event, *progress),
+                        None => is_first && self.supersedes(successor, source.connection),
+                    }
+            });
+            if let Some((successor, received)) = overtaken
                 && !is_redelivery
-                && event.connection >= index.events[received].connection
-                && match source.publication {
-                    Some(copy) => self.is_stale_copy(copy, successor, arrival.event, *progress),
-                    None => is_first && self.supersedes(successor, source.connection),
-                }
                 && self.matching(arrival.session, source.topic).all(|sub| sub.share.is_none())
             {
                 let outcome = format!("arrived after message {} of a later connection", successor.message);
@@ -121,6 +126,7 @@ impl<'a, 'h> Checker<'a, 'h> {
             }
             let Some(published) = source.publication else { continue };
             *progress = published.sent.max(*progress);
+            let key = (key, self.is_in_session(published));
             if published.acknowledged_on == Some(published.connection)
                 && newest.get(&key).is_none_or(|(newest, _)| newest.sent < published.sent)
             {
@@ -128,6 +134,12 @@ impl<'a, 'h> Checker<'a, 'h> {
             }
         }
         violations
+    }
+
+    /// Returns whether a message belongs to its publisher's session, and is published when any connection releases it. It has
+    /// no order with the QoS 1 messages of that connection, including those that the connection retransmits.
+    fn is_in_session(&self, published: &Publication<'_>) -> bool {
+        published.qos == 2 && self.index.connections[published.connection].expiry > 0
     }
 
     /// Returns whether no connection can still have delivered `copy` after `successor`. It arrived at the event
@@ -140,22 +152,21 @@ impl<'a, 'h> Checker<'a, 'h> {
         progress: usize,
     ) -> bool {
         let index = self.index;
-        // Such a message belongs to its session, and is published when any of its connections releases it. It has no
-        // order with the QoS 1 messages of that connection, including those that the connection retransmits.
-        let is_in_session = |it: &Publication<'_>| it.qos == 2 && index.connections[it.connection].expiry > 0;
         let was_accepted = copy.guaranteed.is_some_and(|guaranteed| guaranteed < successor.sent);
         let is_fenced = |connection: usize| {
             let declared_down = index.connections[connection].declared_down;
             declared_down.is_some_and(|down| index.at(down) + FENCE_PROPAGATION < index.at(progress))
         };
         let is_excluded = |connection: usize| {
-            (connection == successor.connection && !is_in_session(successor))
+            (connection == successor.connection && !self.is_in_session(successor))
                 || (self.supersedes(successor, connection)
                     && (arrival < self.first_fault
                         || is_fenced(connection)
                         || (was_accepted && copy.acknowledged_on == Some(connection))))
         };
-        copy.connection < successor.connection && !is_in_session(copy) && copy.connections().all(is_excluded)
+        copy.connection < successor.connection
+            && !self.is_in_session(copy)
+            && copy.connections().all(is_excluded)
     }
 
     /// Finds retained deliveries of values that had been replaced before the SUBSCRIBE.

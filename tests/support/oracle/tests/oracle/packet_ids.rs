@@ -48,7 +48,7 @@ fn a_queue_drops_a_message_only_if_it_is_full() {
 
 #[test]
 fn a_message_that_arrived_just_before_its_connection_ended_may_still_be_queued() {
-    let without_message_5 = |seconds_until_end| {
+    let without_message_5 = |seconds_until_end, is_resumed| {
         let limited = Script::new().transient("p", 1).connect("s", 1, false, 60).event(
             "s",
             1,
@@ -58,10 +58,14 @@ fn a_message_that_arrived_just_before_its_connection_ended_may_still_be_queued()
         let received = (1..=4).fold(subscribed, |script, message| {
             script.published_qos_1("p", message, "t").received("s", 1, message, "t")
         });
-        let offline = received.wait(seconds_until_end).lost("s", 1).wait(2);
+        let mut offline = received.wait(seconds_until_end).lost("s", 1).wait(2);
+        if is_resumed {
+            offline = offline.durable("s", 2, true).wait(2).lost("s", 2);
+        }
         let queued = offline.published_qos_1("p", 5, "t").published_qos_1("p", 6, "t");
-        queued.durable("s", 2, true).received("s", 2, 6, "t")
+        queued.durable("s", 3, true).received("s", 3, 6, "t")
     };
-    without_message_5(0).passes();
-    without_message_5(2).fails(Guarantee::P1, ViolationKind::Lost, 5);
+    without_message_5(0, false).passes();
+    without_message_5(0, true).fails(Guarantee::P4, ViolationKind::Lost, 5);
+    without_message_5(2, false).fails(Guarantee::P1, ViolationKind::Lost, 5);
 }

@@ -111,6 +111,11 @@ fn a_qos_2_message_of_a_session_may_overtake_a_retransmission_on_its_own_connect
     };
     overtaken(resumed().publish("c", 2, 1, "t", 1)).passes();
     overtaken(resumed()).fails_as_superseded(1);
+
+    // The copy still must not follow a QoS 1 message of that connection.
+    let resent = resumed().publish("c", 2, 1, "t", 1).received("s", 1, 1, "t");
+    let followed = resent.publish("c", 2, 3, "t", 1).acked("c", 2, 3, Stage::PubAck).received("s", 1, 3, "t");
+    overtaken(followed).fails_as_superseded(1);
 }
 
 #[test]

@@ -92,19 +92,16 @@ fn an_expired_member_takes_no_more_than_its_window_with_it() {
 
 #[test]
 fn a_member_keeps_its_window_of_what_is_published_before_the_crash_of_its_node_is_noticed() {
-    let lost = |is_crash, seconds, jobs| {
+    let lost = |fault: &str, seconds, jobs| {
         let member = Script::new().connect("a", 1, false, 5).event("a", 1, EventKind::ReceiveMaximum(1));
         let members = member.connack("a", 1, false).subscribed("a", 1, GROUP).transient("b", 1);
-        let mut script = members.subscribed("b", 1, GROUP).transient("p", 1);
-        if is_crash {
-            script = script.event("nemesis", 0, EventKind::Fault("kill -9".into()));
-        }
-        let offline = script.lost("a", 1).wait(seconds);
+        let ready = members.subscribed("b", 1, GROUP).transient("p", 1);
+        let offline = ready.event("nemesis", 0, EventKind::Fault(fault.into())).lost("a", 1).wait(seconds);
         let published = (1..=jobs).fold(offline, |script, job| script.published_qos_2("p", job, "t/1"));
         published.wait(30).durable("a", 2, false).drained("b", 1)
     };
-    lost(true, 0, 1).passes();
-    lost(true, 0, 2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
-    lost(true, 3, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
-    lost(false, 0, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
+    lost("kill -9", 0, 1).passes();
+    lost("kill -9", 0, 2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
+    lost("kill -9", 3, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
+    lost("repaired: Join(1)", 0, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
 }
