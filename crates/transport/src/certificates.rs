@@ -21,13 +21,13 @@ use tracing::{info, warn};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::client_certificates::ClientVerifier;
-use crate::cryptography;
 use crate::link::Link;
 use crate::pem::{Pem, Sections};
 use crate::revocation::{Checker, CrlProblem, CrlRejection, CrlStatus, TrackedCertificate, Tracker};
 use crate::tls::{Tls, TlsError};
 use crate::tls_config::{ClientCertificates, TlsConfig, TlsVersion};
 use crate::watch::{FileStamp, Reloadable, file_stamp};
+use crate::{authority, cryptography};
 
 /// The size of the session cache for TLS 1.2 clients without ticket support. All other clients resume with stateless
 /// tickets.
@@ -343,6 +343,10 @@ fn verifier(
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     let builder = if config.required { builder } else { builder.allow_unauthenticated() };
     let webpki = builder.build().map_err(|error| to_error(CertificateProblem::NoCa(error)))?;
+    let mut issuers = RootCertStore::empty();
+    issuers.add_parsable_certificates(authority::authorities(&authorities));
+    let issued =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(issuers), Arc::clone(provider)).build().ok();
     let algorithms = provider.signature_verification_algorithms;
     let crl = config.crl.as_ref().map(|crl| {
         Checker::load(crl, &authorities, previous).map_err(|problem| match problem {
@@ -351,5 +355,32 @@ fn verifier(
         })
     });
     let crl = crl.transpose()?.map(Arc::new);
-    Ok(ClientVerifier { webpki, authorities, algorithms, crl })
+    Ok(ClientVerifier { webpki, issued, authorities, algorithms, crl })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+    use rustls::server::danger::ClientCertVerifier as _;
+
+    use super::*;
+
+    #[test]
+    fn a_device_certificate_in_client_ca_admits_only_that_device() {
+        let params = |name: &str| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::ExplicitNoCa;
+            params
+        };
+        let device = CertifiedIssuer::self_signed(params("device"), KeyPair::generate().unwrap()).unwrap();
+        let other = params("admin").signed_by(&KeyPair::generate().unwrap(), &device).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, device.pem()).unwrap();
+        let config =
+            ClientCertificates { ca: file.path().into(), required: true, as_username: true, crl: None };
+        let verifier = verifier(&config, &cryptography::provider(), None).unwrap();
+        let admits = |certificate| verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok();
+        assert_eq!([device.der(), other.der()].map(admits), [true, false]);
+    }
 }

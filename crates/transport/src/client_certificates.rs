@@ -9,7 +9,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::revocation::{Checker, CrlRejection};
 use crate::version1;
@@ -17,9 +17,11 @@ use crate::version1;
 /// Verifies client certificates of any X.509 version.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    /// The verifier for everything except version 1. It also determines the certificate request.
+    /// The verifier for a certificate that is itself configured. It also determines the certificate request.
     pub(crate) webpki: Arc<dyn ClientCertVerifier>,
-    /// The trusted CAs.
+    /// The verifier for all others except version 1, unless no configured certificate is an authority.
+    pub(crate) issued: Option<Arc<dyn ClientCertVerifier>>,
+    /// The configured certificates.
     pub(crate) authorities: Vec<CertificateDer<'static>>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
     pub(crate) crl: Option<Arc<Checker>>,
@@ -45,7 +47,15 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = match version1::parse(end_entity) {
-            None => self.webpki.verify_client_cert(end_entity, intermediates, now)?,
+            None => {
+                let is_configured = self.authorities.iter().any(|known| known == end_entity);
+                let verifier = if is_configured { Some(&self.webpki) } else { self.issued.as_ref() };
+                verifier.ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(
+                    end_entity,
+                    intermediates,
+                    now,
+                )?
+            }
             Some(certificate) => {
                 version1::verify(&certificate, &self.authorities, &self.algorithms, now)?;
                 ClientCertVerified::assertion()

@@ -6,6 +6,7 @@
 //! [`Trust`] configures TLS for all connections to other systems.
 
 mod accept;
+mod authority;
 mod bind;
 pub mod buffers;
 mod certificates;

@@ -18,6 +18,7 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
+use crate::authority::authorities;
 use crate::certificates::key_matches;
 use crate::cryptography::provider;
 use crate::version1;
@@ -56,7 +57,7 @@ impl ClientIdentity {
 #[derive(Debug)]
 pub struct Trust {
     roots: RootCertStore,
-    /// The certificates of `roots`, unless they are those of the system.
+    /// The configured certificates. Those that are not authorities are not in `roots`, and stand only for themselves.
     configured: Vec<CertificateDer<'static>>,
     verification: Verification,
     algorithms: WebPkiSupportedAlgorithms,
@@ -80,11 +81,13 @@ impl Trust {
     #[must_use]
     pub fn new(configured: Option<Vec<CertificateDer<'static>>>, verification: Verification) -> Option<Self> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(
-            configured.clone().unwrap_or_else(|| rustls_native_certs::load_native_certs().certs),
-        );
+        match &configured {
+            Some(certificates) => roots.add_parsable_certificates(authorities(certificates)),
+            None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+        };
         let configured = configured.unwrap_or_default();
-        (!roots.is_empty()).then(|| Self { roots, configured, verification, ..Self::default() })
+        let is_usable = !roots.is_empty() || configured.iter().any(|certificate| parse(certificate).is_ok());
+        is_usable.then(|| Self { roots, configured, verification, ..Self::default() })
     }
 
     /// Builds a configuration without ALPN.
@@ -299,6 +302,18 @@ mod tests {
                     accepts(&Trust::new(Some(vec![configured.clone()]), verification).unwrap(), server, host)
                 });
             assert_eq!(verdicts, expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_configured_certificate_that_is_no_authority_stands_only_for_itself() {
+        for is_ca in [IsCa::ExplicitNoCa, IsCa::NoCa] {
+            let mut own = params("other", &["other"]);
+            own.is_ca = is_ca;
+            let own = CertifiedIssuer::self_signed(own, KeyPair::generate().unwrap()).unwrap();
+            let trust = Trust::new(Some(vec![own.der().clone()]), Verification::Full).unwrap();
+            assert!(accepts(&trust, own.der(), "other"));
+            assert!(!accepts(&trust, &issue(&params("db", &["db"]), &own), "db"));
         }
     }
 

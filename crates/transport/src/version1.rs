@@ -11,6 +11,8 @@ use rustls::sign::public_key_to_spki;
 use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate, X509Version};
 
+use crate::authority::is_authority;
+
 /// Parses the certificate, and returns it if it is X.509 version 1.
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let (rest, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -72,7 +74,8 @@ fn is_signed_by(
     let algorithms = supported.all.iter().filter(|algorithm| {
         algorithm.signature_alg_id().get(2..).is_some_and(|known| known.starts_with(identifier))
     });
-    authority.subject().as_raw() == certificate.issuer().as_raw()
+    is_authority(&authority)
+            && authority.subject().as_raw() == certificate.issuer().as_raw()
             && *signature_algorithm == certificate.tbs_certificate.signature
             // Name constraints are not evaluated here, so a CA that has any is not accepted.
             && matches!(authority.name_constraints(), Ok(None))
