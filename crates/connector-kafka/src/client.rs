@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krafka::admin::ListTopicsOptions;
+use krafka::admin::{DescribeTopicsOptions, PartitionDescription};
 use krafka::auth::AuthConfig;
+use krafka::error::ErrorCode;
 use krafka::producer::{Acks, Producer};
-use krafka::{Compression, Kafka, KafkaBuilder, KrafkaError, PartitionInfo};
+use krafka::{Compression, Kafka, KafkaBuilder, KrafkaError};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use zwerm_connector::{Context, Failure, Secret};
@@ -18,13 +19,13 @@ use crate::round::{Refusal, Round};
 use crate::settings::{MAX_RECORD_BYTES, Mechanism, Sasl, Settings};
 use crate::thread::ClientThread;
 
-/// The limit for connecting, and for listing the topics.
+/// The limit for connecting, and for describing topics.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long to wait for a producer ID before writing without one. It outlasts one broker that does not respond.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(15);
 /// For how long records are retried with their sequence numbers. It exceeds the five minutes that a quota can delay them.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
-/// The largest response. It bounds the list of topics, which holds only what the brokers report.
+/// The largest response. The library reads the metadata of all topics when it connects.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// The sink forms the batches and flushes them, so the library's own limits are set out of reach.
 const MAX_REQUEST_BYTES: usize = MAX_RECORD_BYTES + (16 << 20);
@@ -81,12 +82,12 @@ impl Client {
         self.handles.producer.metrics().producer.retries
     }
 
-    /// Returns the partitions of each topic whose name starts with `prefix`.
-    pub(crate) async fn list_topics(
+    /// Returns the partitions of those topics that exist and that the user may see.
+    pub(crate) async fn describe_topics(
         &self,
-        prefix: &str,
-    ) -> Result<HashMap<String, Vec<PartitionInfo>>, Failure> {
-        self.caller.call(Arc::clone(&self.handles).list_topics(prefix.to_owned())).await
+        names: Vec<String>,
+    ) -> Result<HashMap<String, Vec<PartitionDescription>>, Failure> {
+        self.caller.call(Arc::clone(&self.handles).describe_topics(names)).await
     }
 
     /// Starts writing a round, which continues while nobody waits for it.
@@ -150,8 +151,6 @@ struct Handles {
     is_idempotent: bool,
     /// It has its own connections, because a broker does not read from one that has exceeded a quota.
     metadata: Kafka,
-    /// It never writes, but only a producer can read the partitions that `metadata` has cached.
-    metadata_cache: Producer,
 }
 
 impl Handles {
@@ -183,20 +182,27 @@ impl Handles {
             }
             Ok(producer) => (producer?, wants_idempotence),
         };
-        let cache = metadata.producer().idempotent(false).max_block(Duration::ZERO).metrics_push(false);
-        Ok(Self { producer, is_idempotent, metadata_cache: cache.build().await?, metadata })
+        Ok(Self { producer, is_idempotent, metadata })
     }
 
-    async fn list_topics(
+    async fn describe_topics(
         self: Arc<Self>,
-        prefix: String,
-    ) -> krafka::Result<HashMap<String, Vec<PartitionInfo>>> {
+        names: Vec<String>,
+    ) -> krafka::Result<HashMap<String, Vec<PartitionDescription>>> {
         let mut topics = HashMap::new();
-        for name in self.metadata.admin().list_topics(ListTopicsOptions::default()).await? {
-            if name.starts_with(&prefix) {
-                // A topic has no partitions while it is being created.
-                let partitions = self.metadata_cache.partitions_for(&name).await.unwrap_or_default();
-                topics.insert(name, partitions);
+        for (name, result) in
+            self.metadata.admin().describe_topics(names, DescribeTopicsOptions::default()).await?
+        {
+            match result {
+                Ok(topic) => drop(topics.insert(name, topic.partitions)),
+                Err(KrafkaError::Broker {
+                    code:
+                        ErrorCode::UnknownTopicOrPartition
+                        | ErrorCode::TopicAuthorizationFailed
+                        | ErrorCode::InvalidTopic,
+                    ..
+                }) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(topics)

@@ -3,11 +3,13 @@
 //! A broker recognizes a repeated batch only while the library retries it by itself. A slow round therefore stays in flight
 //! while its delay is reported, and is never sent again. Start at [`Writer::finish_round`].
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use krafka::KrafkaError;
+use krafka::admin::PartitionDescription;
 use krafka::error::ErrorCode;
-use krafka::{KrafkaError, PartitionInfo};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use zwerm_connector::{Context, Failure, FailureKind, Rejection, SendError};
@@ -69,10 +71,13 @@ impl<'a> Writer<'a> {
             topics: Topics::default(),
             in_flight: None,
         };
-        writer.list_topics().await?;
-        let topic = settings.topic.prefix();
-        if settings.topic.is_constant() && writer.topics.partitions(topic).is_none() {
-            return Err(Failure::configuration(errors::unknown_topic(topic)));
+        if settings.topic.is_constant() {
+            let topic = settings.topic.prefix();
+            writer.describe_topics(vec![topic]).await?;
+            writer
+                .topics
+                .partitions(topic)
+                .ok_or_else(|| Failure::configuration(errors::unknown_topic(topic)))?;
         }
         Ok(writer)
     }
@@ -90,7 +95,7 @@ impl<'a> Writer<'a> {
         debug_assert!(!self.is_writing());
         let Some(first) = records.first() else { return Ok(()) };
         if self.topics.is_outdated_for(first) {
-            self.list_topics().await?;
+            self.describe_topics(records.iter().map(|outgoing| outgoing.topic()).collect()).await?;
         }
         if self.condition != Condition::Usable {
             return Ok(());
@@ -129,10 +134,12 @@ impl<'a> Writer<'a> {
         ))))
     }
 
-    async fn list_topics(&mut self) -> Result<(), Failure> {
+    /// Reads the metadata of these topics, and of those that are in use.
+    async fn describe_topics(&mut self, wanted: Vec<&str>) -> Result<(), Failure> {
         let requested = Instant::now();
-        let list = self.client.list_topics(self.settings.topic.prefix()).await?;
-        if self.topics.update(list, requested) {
+        let names: HashSet<_> = wanted.into_iter().chain(self.topics.known()).map(str::to_owned).collect();
+        let list = self.client.describe_topics(names.iter().cloned().collect()).await?;
+        if self.topics.update(list, names, requested) {
             self.condition = Condition::Stale;
         }
         Ok(())
@@ -150,16 +157,19 @@ impl<'a> Writer<'a> {
 
     /// Looks for the cause of a delay, which the library does not disclose. Abandons the round if a partition is gone.
     async fn check(&mut self, round: &Round, is_retrying: bool) -> Result<(), Failure> {
-        self.list_topics().await?;
+        self.describe_topics(Vec::new()).await?;
         let waiting = round.batches.iter().filter(|batch| !batch.is_stored());
-        let partitions: Option<Vec<_>> =
-            waiting.map(|batch| self.topics.partitions(&batch.topic)?.get(batch.partition)).collect();
+        let partitions: Option<Vec<_>> = waiting
+            .map(|batch| Some((&*batch.topic, self.topics.partitions(&batch.topic)?.get(batch.partition)?)))
+            .collect();
         let Some(partitions) = partitions else {
             self.condition = Condition::Stale;
             self.in_flight = None;
             return Ok(());
         };
-        if let Some(PartitionInfo { topic, partition, .. }) = partitions.iter().find(|info| info.leader < 0) {
+        if let Some((topic, PartitionDescription { partition, .. })) =
+            partitions.iter().find(|(_, info)| info.leader.is_none())
+        {
             // Once the library has waited for a leader, it wakes every millisecond for as long as the producer exists.
             self.condition = Condition::Stale;
             return Err(Failure::temporary(format!(
@@ -167,13 +177,14 @@ impl<'a> Writer<'a> {
             )));
         }
         match partitions.first() {
-            Some(partition) if is_retrying => Err(self.describe_retries(partition)),
+            Some((topic, partition)) if is_retrying => Err(self.describe_retries(topic, partition)),
             _ => Ok(()),
         }
     }
 
-    fn describe_retries(&self, info: &PartitionInfo) -> Failure {
-        let PartitionInfo { topic, partition, leader, isr, replicas, .. } = info;
+    fn describe_retries(&self, topic: &str, info: &PartitionDescription) -> Failure {
+        let PartitionDescription { partition, leader, isr, replicas, .. } = info;
+        let leader = leader.unwrap_or(-1);
         let cause = self.client.take_connection_failure();
         let mut failure =
             cause.unwrap_or_else(|| Failure::temporary("check min.insync.replicas and the leader's log"));

@@ -24,11 +24,12 @@ const SCRAM: &str = "ca = 'ca.pem'\nsasl = 'scram-sha-512'\nuser = 'zwerm'\npass
 #[tokio::test]
 #[ignore = "needs another broker: ./tests/run --peers"]
 async fn kafka_loses_nothing_across_a_change_of_partition_leader() -> Result<()> {
-    let kafka = Kafka::start(2).await?;
+    let kafka = Kafka::start(3).await?;
     for command in [
         &format!("password {PASSWORD}"),
-        // Broker 2 leads all five partitions.
-        "create numbered 5 2 1",
+        // Broker 2 leads all five partitions, and broker 3 is next.
+        "create numbered 5 2 3 1",
+        "configure numbered min.insync.replicas 2",
         "create site.a 1 1",
         "create site.b 1 1",
         "create wide 100 1",
@@ -96,9 +97,9 @@ async fn kill_the_leader_in_mid_stream(kafka: &Kafka, cluster: &ConnectorCluster
     publish_until(1_000).await?;
     cluster.wait_for("plant", "the first part", |row| row.lag_messages == 0).await?;
     // A stopped leader leaves the next requests in flight, so that killing it certainly interrupts them.
-    kafka.signal_second_broker(Signal::STOP)?;
+    kafka.signal(2, Signal::STOP)?;
     publish_until(2_000).await?;
-    kafka.signal_second_broker(Signal::KILL)?;
+    kafka.signal(2, Signal::KILL)?;
     publish_until(MESSAGES_PER_CLIENT).await?;
     let row = cluster.wait_for("plant", "an empty queue", |row| row.lag_messages == 0).await?;
     ensure!(row.workers[0].skipped.is_empty(), "{row:?}");
@@ -111,7 +112,7 @@ fn check_numbered(records: &[Record]) -> Result<()> {
     let mut leaderships = BTreeSet::new();
     for record in records.iter().filter(|record| record.topic == "numbered") {
         sequences.entry(&record.key).or_default().record(number_of(record.value.as_bytes())?)?;
-        ensure!(record.leader == 1, "{record:?}");
+        ensure!(record.leader == 3, "{record:?}");
         ids.insert(&record.headers["zwerm_id"]);
         leaderships.insert((record.partition, record.leader_epoch == 0));
     }

@@ -134,6 +134,7 @@ async fn the_first_of_several_rejections_is_reported() {
 async fn a_deleted_topic_ends_the_wait_for_its_records() {
     let fixture = Fixture::start().await;
     let mut sink = fixture.sink().await;
+    sink.send(&fixture.batch("a")).await.unwrap();
     fixture.broker.delete_topic("mqtt.a");
     let error = sink.send(&fixture.batch("a")).await.unwrap_err();
     assert!(

@@ -1,4 +1,4 @@
-//! Runs one or two Apache Kafka brokers on loopback ports. Broker 1 is also the controller, so broker 2 can be killed.
+//! Runs up to three Apache Kafka brokers on loopback ports. Broker 1 is also the controller, so the others can be killed.
 //!
 //! Start at [`Kafka::start`].
 
@@ -95,9 +95,9 @@ impl Kafka {
         format!("127.0.0.1:{}", self.ports.port(3 * broker + listener as u16))
     }
 
-    /// Sends a signal to broker 2.
-    pub(super) fn signal_second_broker(&self, signal: Signal) -> Result<()> {
-        send_signal(self.brokers[1].id().context("the broker has exited")?, signal)
+    /// Sends a signal to a broker.
+    pub(super) fn signal(&self, broker: usize, signal: Signal) -> Result<()> {
+        send_signal(self.brokers[broker - 1].id().context("the broker has exited")?, signal)
     }
 
     /// Runs a command of `KafkaTool.java` that changes something.
