@@ -1,6 +1,6 @@
 //! Encodes one column of a batch as an array parameter, in PostgreSQL's binary format.
 //!
-//! Start at [`Array::encode`].
+//! Start at [`Array::encode_rows`].
 
 use std::error::Error;
 use std::fmt;
@@ -9,10 +9,10 @@ use bytes::BytesMut;
 use jiff::Timestamp;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use zwerm_connector::Rejection;
+use zwerm_connector::json::{repair, trim};
 
-use crate::columns::{Cell, Field, Source};
+use crate::columns::{Cell, Field, Row, Source};
 use crate::conversion::Conversion;
-use crate::repair::{repair, trim};
 
 /// The start of the year 2000, from which PostgreSQL counts, in milliseconds since the Unix epoch.
 const POSTGRES_EPOCH_MS: i64 = 946_684_800_000;
@@ -44,7 +44,7 @@ impl Encoding {
     }
 
     /// Returns the type of the array.
-    pub(crate) fn array(self) -> Type {
+    fn array(self) -> Type {
         match self {
             Self::Text | Self::Converted(_) | Self::Json => Type::TEXT_ARRAY,
             Self::Bytes => Type::BYTEA_ARRAY,
@@ -53,7 +53,7 @@ impl Encoding {
         }
     }
 
-    fn element(self) -> Type {
+    pub(crate) fn element(self) -> Type {
         match self {
             Self::Text | Self::Converted(_) | Self::Json => Type::TEXT,
             Self::Bytes => Type::BYTEA,
@@ -73,8 +73,26 @@ impl fmt::Debug for Array {
     }
 }
 
+/// Pairs the arrays of a batch with their types.
+pub(crate) fn parameters<'a>(
+    arrays: &'a [Array],
+    encodings: &[Encoding],
+) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
+    arrays.iter().zip(encodings).map(|(array, encoding)| (array as _, encoding.array())).collect()
+}
+
 impl Array {
-    /// Fails if a value cannot be expressed as text, or is ambiguous.
+    /// Returns one array for each column. Fails if a value cannot be expressed as text, or is ambiguous.
+    pub(crate) fn encode_rows<'a>(
+        encodings: &[Encoding],
+        rows: &(impl ExactSizeIterator<Item = &'a Row> + Clone),
+    ) -> Result<Vec<Self>, Rejection> {
+        let column = |(index, encoding): (usize, &Encoding)| {
+            Self::encode(*encoding, Clone::clone(rows).map(|row| &row[index]))
+        };
+        encodings.iter().enumerate().map(column).collect()
+    }
+
     pub(crate) fn encode<'a>(
         encoding: Encoding,
         cells: impl ExactSizeIterator<Item = &'a Cell> + Clone,

@@ -9,10 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use zwerm_connector::{Message, MessageId, Metadata, Pointer, Rejection, Template};
-
-use crate::json::{Document, Path};
-use crate::repair::repair;
+use zwerm_connector::json::Document;
+use zwerm_connector::{Message, MessageId, Pointer, Rejection, Template};
 
 /// The name, the source and the SQL definition of each column of the default table.
 pub(crate) const DEFAULT_COLUMNS: [(&str, Field, &str); 9] = [
@@ -50,7 +48,7 @@ pub(crate) enum Field {
 pub(crate) enum Source {
     Field(Field),
     Template(Template),
-    Pointer(Path),
+    Pointer(Pointer),
 }
 
 /// One entry of the setting `columns`.
@@ -78,7 +76,7 @@ impl TryFrom<WrittenMapping> for Mapping {
         let source = match (written.field, written.template, written.pointer) {
             (Some(field), None, None) => Source::Field(field),
             (None, Some(template), None) => Source::Template(template),
-            (None, None, Some(pointer)) => Source::Pointer(Path::from(&pointer)),
+            (None, None, Some(pointer)) => Source::Pointer(pointer),
             _ => return Err("expected exactly one of field, template and pointer"),
         };
         Ok(Self { source, is_required: written.required })
@@ -161,12 +159,6 @@ impl Layout {
         let payload = message.payload();
         let document = LazyCell::new(|| Document::parse(payload));
         let fits_jsonb = || document.is_some_and(|document| document.fits_jsonb);
-        let repaired = LazyCell::new(|| {
-            let json = document.is_none().then(|| repair(payload))??;
-            Some(Message::new(Metadata::clone(message), json.into()))
-        });
-        let readable = || repaired.as_ref().unwrap_or(message);
-        let json = LazyCell::new(|| document.or_else(|| Document::parse(repaired.as_ref()?.payload())));
         let mut lacks_json = false;
         let mut row = Vec::with_capacity(self.columns.len());
         for (name, mapping) in &self.columns {
@@ -179,21 +171,21 @@ impl Layout {
                 Source::Field(Field::Payload) if document.is_none() => Cell::NotJson(payload.clone()),
                 Source::Field(Field::PayloadRaw) if self.has_payload_column && fits_jsonb() => Cell::Null,
                 Source::Field(field) => field.cell(message),
-                Source::Template(template) => {
-                    match template.render(message).or_else(|_| template.render(readable())) {
-                        Ok(text) => Cell::Plain(text.into()),
-                        Err(rejection) if rejection.reason == "too_large" => return Err(rejection),
-                        Err(rejection) => {
-                            lacks_json |= matches!(rejection.reason, "not_json" | "not_text");
-                            Cell::Null
-                        }
+                Source::Template(template) => match template.render(message) {
+                    Ok(text) => Cell::Plain(text.into()),
+                    Err(rejection) if rejection.reason == "too_large" => return Err(rejection),
+                    Err(rejection) => {
+                        lacks_json |= matches!(rejection.reason, "not_json" | "not_text");
+                        Cell::Null
                     }
-                }
-                Source::Pointer(path) if path.is_root() && document.is_none() && !payload.is_empty() => {
+                },
+                Source::Pointer(pointer)
+                    if pointer.as_str().is_empty() && document.is_none() && !payload.is_empty() =>
+                {
                     Cell::NotJson(payload.clone())
                 }
-                Source::Pointer(path) => match *json {
-                    Some(json) => Cell::from_json(readable().payload(), json.find(path)),
+                Source::Pointer(pointer) => match message.json() {
+                    Some(json) => Cell::from_json(json.as_bytes(), pointer.find(json)),
                     None => {
                         lacks_json = true;
                         Cell::Null

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::join3;
 use futures::stream::poll_fn;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -16,13 +17,15 @@ use tokio_util::task::AbortOnDropHandle;
 use zwerm_connector::{Context, Failure, FailureKind, Secret, SecretFile, Secrets, TlsFiles};
 
 use crate::errors;
-use crate::settings::Settings;
+use crate::settings::{Settings, literal};
 use crate::url::{Server, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for logging in at each of several hosts, unless the URL has `connect_timeout`.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The server gives up before the client does, so that abandoned statements neither pile up behind a lock nor commit later.
+const BEGIN: &str = "BEGIN; SET LOCAL statement_timeout = '25s'";
 
 /// Where and how to connect.
 pub(crate) struct Target<'a> {
@@ -44,6 +47,8 @@ pub(crate) struct Connection {
     pub(crate) password: Option<Secret>,
     /// The version and the address of the server.
     pub(crate) description: String,
+    /// The statements that start a transaction with the settings of the URL.
+    pub(crate) begin: String,
     _reader: AbortOnDropHandle<()>,
 }
 
@@ -103,7 +108,11 @@ impl Connection {
         };
         let (client, version, reader) = opened.map_err(|error| errors::failure(&error, password.as_ref()))?;
         let description = format!("PostgreSQL {version} at {}", server.address);
-        Ok(Self { client, password, description, _reader: reader })
+        let settings = target.url.conversion_settings.iter().map(|(name, value)| {
+            format!("; SELECT pg_catalog.set_config('{name}', {}, true)", literal(value))
+        });
+        let begin = BEGIN.to_owned() + &settings.collect::<String>();
+        Ok(Self { client, password, description, begin, _reader: reader })
     }
 
     /// Awaits an operation that does not involve a message.
@@ -115,12 +124,22 @@ impl Connection {
     }
 
     pub(crate) async fn execute(&self, sql: &str) -> Result<(), Failure> {
-        self.call(self.client.batch_execute(sql)).await
+        self.call(self.client.batch_execute(&format!("{}; {sql}; COMMIT", self.begin))).await
     }
 
     /// Runs a query about the table whose quoted name is `$1`.
     pub(crate) async fn query(&self, sql: &str, table: &str) -> Result<Vec<Row>, Failure> {
-        self.call(self.client.query_typed(sql, &[(&table, Type::TEXT)])).await
+        let Self { client, begin, .. } = self;
+        self.call(async {
+            let (begun, rows, ended) = join3(
+                client.batch_execute(begin),
+                client.query_typed(sql, &[(&table, Type::TEXT)]),
+                client.batch_execute("COMMIT"),
+            )
+            .await;
+            begun.and(rows).and_then(|rows| ended.map(|()| rows))
+        })
+        .await
     }
 }
 

@@ -69,6 +69,12 @@ pub(crate) fn from_insert(error: &Error, layout: &Layout, password: Option<&Secr
     }
 }
 
+/// Converts an error that the server has caught for one row, while it accepted a later one.
+pub(crate) fn of_row(code: &str, message: &str, password: Option<&Secret>) -> Rejection {
+    let reason = if let Cause::Row(reason) = cause(code, "") { reason } else { "invalid_value" };
+    Rejection::new(reason, describe_text(message, Some(code), password))
+}
+
 /// Converts an error that no message is to blame for.
 pub(crate) fn failure(error: &Error, password: Option<&Secret>) -> Failure {
     let text = describe(error, password);
@@ -113,12 +119,16 @@ pub(crate) fn describe(error: &Error, password: Option<&Secret>) -> String {
         (None, Some(source)) => (format!("{error}: {source}"), None),
         (None, None) => (error.to_string(), None),
     };
+    describe_text(&text, code, password)
+}
+
+fn describe_text(text: &str, code: Option<&str>, password: Option<&Secret>) -> String {
     let clean = |text: &str, limit: usize| -> String {
         let text = password.map_or_else(|| text.to_owned(), |password| password.redact(text));
         text.chars().take(limit).map(|char| if char.is_control() { ' ' } else { char }).collect()
     };
     let code = code.map(|code| format!(" (SQLSTATE {})", clean(code, 5))).unwrap_or_default();
-    format!("PostgreSQL: {}{code}", clean(&text, MAX_MESSAGE_CHARS))
+    format!("PostgreSQL: {}{code}", clean(text, MAX_MESSAGE_CHARS))
 }
 
 #[cfg(test)]

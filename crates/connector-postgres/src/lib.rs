@@ -10,11 +10,10 @@ mod columns;
 mod connection;
 mod conversion;
 mod errors;
-mod json;
 mod pool;
 mod probe;
-mod repair;
 mod settings;
+mod sift;
 mod sink;
 mod table;
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Inserts batches, each with one statement and therefore in one transaction.
 
-use zwerm_connector::{BatchLimits, Context, Failure, FailureKind, Message, Rejection, SendError, Sink};
+use zwerm_connector::{
+    BatchLimits, Context, Failure, FailureKind, Message, Rejection, Rejections, SendError, Sink,
+};
 
 use crate::columns::{Cell, Row};
 use crate::connection::Connection;
@@ -60,5 +62,19 @@ impl Sink for PostgresSink<'_> {
             self.open = None;
         }
         result
+    }
+
+    async fn sift(&mut self, batch: &[Row]) -> Option<Result<Rejections, SendError>> {
+        let (connection, insert) = self.open.as_ref()?;
+        match insert.sift(connection, self.settings, batch).await {
+            // The table has been altered, or the user may not run PL/pgSQL. An ordinary insert handles both.
+            Err(SendError::Failed(failure)) if failure.kind == FailureKind::Configuration => None,
+            result => {
+                if result.as_ref().is_err_and(|error| !error.is_rejection()) {
+                    self.open = None;
+                }
+                Some(result)
+            }
+        }
     }
 }

@@ -5,15 +5,15 @@
 use std::collections::{BTreeSet, HashMap};
 
 use futures::future::join3;
-use tokio_postgres::types::{ToSql, Type};
-use zwerm_connector::{Failure, SendError};
+use zwerm_connector::{Failure, Rejections, SendError};
 
-use crate::array::{Array, Encoding};
+use crate::array::{Array, Encoding, parameters};
 use crate::columns::Row;
 use crate::connection::{Connection, get, limited};
 use crate::conversion::Conversion;
 use crate::errors;
 use crate::settings::{Settings, quote, quote_all};
+use crate::sift::Sift;
 
 /// The name of each column, and its [`ColumnType`]. Domains are resolved, and length modifiers are left
 /// out, because a cast to either would truncate a value that is too long. Assigning it to the column rejects it instead.
@@ -37,9 +37,6 @@ const UNIQUE_INDEXES: &str = "
     FROM pg_catalog.pg_index
     WHERE indrelid = pg_catalog.to_regclass($1::text)
         AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL";
-
-/// The server gives up before the client does, so that abandoned statements neither pile up behind a lock nor commit later.
-const BEGIN: &str = "BEGIN; SET LOCAL statement_timeout = '25s'";
 
 /// The type of a column.
 #[derive(Debug)]
@@ -91,6 +88,7 @@ pub(crate) struct Insert {
     sql: String,
     /// A query with the same parameters, which returns the converted values as text.
     preview: String,
+    sift: Sift,
     encodings: Vec<Encoding>,
 }
 
@@ -137,7 +135,7 @@ impl Insert {
         let texts = list(&|number, _, found| format!("c{number}::{}::text", found.name));
         let arrays = list(&|number, _, _| format!("${number}"));
         let aliases = list(&|number, _, _| format!("c{number}"));
-        let batch = format!("unnest({arrays}) AS batch ({aliases})");
+        let batch = |arrays: &str| format!("unnest({arrays}) AS batch ({aliases})");
         let comparisons = names().zip(columns).map(|(name, (_, found))| {
             format!("pg_catalog.pg_typeof((NULL::{table}).{})::oid = '{}'", quote(name), found.declared)
         });
@@ -148,14 +146,30 @@ impl Insert {
             format!(" ON CONFLICT ({}) DO NOTHING", quote_all(idempotency_key))
         };
         let targets = quote_all(names());
+        let insert = |arrays: &str, into: &str| {
+            format!(
+                "WITH inserted AS (INSERT INTO {table} ({targets}) SELECT {casts} FROM {} \
+                 WHERE {is_unaltered}{conflict}) SELECT true {into} WHERE {is_unaltered}",
+                batch(arrays)
+            )
+        };
+        let encodings: Vec<_> = columns.iter().map(|(encoding, _)| *encoding).collect();
         Self {
-            sql: format!(
-                "WITH inserted AS (INSERT INTO {table} ({targets}) SELECT {casts} FROM {batch} \
-                 WHERE {is_unaltered}{conflict}) SELECT true WHERE {is_unaltered}"
-            ),
-            preview: format!("SELECT {texts} FROM {batch}"),
-            encodings: columns.iter().map(|(encoding, _)| *encoding).collect(),
+            sql: insert(&arrays, ""),
+            preview: format!("SELECT {texts} FROM {}", batch(&arrays)),
+            sift: Sift::new(layout, &encodings, insert),
+            encodings,
         }
+    }
+
+    /// Commits the rows that the server accepts, and returns the others.
+    pub(crate) async fn sift(
+        &self,
+        connection: &Connection,
+        settings: &Settings,
+        rows: &[Row],
+    ) -> Result<Rejections, SendError> {
+        self.sift.execute(connection, settings, &self.encodings, rows).await
     }
 
     /// Commits all rows or none.
@@ -196,19 +210,11 @@ impl Insert {
         rows: &[Row],
         end: &str,
     ) -> Result<Vec<tokio_postgres::Row>, SendError> {
-        let mut arrays = Vec::with_capacity(self.encodings.len());
-        for (index, encoding) in self.encodings.iter().enumerate() {
-            arrays.push(
-                Array::encode(*encoding, rows.iter().map(|row| &row[index]))
-                    .map_err(SendError::Unconvertible)?,
-            );
-        }
-        let typed = arrays.iter().zip(&self.encodings);
-        let parameters: Vec<(&(dyn ToSql + Sync), Type)> =
-            typed.map(|(array, encoding)| (array as _, encoding.array())).collect();
+        let arrays = Array::encode_rows(&self.encodings, &rows.iter()).map_err(SendError::Unconvertible)?;
+        let parameters = parameters(&arrays, &self.encodings);
         let client = &connection.client;
         let requests = join3(
-            client.batch_execute(BEGIN),
+            client.batch_execute(&connection.begin),
             client.query_typed(sql, &parameters),
             client.batch_execute(end),
         );

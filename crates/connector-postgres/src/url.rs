@@ -14,6 +14,10 @@ pub(crate) const TLS_SETTINGS: &str = "use the settings tls, tls_mode, ca, cert 
 const PASSED_ON: [&str; 5] =
     ["application_name", "channel_binding", "connect_timeout", "options", "target_session_attrs"];
 
+/// The server settings that change how a value is converted, or which table a name means.
+const CONVERSION_SETTINGS: [&str; 6] =
+    ["datestyle", "intervalstyle", "lc_monetary", "search_path", "timezone", "timezone_abbreviations"];
+
 /// A valid URL.
 #[derive(Debug)]
 pub(crate) struct Url {
@@ -23,6 +27,8 @@ pub(crate) struct Url {
     pub(crate) tls_mode: Option<TlsMode>,
     /// Whether `options` says in which order dates have their day and month.
     pub(crate) has_date_style: bool,
+    /// The [`CONVERSION_SETTINGS`] in `options`, which a pooler may drop.
+    pub(crate) conversion_settings: Vec<(String, String)>,
 }
 
 /// One of the hosts of a URL.
@@ -77,11 +83,33 @@ impl Url {
             all.get_hosts().iter().zip(all.get_ports()).map(|(host, port)| Server::new(&all, host, *port));
         let servers =
             servers.collect::<Option<Vec<_>>>().filter(|servers| !servers.is_empty()).ok_or(EXPECTED)?;
-        let options = all.get_options().unwrap_or_default().to_ascii_lowercase();
-        let style = options.split_once("datestyle").unwrap_or_default().1;
-        let has_date_style = ["dmy", "mdy", "ymd"].iter().any(|order| style.contains(order));
-        Ok(Self { servers, tls_mode, has_date_style })
+        let conversion_settings = conversion_settings(all.get_options().unwrap_or_default());
+        let has_date_style = conversion_settings.iter().any(|(name, value)| {
+            name == "datestyle"
+                && ["dmy", "mdy", "ymd"].iter().any(|order| value.to_ascii_lowercase().contains(order))
+        });
+        Ok(Self { servers, tls_mode, has_date_style, conversion_settings })
     }
+}
+
+/// Reads `-c NAME=VALUE` and `--NAME=VALUE` as the server does: white space separates them, unless a backslash escapes it.
+fn conversion_settings(options: &str) -> Vec<(String, String)> {
+    let mut words = vec![String::new()];
+    let mut characters = options.chars();
+    while let Some(character) = characters.next() {
+        if character.is_ascii_whitespace() {
+            words.push(String::new());
+        } else if let Some(word) = words.last_mut() {
+            word.extend(if character == '\\' { characters.next() } else { Some(character) });
+        }
+    }
+    let setting = |word: &String| {
+        let (name, value) =
+            word.strip_prefix("-c").or(word.strip_prefix("--")).unwrap_or(word).split_once('=')?;
+        let name = name.to_ascii_lowercase().replace('-', "_");
+        CONVERSION_SETTINGS.contains(&name.as_str()).then(|| (name, value.to_owned()))
+    };
+    words.iter().filter_map(setting).collect()
 }
 
 impl Server {
@@ -114,5 +142,19 @@ impl Server {
         }
         let address = if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") };
         Some(Self { address, config })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conversion_settings_are_read_in_each_form() {
+        let found = conversion_settings(
+            r"-c DateStyle=ISO,\ DMY  -cTimeZone=UTC --search-path=a endpoint=x -c work_mem=1",
+        );
+        let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        assert_eq!(found, ["datestyle=ISO, DMY", "timezone=UTC", "search_path=a"]);
     }
 }

@@ -1,13 +1,12 @@
 //! The conditions in `where`, which select the messages that a connector delivers.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use serde::Deserialize;
 use serde_json::{Number, Value};
 
-use crate::message::Message;
-use crate::template::Pointer;
+use crate::json::Pointer;
+use crate::message::{Message, NotJson};
 
 /// One entry of `where`: a subject and a test.
 #[derive(Debug, Clone, Deserialize)]
@@ -16,10 +15,6 @@ pub struct Condition {
     subject: Subject,
     test: Test,
 }
-
-/// A condition on the payload cannot be evaluated, because the payload is not JSON. The condition counts as false.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NotJson;
 
 #[derive(Debug, Clone)]
 enum Subject {
@@ -103,23 +98,29 @@ impl Condition {
     /// Returns whether a message meets the condition. A missing subject fails every test except `exists = false`.
     ///
     /// # Errors
-    /// Fails if the subject is in the payload, and the payload is not JSON.
+    /// Fails if the subject is in the payload, and the payload is not JSON. The condition then counts as false.
     pub fn matches(&self, message: &Message) -> Result<bool, NotJson> {
-        let text = |text: &str| Cow::Owned(Value::from(text));
+        let text = |text: &str| Value::from(text);
         let value = match &self.subject {
-            Subject::Pointer(pointer) => pointer.find(message.json().ok_or(NotJson)?).map(Cow::Borrowed),
+            // The value need not have an exact form.
+            Subject::Pointer(pointer) if matches!(self.test, Test::Exists(_)) => {
+                pointer.find(message.json().ok_or(NotJson)?).map(|_| Value::Null)
+            }
+            Subject::Pointer(pointer) => message.value_at(pointer)?,
             Subject::Field(Field::Topic) => Some(text(&message.topic)),
             Subject::Field(Field::Client) => Some(text(&message.client)),
             Subject::Field(Field::User) => message.user.as_deref().map(text),
         };
-        Ok(match (&self.test, value.as_deref()) {
+        Ok(match (&self.test, value.as_ref()) {
             (Test::Exists(expected), value) => value.is_some() == *expected,
             (_, None) => false,
             (Test::Equals(expected), Some(value)) => is_equal(value, expected),
             (Test::NotEquals(expected), Some(value)) => !is_equal(value, expected),
-            (Test::Compares(order, limit), Some(value)) => {
-                value.as_number().and_then(|number| compare(number, limit)) == Some(*order)
-            }
+            (Test::Compares(order, limit), Some(value)) => match value.as_str() {
+                Some("Infinity") => order.is_gt(),
+                Some("-Infinity") => order.is_lt(),
+                _ => value.as_number().and_then(|number| compare(number, limit)) == Some(*order),
+            },
             (Test::StartsWith(prefix), Some(value)) => {
                 value.as_str().is_some_and(|text| text.starts_with(prefix))
             }

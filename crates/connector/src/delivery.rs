@@ -5,6 +5,8 @@
 //! one at a time, as probes, while the oldest is retried. A rejection is final once the destination has rejected a message,
 //! stored a later one, and rejected the first again. Until then, the queue is held.
 //!
+//! A sink that can [sift](Sink::sift) a batch gathers the same evidence for all of its messages in one request.
+//!
 //! If an outage ends just before a probe, the probe overtakes the suspects. It is then sent again after them, so that the
 //! newest message still arrives last. Start at [`deliver`].
 
@@ -21,7 +23,7 @@ use self::backlog::Backlog;
 use self::destination::Destination;
 use crate::failure::{Failure, Rejection};
 use crate::link::{Event, Link, Reporter};
-use crate::sink::{SendError, Sink};
+use crate::sink::{Rejections, SendError, Sink};
 
 /// From this many rejected messages in a row, the destination is presumed to be at fault.
 const MASS_REJECTION: usize = 10;
@@ -52,6 +54,7 @@ pub async fn deliver<S: Sink>(sink: S, link: Link) -> Failure {
         retried_suspect: 0,
         confirmed: 0,
         is_probe_stored: false,
+        expects_rejections: false,
     };
     let Err(failure) = delivery.run().await;
     failure
@@ -77,6 +80,8 @@ struct Delivery<S: Sink> {
     confirmed: usize,
     /// Whether the message after the confirmed ones was stored as a probe, and need not be sent again.
     is_probe_stored: bool,
+    /// Whether the last batch was sifted and had a bad message, so that the next probably has one too.
+    expects_rejections: bool,
 }
 
 impl<S: Sink> Delivery<S> {
@@ -93,14 +98,14 @@ impl<S: Sink> Delivery<S> {
     async fn send_oldest(&mut self, count: usize) -> Result<(), Failure> {
         loop {
             let started = Instant::now();
-            let outcome = self.destination.sink.send(self.backlog.items(0..count)).await;
+            let outcome = self.send(count).await;
             let is_final = self.confirmed > 0 || self.reporter.stops_on_rejection();
             let failure = match outcome {
-                Ok(()) => {
+                Ok(rejections) => {
                     if count >= self.max_batch && self.may_grow(started.elapsed()) {
                         self.max_batch = self.destination.sink.limits().messages.min(2 * count);
                     }
-                    return self.finish_stored(count).await;
+                    return self.finish_batch(count, rejections).await;
                 }
                 Err(error) if error.is_rejection() && count > 1 => {
                     self.max_batch = count / 2;
@@ -134,6 +139,45 @@ impl<S: Sink> Delivery<S> {
             }
             self.destination.reconnect_after(failure).await?;
         }
+    }
+
+    async fn send(&mut self, count: usize) -> Result<Rejections, SendError> {
+        let (sink, batch) = (&mut self.destination.sink, self.backlog.items(0..count));
+        let mut may_sift = count > 1 && !self.reporter.stops_on_rejection();
+        if may_sift && std::mem::take(&mut self.expects_rejections) {
+            match sink.sift(batch).await {
+                // The rows may depend on each other, and be acceptable together.
+                Some(Err(error)) if error.is_rejection() => may_sift = false,
+                Some(outcome) => return outcome,
+                None => may_sift = false,
+            }
+        }
+        match sink.send(batch).await {
+            Err(error) if may_sift && error.is_rejection() => sink.sift(batch).await.unwrap_or(Err(error)),
+            outcome => outcome.map(|()| Vec::new()),
+        }
+    }
+
+    /// Finishes a batch up to its last stored message. Nothing shows yet that those behind it are at fault.
+    async fn finish_batch(&mut self, count: usize, mut rejections: Rejections) -> Result<(), Failure> {
+        self.expects_rejections = !rejections.is_empty();
+        let mut end = count;
+        while rejections.pop_if(|(index, _)| *index + 1 == end).is_some() {
+            end -= 1;
+        }
+        if end == 0 {
+            (self.suspects, self.max_batch) = (self.suspects.max(count), 1);
+            return Ok(());
+        }
+        let mut next = 0;
+        for (index, rejection) in rejections {
+            if index > next {
+                self.finish_stored(index - next).await?;
+            }
+            self.finish_rejected(rejection).await?;
+            next = index + 1;
+        }
+        self.finish_stored(end - next).await
     }
 
     /// Returns whether twice as large a batch as one that took `elapsed` is unlikely to time out.

@@ -11,10 +11,11 @@ use bytestring::ByteString;
 use serde_json::{Value, json};
 use zwerm_wire::{MessageProperties, QoS, TopicName};
 
-/// The largest payload that is parsed as JSON.
-const MAX_JSON_BYTES: usize = 1 << 20;
-/// The deepest nesting of a payload that counts as JSON.
-const MAX_JSON_DEPTH: usize = 64;
+use crate::json::{Document, Pointer, repair};
+
+/// The payload is not JSON, or the part of it that is needed has no exact form, such as the number `1e400`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NotJson;
 
 /// Identifies a message across retries and failover, so that receivers can discard duplicates. It is written as a UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,7 +59,7 @@ pub struct Metadata {
 pub struct Message {
     metadata: Metadata,
     payload: Bytes,
-    json: OnceLock<Option<Value>>,
+    json: OnceLock<Option<ByteString>>,
 }
 
 impl Deref for Message {
@@ -82,14 +83,21 @@ impl Message {
         &self.payload
     }
 
-    /// Returns the payload as JSON, or `None` if it is not JSON, is too large or is nested too deeply. It is parsed once.
+    /// Returns the payload as valid JSON text, after a [`repair`] if it needs one. Returns `None` if it is not JSON, is too large
+    /// or is nested too deeply. It is parsed once.
     #[must_use]
-    pub fn json(&self) -> Option<&Value> {
-        let parse = || {
-            let text = Some(&self.payload).filter(|payload| payload.len() <= MAX_JSON_BYTES)?;
-            serde_json::from_slice(text).ok().filter(|value| depth(value) <= MAX_JSON_DEPTH)
+    pub fn json(&self) -> Option<&ByteString> {
+        let text_of = |payload: &Bytes| {
+            ByteString::try_from(payload.slice_ref(Document::parse(payload)?.text.as_bytes())).ok()
         };
-        self.json.get_or_init(parse).as_ref()
+        self.json
+            .get_or_init(|| text_of(&self.payload).or_else(|| text_of(&repair(&self.payload)?.into())))
+            .as_ref()
+    }
+
+    /// Returns a part of the JSON payload, if it exists.
+    pub(crate) fn value_at(&self, pointer: &Pointer) -> Result<Option<Value>, NotJson> {
+        pointer.find(self.json().ok_or(NotJson)?).map(serde_json::from_str).transpose().map_err(|_| NotJson)
     }
 
     /// Returns the MQTT 5 properties that are set, as a JSON object.
@@ -120,14 +128,5 @@ impl Message {
     pub fn time(&self) -> String {
         let ms = i64::try_from(self.received_ms).unwrap_or(i64::MAX);
         format!("{:.3}", jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX))
-    }
-}
-
-/// The recursion is bounded, because the parser stops at 128 levels.
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
-        Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
-        _ => 0,
     }
 }

@@ -1,5 +1,6 @@
 //! The interface of endpoints that only write batches. [`deliver`](crate::deliver) runs them.
 
+use std::future::ready;
 use std::time::Duration;
 
 use crate::failure::{Failure, Rejection};
@@ -32,7 +33,19 @@ pub trait Sink: Send {
 
     /// Sends a batch, which is not empty, and returns when the destination has stored it. It must apply a timeout.
     fn send(&mut self, batch: &[Self::Item]) -> impl Future<Output = Result<(), SendError>> + Send;
+
+    /// Stores the acceptable items of a batch in order, and returns the others. The destination must have rejected each of them
+    /// both in its turn and after all others. It returns `None`, and stores nothing, if the destination cannot do that.
+    fn sift(
+        &mut self,
+        _batch: &[Self::Item],
+    ) -> impl Future<Output = Option<Result<Rejections, SendError>>> + Send {
+        ready(None)
+    }
 }
+
+/// The indexes of rejected items in ascending order, with the reasons.
+pub type Rejections = Vec<(usize, Rejection)>;
 
 /// When a batch is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::failure::Rejection;
+use crate::json::{Document, Pointer};
 use crate::message::Message;
 
 /// Everything except the unreserved characters of RFC 3986.
@@ -17,38 +18,6 @@ const URL_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remov
 
 /// How much longer than the payload a result may be. A template can repeat the payload many times.
 const MAX_ADDED_BYTES: usize = 16 << 20;
-
-/// A JSON pointer (RFC 6901).
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
-pub struct Pointer(String);
-
-impl TryFrom<String> for Pointer {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        let has_valid_escapes = text.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
-        if (text.is_empty() || text.starts_with('/')) && has_valid_escapes {
-            Ok(Self(text))
-        } else {
-            Err("expected a JSON pointer such as \"/sensor/value\", or \"\" for the whole payload")
-        }
-    }
-}
-
-impl Pointer {
-    /// Returns the value that it points to.
-    #[must_use]
-    pub fn find<'a>(&self, document: &'a Value) -> Option<&'a Value> {
-        document.pointer(&self.0)
-    }
-
-    /// Returns the pointer as it was written.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
 
 /// How the value of a placeholder is escaped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -196,7 +165,7 @@ impl Template {
                 Part::Placeholder(_, Escape::Url) if in_string => {}
                 Part::Placeholder(_, escape) if in_string => *escape = Escape::JsonText,
                 Part::Placeholder(Source::Payload, Escape::None) => {
-                    *part = Part::Placeholder(Source::Pointer(Pointer(String::new())), Escape::Json);
+                    *part = Part::Placeholder(Source::Pointer(Pointer::default()), Escape::Json);
                 }
                 Part::Placeholder(_, escape) => *escape = Escape::Json,
             }
@@ -217,7 +186,9 @@ impl Template {
                     output.push_str(&pointed(pointer, message)?.to_string());
                 }
                 Part::Placeholder(source, escape) => {
-                    let value = source.text(message)?;
+                    let repaired =
+                        (*source == Source::Payload).then(|| self.repaired_payload(message)).flatten();
+                    let value = repaired.map_or_else(|| source.text(message), |json| Ok(json.into()))?;
                     match escape {
                         Escape::None => output.push_str(&value),
                         Escape::Url => output.extend(utf8_percent_encode(&value, URL_ESCAPED)),
@@ -235,6 +206,14 @@ impl Template {
         }
         Ok(output)
     }
+
+    /// A template that reads the payload as JSON shows all of it in that form too.
+    fn repaired_payload<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        let reads_json =
+            self.parts.iter().any(|part| matches!(part, Part::Placeholder(Source::Pointer(_), _)));
+        (reads_json && Document::parse(message.payload()).is_none())
+            .then(|| message.json().map(|json| &**json))?
+    }
 }
 
 impl Source {
@@ -251,7 +230,7 @@ impl Source {
                 .map_err(|_| Rejection::new("not_text", "the payload is not UTF-8 text"))?
                 .into(),
             Self::Pointer(pointer) => match pointed(pointer, message)? {
-                Value::String(text) => text.into(),
+                Value::String(text) => Cow::Owned(text),
                 other => other.to_string().into(),
             },
             Self::Time => message.time().into(),
@@ -260,9 +239,10 @@ impl Source {
     }
 }
 
-fn pointed<'a>(pointer: &Pointer, message: &'a Message) -> Result<&'a Value, Rejection> {
-    let document = message.json().ok_or_else(|| Rejection::new("not_json", "the payload is not JSON"))?;
-    pointer.find(document).ok_or_else(|| missing(format!("the payload has no value at {}", pointer.0)))
+fn pointed(pointer: &Pointer, message: &Message) -> Result<Value, Rejection> {
+    let value =
+        message.value_at(pointer).map_err(|_| Rejection::new("not_json", "the payload is not JSON"))?;
+    value.ok_or_else(|| missing(format!("the payload has no value at {}", pointer.as_str())))
 }
 
 fn missing(detail: String) -> Rejection {

@@ -8,6 +8,7 @@ mod numbered;
 mod observer;
 mod publish;
 mod relay;
+mod slow_link;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,6 +22,7 @@ pub(crate) use numbered::{Publisher, Sequence, Subscriber, number_of, numbered_p
 pub(crate) use observer::Observer;
 pub(crate) use publish::{publish_and_wait, publish_each};
 pub(crate) use relay::{Direction, Relay};
+pub(crate) use slow_link::{SlowLink, Speed};
 
 /// The timeout for anything that involves a connector. It is longer than the longest delay between two retries.
 pub(crate) const CONNECTOR_DEADLINE: Duration = Duration::from_secs(180);

@@ -1,5 +1,6 @@
 //! The PostgreSQL sink, against a real server that requires TLS and a password.
 
+mod bad_rows;
 mod bench;
 mod devices;
 mod exactly_once;

@@ -43,6 +43,21 @@ fn tests_apply_to_the_payload_and_to_fields() {
 }
 
 #[test]
+fn payloads_that_are_almost_json_are_read() {
+    let is_alarm = condition(json!({"pointer": "/value", "greater_than": 80}));
+    for (payload, expected) in [
+        ("\u{feff}{\"value\":90}", true),
+        ("{\"value\":90}\0", true),
+        (r#"{"value":90,"other":nan,"huge":1e400,"half":"\ud83d"}"#, true),
+        (r#"{"value":inf}"#, true),
+        (r#"{"value":-inf}"#, false),
+        (r#"{"value":nan}"#, false),
+    ] {
+        assert_eq!(is_alarm.matches(&message(payload)), Ok(expected), "{payload}");
+    }
+}
+
+#[test]
 fn only_a_pointer_needs_json_and_an_anonymous_client_has_no_user() {
     let message = Message::new(Metadata { user: None, ..metadata() }, Bytes::from_static(b"on"));
     assert_eq!(condition(json!({"pointer": "", "exists": false})).matches(&message), Err(NotJson));

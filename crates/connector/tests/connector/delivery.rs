@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zwerm_connector::{
     BatchLimits, Event, Failure, FailureKind, Link, Message, MessageId, Metadata, OnRejected, Rejection,
-    Reporter, RuntimeEnd, SendError, Sink, deliver,
+    Rejections, Reporter, RuntimeEnd, SendError, Sink, deliver,
 };
 
 use crate::samples::metadata;
@@ -30,6 +30,7 @@ struct Destination {
     attempts: Vec<(u128, String)>,
     stored: Vec<String>,
     connections: usize,
+    can_sift: bool,
 }
 
 impl Sink for &mut Destination {
@@ -71,6 +72,17 @@ impl Sink for &mut Destination {
         self.stored.extend_from_slice(batch);
         Ok(())
     }
+
+    async fn sift(&mut self, batch: &[String]) -> Option<Result<Rejections, SendError>> {
+        self.can_sift.then(|| {
+            self.attempts.push((self.start.elapsed().as_millis(), format!("sift {}", batch.join(" "))));
+            let is_down = self.outage.as_ref().is_some_and(|(_, attempts)| self.attempts.len() <= *attempts);
+            let is_bad = |item: &String| is_down || item.contains(['?', '#']);
+            self.stored.extend(batch.iter().filter(|item| !is_bad(item)).cloned());
+            let rejected = batch.iter().enumerate().filter(|(_, item)| is_bad(item));
+            Ok(rejected.map(|(index, _)| (index, Rejection::new("rejected", "no"))).collect())
+        })
+    }
 }
 
 fn error_for(mark: char) -> SendError {
@@ -93,6 +105,7 @@ impl Destination {
             attempts: Vec::new(),
             stored: Vec::new(),
             connections: 0,
+            can_sift: false,
         }
     }
 
@@ -161,6 +174,14 @@ async fn a_rejected_batch_is_halved_and_the_rejection_is_checked_with_the_next_m
     assert_eq!(destination.attempts(), at_once_attempts(&["a ? c d", "a ?", "a", "? c", "?", "c", "?", "d"]));
     let skipped = Event::Skipped(MessageId(1), Rejection::new("rejected", "no"));
     assert_eq!(events, [connected(), delivered(&[0]), skipped, delivered(&[2]), delivered(&[3])]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sifting_takes_one_request_for_each_batch_and_blames_only_what_a_stored_message_follows() {
+    let mut destination = Destination { can_sift: true, ..Destination::new(4, 100) };
+    let (events, _) = destination.run(OnRejected::Skip, &at_once("a ? c ? e f g h i j k l m n o")).await;
+    let expected = ["a ? c ?", "sift a ? c ?", "sift ? e f g", "sift h i j k", "l m n o"];
+    assert_eq!((destination.attempts(), rejected(&events)), (at_once_attempts(&expected), vec![1, 3]));
 }
 
 fn at_once_attempts<'a>(batches: &[&'a str]) -> Vec<(u128, &'a str)> {
@@ -251,8 +272,11 @@ fn numbers(count: usize) -> Vec<String> {
 async fn a_destination_that_rejects_everything_loses_nothing_whenever_it_recovers() {
     let payloads = numbers(30);
     for (mark, attempts) in "?#%".chars().flat_map(|mark| (1..60).map(move |attempts| (mark, attempts))) {
-        for on_rejected in [OnRejected::DeadLetter, OnRejected::Skip] {
-            let mut destination = Destination::new(8, 100);
+        for (on_rejected, can_sift) in [OnRejected::DeadLetter, OnRejected::Skip]
+            .into_iter()
+            .flat_map(|action| [(action, false), (action, true)])
+        {
+            let mut destination = Destination { can_sift, ..Destination::new(8, 100) };
             destination.outage = Some((error_for(mark), attempts));
             let (events, _) = destination.run(on_rejected, &at_once(&payloads.join(" "))).await;
             assert!(rejected(&events).is_empty(), "{mark} for {attempts} attempts");
@@ -326,6 +350,7 @@ proptest! {
         inputs in prop::collection::vec((0..3_000_u64, "[a-z]{1,6}[!?#]?|[a-z]{1,6}"), 0..40),
         failures in prop::collection::vec(prop::bool::weighted(0.3), 0..20),
         (messages, bytes) in (1..10_usize, 1..30_usize),
+        can_sift: bool,
     ) {
         let mut payloads: Vec<_> = inputs.iter().map(|(at_ms, payload)| (*at_ms, payload.as_str())).collect();
         payloads.sort_by_key(|(at_ms, _)| *at_ms);
@@ -333,7 +358,7 @@ proptest! {
         payloads.push((3_000, "last"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let (stored, events) = runtime.block_on(async {
-            let mut destination = Destination::new(messages, bytes);
+            let mut destination = Destination { can_sift, ..Destination::new(messages, bytes) };
             destination.send_failures = failures.iter().map(|fails| fails.then(|| Failure::temporary("lost"))).collect();
             let (events, _) = destination.run(OnRejected::Skip, &payloads).await;
             (destination.stored, events)

@@ -29,6 +29,10 @@ fn placeholders_are_filled_in() {
         assert_eq!(template(text).render(&message).unwrap(), expected);
     }
     let anonymous = Message::new(Metadata { user: None, ..metadata() }, Bytes::new());
+    assert_eq!(
+        template("{payload/a} {payload}").render(&crate::samples::message("{\"a\":1}\0")).unwrap(),
+        r#"1 {"a":1}"#
+    );
     assert_eq!(template("<{user}{payload}>").render(&anonymous).unwrap(), "<>");
 }
 

@@ -24,7 +24,8 @@ impl<'a> PgBouncer<'a> {
         let configuration = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = any\n\
-             pool_mode = transaction\ndefault_pool_size = 1\nlog_connections = 0\nlog_disconnections = 0\n",
+             pool_mode = transaction\ndefault_pool_size = 1\nlog_connections = 0\nlog_disconnections = 0\n\
+             ignore_startup_parameters = options\n",
             postgres.port(),
             ports.port(0)
         );
@@ -97,4 +98,26 @@ async fn connectors_leave_nothing_in_a_pooled_session() -> Result<()> {
         cluster.finish().await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn the_settings_in_the_url_apply_although_the_pooler_drops_them() -> Result<()> {
+    let (postgres, cluster) = tokio::try_join!(Postgres::start(), ConnectorCluster::start_small())?;
+    let pooler = PgBouncer::start(&postgres).await?;
+    pooler.sql("CREATE SCHEMA site; CREATE TABLE site.meters (id uuid PRIMARY KEY, at timestamptz)").await?;
+    let options = "-c DateStyle=DMY -c TimeZone=Europe/Berlin -c search_path=site"
+        .replace(' ', "%20")
+        .replace('=', "%3D");
+    let definition = format!(
+        "[[connector]]\nname = 'meters'\ntype = 'postgres'\nfrom = ['meters']\ntable = 'meters'\ntls = false\n\
+         url = 'postgres://postgres@127.0.0.1:{}/postgres?options={options}'\n\
+         [connector.columns]\nid = {{ field = 'id' }}\nat = {{ field = 'payload' }}",
+        pooler.port()
+    );
+    cluster.apply(&definition).await?;
+    cluster.client("meter").await?.publish("meters", b"03.04.2026 12:00", QoS::One, false).await?;
+    cluster.wait_for("meters", "the row", |row| Counters::of(row).delivered == 1).await?;
+    assert_eq!(pooler.sql("SELECT at AT TIME ZONE 'UTC' FROM site.meters").await?, "2026-04-03 10:00:00");
+    assert_eq!(pooler.sql("SHOW DateStyle").await?, "ISO, MDY");
+    cluster.finish().await
 }

@@ -1,9 +1,10 @@
 //! Repairs payloads that are almost JSON, as firmware in C often writes them. Start at [`repair`].
 
-use crate::json::{Document, MAX_BYTES, scan_string};
+use super::{Document, MAX_BYTES, scan_string};
 
 /// Removes a byte-order mark and trailing NUL characters, unless those may be part of a binary number.
-pub(crate) fn trim(payload: &[u8]) -> &[u8] {
+#[must_use]
+pub fn trim(payload: &[u8]) -> &[u8] {
     let padded = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
     let text = &padded[..padded.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)];
     let is_terminator =
@@ -12,7 +13,8 @@ pub(crate) fn trim(payload: &[u8]) -> &[u8] {
 }
 
 /// Returns the payload as valid JSON, if [`trim`] and replacing `nan` and `inf` achieve that.
-pub(crate) fn repair(payload: &[u8]) -> Option<Vec<u8>> {
+#[must_use]
+pub fn repair(payload: &[u8]) -> Option<Vec<u8>> {
     let mut rest = Some(trim(payload)).filter(|text| text.len() <= MAX_BYTES)?;
     // A payload of just that word may well be text.
     let is_structured = matches!(rest.trim_ascii_start().first(), Some(b'{' | b'['));
@@ -30,7 +32,7 @@ pub(crate) fn repair(payload: &[u8]) -> Option<Vec<u8>> {
     Document::parse(&json).is_some().then_some(json)
 }
 
-/// A sensor reports a failed reading as `nan`. The server reads the strings as numbers.
+/// A sensor reports a failed reading as `nan`. PostgreSQL and conditions read the strings as numbers.
 const NOT_FINITE: [(&str, &str); 6] = [
     ("nan", "null"),
     ("-nan", "null"),

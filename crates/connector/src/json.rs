@@ -1,15 +1,18 @@
-//! Reads JSON payloads as text, so that numbers reach the database with all their digits.
+//! Reads JSON payloads as text, so that numbers keep all their digits and an odd value affects only those who ask for it.
 //!
-//! [`Message::json`](zwerm_connector::Message::json) is not used, because it rounds numbers to 64 bits and allocates every
-//! value. The limits of size and nesting are the same.
+//! Conditions, templates and the PostgreSQL sink all read payloads this way. Start at [`Document::parse`] and [`Pointer::find`].
+
+mod repair;
 
 use std::fmt;
 
+use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
-use zwerm_connector::Pointer;
 
-pub(crate) const MAX_BYTES: usize = 1 << 20;
+pub use self::repair::{repair, trim};
+
+const MAX_BYTES: usize = 1 << 20;
 const MAX_DEPTH: usize = 64;
 /// The largest exponent and number of digits. Together they stay within the range of `numeric`, in which `jsonb` stores
 /// numbers: 131,072 digits before the decimal point, and 16,383 after it.
@@ -18,15 +21,17 @@ const MAX_DIGITS: usize = 10_000;
 
 /// A payload with valid JSON syntax.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Document<'a> {
-    text: &'a str,
-    /// Whether `jsonb` can store it.
-    pub(crate) fits_jsonb: bool,
+pub struct Document<'a> {
+    /// The payload without the surrounding white space.
+    pub text: &'a str,
+    /// Whether PostgreSQL's `jsonb` can store it.
+    pub fits_jsonb: bool,
 }
 
 impl<'a> Document<'a> {
     /// Returns `None` if the payload is not JSON, is too large or is nested too deeply.
-    pub(crate) fn parse(payload: &'a [u8]) -> Option<Self> {
+    #[must_use]
+    pub fn parse(payload: &'a [u8]) -> Option<Self> {
         let payload = Some(payload).filter(|payload| payload.len() <= MAX_BYTES)?;
         let text = serde_json::from_slice::<&RawValue>(payload).ok()?.get();
         let mut rest = text.as_bytes();
@@ -52,18 +57,10 @@ impl<'a> Document<'a> {
         }
         Some(Self { text, fits_jsonb })
     }
-
-    /// Returns the JSON text of a value, which is a part of the payload.
-    pub(crate) fn find(self, path: &Path) -> Option<&'a str> {
-        path.0.iter().try_fold(self.text, |text, step| {
-            let child = serde_json::Deserializer::from_str(text).deserialize_any(step);
-            child.ok().flatten().map(RawValue::get)
-        })
-    }
 }
 
 /// Returns the length of the string at the start, and whether it is free of U+0000 and of unpaired surrogates.
-pub(crate) fn scan_string(text: &[u8]) -> (usize, bool) {
+fn scan_string(text: &[u8]) -> (usize, bool) {
     let escape = |at: usize| {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
         u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
@@ -98,29 +95,49 @@ fn scan_number(text: &[u8]) -> (usize, bool) {
     (number.len(), number.len() <= MAX_DIGITS && exponent.is_none_or(is_in_range))
 }
 
-/// The steps of a JSON pointer.
-#[derive(Debug)]
-pub(crate) struct Path(Vec<Step>);
-
-impl Path {
-    /// Returns whether it selects the whole payload.
-    pub(crate) fn is_root(&self) -> bool {
-        self.0.is_empty()
-    }
+/// A JSON pointer (RFC 6901). The default selects the whole payload.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Pointer {
+    text: String,
+    steps: Vec<Step>,
 }
 
-impl From<&Pointer> for Path {
-    fn from(pointer: &Pointer) -> Self {
+impl TryFrom<String> for Pointer {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let has_valid_escapes = text.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
+        if !((text.is_empty() || text.starts_with('/')) && has_valid_escapes) {
+            return Err("expected a JSON pointer such as \"/sensor/value\", or \"\" for the whole payload");
+        }
         let step = |token: &str| Step {
             name: token.replace("~1", "/").replace("~0", "~"),
             index: token.parse().ok().filter(|index: &usize| index.to_string() == token),
         };
-        Self(pointer.as_str().split('/').skip(1).map(step).collect())
+        Ok(Self { steps: text.split('/').skip(1).map(step).collect(), text })
+    }
+}
+
+impl Pointer {
+    /// Returns the text of the value that it points to, which is a part of `json`.
+    #[must_use]
+    pub fn find<'a>(&self, json: &'a str) -> Option<&'a str> {
+        self.steps.iter().try_fold(json, |text, step| {
+            let child = serde_json::Deserializer::from_str(text).deserialize_any(step);
+            child.ok().flatten().map(RawValue::get)
+        })
+    }
+
+    /// Returns the pointer as it was written.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.text
     }
 }
 
 /// Selects a member of an object, or an element of an array. Of members with the same name the last counts, as in `jsonb`.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Step {
     name: String,
     index: Option<usize>,
@@ -214,7 +231,7 @@ mod tests {
             r#"{"\ud83d":0, "a":1, "a":0.10000000000000000000001, "b/~": [5, {"\u0063": "x"}], "":1e400}"#;
         let find = |pointer: &str| {
             let pointer = Pointer::try_from(pointer.to_owned()).unwrap();
-            Document::parse(text.as_bytes()).unwrap().find(&Path::from(&pointer))
+            pointer.find(Document::parse(text.as_bytes()).unwrap().text)
         };
         assert_eq!(find(""), Some(text));
         assert_eq!(find("/"), Some("1e400"));
