@@ -449,6 +449,22 @@ tests:
               description: '`zwerm ctl connector dead-letters list db` gives the reasons.'
               manual: docs/operations/monitoring.md#connector_dead_letters
 
+  - name: ZwermConnectorRetainedMismatch
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_connector_retained_mismatch{connector="site", job="zwerm", instance="a"}', values: 0x9 1x90}
+      - {series: 'zwerm_connector_retained_mismatch{connector="hook", job="zwerm", instance="a"}', values: 0x100}
+    alert_rule_test:
+      - {alertname: ZwermConnectorRetainedMismatch, eval_time: 14m, exp_alerts: []}
+      - alertname: ZwermConnectorRetainedMismatch
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {connector: site, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'Bridge site cannot synchronize some retained messages.'
+              description: '`zwerm ctl connector show site` gives the cause and the topics.'
+              manual: docs/operations/monitoring.md#connector_retained_mismatch
+
   - name: ZwermConnectorQueueNearLimit
     interval: 1m
     input_series:

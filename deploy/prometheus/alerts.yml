@@ -253,6 +253,15 @@ groups:
           description: '`zwerm ctl connector dead-letters list {{ $labels.connector }}` gives the reasons.'
           manual: docs/operations/monitoring.md#connector_dead_letters
 
+      - alert: ZwermConnectorRetainedMismatch
+        expr: max without (instance, pod) (zwerm_connector_retained_mismatch) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Bridge {{ $labels.connector }} cannot synchronize some retained messages.'
+          description: '`zwerm ctl connector show {{ $labels.connector }}` gives the cause and the topics.'
+          manual: docs/operations/monitoring.md#connector_retained_mismatch
+
       - alert: ZwermConnectorQueueNearLimit
         expr: max without (instance, pod) (zwerm_connector_queue_usage_ratio) >= 0.8
         for: 1m

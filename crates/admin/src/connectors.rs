@@ -3,8 +3,8 @@
 //! Like [`NodeView`](crate::NodeView), the trait is implemented by the node and faked in tests.
 
 use zwerm_api_types::{
-    ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, Page,
-    QueueAction, QueueQuery, QueuedMessage,
+    ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeadLetterQuery,
+    Page, QueueAction, QueuedMessage,
 };
 
 use crate::ControlFuture;
@@ -36,7 +36,7 @@ pub trait ClusterConnectors: Send + Sync + 'static {
     fn set_paused(&self, name: String, is_paused: bool, by: String) -> ControlFuture<'_, ConnectorChange>;
 
     /// Lists the dead letters of a connector, oldest first.
-    fn dead_letters(&self, name: String, query: QueueQuery) -> ControlFuture<'_, Page<QueuedMessage>>;
+    fn dead_letters(&self, name: String, query: DeadLetterQuery) -> ControlFuture<'_, Page<QueuedMessage>>;
 
     /// Retries, drops or skips messages, and returns their number.
     fn act_on_queue(&self, name: String, action: QueueAction) -> ControlFuture<'_, u64>;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::page::{Missing, NodeRef};
 
@@ -122,6 +122,12 @@ pub struct ConnectorWorker {
     pub recent_errors: Vec<ConnectorError>,
     /// The last 10 skipped messages, newest first.
     pub recent_skipped: Vec<SkippedMessage>,
+    /// Why the retained messages of a bridge may differ between the brokers, or `null` if no reason is known.
+    #[serde(default)]
+    pub retained_problem: Option<String>,
+    /// The first local topics whose retained values differ, while neither is known to be newer.
+    #[serde(default)]
+    pub retained_conflicts: Vec<String>,
 }
 
 /// A failure of a connector.
@@ -218,14 +224,41 @@ pub struct DeadLetter {
     pub detail: String,
 }
 
-/// Selects dead letters by their positions. Without bounds, it selects all.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// The parameters of `GET /connectors/{name}/dead-letters`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DeadLetterQuery {
+    /// Only those with this reason, such as `invalid_value`.
+    pub reason: Option<String>,
+    /// Only those whose topic matches this filter.
+    pub topic: Option<String>,
+    /// Only the one at this position, with its whole payload.
+    pub position: Option<u64>,
+    /// Whether to include the first 4 KiB of each payload.
+    pub payload: Option<bool>,
+    /// The maximum number of items, from 1 to 1,000. The default is 100. With `reason` or `topic`, a page can have fewer
+    /// although more follow.
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<u32>,
+    /// The `next` cursor of the previous page.
+    pub after: Option<String>,
+}
+
+/// Selects the dead letters that meet all given conditions. Without any, it selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DeadLetterRange {
     /// The lowest position.
     pub first: Option<u64>,
     /// The highest position.
     pub last: Option<u64>,
+    /// The reason, such as `invalid_value`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// A topic filter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
 }
 
 /// The body of `POST /connectors/{name}/skip`.
@@ -237,7 +270,7 @@ pub struct SkipRequest {
 }
 
 /// A request that moves or deletes messages of a connector.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueAction {
     /// Moves dead letters to the end of the queue.
     Retry(DeadLetterRange),

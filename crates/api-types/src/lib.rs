@@ -38,8 +38,8 @@ pub use clients::{
 };
 pub use connectors::{
     AffectedMessages, ConnectorChange, ConnectorDefinition, ConnectorError, ConnectorOutcome, ConnectorRow,
-    ConnectorState, ConnectorTest, ConnectorTestRequest, ConnectorWorker, DeadLetter, DeadLetterRange,
-    MissingFile, QueueAction, SkipRequest, SkippedMessage, connector_of, dead_letters_id,
+    ConnectorState, ConnectorTest, ConnectorTestRequest, ConnectorWorker, DeadLetter, DeadLetterQuery,
+    DeadLetterRange, MissingFile, QueueAction, SkipRequest, SkippedMessage, connector_of, dead_letters_id,
 };
 pub use control::{
     DeleteClientRequest, DeletedClient, Drain, DrainRequest, DrainState, Leaving, RemoveRequest, Replicas,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 use zwerm_connector::{Backoff, Context, Event, Failure, Link};
-use zwerm_wire::Protocol;
 
 use crate::connection::Connection;
 use crate::dialer::Dialer;
@@ -33,15 +32,13 @@ const LAZY_BYTES: usize = 1 << 20;
 pub(crate) async fn run(settings: &Settings, context: &Context, link: Link) -> Failure {
     let Link { outbound, reporter, inbound, accepted, retained } = link;
     let translator = Translator::new(&context.cluster_id);
-    let retained = RetainedSync::new(settings, translator.clone(), retained);
+    let retained = RetainedSync::new(settings, context, retained);
     let queues = Queues {
         outbox: Outbox::new(&settings.routes, translator.clone(), outbound, retained),
         inbox: Inbox::new(&settings.routes, translator, inbound, accepted),
         reports: Reports::new(reporter),
     };
-    let subscribed = vec![false; settings.addresses.len()];
-    let mut bridge =
-        Bridge { settings, context, queues, backoff: Backoff::default(), subscribed, has_failed: false };
+    let mut bridge = Bridge { settings, context, queues, backoff: Backoff::default(), has_failed: false };
     let Err(failure) = bridge.run().await;
     failure
 }
@@ -51,8 +48,6 @@ struct Bridge<'a> {
     context: &'a Context,
     queues: Queues<'a>,
     backoff: Backoff,
-    /// For each address, whether its session has accepted the current filters.
-    subscribed: Vec<bool>,
     /// Whether the last connection, or the last attempt to connect, has failed.
     has_failed: bool,
 }
@@ -90,13 +85,15 @@ impl Bridge<'_> {
         if connection.unanswered.is_some() {
             self.queues.reports.push(Event::Counted("protocol_downgraded"));
         }
-        let comparison = self.while_disconnected(self.queues.outbox.retained.prepare()).await?;
-        self.queues.outbox.retained.start_connection(&connection, comparison);
-        let mut subscriptions = self.subscriptions(&connection);
+        let reading = self.queues.outbox.retained.start_connection(&connection, &mut self.queues.reports);
+        let crossings = self.while_disconnected(reading).await?;
+        self.queues.outbox.set_crossings(crossings);
+        let retained = &self.queues.outbox.retained;
+        let mut subscriptions =
+            Subscriptions::new(&self.settings.routes, &connection, |filter| retained.retain_handling(filter));
         let exchange =
             Exchange::new(self.settings, self.context, &mut self.queues, &mut connection, &mut subscriptions);
         let end = exchange.run().await?;
-        self.subscribed[address] = subscriptions.is_complete();
         let Queues { outbox, inbox, reports } = &mut self.queues;
         inbox.end_connection();
         let has_delivered = outbox.end_connection(end.as_ref().err(), reports);
@@ -108,20 +105,6 @@ impl Bridge<'_> {
         }
         let address = &self.settings.addresses[address];
         Ok(end.map_err(|loss| Failure { message: format!("{address}: {}", loss.failure), ..loss.failure }))
-    }
-
-    /// Over MQTT 3.1.1, each SUBSCRIBE replays the retained messages, so it is left out if the session has the filters.
-    fn subscriptions(&mut self, connection: &Connection) -> Subscriptions {
-        let was_subscribed = self.subscribed[connection.address];
-        let protocol = connection.version.protocol;
-        if was_subscribed && !connection.is_session_present && protocol != Protocol::V31 {
-            self.queues.reports.push(Event::Counted("remote_session_lost"));
-        }
-        if was_subscribed && connection.is_session_present && protocol == Protocol::V311 {
-            Subscriptions::default()
-        } else {
-            Subscriptions::new(&self.settings.routes, connection)
-        }
     }
 
     /// If the bridge is lazy, waits until it has enough messages to connect.

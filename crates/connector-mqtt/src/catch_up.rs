@@ -1,90 +1,70 @@
-//! Detects when the remote broker has sent what it had stored: first the messages of the session, then the retained ones.
+//! Detects that the remote broker has sent everything that it had queued for the bridge.
 //!
-//! The retained messages are requested only after the others, because a full queue at the broker would drop some of them. MQTT
-//! marks the end of neither, so the bridge acknowledges everything, sends PINGREQ and watches what precedes the response.
+//! MQTT does not mark the end of a backlog. A PINGRESP follows all that the broker has written, so a message can remain only
+//! behind a full in-flight window. The window is at least as large as the most messages that were ever unacknowledged at a
+//! PINGRESP. If there are fewer, or none, nothing remains. No timeout is involved, so the speed of the link does not matter.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zwerm_mqtt_client::ClientError;
-use zwerm_wire::Publish;
+use zwerm_mqtt_client::{Client, ClientError, Stream};
 
 use crate::connection::Connection;
 
-/// The delay before each PINGREQ, because some brokers read their storage in the background.
-const CHECK_DELAY: Duration = Duration::from_millis(250);
-/// The longest wait for a broker that never pauses.
-const TIMEOUT: Duration = Duration::from_secs(15);
-/// A broker with a backlog sends at least this many messages in a round trip. It is below the usual in-flight limits.
-const BACKLOG_MESSAGES: usize = 10;
+/// The delay before a PINGREQ that must follow stored messages, because some brokers read their storage in the background.
+pub(crate) const CHECK_DELAY: Duration = Duration::from_millis(250);
 
-/// What the broker is sending.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stored {
-    /// The messages that the session has queued, after which the bridge requests the retained ones.
-    Backlog,
-    /// Everything that the bridge has asked for.
-    Remainder,
-}
-
-/// The wait for one kind of stored messages.
+/// The inbound messages with QoS 1 or 2 of one connection.
 pub(crate) struct CatchUp {
-    pub(crate) awaited: Stored,
-    /// The number of messages with QoS 1 or 2 that have arrived. After the backlog, only retained ones count.
-    pub(crate) messages: usize,
+    unacknowledged: usize,
+    /// A lower bound on the broker's window.
+    window: usize,
     check_at: Instant,
-    deadline: Instant,
-    round_trip: Option<RoundTrip>,
-}
-
-/// What has arrived since a PINGREQ.
-struct RoundTrip {
-    ping: u64,
-    messages: usize,
-    has_retained: bool,
+    /// The PINGREQ in flight, and the number of messages that the broker will consider unacknowledged when it answers.
+    round_trip: Option<(u64, usize)>,
 }
 
 impl CatchUp {
-    pub(crate) fn new(awaited: Stored, now: Instant) -> Self {
-        Self { awaited, messages: 0, check_at: now + CHECK_DELAY, deadline: now + TIMEOUT, round_trip: None }
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { unacknowledged: 0, window: 0, check_at: now + CHECK_DELAY, round_trip: None }
     }
 
-    pub(crate) fn has_timed_out(&self, now: Instant) -> bool {
-        now >= self.deadline
+    /// Delays the next check, because the broker has been asked for stored messages.
+    pub(crate) fn delay(&mut self, now: Instant) {
+        self.check_at = now + CHECK_DELAY;
     }
 
-    pub(crate) fn record(&mut self, publish: &Publish) {
-        let may_be_awaited = self.awaited == Stored::Backlog || publish.retain;
-        self.messages += usize::from(may_be_awaited && publish.packet_id.is_some());
-        if let Some(round_trip) = &mut self.round_trip {
-            round_trip.messages += 1;
-            round_trip.has_retained |= publish.retain && self.awaited == Stored::Remainder;
+    pub(crate) fn record_received(&mut self, client: &Client<Box<dyn Stream>>) {
+        self.unacknowledged += 1;
+        if let Some((ping, in_flight)) = &mut self.round_trip {
+            *in_flight += usize::from(!client.has_answered(*ping));
         }
     }
 
-    /// Returns when to check again if no packet arrives, or `None` if the wait is over.
-    pub(crate) fn check(
-        &mut self,
-        connection: &mut Connection,
-        is_all_acknowledged: bool,
-        now: Instant,
-    ) -> Result<Option<Instant>, ClientError> {
-        if let Some(ended) = self.round_trip.take_if(|trip| connection.client.has_answered(trip.ping)) {
-            if !ended.has_retained && ended.messages < BACKLOG_MESSAGES {
-                return Ok(None);
+    /// Records PUBACK or PUBCOMP packets. The latter may belong to an earlier connection.
+    pub(crate) fn record_acknowledged(&mut self, count: usize) {
+        self.unacknowledged = self.unacknowledged.saturating_sub(count);
+    }
+
+    /// Returns true when all that was queued before the first of these calls has arrived. The next call starts over.
+    pub(crate) fn check(&mut self, connection: &mut Connection, now: Instant) -> Result<bool, ClientError> {
+        if let Some((_, in_flight)) =
+            self.round_trip.take_if(|(ping, _)| connection.client.has_answered(*ping))
+        {
+            if in_flight < self.window.max(1) {
+                return Ok(true);
             }
-            self.check_at = now + CHECK_DELAY;
+            self.window = in_flight;
+            self.delay(now);
         }
-        if self.has_timed_out(now) {
-            return Ok(None);
+        if self.round_trip.is_none() && now >= self.check_at {
+            self.round_trip = Some((connection.client.ping()?, self.unacknowledged));
         }
-        if now < self.check_at {
-            return Ok(Some(self.check_at));
-        }
-        if self.round_trip.is_none() && is_all_acknowledged {
-            let ping = connection.client.ping()?;
-            self.round_trip = Some(RoundTrip { ping, messages: 0, has_retained: false });
-        }
-        Ok(Some(self.deadline))
+        Ok(false)
+    }
+
+    /// Returns when to check again if no packet arrives.
+    pub(crate) fn check_at(&self) -> Option<Instant> {
+        self.round_trip.is_none().then_some(self.check_at)
     }
 }

@@ -5,7 +5,7 @@
 //! after the lower one has worked, and only for an hour. Start at [`Dialer::dial`].
 
 use std::num::NonZeroU16;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
@@ -14,6 +14,7 @@ use zwerm_mqtt_client::{Client, ClientError};
 use zwerm_wire::{Connect, ConnectProperties, Protocol, QoS, ReasonCode, Will};
 
 use crate::connection::{Connection, Loss, describe};
+use crate::credentials::generated_client_id;
 use crate::settings::Settings;
 use crate::transport;
 use crate::version::Version;
@@ -41,13 +42,31 @@ struct Known {
     until: Instant,
 }
 
+/// What a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It has the persistent session and the will.
+    Bridge,
+    /// It has a persistent session, so that it destroys nothing if the broker gives it that of the bridge.
+    Probe,
+    /// It has a clean session and the widest window, which a replay must fit in.
+    Reader,
+    Test,
+}
+
+/// Returns a client ID for a connection besides that of the bridge.
+pub(crate) fn other_client_id(settings: &Settings, context: &Context, purpose: &str) -> String {
+    let mut client_id = generated_client_id(context, purpose);
+    client_id.drain(..client_id.len().saturating_sub(settings.limits.max_client_id_length));
+    client_id
+}
+
 /// Opens the connections of one run of a bridge.
 pub(crate) struct Dialer<'a> {
     settings: &'a Settings,
     context: &'a Context,
     client_id: String,
-    /// Whether the connections use the persistent session and the will.
-    is_persistent: bool,
+    role: Role,
     /// What is known about each address.
     known: Vec<Option<Known>>,
     /// The address that worked last.
@@ -55,6 +74,8 @@ pub(crate) struct Dialer<'a> {
     /// The timeout for CONNACK.
     timeout: Duration,
     has_timed_out: bool,
+    /// Whether a CONNECT has got no CONNACK since the last connection was returned.
+    may_have_new_session: bool,
 }
 
 impl<'a> Dialer<'a> {
@@ -64,17 +85,48 @@ impl<'a> Dialer<'a> {
             settings,
             context,
             client_id: settings.credentials.client_id(context),
-            is_persistent: true,
+            role: Role::Bridge,
             known: vec![None; settings.addresses.len()],
             current: 0,
             timeout: settings.connect_timeout,
             has_timed_out: false,
+            may_have_new_session: false,
         }
     }
 
     /// Creates a dialer for a clean session with another client ID.
     pub(crate) fn temporary(settings: &'a Settings, context: &'a Context, client_id: String) -> Self {
-        Self { client_id, is_persistent: false, ..Self::new(settings, context) }
+        Self { client_id, role: Role::Test, ..Self::new(settings, context) }
+    }
+
+    /// Opens a second connection, with a clean session. A failure of the kind `Stop` means that the broker can never admit one.
+    ///
+    /// Some brokers replace the client ID with the user name, and a clean start would then delete the bridge's session. A probe
+    /// with an ID that was never used finds that out first.
+    pub(crate) async fn dial_reader(
+        settings: &'a Settings,
+        context: &'a Context,
+        address: usize,
+        protocol: Protocol,
+    ) -> Result<Connection, Failure> {
+        let purpose = format!("reader {:?}", SystemTime::now());
+        let client_id = other_client_id(settings, context, &purpose);
+        let mut dialer = Self { client_id, role: Role::Probe, ..Self::new(settings, context) };
+        let version = Version { protocol, bridge_bit: false };
+        let failure = |refusal| match refusal {
+            Refusal::Unsupported => Failure::configuration(format!("the broker refused {version}")),
+            Refusal::Unclear(failure) | Refusal::Final(failure) => failure,
+        };
+        let probe = dialer.attempt(address, version, MAX_TIMEOUT).await.map_err(failure)?;
+        if probe.is_session_present {
+            return Err(Failure::new(
+                FailureKind::Stop,
+                "the broker gives each connection of this user the same session",
+            ));
+        }
+        probe.close().await;
+        dialer.role = Role::Reader;
+        dialer.attempt(address, version, MAX_TIMEOUT).await.map_err(failure)
     }
 
     /// Tries each address once.
@@ -88,7 +140,8 @@ impl<'a> Dialer<'a> {
             match self.negotiate(index).await {
                 Ok(connection) => {
                     self.current = index;
-                    return Ok(connection);
+                    let may_hide_new_session = std::mem::take(&mut self.may_have_new_session);
+                    return Ok(Connection { may_hide_new_session, ..connection });
                 }
                 Err(failure) => {
                     if failure.kind == FailureKind::Configuration {
@@ -117,8 +170,11 @@ impl<'a> Dialer<'a> {
             self.descend(address, &self.settings.versions, self.timeout).await?;
         if !unclear.is_empty() {
             unclear.push(connection.version);
+            let was_session_present = connection.is_session_present;
+            self.may_have_new_session |= !was_session_present;
             connection.close().await;
             (connection, unclear) = self.descend(address, &unclear, self.timeout * 2).await?;
+            connection.is_session_present &= was_session_present;
         }
         let version = connection.version;
         if !version.prevents_echo()
@@ -177,10 +233,12 @@ impl<'a> Dialer<'a> {
         let stream = transport::open(settings, &context.secrets, address).await.map_err(Refusal::Final)?;
         let started = Instant::now();
         let Ok(opened) = timeout(limit, Client::open(stream, connect)).await else {
-            self.has_timed_out = true;
+            (self.has_timed_out, self.may_have_new_session) = (true, true);
             let message = format!("timed out after {limit:?} while waiting for CONNACK with {version}");
             return Err(Refusal::Unclear(Failure::temporary(message)));
         };
+        self.may_have_new_session |=
+            opened.as_ref().is_err_and(|error| !matches!(error, ClientError::Refused(..)));
         let (client, connack) = opened.map_err(|error| classify(error, version))?;
         self.timeout = (started.elapsed() * 2).min(MAX_TIMEOUT).max(settings.connect_timeout);
         Ok(Connection {
@@ -189,6 +247,7 @@ impl<'a> Dialer<'a> {
             version,
             limits: settings.limits.lowered_by(version.protocol, &connack.properties),
             is_session_present: connack.session_present,
+            may_hide_new_session: false,
             unanswered: None,
             replace_at,
         })
@@ -197,12 +256,14 @@ impl<'a> Dialer<'a> {
     fn connect_packet(&self, version: Version, host: &str, password: Option<Bytes>) -> Connect {
         let Settings { limits, credentials, .. } = self.settings;
         let mut properties = ConnectProperties::default();
+        let is_persistent = matches!(self.role, Role::Bridge | Role::Probe);
         if version.protocol == Protocol::V5 {
-            properties.session_expiry = self.is_persistent.then_some(self.settings.session_expiry_s);
-            properties.receive_maximum = NonZeroU16::new(self.settings.receive_maximum);
+            let window = if self.role == Role::Reader { u16::MAX } else { self.settings.receive_maximum };
+            properties.session_expiry = is_persistent.then_some(self.settings.session_expiry_s);
+            properties.receive_maximum = NonZeroU16::new(window);
         }
         let will_topic =
-            self.settings.state_topic_of(self.context).filter(|_| self.is_persistent && limits.will);
+            self.settings.state_topic_of(self.context).filter(|_| self.role == Role::Bridge && limits.will);
         let will = will_topic.map(|topic| Will {
             topic: topic.clone(),
             payload: Bytes::from_static(b"0"),
@@ -214,7 +275,7 @@ impl<'a> Dialer<'a> {
         Connect {
             protocol: version.protocol,
             bridge: version.bridge_bit,
-            clean_start: !self.is_persistent,
+            clean_start: !is_persistent,
             keep_alive: self.settings.keep_alive_s,
             client_id: self.client_id.as_str().into(),
             will,

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until};
 use zwerm_connector::{Context, Event, Failure};
 use zwerm_mqtt_client::ClientError;
-use zwerm_wire::{Ack, Packet, Protocol, Publish, QoS, TopicName};
+use zwerm_wire::{Ack, Packet, Publish, QoS, TopicName};
 
-use crate::catch_up::{CatchUp, Stored};
+use crate::catch_up::CatchUp;
 use crate::connection::{Connection, Loss, STATE_ID, packet_id};
 use crate::inbox::Inbox;
 use crate::outbox::{MAX_OUTPUT_BYTES, Outbox};
 use crate::reports::Reports;
+use crate::retained::{Phase, Repair};
 use crate::settings::Settings;
 use crate::subscriptions::Subscriptions;
 use crate::watchdog::{Awaited, Watchdog};
@@ -51,7 +52,7 @@ pub(crate) struct Exchange<'a, 'q> {
     queues: &'q mut Queues<'a>,
     connection: &'q mut Connection,
     subscriptions: &'q mut Subscriptions,
-    catch_up: Option<CatchUp>,
+    catch_up: CatchUp,
     watchdog: Watchdog,
     awaits_state_ack: bool,
     /// The problem that was last reported, or `None` before the first report.
@@ -82,7 +83,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
             queues,
             connection,
             subscriptions,
-            catch_up: None,
+            catch_up: CatchUp::new(Instant::now()),
             watchdog: Watchdog::new(settings.ack_timeout),
             awaits_state_ack: false,
             reported: None,
@@ -124,7 +125,8 @@ impl<'a, 'q> Exchange<'a, 'q> {
 
     fn start(&mut self) -> Result<(), ClientError> {
         self.queues.outbox.start_connection(self.connection, Instant::now())?;
-        self.start_catch_up(Instant::now());
+        let retained = &self.queues.outbox.retained;
+        self.subscriptions.is_deferred = retained.phase == Phase::Backlog && retained.expects_replay();
         if let Some(topic) = self.settings.state_topic_of(self.context) {
             let qos = self.connection.limits.max_qos.min(QoS::AtLeastOnce);
             self.publish_state(topic, b"1", qos)?;
@@ -133,48 +135,55 @@ impl<'a, 'q> Exchange<'a, 'q> {
         Ok(())
     }
 
-    fn start_catch_up(&mut self, now: Instant) {
-        let Queues { outbox: Outbox { retained, .. }, reports, .. } = &mut *self.queues;
-        let protocol = self.connection.version.protocol;
-        let is_resumed = self.connection.is_session_present;
-        let replays_anyway = !is_resumed || (protocol != Protocol::V5 && !self.subscriptions.is_complete());
-        let mut awaited = Stored::Remainder;
-        if is_resumed && self.settings.fetches_retained() {
-            if replays_anyway || !retained.is_too_large_to_fetch() {
-                self.subscriptions.is_deferred = replays_anyway;
-                awaited = Stored::Backlog;
-            } else {
-                reports.push(Event::Counted("retained_fetch_skipped"));
-            }
-        } else if replays_anyway {
-            // MQTT 3.1 does not say whether there is a session with a backlog.
-            retained.start_replay(!is_resumed && protocol != Protocol::V31);
+    /// Takes the steps for retained messages that wait for the bridge to catch up, and returns when to look again.
+    fn synchronize(&mut self, now: Instant) -> Result<Option<Instant>, ClientError> {
+        if self.departure.is_some() || self.subscriptions.is_waiting() {
+            return Ok(None);
         }
-        self.catch_up = retained.is_catching_up().then(|| CatchUp::new(awaited, now));
+        let retained = &self.queues.outbox.retained;
+        // Behind unsent messages, the queue may have a newer change of a two-way topic.
+        let may_repair = || !(self.queues.outbox.has_unsent() && self.settings.routes.has_two_way_topics);
+        if retained.phase != Phase::Live || (retained.has_repairs() && may_repair()) {
+            if retained.needs_catch_up() && !self.catch_up.check(self.connection, now)? {
+                return Ok(self.catch_up.check_at());
+            }
+            match retained.phase {
+                Phase::Backlog if self.subscriptions.is_deferred => {
+                    self.subscriptions.is_deferred = false;
+                    self.queues.outbox.retained.start_replay();
+                    return Ok(Some(now));
+                }
+                Phase::Live => self.repair(now),
+                _ => self.queues.outbox.retained.go_live(self.subscriptions.is_complete()),
+            }
+        }
+        let Queues { outbox, inbox, .. } = &mut *self.queues;
+        if outbox.retained.is_comparing() {
+            self.last_message_at = now;
+            if !outbox.has_copies() && inbox.has_reached_mark() {
+                outbox.retained.finish_repairs();
+            }
+        } else if outbox.retained.phase == Phase::Live {
+            inbox.set_mark();
+            outbox.retained.compare_if_due(self.connection, self.subscriptions.is_complete(), now);
+        }
+        Ok(None)
     }
 
-    /// Takes the next step when the broker has sent its stored messages, and returns when to look again.
-    fn check_catch_up(&mut self, now: Instant) -> Result<Option<Instant>, ClientError> {
-        let catch_up = self.catch_up.as_mut().filter(|_| !self.subscriptions.is_waiting());
-        let Some(catch_up) = catch_up.filter(|_| self.departure.is_none()) else { return Ok(None) };
-        let until = catch_up.check(self.connection, self.queues.inbox.is_empty(), now)?;
-        let retained = &mut self.queues.outbox.retained;
-        if catch_up.awaited == Stored::Backlog {
-            retained.record_backlog(catch_up.messages);
-        }
-        match (until, catch_up.awaited) {
-            (Some(_), _) => {}
-            (None, Stored::Backlog) => {
-                retained.start_replay(!catch_up.has_timed_out(now));
-                self.subscriptions.fetch_retained(&self.settings.routes, self.connection);
-                *catch_up = CatchUp::new(Stored::Remainder, now);
-            }
-            (None, Stored::Remainder) => {
-                retained.end_catch_up(catch_up.messages);
-                self.catch_up = None;
+    fn repair(&mut self, now: Instant) {
+        let Queues { outbox, inbox, reports } = &mut *self.queues;
+        let changing = outbox.changing_topics();
+        for repair in outbox.retained.take_repairs(&changing) {
+            match repair {
+                Repair::Adopt(value) => {
+                    reports.push(Event::Counted("retained_fetched"));
+                    inbox.adopt(value, now);
+                }
+                Repair::Copy(value) => outbox.push_copy(value),
+                Repair::Conflict(topic) => outbox.retained.add_conflict(&topic, 0, reports),
             }
         }
-        Ok(until)
+        inbox.set_mark();
     }
 
     fn publish_state(
@@ -193,13 +202,13 @@ impl<'a, 'q> Exchange<'a, 'q> {
         if self.queues.outbox.len() > 0 {
             self.last_message_at = now;
         }
-        self.queues.inbox.acknowledge(self.connection, now)?;
+        self.catch_up.record_acknowledged(self.queues.inbox.acknowledge(self.connection, now)?);
         let blocked_until = self.handle_input(now)?;
-        let catch_up_at = self.check_catch_up(now)?;
         let resubscribe_at = self.subscriptions.request(self.connection, now)?;
         let is_ready = !self.awaits_state_ack
             && (!self.subscriptions.is_waiting() || self.subscriptions.problem().is_some());
         self.queues.outbox.settle(&mut self.queues.reports);
+        let catch_up_at = self.synchronize(now)?;
         let depart_at = self.plan_departure(now);
         let Queues { outbox, inbox, reports } = &mut *self.queues;
         let mut send_at = None;
@@ -254,13 +263,17 @@ impl<'a, 'q> Exchange<'a, 'q> {
         match packet {
             Packet::Publish(publish) => {
                 self.last_message_at = now;
-                if let Some(catch_up) = &mut self.catch_up {
-                    catch_up.record(&publish);
+                if publish.packet_id.is_some() {
+                    self.catch_up.record_received(client);
+                    outbox.retained.record_inbound();
                 }
                 inbox.receive(publish, outbox, reports, now)?;
             }
             // The ID may be from another node's connection. Its message was accepted before PUBREC was sent.
-            Packet::PubRel(ack) => client.queue(&Packet::PubComp(Ack::success(ack.packet_id)))?,
+            Packet::PubRel(ack) => {
+                client.queue(&Packet::PubComp(Ack::success(ack.packet_id)))?;
+                self.catch_up.record_acknowledged(1);
+            }
             Packet::PubAck(ack) if ack.packet_id.get() == STATE_ID => {
                 self.awaits_state_ack = false;
                 if ack.reason.is_error() {
@@ -277,6 +290,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
             Packet::PubComp(ack) => outbox.complete(&ack),
             Packet::SubAck(suback) => {
                 self.subscriptions.acknowledge(&suback, now)?;
+                self.catch_up.delay(now);
                 if self.subscriptions.is_complete() && self.subscriptions.is_downgraded() {
                     reports.push(Event::Counted("subscription_downgraded"));
                 }
@@ -306,7 +320,10 @@ impl<'a, 'q> Exchange<'a, 'q> {
             self.settings.lazy.map(|lazy| self.last_message_at + Duration::from_secs(lazy.idle_s.into()));
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         if self.departure.is_none() {
-            if is_due(self.connection.replace_at) || self.queues.inbox.needs_redelivery(now) {
+            if is_due(self.connection.replace_at)
+                || self.queues.inbox.needs_redelivery(now)
+                || self.queues.outbox.retained.needs_reconnect()
+            {
                 self.plan(Departure::Reconnect, now);
             } else if is_due(idle_at) {
                 self.plan(Departure::Idle, now);

@@ -16,6 +16,7 @@ use zwerm_wire::{Ack, Packet, PacketId, Publish, QoS};
 use crate::connection::Connection;
 use crate::outbox::Outbox;
 use crate::reports::Reports;
+use crate::retained::Phase;
 use crate::routes::Routes;
 use crate::translate::Translator;
 
@@ -45,6 +46,8 @@ pub(crate) struct Inbox<'a> {
     bytes: usize,
     /// The number of messages that were put in the channel or in `unsent`.
     forwarded: u64,
+    /// What that number was at the last [`set_mark`](Self::set_mark).
+    mark: u64,
     /// When the oldest pending message became the oldest.
     progress_at: Instant,
     /// Whether new messages are left to the remote broker, which sends them again on the next connection.
@@ -67,6 +70,7 @@ impl<'a> Inbox<'a> {
             pending: VecDeque::new(),
             bytes: 0,
             forwarded: 0,
+            mark: 0,
             progress_at: Instant::now(),
             is_ignoring: false,
         }
@@ -123,46 +127,70 @@ impl<'a> Inbox<'a> {
         let bytes = topic.len()
             + publish.payload.len()
             + user.map(|(name, value)| name.len() + value.len()).sum::<usize>();
-        let qos = publish.qos;
-        let stored = (publish.retain && outbox.retained.is_catching_up()).then(|| publish.payload.clone());
+        let is_retained = publish.retain;
         match self.translator.inbound(self.routes, &topic, publish) {
             Ok(Some(mut message)) => {
-                if !message.retain || outbox.admit_retained(&mut message, qos, reports) {
+                if !message.retain || outbox.admit_retained(&mut message, reports) {
                     self.unsent.push_back(message);
                     self.forwarded += 1;
                 }
             }
-            Ok(None) => match stored {
-                Some(payload) => outbox.retained.record_echo(&topic, &payload, reports),
-                None => reports.push(Event::Counted("loop_detected")),
-            },
+            // A replay includes the values that the bridge has sent.
+            Ok(None) if is_retained && outbox.retained.phase == Phase::Replay => {}
+            Ok(None) => reports.push(Event::Counted("loop_detected")),
             Err(rejection) => reports.push(Event::Discarded(topic.to_string(), rejection)),
         }
+        self.add_pending(bytes, ack, now);
+        Ok(())
+    }
+
+    /// Publishes a retained value that a comparison has found.
+    pub(crate) fn adopt(&mut self, value: Inbound, now: Instant) {
+        let bytes = value.topic.len() + value.payload.len();
+        self.unsent.push_back(value);
+        self.forwarded += 1;
+        self.add_pending(bytes, None, now);
+    }
+
+    /// Marks the messages so far.
+    pub(crate) fn set_mark(&mut self) {
+        self.mark = self.forwarded;
+    }
+
+    /// Returns whether the cluster has accepted the marked messages.
+    pub(crate) fn has_reached_mark(&self) -> bool {
+        *self.accepted.borrow() >= self.mark
+    }
+
+    fn add_pending(&mut self, bytes: usize, ack: Option<(QoS, PacketId)>, now: Instant) {
         if self.pending.is_empty() {
             self.progress_at = now;
         }
         self.pending.push_back(Pending { needs_accepted: self.forwarded, bytes, ack });
         self.bytes += bytes;
-        Ok(())
     }
 
-    /// Acknowledges the messages that the cluster has accepted.
+    /// Acknowledges the messages that the cluster has accepted, and returns the number of PUBACKs.
     pub(crate) fn acknowledge(
         &mut self,
         connection: &mut Connection,
         now: Instant,
-    ) -> Result<(), ClientError> {
+    ) -> Result<usize, ClientError> {
         let accepted = *self.accepted.borrow();
+        let mut pubacks = 0;
         while let Some(finished) = self.pending.pop_front_if(|pending| pending.needs_accepted <= accepted) {
             self.bytes -= finished.bytes;
             self.progress_at = now;
             match finished.ack {
                 Some((QoS::ExactlyOnce, id)) => connection.client.queue(&Packet::PubRec(Ack::success(id)))?,
-                Some((_, id)) => connection.client.queue(&Packet::PubAck(Ack::success(id)))?,
+                Some((_, id)) => {
+                    connection.client.queue(&Packet::PubAck(Ack::success(id)))?;
+                    pubacks += 1;
+                }
                 None => {}
             }
         }
-        Ok(())
+        Ok(pubacks)
     }
 
     /// Forgets the packet IDs of a connection that has ended. Its messages still go to the cluster, because the remote

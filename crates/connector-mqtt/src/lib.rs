@@ -10,6 +10,7 @@ mod connection;
 mod credentials;
 mod dialer;
 mod exchange;
+mod harmful_topics;
 mod inbox;
 mod limits;
 mod outbox;
@@ -54,6 +55,10 @@ impl Endpoint for Settings {
 
     fn filters(&self) -> Vec<Filter> {
         self.routes.local_filters()
+    }
+
+    fn copies_retained(&self) -> bool {
+        self.sync_retained
     }
 
     fn loops_through(&self, other: &dyn Endpoint) -> bool {

@@ -6,7 +6,7 @@
 //! another message, the probe. The probe is the last delivered message if there is one, because repeating that keeps the
 //! order. Start at [`Outbox::send`].
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +17,10 @@ use zwerm_mqtt_client::ClientError;
 use zwerm_wire::{Ack, Packet, Protocol, QoS, ReasonCode};
 
 use crate::connection::{Connection, Loss, QOS2_IDS, describe, packet_id};
+use crate::harmful_topics::HarmfulTopics;
 use crate::pacer::Pacer;
 use crate::reports::Reports;
-use crate::retained::RetainedSync;
+use crate::retained::{Crossings, RetainedSync, TopicKey, key};
 use crate::routes::Routes;
 use crate::settings::MAX_INFLIGHT;
 use crate::translate::{Sending, Translator};
@@ -27,8 +28,8 @@ use crate::window::{Entry, Purpose, Window};
 
 /// No message is added to the output of a connection beyond this size.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 256 << 10;
-/// No copies of retained values are read while this many messages are in the window.
-const MAX_WINDOW_FOR_COPIES: usize = 256;
+/// How long a retained message that is held may delay the messages on other topics.
+const MAX_HOLD: Duration = Duration::from_secs(2);
 const LOSSES_BEFORE_ISOLATING: u8 = 2;
 /// The number of strikes at which a message needs a probe to get another.
 const STRIKES_AT_PROBE: u8 = 1;
@@ -58,6 +59,8 @@ struct Progress {
     stall: Option<Stall>,
     problem: Option<Failure>,
     has_delivered: bool,
+    /// Until when a held message keeps the others waiting.
+    hold_until: Option<Instant>,
 }
 
 /// Whether another message can follow.
@@ -74,7 +77,11 @@ pub(crate) struct Outbox<'a> {
     translator: Translator,
     queue: mpsc::Receiver<Arc<Message>>,
     waiting: VecDeque<Entry<'a>>,
+    /// The held messages that others have passed, and their topics.
+    passed: Vec<Entry<'a>>,
+    passed_topics: HashSet<TopicKey>,
     window: Window<'a>,
+    harmful_topics: HarmfulTopics,
     last_delivered: Option<Entry<'a>>,
     /// The number of probes that failed, which selects the next one if nothing has been delivered.
     failed_probes: usize,
@@ -97,7 +104,10 @@ impl<'a> Outbox<'a> {
             translator,
             queue,
             waiting: VecDeque::new(),
+            passed: Vec::new(),
+            passed_topics: HashSet::new(),
             window: Window::default(),
+            harmful_topics: HarmfulTopics::default(),
             last_delivered: None,
             failed_probes: 0,
             pacer: Pacer::default(),
@@ -108,7 +118,7 @@ impl<'a> Outbox<'a> {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len() + self.window.len()
+        self.waiting.len() + self.passed.len() + self.window.len()
     }
 
     /// Returns the size of the payloads that have not been sent.
@@ -136,15 +146,11 @@ impl<'a> Outbox<'a> {
     pub(crate) async fn take(&mut self, reports: &mut Reports) -> Result<(), Failure> {
         let room = MAX_INFLIGHT.saturating_sub(self.len());
         let mut messages = Vec::new();
-        if room == 0 {
-            return std::future::pending().await;
-        }
-        let wants_copies = self.waiting.is_empty() && self.window.len() < MAX_WINDOW_FOR_COPIES;
         tokio::select! {
-            count = self.queue.recv_many(&mut messages, room) => if count == 0 {
+            count = self.queue.recv_many(&mut messages, room), if room > 0 => if count == 0 {
                 return Err(Reporter::closed());
             },
-            copies = self.retained.next_copies(), if wants_copies => self.waiting.extend(copies),
+            () = self.retained.wait(reports) => {}
         }
         let now = Instant::now();
         for message in messages {
@@ -153,7 +159,12 @@ impl<'a> Outbox<'a> {
                     reports.push(Event::Counted("loop_detected"));
                     reports.push(Event::Filtered(message.id));
                 }
-                Some(route) => self.waiting.push_back(Entry::new(message, route, now)),
+                Some(route) => {
+                    if message.retain {
+                        self.retained.record_taken(&message);
+                    }
+                    self.waiting.push_back(Entry::new(message, route, now));
+                }
                 // The new definition may be a mistake, so the message is kept whatever `on_rejected` says.
                 None => {
                     let detail =
@@ -165,11 +176,67 @@ impl<'a> Outbox<'a> {
         Ok(())
     }
 
+    /// Sets the state that was read at the start of a connection, and adds the messages that were taken meanwhile.
+    pub(crate) fn set_crossings(&mut self, crossings: Crossings) {
+        self.retained.set_crossings(crossings);
+        for entry in self.waiting.iter().filter(|entry| entry.message.retain) {
+            self.retained.record_taken(&entry.message);
+        }
+    }
+
     /// See [`RetainedSync::admit`].
-    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, qos: QoS, reports: &mut Reports) -> bool {
-        let unsent = self.waiting.iter().filter(|entry| !entry.is_copy());
-        let unfinished = self.window.unanswered().chain(unsent).map(|entry| &*entry.message);
-        self.retained.admit(inbound, qos, unfinished, reports)
+    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, reports: &mut Reports) -> bool {
+        if !self.routes.is_two_way(&inbound.topic) {
+            return self.retained.admit(inbound, false, None, reports);
+        }
+        let is_change = |entry: &&Entry| {
+            entry.message.topic == inbound.topic
+                && entry.message.retain
+                && !entry.is_probe()
+                && !self.retained.is_replaced(&entry.message)
+        };
+        self.waiting.retain(|entry| !(entry.is_copy() && entry.message.topic == inbound.topic));
+        let unsent = self.waiting.iter().chain(&self.passed).filter(is_change);
+        let unsent_ms = unsent.map(|entry| entry.message.received_ms).max();
+        let in_flight = self.window.unanswered().filter(is_change).last().map(|entry| entry.purpose);
+        let is_admitted =
+            self.retained.admit(inbound, in_flight == Some(Purpose::Delivery), unsent_ms, reports);
+        // It is too late to keep the older copy from the remote broker.
+        if in_flight == Some(Purpose::Copy) {
+            self.retained.add_conflict(&inbound.topic, 0, reports);
+        }
+        is_admitted
+    }
+
+    /// Returns the topics of the retained messages that are not finished.
+    pub(crate) fn changing_topics(&self) -> HashSet<TopicKey> {
+        let unfinished = self.window.unanswered().chain(&self.waiting).chain(&self.passed);
+        unfinished.filter(|entry| entry.message.retain).map(|entry| key(&entry.message.topic)).collect()
+    }
+
+    /// Queues a retained value that the remote broker lacks.
+    pub(crate) fn push_copy(&mut self, value: Message) {
+        self.waiting.extend(self.routes.for_local(&value.topic).map(|route| Entry::copy(value, route)));
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(crate) fn has_copies(&self) -> bool {
+        self.window.unanswered().chain(&self.waiting).any(Entry::is_copy)
+    }
+
+    fn restore_passed(&mut self) {
+        self.passed_topics.clear();
+        for entry in self.passed.drain(..).rev() {
+            self.waiting.push_front(entry);
+        }
+    }
+
+    fn report_refused_copy(&mut self, copy: &Message, reports: &mut Reports) {
+        reports.push(Event::Counted("retained_refused"));
+        self.retained.add_conflict(&copy.topic, 0, reports);
     }
 
     /// Discards the waiting messages that would be sent with QoS 0. Retained ones are state, which is worth sending late.
@@ -225,7 +292,7 @@ impl<'a> Outbox<'a> {
             }
             if entry.is_copy() {
                 if result.is_err() {
-                    reports.push(Event::Counted("retained_refused"));
+                    self.report_refused_copy(&entry.message, reports);
                 }
                 continue;
             }
@@ -234,6 +301,10 @@ impl<'a> Outbox<'a> {
             match result {
                 Ok(()) => {
                     reports.deliver(entry.message.id);
+                    self.harmful_topics.record_accepted(&entry.message);
+                    if entry.message.retain {
+                        self.retained.record_delivered(&entry.message, true);
+                    }
                     self.last_delivered = Some(entry);
                 }
                 Err(rejection) => reports.reject(entry.message, rejection),
@@ -248,6 +319,9 @@ impl<'a> Outbox<'a> {
         reports: &mut Reports,
         now: Instant,
     ) -> Result<Option<Instant>, ClientError> {
+        if !self.passed.is_empty() && !self.retained.is_holding() {
+            self.restore_passed();
+        }
         if let Some((1.., until)) = self.connection.releasing.filter(|(_, until)| *until > now) {
             return Ok(Some(until));
         }
@@ -315,9 +389,23 @@ impl<'a> Outbox<'a> {
         reports: &mut Reports,
         now: Instant,
     ) -> Result<Step, ClientError> {
-        let next = self.waiting.front().filter(|next| !self.retained.holds(&next.message));
-        let Some(next) = next else { return Ok(Step::Wait(None)) };
-        if next.is_copy() && !self.retained.wants_copy(&next.message, now) {
+        let Some(next) = self.waiting.front() else { return Ok(Step::Wait(None)) };
+        let follows_passed =
+            || !self.passed.is_empty() && self.passed_topics.contains(&key(&next.message.topic));
+        if self.retained.holds(&next.message) || follows_passed() {
+            let until = *self.connection.hold_until.get_or_insert(now + MAX_HOLD);
+            if now < until {
+                return Ok(Step::Wait(Some(until)));
+            }
+            self.passed_topics.insert(key(&next.message.topic));
+            self.passed.extend(self.waiting.pop_front());
+            return Ok(Step::Continue);
+        }
+        if next.purpose == Purpose::Delivery
+            && let Some(rejection) = self.harmful_topics.predict(&next.message, now)
+        {
+            // It is only a prediction, so the message is kept whatever `on_rejected` says.
+            reports.push(Event::DeadLetter(next.message.id, rejection));
             self.waiting.pop_front();
             return Ok(Step::Continue);
         }
@@ -333,7 +421,8 @@ impl<'a> Outbox<'a> {
         if let Some(until) = self.pacer.paused_until(now) {
             return Ok(Step::Wait(Some(until)));
         }
-        let sending = Sending { qos, id, may_retain: !next.is_probe(), age: now - next.taken_at };
+        let may_retain = !next.is_probe() && !self.retained.is_replaced(&next.message);
+        let sending = Sending { qos, id, may_retain, age: now - next.taken_at };
         if is_isolated(next) {
             let ping = self.connection.ping.map_or_else(|| connection.client.ping(), Ok)?;
             self.connection.ping = Some(ping);
@@ -365,9 +454,11 @@ impl<'a> Outbox<'a> {
             Ok((packet, size)) if self.window.has_room_for(size, &connection.limits) => {
                 self.pacer.charge(&connection.limits, size, now);
                 match entry.purpose {
-                    Purpose::Delivery => self.retained.record_sent(&entry.message, reports),
+                    Purpose::Delivery if entry.message.retain && sending.qos == QoS::AtMostOnce => {
+                        self.retained.record_delivered(&entry.message, false);
+                    }
                     Purpose::Copy => reports.push(Event::Counted("retained_resent")),
-                    Purpose::Probe => {}
+                    _ => {}
                 }
                 if sending.qos == QoS::AtMostOnce {
                     reports.sent_unconfirmed(entry.message.id);
@@ -377,7 +468,7 @@ impl<'a> Outbox<'a> {
                 connection.client.queue(&packet)?;
             }
             Err(_) if entry.is_probe() => {}
-            Err(_) if entry.is_copy() => reports.push(Event::Counted("retained_refused")),
+            Err(_) if entry.is_copy() => self.report_refused_copy(&entry.message, reports),
             // Earlier messages are delivered before the bridge stops.
             Err(rejection) if self.window.is_empty() || !reports.stops_on_rejection() => {
                 reports.reject(entry.message, rejection);
@@ -422,8 +513,8 @@ impl<'a> Outbox<'a> {
     pub(crate) fn end_connection(&mut self, loss: Option<&Loss>, reports: &mut Reports) -> bool {
         self.settle(reports);
         let Progress { probe, has_delivered, .. } = std::mem::take(&mut self.connection);
-        let open_copy = self.window.unanswered().next().filter(|entry| entry.is_copy());
-        self.retained.end_connection(loss.is_some(), open_copy.map(|entry| &*entry.message), reports);
+        self.retained.end_connection(loss.is_some());
+        self.restore_passed();
         self.waiting.retain(|entry| !entry.is_copy());
         let loss = loss.filter(|loss| loss.is_suspicious);
         for (mut entry, is_open) in
@@ -443,6 +534,7 @@ impl<'a> Outbox<'a> {
                 if entry.strikes >= STRIKES_BEFORE_SKIPPING {
                     let detail =
                         format!("it failed each time, while another message succeeded: {}", loss.failure);
+                    self.harmful_topics.record_harmful(&entry.message, Instant::now());
                     reports.reject(entry.message, Rejection::new("breaks_connection", detail));
                     continue;
                 }

@@ -1,309 +1,350 @@
-//! Makes the retained messages of both brokers converge on each new connection.
+//! Repairs the retained messages that forwarding has missed, without ever guessing which of two values is newer.
 //!
-//! 1. The bridge [catches up](crate::catch_up) with the remote broker. Meanwhile, it holds back the local changes of two-way
-//!    topics, and discards the replayed values that the cluster has already or has replaced.
-//! 2. It delivers its backlog.
-//! 3. It sends a copy of each local value that the connection has not carried in either direction.
-//!
+//! `checkpoint` has the reasons for a repair, and `upkeep` saves it. While there is one, `schedule` runs a `comparison`, which reads
+//! the remote broker through `reader`. A repair is applied after the bridge has [caught up](crate::catch_up), and only if no live
+//! message has touched its topic since it was read. This file and `crossings` handle the live messages themselves.
 //! Start at [`RetainedSync::start_connection`].
 
+mod checkpoint;
 mod comparison;
+mod crossings;
+mod reader;
+mod schedule;
+mod upkeep;
 
-use std::collections::{HashMap, HashSet};
-use std::future::pending;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
-use tokio::time::{Instant, sleep_until};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{Event, Inbound, Message, RetainedSource, RetainedValue, via};
-use zwerm_wire::{QoS, TopicName};
+use zwerm_connector::{Context, Event, Inbound, Message, RetainedSource, RetainedState};
+use zwerm_wire::{Protocol, RetainHandling, TopicName};
 
-use self::comparison::{Comparison, Verdict};
+use self::checkpoint::Checkpoint;
+use self::comparison::Plan;
+pub(crate) use self::comparison::Repair;
+pub(crate) use self::crossings::Crossings;
+use self::crossings::Verdict;
+use self::schedule::Run;
 use crate::connection::Connection;
 use crate::reports::Reports;
+use crate::routes::RemoteFilter;
 use crate::settings::Settings;
 use crate::translate::Translator;
-use crate::window::Entry;
 
 /// The most topics in each table.
 const MAX_TOPICS: usize = 1 << 20;
-/// A remote session with this many queued messages may have dropped others. It was mosquitto's limit before version 2.
-const LONG_BACKLOG: usize = 100;
-/// The most copies that are read at once.
-const MAX_BATCH: usize = 64;
-/// If a connection is lost this soon after a copy was sent, the copy may be the cause.
-const SUSPICION: Duration = Duration::from_secs(5);
-/// The delay before the copies doubles with each such loss in a row, within these limits.
-const MIN_DELAY: Duration = Duration::from_millis(500);
-const MAX_DELAY: Duration = Duration::from_secs(3_600);
+/// How often the queue's drops are read, and the checkpoint is saved if it has changed.
+const TICK: Duration = Duration::from_secs(1);
+/// How far the cluster times of two nodes may differ.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 /// The hash of a local topic.
-type TopicKey = u64;
+pub(crate) type TopicKey = u64;
 
-fn key(topic: &str) -> TopicKey {
+pub(crate) fn key(topic: &str) -> TopicKey {
     xxh3_64(topic.as_bytes())
 }
 
-/// Which local values the remote broker may lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Missing {
-    Nothing,
-    /// Those that were published in this cluster. One that came through a bridge could overwrite a newer one at its origin.
-    Local,
-    /// All of them, because it has lost its data or is another broker.
-    Everything,
-}
-
-/// Step 3 on the current connection.
-struct Resend {
-    values: BoxStream<'static, Vec<RetainedValue>>,
-    start_at: Instant,
-    max_size: usize,
-    /// For the topics that the connection has carried, the time up to which a local value is known to the remote broker.
-    known_ms: HashMap<TopicKey, u64>,
+/// What the remote broker is sending on the bridge's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The messages that the session has queued.
+    Backlog,
+    /// The values that a SUBSCRIBE has made it replay, if any.
+    Replay,
+    Live,
 }
 
 /// The state of the synchronization.
 pub(crate) struct RetainedSync<'a> {
     settings: &'a Settings,
-    translator: Translator,
+    context: &'a Context,
     source: Option<Arc<dyn RetainedSource>>,
-    can_retain: bool,
-    missing: Missing,
-    address: Option<usize>,
-    /// It exists during step 1.
-    comparison: Option<Comparison>,
-    /// Whether the remote session has passed on every change with QoS 1 or 2 since the last fetch.
-    is_session_complete: bool,
-    /// Whether the two-way values that step 1 has not shown are really missing at the remote broker.
-    may_fill_gaps: bool,
-    resend: Option<Resend>,
-    last_copy_at: Option<Instant>,
-    delay: Duration,
-    /// The oldest unacknowledged copy when the last connection was lost.
-    suspect: Option<TopicKey>,
-    /// The topics that were the suspect twice in a row, and are not copied any more.
-    harmful: HashSet<TopicKey>,
+    checkpoint: Checkpoint,
+    /// Whether nothing was saved at the start, so that a filter which seems known may be new.
+    is_checkpoint_assumed: bool,
+    saved: Option<String>,
+    saving: Option<BoxFuture<'a, Option<String>>>,
+    tick_at: Instant,
+    /// When the cluster received the last delivered retained message: now, and at the last tick.
+    delivered_ms: [u64; 2],
+    save_deliveries_at: Instant,
+    pub(crate) phase: Phase,
+    /// The messages with QoS 1 or 2 that have arrived since the bridge was last caught up.
+    backlog: usize,
+    crossings: Crossings,
+    /// The queued changes up to these times are older than an inbound one.
+    replaced_ms: HashMap<TopicKey, u64>,
+    /// The QoS 0 part of the next plan, and the time before the first retained QoS 0 message that this connection has sent.
+    qos0: Plan,
+    sent_qos0_ms: Option<u64>,
+    run: Option<Run<'a>>,
+    /// The number of comparisons in a row that did not finish, why the last did not, and when the next may start.
+    failures: u32,
+    failure: Option<String>,
+    start_at: Instant,
+    /// Why the broker admits no second connection.
+    refusal: Option<String>,
+    /// Whether the connection's own SUBSCRIBE brings the values of new filters.
+    subscribes_with_replay: bool,
+    reported: Option<RetainedState>,
 }
 
 impl<'a> RetainedSync<'a> {
     pub(crate) fn new(
         settings: &'a Settings,
-        translator: Translator,
+        context: &'a Context,
         source: Option<Arc<dyn RetainedSource>>,
     ) -> Self {
+        let saved = source.as_ref().and_then(|source| source.checkpoint());
+        let mut checkpoint = Checkpoint::load(saved.as_deref(), settings);
+        if saved.is_none() {
+            checkpoint.dropped = source.as_ref().and_then(|source| source.dropped()).unwrap_or_default();
+        }
+        let now = Instant::now();
         Self {
             settings,
-            translator,
+            context,
             source,
-            can_retain: true,
-            missing: Missing::Local,
-            address: None,
-            comparison: None,
-            is_session_complete: true,
-            may_fill_gaps: false,
-            resend: None,
-            last_copy_at: None,
-            delay: Duration::ZERO,
-            suspect: None,
-            harmful: HashSet::new(),
+            delivered_ms: [checkpoint.delivered_ms; 2],
+            checkpoint,
+            is_checkpoint_assumed: saved.is_none(),
+            saved,
+            saving: None,
+            tick_at: now,
+            save_deliveries_at: now,
+            phase: Phase::Live,
+            backlog: 0,
+            crossings: Crossings::default(),
+            replaced_ms: HashMap::new(),
+            qos0: Plan::default(),
+            sent_qos0_ms: None,
+            run: None,
+            failures: 0,
+            failure: None,
+            start_at: now,
+            refusal: None,
+            subscribes_with_replay: false,
+            reported: None,
         }
     }
 
-    /// Reads what step 1 needs, without borrowing the outbox.
-    pub(crate) fn prepare(&self) -> impl Future<Output = Option<Comparison>> + use<'a> {
-        Comparison::read(self.settings, self.translator.clone(), self.source.clone())
+    fn can_read(&self) -> bool {
+        self.settings.sync_retained && self.source.is_some() && self.refusal.is_none()
     }
 
-    /// Starts the steps with the result of [`prepare`](Self::prepare).
-    pub(crate) fn start_connection(&mut self, connection: &Connection, comparison: Option<Comparison>) {
-        let has_moved =
-            self.address.replace(connection.address).is_some_and(|last| last != connection.address);
-        if has_moved || !connection.is_session_present {
-            self.missing = Missing::Everything;
+    /// Notes the reasons that a connection gives. The future reads the state for [`set_crossings`](Self::set_crossings).
+    pub(crate) fn start_connection(
+        &mut self,
+        connection: &Connection,
+        reports: &mut Reports,
+    ) -> impl Future<Output = Crossings> + use<'a> {
+        let Self { settings, context, .. } = *self;
+        let protocol = connection.version.protocol;
+        let address = settings.addresses[connection.address].to_string();
+        if self.checkpoint.record_connection(connection, address, &context.cluster_id) {
+            reports.push(Event::Counted("remote_session_lost"));
         }
-        self.can_retain = connection.limits.allows_retain();
-        self.comparison = comparison;
-        self.is_session_complete &= connection.is_session_present;
-        let is_enabled = self.settings.sync_retained && !self.settings.routes.outbound.is_empty();
-        let is_due = is_enabled && self.can_retain && self.missing != Missing::Nothing;
-        self.resend = self.source.clone().filter(|_| is_due).map(|source| Resend {
-            values: source.values().ready_chunks(MAX_BATCH).boxed(),
-            start_at: Instant::now() + self.delay,
-            max_size: connection.limits.max_retained_size,
-            known_ms: HashMap::new(),
-        });
+        self.abandon_run();
+        // It cannot show whether a second connection has reached the bridge's session.
+        if protocol == Protocol::V31 && self.can_read() {
+            self.refusal = Some(
+                "MQTT 3.1 does not support that; use a later version, or set sync_retained = false"
+                    .to_owned(),
+            );
+        }
+        self.tick_at = Instant::now();
+        self.qos0.outbound_qos0_ms =
+            self.qos0.outbound_qos0_ms.or(self.sent_qos0_ms.take()).filter(|_| protocol == Protocol::V5);
+        let has_backlog = connection.is_session_present || protocol == Protocol::V31;
+        // Without Retain As Published, live messages never update the local values, so all of them would seem to be missed.
+        self.qos0.inbound_qos0 = !settings.routes.inbound.is_empty() && connection.version.prevents_echo();
+        self.subscribes_with_replay = protocol != Protocol::V5 || !self.can_read();
+        self.phase = Phase::Backlog;
+        if !(has_backlog && self.needs_catch_up()) {
+            self.start_replay();
+        }
+        Crossings::read(
+            &settings.routes,
+            Translator::new(&context.cluster_id),
+            self.source.clone(),
+            self.expects_replay(),
+            self.checkpoint.reasons.is_history_unknown,
+        )
     }
 
-    pub(crate) fn is_catching_up(&self) -> bool {
-        self.comparison.is_some()
+    pub(crate) fn set_crossings(&mut self, crossings: Crossings) {
+        self.crossings = crossings;
     }
 
-    /// Returns whether the retained messages could overflow the remote session, which would then drop new messages.
-    pub(crate) fn is_too_large_to_fetch(&self) -> bool {
-        self.comparison.as_ref().is_some_and(|local| local.queued_values > self.settings.max_retained_fetch)
+    /// Returns whether the order of inbound messages and other steps matters.
+    pub(crate) fn needs_catch_up(&self) -> bool {
+        self.source.is_some() && !self.settings.routes.inbound.is_empty()
     }
 
-    /// Records how many messages the remote session has delivered so far from its backlog.
-    pub(crate) fn record_backlog(&mut self, messages: usize) {
-        self.is_session_complete &= messages < LONG_BACKLOG;
+    fn new_filters(&self) -> impl Iterator<Item = &RemoteFilter> {
+        self.settings
+            .routes
+            .remote_filters()
+            .iter()
+            .filter(|filter| !self.checkpoint.inbound.contains(&filter.key))
     }
 
-    /// Records that the broker is about to replay its retained messages, with `is_distinct` if no backlog precedes them.
-    pub(crate) fn start_replay(&mut self, is_distinct: bool) {
-        if let Some(comparison) = &mut self.comparison {
-            // Several systems that have a profile replay nothing for a filter with a wildcard.
-            comparison.start_replay(is_distinct && self.settings.profile.is_none());
+    pub(crate) fn expects_replay(&self) -> bool {
+        self.subscribes_with_replay && self.new_filters().next().is_some()
+    }
+
+    /// Returns whether the subscription to a filter should bring its values. Over MQTT 3.x, the session has those with `SendIfNew`.
+    pub(crate) fn retain_handling(&self, filter: &RemoteFilter) -> RetainHandling {
+        match self.checkpoint.inbound.contains(&filter.key) {
+            true if self.subscribes_with_replay || self.is_checkpoint_assumed => RetainHandling::SendIfNew,
+            false if self.subscribes_with_replay => RetainHandling::Send,
+            _ => RetainHandling::DoNotSend,
         }
     }
 
-    /// Ends step 1, whose last part has brought this many retained messages with QoS 1 or 2.
-    pub(crate) fn end_catch_up(&mut self, messages: usize) {
-        let has_fetched = self.comparison.take().is_some_and(|comparison| comparison.is_replaying);
-        self.is_session_complete = has_fetched && messages <= self.settings.max_retained_fetch;
-        self.may_fill_gaps =
-            if has_fetched { self.is_session_complete } else { self.missing == Missing::Everything };
+    /// Counts an inbound message with QoS 1 or 2. A long backlog may have overflowed the remote session.
+    pub(crate) fn record_inbound(&mut self) {
+        self.backlog += usize::from(self.phase != Phase::Live);
+        self.checkpoint.reasons.has_missed_inbound |= self.backlog >= self.settings.max_retained_fetch;
     }
 
-    fn is_two_way(&self, topic: &TopicName) -> bool {
-        self.can_retain && self.settings.routes.is_two_way(topic)
+    /// Ends the phase `Backlog`, just before the bridge subscribes.
+    pub(crate) fn start_replay(&mut self) {
+        self.phase = Phase::Replay;
+        self.checkpoint.is_replaying = self.expects_replay();
+        self.crossings.start_replay();
+        self.tick_at = Instant::now();
     }
 
-    /// Returns whether an outbound message must wait for the end of step 1.
+    /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
+    pub(crate) fn go_live(&mut self, is_subscribed: bool) {
+        self.record_replay(is_subscribed);
+        (self.phase, self.backlog, self.checkpoint.is_replaying) = (Phase::Live, 0, false);
+        self.crossings.end_replay();
+    }
+
+    fn record_replay(&mut self, is_subscribed: bool) {
+        if is_subscribed && self.expects_replay() {
+            self.checkpoint
+                .inbound
+                .extend(self.settings.routes.remote_filters().iter().map(|filter| filter.key));
+            self.tick_at = Instant::now();
+        }
+    }
+
+    /// Returns whether a remote change of a two-way topic may be unknown: in the backlog, or missed by the session. A lookup that
+    /// has failed delays no message.
+    pub(crate) fn is_holding(&self) -> bool {
+        let awaits_lookup = self.checkpoint.reasons.has_missed_inbound && !self.crossings.is_looked_up;
+        self.phase == Phase::Backlog || (awaits_lookup && self.can_read() && self.failures == 0)
+    }
+
+    /// Returns whether an outbound message must wait for that reason.
     pub(crate) fn holds(&self, message: &Message) -> bool {
-        message.retain && self.is_catching_up() && self.is_two_way(&message.topic)
+        message.retain && self.is_holding() && self.crossings.queued.contains_key(&key(&message.topic))
     }
 
-    /// Returns whether to publish an inbound message that arrived with the RETAIN flag and with `qos`. `unfinished` are the
-    /// outbound messages that the remote broker has yet to store. A new message that crosses one of them loses its flag.
-    pub(crate) fn admit<'m>(
+    /// Returns whether an outbound message must be sent without its RETAIN flag.
+    pub(crate) fn is_replaced(&self, message: &Message) -> bool {
+        let covers =
+            |until_ms: Option<&u64>| until_ms.is_some_and(|ms| (1..=*ms).contains(&message.received_ms));
+        message.retain
+            && (covers(self.replaced_ms.get(&key(&message.topic)))
+                || covers(self.checkpoint.conflicts.get(&*message.topic))
+                || covers(Some(&self.crossings.restored_until_ms))
+                || (covers(self.checkpoint.unsaved_conflicts_ms.as_ref())
+                    && self.settings.routes.is_two_way(&message.topic)))
+    }
+
+    /// Returns whether to publish an inbound message that has the RETAIN flag, which it may clear. The other arguments
+    /// describe the local changes of its topic in the outbox.
+    pub(crate) fn admit(
         &mut self,
         inbound: &mut Inbound,
-        qos: QoS,
-        mut unfinished: impl Iterator<Item = &'m Message>,
+        is_in_flight: bool,
+        unsent_ms: Option<u64>,
         reports: &mut Reports,
     ) -> bool {
-        let topic = key(&inbound.topic);
+        let is_two_way = self.settings.routes.is_two_way(&inbound.topic);
+        let replayed = if self.may_be_replayed(&inbound.topic) {
+            self.crossings.classify_replay(inbound, is_two_way, self.checkpoint.reasons)
+        } else {
+            None
+        };
         let verdict =
-            self.comparison.as_mut().map_or(Verdict::New, |local| local.judge(topic, &inbound.payload));
-        if !self.is_two_way(&inbound.topic) {
-            return verdict != Verdict::Equal;
+            replayed.unwrap_or_else(|| self.crossings.classify(inbound, self.phase, is_in_flight, unsent_ms));
+        self.touch(&inbound.topic, None);
+        match verdict {
+            Verdict::Discard => return false,
+            Verdict::Conflict => {
+                self.add_conflict(&inbound.topic, 0, reports);
+                return false;
+            }
+            Verdict::Crossed(until_ms) => {
+                self.add_conflict(&inbound.topic, until_ms.max(self.earlier_ms()), reports)
+            }
+            Verdict::Superseded => {
+                self.checkpoint.conflicts.remove(&*inbound.topic);
+                reports.push(Event::Counted("retained_superseded"));
+            }
+            Verdict::Store => {
+                let crossed_ms = self.checkpoint.conflicts.remove(&*inbound.topic).unwrap_or_default();
+                if is_two_way && self.replaced_ms.len() < MAX_TOPICS {
+                    let until_ms = crossed_ms.max(self.earlier_ms());
+                    let known_ms = self.replaced_ms.entry(key(&inbound.topic)).or_default();
+                    *known_ms = until_ms.max(*known_ms);
+                }
+                return true;
+            }
         }
-        // The session would have delivered a newer remote value, so the broker has missed or lost the local one.
-        let is_stale = verdict == Verdict::Conflicting && qos != QoS::AtMostOnce && self.is_session_complete;
-        if is_stale {
-            self.record(topic, 0, reports);
-        }
-        let is_superseded = is_stale
-            || self.comparison.as_ref().is_some_and(|local| local.has_queued_change(topic))
-            || unfinished.any(|message| message.retain && message.topic == inbound.topic);
-        if !is_superseded {
-            self.record(topic, u64::MAX, reports);
-            return verdict != Verdict::Equal;
-        }
-        reports.push(Event::Counted("retained_superseded"));
         inbound.retain = false;
-        !self.comparison.as_ref().is_some_and(|comparison| comparison.is_replaying)
+        true
     }
 
-    /// Handles a replayed value that this cluster has sent.
-    pub(crate) fn record_echo(&mut self, remote: &TopicName, payload: &[u8], reports: &mut Reports) {
-        let local = self.settings.routes.for_remote(remote).and_then(|route| route.local_topic(remote).ok());
-        let Some(topic) = local.filter(|topic| self.is_two_way(topic)).map(|topic| key(&topic)) else {
-            return;
-        };
-        let comparison = self.comparison.as_mut().filter(|comparison| comparison.is_replaying);
-        match comparison.map(|comparison| comparison.judge(topic, payload)) {
-            Some(Verdict::Equal) => self.record(topic, u64::MAX, reports),
-            Some(Verdict::Conflicting) => self.record(topic, 0, reports),
-            Some(Verdict::New) | None => {}
+    /// Returns a time that is certainly past. It covers the changes in the queue that the outbox has not seen.
+    fn earlier_ms(&self) -> u64 {
+        self.source.as_ref().map_or(0, |source| source.now_ms().saturating_sub(CLOCK_TOLERANCE_MS))
+    }
+
+    fn may_be_replayed(&self, topic: &TopicName) -> bool {
+        let is_under_new_filter = |(_, remote)| self.new_filters().any(|new| new.filter.matches(&remote));
+        self.checkpoint.is_replaying && self.settings.routes.source_of(topic).is_some_and(is_under_new_filter)
+    }
+
+    pub(crate) fn add_conflict(&mut self, topic: &str, until_ms: u64, reports: &mut Reports) {
+        if self.checkpoint.conflicts.is_empty() {
+            self.tick_at = Instant::now();
         }
+        self.checkpoint.add_conflict(topic, until_ms);
+        reports.push(Event::Counted("retained_conflict"));
     }
 
-    /// Records that a message from the queue is being sent.
-    pub(crate) fn record_sent(&mut self, message: &Message, reports: &mut Reports) {
-        if message.retain {
-            self.record(key(&message.topic), message.received_ms, reports);
-        }
-    }
-
-    fn record(&mut self, topic: TopicKey, known_ms: u64, reports: &mut Reports) {
-        let Some(resend) = &mut self.resend else { return };
-        resend.known_ms.insert(topic, known_ms);
-        if resend.known_ms.len() > MAX_TOPICS {
-            self.resend = None;
-            reports.push(Event::Counted("retained_sync_abandoned"));
+    /// Records a retained message that the outbox has taken from the queue.
+    pub(crate) fn record_taken(&mut self, message: &Message) {
+        self.touch(&message.topic, Some(Instant::now()));
+        if self.phase != Phase::Live && self.settings.routes.is_two_way(&message.topic) {
+            self.crossings.record_queued(message);
         }
     }
 
-    /// Waits for the next copies. Call it only when the previous ones have been sent. It is cancel-safe.
-    pub(crate) async fn next_copies(&mut self) -> Vec<Entry<'a>> {
-        let resend = self.resend.as_mut().filter(|_| self.comparison.is_none());
-        let Some(Resend { values, start_at, .. }) = resend else { return pending().await };
-        if *start_at > Instant::now() {
-            sleep_until(*start_at).await;
+    /// Records a retained message from the queue that the broker has acknowledged, or that was sent with QoS 0.
+    pub(crate) fn record_delivered(&mut self, message: &Message, is_confirmed: bool) {
+        self.touch(&message.topic, Some(Instant::now()));
+        if !self.is_replaced(message) {
+            self.checkpoint.conflicts.remove(&*message.topic);
         }
-        let Some(batch) = values.next().await else {
-            self.resend = None;
-            return Vec::new();
-        };
-        batch.into_iter().filter_map(|value| self.copy_of(value)).collect()
+        self.delivered_ms[0] = self.delivered_ms[0].max(message.received_ms);
+        if !is_confirmed {
+            self.sent_qos0_ms.get_or_insert(message.received_ms.saturating_sub(1));
+        }
     }
 
-    fn copy_of(&self, RetainedValue { message, is_own }: RetainedValue) -> Option<Entry<'a>> {
-        let route = self.settings.routes.for_local(&message.topic)?;
-        let is_mirrored =
-            if is_own { self.is_two_way(&message.topic) } else { route.keeps_topics_apart(&message) };
-        (is_mirrored && !self.translator.is_looping(&message)).then(|| Entry::copy(message, route))
-    }
-
-    /// Returns whether to send a copy that is next in the outbox.
-    pub(crate) fn wants_copy(&mut self, copy: &Message, now: Instant) -> bool {
-        let Some(resend) = &self.resend else { return false };
-        let topic = key(&copy.topic);
-        let is_missing = match resend.known_ms.get(&topic) {
-            // An imported value has no time.
-            Some(known_ms) => copy.received_ms.max(1) > *known_ms,
-            None if !self.may_fill_gaps && self.is_two_way(&copy.topic) => false,
-            None => self.missing == Missing::Everything || !via::is_bridged(copy.properties.as_deref()),
-        };
-        let is_wanted =
-            is_missing && copy.payload().len() <= resend.max_size && !self.harmful.contains(&topic);
-        if is_wanted {
-            self.last_copy_at = Some(now);
-        }
-        is_wanted
-    }
-
-    /// Ends the steps. `open_copy` is the oldest message without an acknowledgment, if it is a copy.
-    pub(crate) fn end_connection(
-        &mut self,
-        is_lost: bool,
-        open_copy: Option<&Message>,
-        reports: &mut Reports,
-    ) {
-        let is_complete = self.resend.take().is_none();
-        self.comparison = None;
-        let last_copy_at = self.last_copy_at.take();
-        let is_in_doubt =
-            open_copy.is_some() || (is_lost && last_copy_at.is_some_and(|at| at.elapsed() < SUSPICION));
-        if is_in_doubt {
-            self.delay = (2 * self.delay).clamp(MIN_DELAY, MAX_DELAY);
-        } else if is_complete {
-            self.delay = Duration::ZERO;
-            self.missing = Missing::Nothing;
-        }
-        if is_lost {
-            self.missing = self.missing.max(Missing::Local);
-        }
-        let suspect = open_copy.map(|copy| key(&copy.topic));
-        let previous = std::mem::replace(&mut self.suspect, suspect);
-        if suspect.is_some() && suspect == previous && self.harmful.len() < MAX_TOPICS {
-            self.harmful.extend(suspect);
-            reports.push(Event::Counted("retained_refused"));
-        }
+    /// A comparison is kept until the next connection, because it may yet learn that its own connection was the cause.
+    pub(crate) fn end_connection(&mut self, is_lost: bool) {
+        self.sent_qos0_ms = self.sent_qos0_ms.filter(|_| is_lost);
     }
 }

@@ -3,6 +3,7 @@
 //! The first entry that matches a message decides, so a message is forwarded once even if entries overlap.
 
 use serde::Deserialize;
+use xxhash_rust::xxh3::xxh3_64;
 use zwerm_connector::{Filter, Invalid, Message, Rejection, Template};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
@@ -61,6 +62,17 @@ pub(crate) struct Route {
     pub(crate) qos: QoS,
     /// The lowest QoS with which they are forwarded.
     pub(crate) min_qos: QoS,
+    /// A hash of its patterns, which identifies it in the saved state of a bridge.
+    pub(crate) key: u32,
+}
+
+/// A subscription at the remote broker.
+#[derive(Debug)]
+pub(crate) struct RemoteFilter {
+    pub(crate) filter: TopicFilter,
+    pub(crate) qos: QoS,
+    /// A hash of its QoS and of the keys of the entries that it serves.
+    pub(crate) key: u32,
 }
 
 /// All entries of a bridge.
@@ -68,6 +80,8 @@ pub(crate) struct Route {
 pub(crate) struct Routes {
     pub(crate) outbound: Vec<Route>,
     pub(crate) inbound: Vec<Route>,
+    remote_filters: Vec<RemoteFilter>,
+    pub(crate) has_two_way_topics: bool,
 }
 
 impl Side {
@@ -146,7 +160,8 @@ impl Route {
             Some(template) => Side::of_template(path, template)?,
             None => Side::new(path, "remote", remote, &filter)?,
         };
-        Ok(Self { local, remote, template, qos, min_qos })
+        let key = xxh3_64(format!("{}\0{}", local.pattern, remote.pattern).as_bytes()) as u32;
+        Ok(Self { local, remote, template, qos, min_qos, key })
     }
 
     /// Returns the remote topic of an outbound message.
@@ -198,7 +213,17 @@ impl Routes {
             let route = |(index, entry)| Route::new(&format!("{key}[{index}]"), entry, template);
             entries.into_iter().enumerate().map(route).collect()
         };
-        Ok(Self { outbound: validate("out", outbound, template)?, inbound: validate("in", inbound, None)? })
+        let outbound = validate("out", outbound, template)?;
+        let inbound: Vec<Route> = validate("in", inbound, None)?;
+        let with_key = |(filter, qos): (TopicFilter, QoS)| {
+            let served = inbound.iter().filter(|route| pattern::covers(&filter, &route.remote.pattern));
+            let key = served.fold(qos as u32, |key, route| key.wrapping_add(route.key));
+            RemoteFilter { filter, qos, key }
+        };
+        let filters = widest(inbound.iter().map(|route| (&route.remote.pattern, route.qos)));
+        let remote_filters = filters.into_iter().map(with_key).collect();
+        let routes = Self { outbound, inbound, remote_filters, has_two_way_topics: false };
+        Ok(Self { has_two_way_topics: routes.loop_through(&routes), ..routes })
     }
 
     /// Returns the entry for a local topic.
@@ -211,6 +236,20 @@ impl Routes {
         self.inbound.iter().find(|route| route.remote.pattern.matches(topic))
     }
 
+    /// Returns the entry of `in` that publishes to a local topic, and the remote topic that it takes the messages from.
+    pub(crate) fn source_of(&self, local: &TopicName) -> Option<(&Route, TopicName)> {
+        self.inbound.iter().filter(|route| route.local.pattern.matches(local)).find_map(|route| {
+            let remote = route.local.map(local, &route.remote).ok()?;
+            (self.for_remote(&remote)?.key == route.key).then_some((route, remote))
+        })
+    }
+
+    /// Returns whether a local topic is forwarded in either direction.
+    pub(crate) fn covers_local(&self, topic: &str) -> bool {
+        let mut routes = self.outbound.iter().chain(&self.inbound);
+        TopicName::new(topic).is_ok_and(|topic| routes.any(|route| route.local.pattern.matches(&topic)))
+    }
+
     /// Returns whether a local topic is sent to a remote topic, and is also received from it.
     pub(crate) fn is_two_way(&self, local: &TopicName) -> bool {
         let round_trip = || {
@@ -218,7 +257,7 @@ impl Routes {
             let remote = outbound.local.map(local, &outbound.remote).ok()?;
             self.for_remote(&remote)?.local_topic(&remote).ok()
         };
-        round_trip().is_some_and(|topic| topic == *local)
+        self.has_two_way_topics && round_trip().is_some_and(|topic| topic == *local)
     }
 
     /// Returns the filters to subscribe to in the cluster.
@@ -232,8 +271,8 @@ impl Routes {
     }
 
     /// Returns the filters to subscribe to at the remote broker.
-    pub(crate) fn remote_filters(&self) -> Vec<(TopicFilter, QoS)> {
-        widest(self.inbound.iter().map(|route| (&route.remote.pattern, route.qos)))
+    pub(crate) fn remote_filters(&self) -> &[RemoteFilter] {
+        &self.remote_filters
     }
 
     /// Returns whether another bridge to the same broker receives what this one sends, on topics that this one sends.

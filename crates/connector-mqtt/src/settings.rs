@@ -23,7 +23,7 @@ pub(crate) const MAX_INFLIGHT: usize = 8_192;
 const MAX_LAZY_MESSAGES: u16 = 1_000;
 /// The length of a generated client ID, and the most that MQTT 3.1 allows.
 const PORTABLE_CLIENT_ID_LENGTH: usize = 23;
-/// Most brokers queue 1,000 messages for a session by default, and new messages need room beside the retained ones.
+/// Most brokers queue 1,000 messages for a session by default.
 const DEFAULT_RETAINED_FETCH: u32 = 900;
 const ONE_WEEK_S: u32 = 7 * 24 * 3_600;
 /// The default and the highest value of `receive_maximum`, which the inbox has room for.
@@ -87,6 +87,7 @@ struct Document {
     lazy: Option<Lazy>,
     drop_qos0_offline: Option<bool>,
     sync_retained: Option<bool>,
+    repair_qos0: Option<bool>,
     max_retained_fetch: Option<u32>,
     keep_alive_s: Option<NonZeroU16>,
     session_expiry_s: Option<NonZeroU32>,
@@ -130,6 +131,8 @@ pub(crate) struct Settings {
     pub(crate) lazy: Option<Lazy>,
     pub(crate) drop_qos0_offline: bool,
     pub(crate) sync_retained: bool,
+    pub(crate) repair_qos0: bool,
+    /// How many messages the remote broker is known to queue for a session. It is not 0.
     pub(crate) max_retained_fetch: usize,
     pub(crate) keep_alive_s: u16,
     pub(crate) session_expiry_s: u32,
@@ -235,9 +238,13 @@ impl Settings {
             prefer_first: document.prefer_first.unwrap_or(true),
             profile,
             versions: protocol.versions(document.bridge_bit.unwrap_or(profile.is_none())),
-            // IoT Hub stores no retained messages, so each copy would be a duplicate event.
-            sync_retained: document.sync_retained.unwrap_or(!credentials.is_iot_hub),
-            max_retained_fetch: document.max_retained_fetch.unwrap_or(DEFAULT_RETAINED_FETCH) as usize,
+            // The systems with a profile restrict client IDs, or replay nothing for a wildcard.
+            sync_retained: document.sync_retained.unwrap_or(profile.is_none() && !credentials.is_iot_hub),
+            repair_qos0: document.repair_qos0.unwrap_or(document.lazy.is_none()),
+            max_retained_fetch: document
+                .max_retained_fetch
+                .filter(|limit| *limit > 0)
+                .unwrap_or(DEFAULT_RETAINED_FETCH) as usize,
             credentials,
             tls: TlsFiles::new(document.ca, document.cert, document.key)?.with_mode(document.tls_mode)?,
             alpn: document.alpn.map(|alpn| alpn.as_slice().to_vec()).unwrap_or_default(),
@@ -265,11 +272,6 @@ impl Settings {
     /// Returns the state topic of a worker. Only the first has one, because the others would contradict it.
     pub(crate) fn state_topic_of(&self, context: &Context) -> Option<&TopicName> {
         self.state_topic.as_ref().filter(|_| context.worker == 0)
-    }
-
-    /// Returns whether each connection asks the remote broker for its retained messages.
-    pub(crate) fn fetches_retained(&self) -> bool {
-        self.sync_retained && !self.routes.inbound.is_empty()
     }
 
     fn check_connection(&self) -> Result<(), Invalid> {
@@ -308,7 +310,7 @@ impl Settings {
     }
 
     fn check_topics(&self) -> Result<(), Invalid> {
-        let Routes { outbound, inbound } = &self.routes;
+        let Routes { outbound, inbound, .. } = &self.routes;
         let published = outbound.iter().enumerate();
         let published =
             published.map(|(index, route)| (format!("out[{index}]"), route.remote.pattern.as_str()));

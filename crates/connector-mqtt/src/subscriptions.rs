@@ -8,7 +8,7 @@ use zwerm_wire::{
 };
 
 use crate::connection::{Connection, SUBSCRIBE_IDS, describe, packet_id};
-use crate::routes::Routes;
+use crate::routes::{RemoteFilter, Routes};
 
 /// The filters that the remote broker has not accepted yet.
 #[derive(Default)]
@@ -17,48 +17,34 @@ pub(crate) struct Subscriptions {
     requested: Vec<(PacketId, Vec<SubscribeFilter>)>,
     /// The filters to request, at first or after a refusal.
     missing: Vec<SubscribeFilter>,
-    /// The requests that turn No Local on again after a fetch.
-    after_fetch: Vec<SubscribeFilter>,
     retry_at: Option<Instant>,
     backoff: Backoff,
     problem: Option<Failure>,
     is_downgraded: bool,
-    /// Whether nothing is requested before [`fetch_retained`](Self::fetch_retained).
+    /// Whether nothing is requested yet, so that the backlog arrives before any replay.
     pub(crate) is_deferred: bool,
 }
 
 impl Subscriptions {
-    /// Prepares to subscribe to the filters of `in`.
-    pub(crate) fn new(routes: &Routes, connection: &Connection) -> Self {
-        let options = match connection.version.protocol {
-            Protocol::V5 => SubscribeOptions {
-                no_local: true,
-                retain_as_published: true,
-                retain_handling: RetainHandling::SendIfNew,
-                ..SubscribeOptions::default()
-            },
-            _ => SubscribeOptions::default(),
+    /// Prepares to subscribe to the filters of `in`. Over MQTT 3.x, each SUBSCRIBE replays the retained messages, so the filters
+    /// that the session has (`SendIfNew`) are left out.
+    pub(crate) fn new(
+        routes: &Routes,
+        connection: &Connection,
+        retain_handling: impl Fn(&RemoteFilter) -> RetainHandling,
+    ) -> Self {
+        let request = |remote: &RemoteFilter| {
+            let qos = connection.limits.max_qos.min(remote.qos);
+            let options = match (connection.version.protocol, retain_handling(remote)) {
+                (Protocol::V5, retain_handling) => {
+                    SubscribeOptions { qos, no_local: true, retain_as_published: true, retain_handling }
+                }
+                (_, RetainHandling::SendIfNew) => return None,
+                _ => SubscribeOptions { qos, ..SubscribeOptions::default() },
+            };
+            Some(SubscribeFilter { filter: remote.filter.clone(), options })
         };
-        let request = |(filter, qos)| SubscribeFilter {
-            filter,
-            options: SubscribeOptions { qos: connection.limits.max_qos.min(qos), ..options },
-        };
-        Self { missing: routes.remote_filters().into_iter().map(request).collect(), ..Self::default() }
-    }
-
-    /// Requests all filters again, so that the broker sends their retained messages.
-    pub(crate) fn fetch_retained(&mut self, routes: &Routes, connection: &Connection) {
-        self.missing = Self::new(routes, connection).missing;
-        // With No Local, a broker may omit the values that the bridge has sent, and a new message would pass for their replay.
-        if connection.version.protocol == Protocol::V5 && routes.loop_through(routes) {
-            self.after_fetch.clone_from(&self.missing);
-        }
-        for request in &mut self.missing {
-            request.options.no_local &= self.after_fetch.is_empty();
-            request.options.retain_handling = RetainHandling::Send;
-        }
-        self.is_deferred = false;
-        self.retry_at = None;
+        Self { missing: routes.remote_filters().iter().filter_map(request).collect(), ..Self::default() }
     }
 
     /// Requests the missing filters if that is due, and otherwise returns when it will be.
@@ -106,10 +92,6 @@ impl Subscriptions {
             } else {
                 self.is_downgraded |= *reason as u8 == 0 && request.options.qos as u8 > 0;
             }
-        }
-        if !self.is_waiting() && !self.after_fetch.is_empty() {
-            self.missing = std::mem::take(&mut self.after_fetch);
-            self.retry_at = None;
         }
         if self.is_complete() {
             self.problem = None;

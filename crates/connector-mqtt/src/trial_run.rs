@@ -7,11 +7,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use zwerm_connector::{Context, Failure, Message, TestReport};
 use zwerm_mqtt_client::ClientError;
-use zwerm_wire::{Packet, Protocol, QoS};
+use zwerm_wire::{Packet, Protocol, QoS, RetainHandling};
 
 use crate::connection::{Connection, Loss, QOS1_IDS, describe, packet_id};
-use crate::credentials::generated_client_id;
-use crate::dialer::Dialer;
+use crate::dialer::{Dialer, other_client_id};
 use crate::limits::Profile;
 use crate::settings::Settings;
 use crate::subscriptions::Subscriptions;
@@ -30,8 +29,7 @@ pub(crate) async fn run(
     if settings.credentials.is_iot_hub || settings.profile == Some(Profile::AzureEventGrid) {
         return check_transport(settings, context).await;
     }
-    let mut client_id = generated_client_id(context, "test");
-    client_id.drain(..client_id.len().saturating_sub(settings.limits.max_client_id_length));
+    let client_id = other_client_id(settings, context, "test");
     let note = format!("the test uses the client ID {client_id}, so that it does not disturb the bridge");
     let dialed = Dialer::temporary(settings, context, client_id).dial().await;
     let mut connection =
@@ -124,7 +122,7 @@ async fn subscribe(
     if settings.routes.inbound.is_empty() {
         return Ok(());
     }
-    let mut subscriptions = Subscriptions::new(&settings.routes, connection);
+    let mut subscriptions = Subscriptions::new(&settings.routes, connection, |_| RetainHandling::DoNotSend);
     subscriptions.request(connection, Instant::now()).map_err(lost)?;
     while subscriptions.is_waiting() {
         if let Packet::SubAck(suback) = connection.client.receive().await.map_err(lost)? {

@@ -71,9 +71,9 @@ impl<'a> Entry<'a> {
         self.purpose == Purpose::Copy
     }
 
-    /// Returns the QoS to send it with, if the broker supports that. A probe needs an answer.
+    /// Returns the QoS to send it with, if the broker supports that. A probe or a copy needs an answer.
     pub(crate) fn qos(&self) -> QoS {
-        let lowest = if self.is_probe() { QoS::AtLeastOnce } else { self.route.min_qos };
+        let lowest = if self.purpose == Purpose::Delivery { self.route.min_qos } else { QoS::AtLeastOnce };
         self.message.qos.min(self.route.qos).max(lowest)
     }
 }

@@ -85,7 +85,7 @@ async fn hand_over(cluster: &Cluster, connector: &Connector, removed: &[String])
     let first = Queue::new(cluster, client_id(&connector.name, 0));
     for client_id in removed {
         if let Err(error) =
-            Queue::new(cluster, client_id.clone()).move_to(&first, Selection::ALL, &mut 0).await
+            Queue::new(cluster, client_id.clone()).move_to(&first, Selection::all(), &mut 0).await
         {
             tracing::debug!(connector = connector.name, %error, "failed to move the messages of a removed worker");
             return false;

@@ -9,7 +9,7 @@ use zwerm_api_types::{
 use zwerm_broker::Broker;
 use zwerm_cluster::{Node, Tasks};
 use zwerm_connector::{Context, Failure, Secrets, TestReport};
-use zwerm_state_machine::records::Connector;
+use zwerm_state_machine::records::{Connector, Message};
 use zwerm_state_machine::{Control, Session};
 
 use crate::catalog::parse_stored;
@@ -130,6 +130,14 @@ impl Connectors {
             Some((name.to_owned(), shard.session(&client_id).map_or(0, Session::queued_messages)))
         };
         cluster.control.state().connectors().iter().filter_map(|record| count(&record.name)).collect()
+    }
+
+    /// Reads the dead letter at a position, if there is one.
+    ///
+    /// # Errors
+    /// See [`ConnectorsError`].
+    pub async fn dead_letter(&self, name: &str, position: u64) -> Result<Option<Message>, ConnectorsError> {
+        queue_actions::read(&self.broker, name, position).await
     }
 
     /// Retries, drops or skips messages, and returns their number.

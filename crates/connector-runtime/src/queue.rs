@@ -17,6 +17,7 @@ use zwerm_state_machine::records::{
     CountDrops, Deliver, ListQueued, Message, QueueListing, Refusal, Relocation, RemoveQueued,
 };
 
+use crate::letter_filter::LetterFilter;
 use crate::message_id::{QueueIds, to_worker};
 
 /// How long to wait for listed messages before listing again. They may be gone, or the session may have a new owner.
@@ -146,6 +147,28 @@ impl Queue {
         }
     }
 
+    /// Reads the next selected messages, or only one. Returns `None` at the end of the selection.
+    async fn select(&self, selection: &mut Selection, only_one: bool) -> Result<Option<Page>, QueueError> {
+        loop {
+            let Page { listing, messages } = self.read(selection.after).await?;
+            let mut is_at_end = messages.is_empty();
+            let mut selected = Vec::new();
+            for (id, queued) in messages {
+                is_at_end = !selection.take(queued.position, &listing);
+                let reason = queued.message.moved.as_ref().map_or("", |moved| &moved.reason);
+                if !is_at_end && selection.filter.matches(reason, &queued.message.topic) {
+                    selected.push((id, queued));
+                    if only_one {
+                        break;
+                    }
+                }
+            }
+            if is_at_end || !selected.is_empty() {
+                return Ok((!selected.is_empty()).then_some(Page { listing, messages: selected }));
+            }
+        }
+    }
+
     /// Moves the selected messages to the end of a worker's queue. `count` is kept up to date, also if this fails.
     pub(crate) async fn move_to(
         &self,
@@ -153,16 +176,8 @@ impl Queue {
         mut selection: Selection,
         count: &mut u64,
     ) -> Result<(), QueueError> {
-        loop {
-            let Page { listing, mut messages } = self.read(selection.after).await?;
-            // Even a refused message is written to the log, so the first one goes alone.
-            if *count == 0 {
-                messages.truncate(1);
-            }
-            messages.retain(|(_, queued)| selection.take(queued.position, &listing));
-            if messages.is_empty() {
-                return Ok(());
-            }
+        // Even a refused message is written to the log, so the first one goes alone.
+        while let Some(Page { listing, messages }) = self.select(&mut selection, *count == 0).await? {
             let copies = messages
                 .iter()
                 .map(|(id, queued)| worker.append(Message::clone(&queued.message), to_worker(*id)));
@@ -172,10 +187,20 @@ impl Queue {
             *count += self.remove(&listing, positions).await?;
             outcomes.into_iter().collect::<Result<(), _>>()?;
         }
+        Ok(())
     }
 
     /// Deletes the selected messages. `count` is kept up to date, also if this fails.
     pub(crate) async fn discard(&self, mut selection: Selection, count: &mut u64) -> Result<(), QueueError> {
+        if selection.filter != LetterFilter::default() {
+            while let Some(Page { listing, messages }) = self.select(&mut selection, false).await? {
+                *count += self
+                    .remove(&listing, messages.iter().map(|(_, queued)| queued.position).collect())
+                    .await?;
+            }
+            return Ok(());
+        }
+        // The messages need not be read.
         loop {
             let listing = self.list(selection.after).await?;
             let mut positions = listing.positions.clone();
@@ -189,18 +214,21 @@ impl Queue {
 }
 
 /// The positions that an operation has yet to visit. Messages that arrive meanwhile are left alone, so that it ends.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Selection {
     pub(crate) after: u64,
     pub(crate) last: u64,
+    pub(crate) filter: LetterFilter,
 }
 
 impl Selection {
-    pub(crate) const ALL: Self = Self { after: 0, last: u64::MAX };
+    pub(crate) fn all() -> Self {
+        Self { after: 0, last: u64::MAX, filter: LetterFilter::default() }
+    }
 
     /// Advances to a position, and returns whether it is selected.
     fn take(&mut self, position: u64, listing: &QueueListing) -> bool {
-        *self = Self { after: position, last: self.last.min(listing.last_position) };
+        (self.after, self.last) = (position, self.last.min(listing.last_position));
         position <= self.last
     }
 }

@@ -1,4 +1,4 @@
-//! What an operator can do with the messages of a connector: retry or drop dead letters, and skip the head of a queue.
+//! What an operator can do with the messages of a connector: read, retry or drop dead letters, and skip the head of a queue.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use zwerm_state_machine::records::Message;
 
 use crate::changes::ConnectorsError;
 use crate::dead_letters;
+use crate::letter_filter::LetterFilter;
 use crate::message_id::to_dead_letters;
 use crate::queue::{Page, Queue, QueueError, Selection};
 use crate::session::client_id;
@@ -25,16 +26,20 @@ pub(crate) async fn perform(
 ) -> Result<u64, ConnectorsError> {
     let cluster = broker.cluster();
     let workers = cluster.control.state().connectors().get(name).ok_or(ConnectorsError::NotFound)?.workers;
-    if matches!(action, QueueAction::Skip(request) if request.worker >= workers) {
+    if matches!(&action, QueueAction::Skip(request) if request.worker >= workers) {
         return Err(Invalid::new("worker", format!("expected a number below {workers}")).into());
     }
     let dead_letters = Queue::new(cluster, dead_letters_id(name));
     let worker = |index| Queue::new(cluster, client_id(name, index));
+    let selection = match &action {
+        QueueAction::Retry(range) | QueueAction::Drop(range) => select(range.clone())?,
+        QueueAction::Skip(_) => Selection::all(),
+    };
     let mut count = 0;
     let performing = async {
         match action {
-            QueueAction::Retry(range) => dead_letters.move_to(&worker(0), select(range), &mut count).await,
-            QueueAction::Drop(range) => dead_letters.discard(select(range), &mut count).await,
+            QueueAction::Retry(_) => dead_letters.move_to(&worker(0), selection, &mut count).await,
+            QueueAction::Drop(_) => dead_letters.discard(selection, &mut count).await,
             QueueAction::Skip(request) => skip(broker, name, &worker(request.worker), &mut count).await,
         }
     };
@@ -45,8 +50,28 @@ pub(crate) async fn perform(
     }
 }
 
-fn select(DeadLetterRange { first, last }: DeadLetterRange) -> Selection {
-    Selection { after: first.unwrap_or_default().saturating_sub(1), last: last.unwrap_or(u64::MAX) }
+fn select(DeadLetterRange { first, last, reason, topic }: DeadLetterRange) -> Result<Selection, Invalid> {
+    let filter = LetterFilter::new(reason, topic)?;
+    Ok(Selection {
+        after: first.unwrap_or_default().saturating_sub(1),
+        last: last.unwrap_or(u64::MAX),
+        filter,
+    })
+}
+
+/// Reads the dead letter at a position.
+pub(crate) async fn read(
+    broker: &Broker,
+    name: &str,
+    position: u64,
+) -> Result<Option<Message>, ConnectorsError> {
+    let queue = Queue::new(broker.cluster(), dead_letters_id(name));
+    let outcome = timeout(TIMEOUT, queue.read(position.saturating_sub(1))).await;
+    let page = outcome
+        .unwrap_or(Err(QueueError::Unavailable))
+        .map_err(|cause| ConnectorsError::Incomplete { count: 0, cause })?;
+    let found = page.messages.first().filter(|(_, queued)| queued.position == position);
+    Ok(found.map(|(_, queued)| Message::clone(&queued.message)))
 }
 
 async fn skip(broker: &Broker, name: &str, queue: &Queue, count: &mut u64) -> Result<(), QueueError> {

@@ -1,19 +1,22 @@
-//! Reads the cluster's retained messages for a bridge.
+//! Reads the cluster's retained messages for a bridge, and stores its checkpoint in the control group.
 //!
-//! They bypass the queue, in which they could displace acknowledged messages. Below the feature level at which a queue can be
-//! listed, they cannot be ordered with its messages, and none are sent. Start at [`Retained`].
+//! The messages bypass the queue, in which they could displace acknowledged ones. Start at [`Retained`].
 
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::mpsc::{Sender, channel};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
-use zwerm_cluster::Found;
 use zwerm_connector::{Condition, Definition, Filter, Message, MessageId, RetainedSource, RetainedValue};
+use zwerm_state_machine::level::CHECKPOINTS;
+use zwerm_state_machine::records::SaveCheckpoint;
+use zwerm_state_machine::records::set_connector::Change;
+use zwerm_wire::TopicFilter;
 
 use crate::queue::{Page, Queue, QueueError};
 use crate::record::from_record;
@@ -26,7 +29,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Retained {
     queue: Queue,
-    filters: Vec<Filter>,
+    /// The connector's name, and the version that the worker runs.
+    name: String,
+    version: u64,
     conditions: Vec<Condition>,
 }
 
@@ -35,37 +40,58 @@ impl RetainedSource for Retained {
         stream_of(|output| async move { self.send_queued(output).await })
     }
 
-    fn values(self: Arc<Self>) -> BoxStream<'static, RetainedValue> {
-        stream_of(|mut output| async move {
-            let started_ms = self.queue.cluster.now_ms();
-            self.wait_for_backlog().await?;
-            let is_wanted = |RetainedValue { message, is_own }: &RetainedValue| {
-                (*is_own || message.received_ms < started_ms) && self.meets_conditions(message)
-            };
-            for filter in &self.filters {
-                self.send_values(filter, &is_wanted, &mut output).await?;
-            }
-            Some(())
-        })
+    fn wait_for_backlog(&self) -> BoxFuture<'_, u64> {
+        let started_ms = self.queue.cluster.now_ms();
+        // If the queue cannot be listed, any message may still be in it.
+        self.wait_until_finished().map(move |finished| finished.map_or(0, |()| started_ms)).boxed()
     }
 
     fn stored(self: Arc<Self>, filters: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
-        stream_of(|mut output| async move {
-            for filter in &filters {
-                self.send_values(filter, &|_| true, &mut output).await?;
+        let filters = filters.into_iter().map(|Filter(filter)| filter).collect();
+        stream_of(|output| async move { self.send_values(filters, output).await })
+    }
+
+    fn restored_until_ms(&self) -> BoxFuture<'_, u64> {
+        Box::pin(async move {
+            let (mut after, mut until_ms) = (0, 0);
+            while let Some(Page { listing, mut messages }) = retry(|| self.queue.read(after)).await {
+                messages.retain(|(_, queued)| {
+                    listing.kept_ids.iter().any(|kept| queued.position <= kept.last_position)
+                });
+                let Some((_, last)) = messages.last() else { break };
+                (after, until_ms) = (last.position, until_ms.max(last.message.received_ms));
             }
-            Some(())
+            until_ms
+        })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.queue.cluster.now_ms()
+    }
+
+    fn dropped(&self) -> Option<u64> {
+        let Queue { cluster, client_id } = &self.queue;
+        cluster.replicas.get(cluster.shard_of(client_id)?)?.state().dropped_messages(client_id)
+    }
+
+    fn checkpoint(&self) -> Option<String> {
+        self.queue.cluster.control.state().connectors().get(&self.name)?.checkpoint.clone()
+    }
+
+    fn save(&self, checkpoint: String) -> BoxFuture<'_, bool> {
+        let cluster = &self.queue.cluster;
+        let change = Change::Checkpoint(SaveCheckpoint { version: self.version, text: checkpoint });
+        Box::pin(async move {
+            cluster.control.level() < CHECKPOINTS
+                || cluster.change_connector(&self.name, change, "").await.is_ok()
         })
     }
 }
 
 impl Retained {
-    pub(crate) fn new(queue: Queue, definition: &Definition) -> Self {
-        Self {
-            queue,
-            filters: definition.endpoint.filters(),
-            conditions: definition.common.conditions.clone(),
-        }
+    pub(crate) fn new(queue: Queue, definition: &Definition, version: u64) -> Self {
+        let common = &definition.common;
+        Self { queue, name: common.name.clone(), version, conditions: common.conditions.clone() }
     }
 
     fn meets_conditions(&self, message: &Message) -> bool {
@@ -91,7 +117,7 @@ impl Retained {
         Some(())
     }
 
-    async fn wait_for_backlog(&self) -> Option<()> {
+    async fn wait_until_finished(&self) -> Option<()> {
         let mut last = u64::MAX;
         loop {
             let listing = retry(|| self.queue.list(0)).await?;
@@ -103,34 +129,32 @@ impl Retained {
         }
     }
 
-    async fn send_values(
-        &self,
-        Filter(filter): &Filter,
-        is_wanted: &(dyn Fn(&RetainedValue) -> bool + Sync),
-        output: &mut Sender<RetainedValue>,
-    ) -> Option<()> {
+    async fn send_values(&self, filters: Vec<TopicFilter>, mut output: Sender<RetainedValue>) -> Option<()> {
         let retained = &self.queue.cluster.retained;
-        let found = Found::default();
-        let caught_up = retained.catch_up(std::iter::once((filter, &found))).await;
+        let found = retained.look_up(&filters).await;
+        let caught_up = retained.catch_up(filters.iter().zip(&found)).await;
         let (into, mut batches) = tokio::sync::mpsc::channel(1);
-        let read = async move { retained.read(filter, found, &caught_up, &into).await };
+        let read = async move {
+            for (filter, found) in filters.iter().zip(found) {
+                retained.read(filter, found, &caught_up, &into).await.ok()?;
+            }
+            Some(())
+        };
         let send = async move {
             while let Some(batch) = batches.recv().await {
                 for record in batch {
                     let is_own = record.publisher == self.queue.client_id;
                     let id = MessageId(xxh3_128_with_seed(record.topic.as_bytes(), record.version));
-                    let message = from_record(id, &record, self.queue.cluster.now_ms());
-                    if let Some(value) =
-                        message.map(|message| RetainedValue { message, is_own }).filter(is_wanted)
-                    {
-                        output.feed(value).await.ok()?;
+                    if let Some(message) = from_record(id, &record, self.queue.cluster.now_ms()) {
+                        let meets_conditions = self.meets_conditions(&message);
+                        output.feed(RetainedValue { message, is_own, meets_conditions }).await.ok()?;
                     }
                 }
             }
             Some(())
         };
         let (read, sent) = tokio::join!(read, send);
-        read.ok().and(sent)
+        read.and(sent)
     }
 }
 

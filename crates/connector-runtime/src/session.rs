@@ -24,8 +24,10 @@ pub(crate) fn subscriptions(record: &Connector, definition: &Definition) -> Vec<
     let mapped = definition.endpoint.filters();
     let subscription = |filter: &Filter| {
         let is_shared = record.share != 0;
-        // A bridge mirrors the retained state of the topics that it maps. The other types deliver only new messages.
-        let wants_retained = !is_shared && mapped.contains(filter);
+        // A bridge mirrors the retained state of the topics that it maps. The other types deliver only new messages. Without a
+        // checkpoint, a bridge cannot tell that a filter is new.
+        let is_copied = definition.endpoint.copies_retained() && record.checkpoint.is_some();
+        let wants_retained = !is_shared && !is_copied && mapped.contains(filter);
         let options = SubscribeOptions {
             qos: QoS::AtLeastOnce,
             no_local: !is_shared,

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use zwerm_api_types::{ConnectorError, ConnectorState, ConnectorWorker, NodeId, NodeRef, SkippedMessage};
 use zwerm_cluster::Cluster;
-use zwerm_connector::{Failure, FailureKind, Rejection};
+use zwerm_connector::{Failure, FailureKind, Rejection, RetainedState};
 
 use crate::health::Health;
 use crate::session::client_id;
@@ -46,6 +46,7 @@ struct Progress {
     logged: Option<String>,
     /// A problem that makes the worker fail even while its endpoint works.
     obstacle: Option<ConnectorError>,
+    retained: RetainedState,
 }
 
 impl Status {
@@ -63,6 +64,7 @@ impl Status {
             recent_skipped: Vec::new(),
             logged: None,
             obstacle: None,
+            retained: RetainedState::default(),
         });
         let client_id = client_id(connector, index);
         let removed_before = QueueFigures::read(&cluster, &client_id).unwrap_or_default().removed;
@@ -128,6 +130,14 @@ impl Status {
         drop(progress);
         if let Some(error) = message {
             tracing::warn!(connector = self.connector, worker = self.index, error, "connector failed");
+        }
+    }
+
+    pub(crate) fn set_retained(&self, state: RetainedState) {
+        let problem = state.problem.as_deref().map(shorten);
+        let before = std::mem::replace(&mut self.progress().retained, state);
+        if let Some(problem) = problem.filter(|_| before.problem.is_none()) {
+            tracing::warn!(connector = self.connector, problem, "retained messages are not synchronized");
         }
     }
 
@@ -223,6 +233,8 @@ impl Status {
             events: owned(&progress.events),
             recent_errors,
             recent_skipped: progress.recent_skipped.clone(),
+            retained_problem: progress.retained.problem.as_deref().map(shorten),
+            retained_conflicts: progress.retained.conflicts.clone(),
         }
     }
 }

@@ -101,8 +101,6 @@ impl Supervisor {
             && !cluster.own.is_draining();
         let mut before = std::mem::take(&mut self.running);
         let seen = std::mem::take(&mut self.first_seen);
-        // A worker that has panicked is started again.
-        before.retain(|_, running| !running.assignment.is_closed());
         for record in control.connectors().iter().filter(|_| is_candidate) {
             let first_seen = seen.get(&record.version).copied().unwrap_or_else(Instant::now);
             self.first_seen.insert(record.version, first_seen);

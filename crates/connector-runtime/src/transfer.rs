@@ -53,6 +53,8 @@ pub(crate) struct Transfer<'a> {
     pub(crate) status: &'a Status,
     /// Whether the connector has other workers.
     pub(crate) is_shared: bool,
+    /// The version of the connector.
+    pub(crate) version: u64,
 }
 
 /// The runtime's side of one run of the endpoint.
@@ -83,7 +85,7 @@ impl<'a> Transfer<'a> {
             let (mut link, end) = Link::new(definition.common.on_rejected);
             if !self.is_shared {
                 let queue = Queue::new(self.cluster, self.status.client_id.clone());
-                link.retained = Some(Arc::new(Retained::new(queue, definition)));
+                link.retained = Some(Arc::new(Retained::new(queue, definition, self.version)));
             }
             let mut run = Run {
                 end,
@@ -266,6 +268,7 @@ impl<'a> Transfer<'a> {
                     }
                 }
                 Event::Discarded(topic, rejection) => self.status.skipped(&topic, &rejection),
+                Event::Retained(state) => self.status.set_retained(state),
                 Event::Counted(name) => self.status.count(name),
             }
         }

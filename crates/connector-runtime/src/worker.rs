@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zwerm_api_types::ConnectorState;
 use zwerm_broker::{Attached, Attachment, Broker, Detach};
-use zwerm_connector::{Context, Definition, Failure, Secrets};
+use zwerm_connector::{Context, Definition, Failure, RetainedState, Secrets};
 use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, PauseConnector, WorkerReady};
@@ -18,6 +18,7 @@ use crate::dead_letters::DeadLetterWriter;
 use crate::inbound::Intake;
 use crate::message_id::QueueIds;
 use crate::outbound::Outbound;
+use crate::panics::PanicGuard;
 use crate::queue::{Queue, QueueError};
 use crate::session;
 use crate::status::Status;
@@ -47,6 +48,7 @@ async fn changed(assignments: &Assignments) {
 impl Worker {
     /// Runs until there is no assignment any more.
     pub(crate) async fn run(self, mut assignments: Assignments) {
+        let mut guard = PanicGuard::default();
         while assignments.has_changed().is_ok() {
             let checked = Arc::clone(&assignments.borrow_and_update());
             let Ok(definition) = &checked.definition else {
@@ -55,12 +57,16 @@ impl Worker {
                 changed(&assignments).await;
                 continue;
             };
-            let ending = self.own_session(&checked, definition, &assignments).await;
+            let ending = guard.run(self.own_session(&checked, definition, &assignments)).await;
             let retry = async {
                 match ending {
-                    Ending::Interrupted => return,
-                    Ending::Lost => {}
-                    Ending::Stopped(reason) => self.pause(&checked.record, &reason).await,
+                    Ok(Ending::Interrupted) => return,
+                    Ok(Ending::Lost) => {}
+                    Ok(Ending::Stopped(reason)) => self.pause(&checked.record, &reason).await,
+                    Err((failure, delay)) => {
+                        self.status.failed(&failure);
+                        return sleep(delay).await;
+                    }
                 }
                 sleep(RECLAIM_DELAY).await;
             };
@@ -179,7 +185,9 @@ impl Worker {
             attachment,
             status,
             is_shared: checked.record.workers > 1,
+            version: checked.record.version,
         };
+        status.set_retained(RetainedState::default());
         if checked.record.paused_reason.is_some() {
             status.set(ConnectorState::Paused);
         } else if !checked.problems.is_empty() {

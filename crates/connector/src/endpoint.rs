@@ -22,6 +22,11 @@ pub trait Endpoint: Any + Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns whether it sends the existing retained messages of a new filter by itself, so that they need not be queued.
+    fn copies_retained(&self) -> bool {
+        false
+    }
+
     /// Returns whether another connector can bring back what this one sends, to topics that this one sends again.
     fn loops_through(&self, _other: &dyn Endpoint) -> bool {
         false

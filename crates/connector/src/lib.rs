@@ -32,7 +32,7 @@ pub use failure::{Failure, FailureKind, Rejection};
 pub use json::Pointer;
 pub use link::{Event, Inbound, Link, Reporter, RuntimeEnd};
 pub use message::{Message, MessageId, Metadata, NotJson};
-pub use retained::{RetainedSource, RetainedValue};
+pub use retained::{RetainedSource, RetainedState, RetainedValue};
 pub use secrets::{Secret, SecretFile, Secrets};
 pub use settings::{Filter, Invalid, parse_settings};
 pub use sink::{BatchLimits, Rejections, SendError, Sink};

@@ -12,7 +12,7 @@ use zwerm_wire::{MessageProperties, QoS, TopicName};
 use crate::definition::OnRejected;
 use crate::failure::{Failure, Rejection};
 use crate::message::{Message, MessageId};
-use crate::retained::RetainedSource;
+use crate::retained::{RetainedSource, RetainedState};
 
 /// The capacity of each channel. The runtime also limits the number and size of the unacknowledged messages.
 const CAPACITY: usize = 1_024;
@@ -117,6 +117,8 @@ pub enum Event {
     Blocked,
     /// A message from the remote system, with this topic, was discarded.
     Discarded(String, Rejection),
+    /// The state of the retained messages has changed.
+    Retained(RetainedState),
     /// Something happened that only needs counting. The name is the label of a metric, such as `loop_detected`.
     Counted(&'static str),
 }

@@ -3,22 +3,37 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 use crate::message::Message;
 use crate::settings::Filter;
 
-/// Reads the retained messages that match a connector's filters and conditions. They need no report.
+/// Reads retained messages, which need no report, and keeps what the endpoint must remember about them.
 pub trait RetainedSource: Debug + Send + Sync {
     /// Returns the messages with the RETAIN flag that are in the queue now, including those that the endpoint has taken.
     fn queued(self: Arc<Self>) -> BoxStream<'static, Message>;
 
-    /// Waits until the messages that are in the queue now are finished, and returns the current values. It omits those that
-    /// have entered the queue since, so that no value precedes an older one.
-    fn values(self: Arc<Self>) -> BoxStream<'static, RetainedValue>;
+    /// Waits until the messages that are in the queue now are finished. Returns the cluster time at which the wait began.
+    fn wait_for_backlog(&self) -> BoxFuture<'_, u64>;
 
-    /// Returns the current values under other filters at once, regardless of the conditions.
+    /// Returns the current values under some filters.
     fn stored(self: Arc<Self>, filters: Vec<Filter>) -> BoxStream<'static, RetainedValue>;
+
+    /// Returns the time of the last queued message that comes from a backup, or 0.
+    fn restored_until_ms(&self) -> BoxFuture<'_, u64>;
+
+    /// Returns the cluster time.
+    fn now_ms(&self) -> u64;
+
+    /// Returns how many messages the queue has dropped, if this node stores it.
+    fn dropped(&self) -> Option<u64>;
+
+    /// Returns the text that was last saved. It is empty for a new connector, and missing for one from before feature level 6.
+    fn checkpoint(&self) -> Option<String>;
+
+    /// Saves a text of at most 16 KiB. Returns false if that should be tried again.
+    fn save(&self, checkpoint: String) -> BoxFuture<'_, bool>;
 }
 
 /// The retained message of a topic.
@@ -28,4 +43,15 @@ pub struct RetainedValue {
     pub message: Message,
     /// Whether this connector has published it.
     pub is_own: bool,
+    /// Whether it meets the conditions in `where`.
+    pub meets_conditions: bool,
+}
+
+/// Whether the retained messages of both sides agree, as far as the endpoint knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RetainedState {
+    /// Why they may not, and the remedy.
+    pub problem: Option<String>,
+    /// The first of the local topics whose values differ.
+    pub conflicts: Vec<String>,
 }

@@ -28,10 +28,10 @@ pub fn is_looping(properties: Option<&MessageProperties>, hop: &str) -> bool {
     })
 }
 
-/// Returns whether a message has passed through a bridge.
+/// Returns whether this is the last hop that a message has taken.
 #[must_use]
-pub fn is_bridged(properties: Option<&MessageProperties>) -> bool {
-    properties.is_some_and(|properties| hops(properties).any(|hop| !hop.contains('/')))
+pub fn ends_with(properties: Option<&MessageProperties>, hop: &str) -> bool {
+    properties.is_some_and(|properties| hops(properties).last() == Some(hop))
 }
 
 /// Appends a hop.

@@ -10,18 +10,19 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{
-    ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorWorker, Missing, Page, QueueQuery,
-    QueuedMessage, connector_of, dead_letters_id,
+    ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorWorker, DeadLetterQuery, Missing, Page,
+    QueueQuery, QueuedMessage, connector_of, dead_letters_id,
 };
 use zwerm_broker::CONNECTOR_PREFIX;
-use zwerm_connector_runtime::{ConnectorsError, StoredConnector, client_id};
+use zwerm_connector_runtime::{ConnectorsError, LetterFilter, StoredConnector, client_id};
 
 use crate::local::Local;
 use crate::query::{Gathered, MAX_REPLY_BYTES, Query, ask_all};
-use crate::queue::queue;
+use crate::queue::{queue, stored_cursor};
 use crate::registry::ScanClients;
 use crate::replicas::{Coverage, read_run};
-use crate::run::{Limits, MAX_PAGE_SIZE, json_len};
+use crate::run::{Limits, MAX_PAGE_SIZE, json_len, page_size};
+use crate::stored_queue::whole_row;
 
 /// Asks a node for its workers: those of one connector, or all.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,6 +64,7 @@ fn shorten_to_fit(workers: &mut [ConnectorWorker]) {
         for worker in &mut *workers {
             worker.recent_errors.truncate(kept);
             worker.recent_skipped.truncate(kept);
+            worker.retained_conflicts.truncate(kept);
         }
     }
 }
@@ -93,14 +95,34 @@ pub(crate) async fn show(local: &Arc<Local>, name: String) -> Result<ConnectorRo
 pub(crate) async fn dead_letters(
     local: &Arc<Local>,
     name: String,
-    query: QueueQuery,
+    query: DeadLetterQuery,
 ) -> Result<Page<QueuedMessage>, ControlError> {
     local.connectors.definition(&name).ok_or_else(|| changes::control_error(&ConnectorsError::NotFound))?;
-    match queue(local, dead_letters_id(&name), query).await {
-        // The first dead letter creates the session.
-        Err(ControlError::NotFound(_)) => Ok(Page::whole(Vec::new(), Vec::new())),
-        outcome => outcome,
+    let DeadLetterQuery { reason, topic, position, payload, limit, after } = query;
+    let filter =
+        LetterFilter::new(reason, topic).map_err(|invalid| changes::control_error(&invalid.into()))?;
+    let size = page_size(limit);
+    // A small page would take many requests to get past the dead letters that do not match.
+    let limit = if filter == LetterFilter::default() { limit } else { Some(MAX_PAGE_SIZE) };
+    let mut page = if let Some(position) = position {
+        let letter = local.connectors.dead_letter(&name, position).await;
+        let letter = letter.map_err(|error| changes::control_error(&error))?;
+        Page::whole(letter.iter().map(|message| whole_row(position, message)).collect(), Vec::new())
+    } else {
+        match queue(local, dead_letters_id(&name), QueueQuery { payload, limit, after }).await {
+            // The first dead letter creates the session.
+            Err(ControlError::NotFound(_)) => Page::whole(Vec::new(), Vec::new()),
+            outcome => outcome?,
+        }
+    };
+    page.items.retain(|item| {
+        filter.matches(item.dead_letter.as_ref().map_or("", |letter| &letter.reason), &item.topic)
+    });
+    if page.items.len() > size {
+        page.items.truncate(size);
+        page.next = page.items.last().map(|last| stored_cursor(last.position));
     }
+    Ok(page)
 }
 
 /// What the nodes and shards know about connectors.

@@ -9,11 +9,11 @@ use zwerm_admin::{
 };
 use zwerm_api_types::{
     Action, Alarm, ClearedCaches, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport,
-    ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeletedRetained,
-    Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page, PastAlarm,
-    Published, QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow,
-    RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceQuery,
-    WhyQuery,
+    ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeadLetterQuery,
+    DeletedRetained, Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page,
+    PastAlarm, Published, QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery,
+    RetainedRow, RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel,
+    TraceQuery, WhyQuery,
 };
 
 use crate::connectors::changes::{self, control_error};
@@ -179,7 +179,7 @@ impl ClusterConnectors for Inspector {
         })
     }
 
-    fn dead_letters(&self, name: String, query: QueueQuery) -> ControlFuture<'_, Page<QueuedMessage>> {
+    fn dead_letters(&self, name: String, query: DeadLetterQuery) -> ControlFuture<'_, Page<QueuedMessage>> {
         Box::pin(connectors::dead_letters(&self.0, name, query))
     }
 

@@ -21,6 +21,11 @@ const LIST: &str = "queue";
 const STORED: &str = "stored";
 const MAILBOX: &str = "mailbox";
 
+/// Returns the cursor after a position of a persistent queue.
+pub(crate) fn stored_cursor(position: u64) -> String {
+    Key::new([STORED, &position.to_string()]).to_cursor(LIST)
+}
+
 /// Lists the messages that wait for a client, oldest first.
 pub(crate) async fn queue(
     local: &Arc<Local>,

@@ -58,16 +58,25 @@ async fn walk(
 }
 
 fn row(queued: &Queued, message: &Message, with_payload: bool) -> QueuedMessage {
+    describe_message(queued.position, queued.qos as u8, message, with_payload.then_some(SHOWN_PAYLOAD_BYTES))
+}
+
+/// Describes a dead letter with its whole payload.
+pub(crate) fn whole_row(position: u64, message: &Message) -> QueuedMessage {
+    describe_message(position, 1, message, Some(usize::MAX))
+}
+
+fn describe_message(position: u64, qos: u8, message: &Message, shown_bytes: Option<usize>) -> QueuedMessage {
     QueuedMessage {
-        position: queued.position,
+        position,
         persistent: true,
         topic: message.topic.clone(),
-        qos: queued.qos as u8,
+        qos,
         size: message.payload.len() as u64,
         publisher: message.publisher.clone(),
         received_ms: Some(message.received_ms).filter(|at_ms| *at_ms > 0),
         expires_ms: Some(message.expires_at_ms).filter(|at_ms| *at_ms > 0),
-        payload: with_payload.then(|| describe(&message.payload, message.payload.len(), SHOWN_PAYLOAD_BYTES)),
+        payload: shown_bytes.map(|shown| describe(&message.payload, message.payload.len(), shown)),
         dead_letter: message.moved.as_ref().filter(|moved| !moved.reason.is_empty()).map(|moved| {
             DeadLetter {
                 id: moved_id(moved).to_string(),

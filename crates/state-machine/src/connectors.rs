@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::level::{CHECKPOINTS, Level};
 use crate::limits::{
     MAX_CONNECTOR_BYTES, MAX_CONNECTOR_PROBLEMS, MAX_CONNECTOR_TEXT, MAX_CONNECTOR_WORKERS, MAX_CONNECTORS,
     MAX_TEXT,
@@ -17,7 +18,7 @@ use crate::records::control_record::Record;
 use crate::records::set_connector::Change;
 use crate::records::{
     Connector, ConnectorCleanup, ConnectorReport, ConnectorsHead, PauseConnector, PutConnector, Refusal,
-    SetConnector, WorkerReady,
+    SaveCheckpoint, SetConnector, WorkerReady,
 };
 
 /// Why the connectors of a restored cluster are paused.
@@ -96,6 +97,7 @@ impl Connectors {
         &mut self,
         set: &SetConnector,
         now_ms: u64,
+        level: Level,
         incarnation_of: impl Fn(u64) -> Option<u64>,
     ) -> Result<Option<String>, Refusal> {
         if set.by.len() > MAX_TEXT || set.name.len() > MAX_CONNECTOR_TEXT {
@@ -106,11 +108,13 @@ impl Connectors {
         }
         let name = set.name.as_str();
         let summary = match set.change.as_ref().ok_or(Refusal::Invalid)? {
-            Change::Put(put) => self.put(name, put, set.id, now_ms)?,
+            Change::Put(put) => self.put(name, put, set.id, now_ms, level)?,
             Change::Delete(_) => Some(self.delete(name)?),
             Change::Pause(pause) => self.pause(name, pause)?,
             // The other changes are idempotent. Their IDs are not recorded, so they cannot displace those of operators.
             Change::Ready(ready) => return self.set_ready(name, *ready).map(|()| None),
+            Change::Checkpoint(_) if level < CHECKPOINTS => return Err(Refusal::Level),
+            Change::Checkpoint(save) => return self.save_checkpoint(name, save).map(|()| None),
             Change::Cleanup(cleanup) => return self.clean_up(name, *cleanup, incarnation_of).map(|()| None),
             Change::Report(report) => return self.set_report(report, incarnation_of).map(|()| None),
         };
@@ -129,6 +133,7 @@ impl Connectors {
         put: &PutConnector,
         id: u64,
         now_ms: u64,
+        level: Level,
     ) -> Result<Option<&'static str>, Refusal> {
         if name.is_empty()
             || put.document.len() > MAX_CONNECTOR_BYTES
@@ -148,6 +153,9 @@ impl Connectors {
             None => "new",
         };
         let connector = Arc::make_mut(self.records.entry(name.to_owned()).or_default());
+        if connector.is_deleted() {
+            connector.checkpoint = (level >= CHECKPOINTS).then(String::new);
+        }
         name.clone_into(&mut connector.name);
         connector.document.clone_from(&put.document);
         connector.workers = put.workers;
@@ -186,6 +194,18 @@ impl Connectors {
         let is_current = ready.version == connector.version && ready.worker < connector.workers;
         let slot = connector.ready.get_mut(ready.worker as usize).filter(|_| is_current);
         *slot.ok_or(Refusal::StaleVersion)? = ready.version;
+        Ok(())
+    }
+
+    fn save_checkpoint(&mut self, name: &str, save: &SaveCheckpoint) -> Result<(), Refusal> {
+        if save.text.len() > MAX_CONNECTOR_BYTES {
+            return Err(Refusal::Limit);
+        }
+        let connector = self.get_mut(name)?;
+        if save.version != connector.version {
+            return Err(Refusal::StaleVersion);
+        }
+        connector.checkpoint = Some(save.text.clone());
         Ok(())
     }
 

@@ -228,10 +228,12 @@ impl Control {
         if self.level() < CONNECTORS {
             return Err(Refusal::Level);
         }
-        let nodes = &self.nodes;
+        let (nodes, level) = (&self.nodes, self.level());
         let incarnation_of =
             |id| nodes.get(&id).filter(|member| member.node.up).map(|member| member.node.incarnation);
-        if let Some(summary) = Arc::make_mut(&mut self.connectors).apply(set, now_ms, incarnation_of)? {
+        if let Some(summary) =
+            Arc::make_mut(&mut self.connectors).apply(set, now_ms, level, incarnation_of)?
+        {
             Arc::make_mut(&mut self.access).record_change(&set.by, summary, now_ms);
         }
         Ok(())

@@ -15,7 +15,8 @@ use crate::limits::MAX_NODES;
 use crate::records::control_command::Command;
 use crate::records::{
     Bootstrap, ControlCommand, Delay, Deliver, Enqueue, Join, Message, Node, NodeLevel, NodeUp, RaiseLevel,
-    Refusal, Release, Retain, SetAccess, SetReplicas, ShardBatch, ShardCommand, access_change, shard_command,
+    Refusal, Release, Retain, SetAccess, SetReplicas, ShardBatch, ShardCommand, access_change, set_connector,
+    shard_command,
 };
 
 /// A feature level, starting at 1.
@@ -75,7 +76,8 @@ pub const FEATURES: &[(Level, &str)] = &[
         "refusing stale claims, and ordering a connection after the outbox entries of its predecessor: `Claim.arrived_ms`, \
          `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`; \
          fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
-         `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`",
+         `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`; what a bridge \
+         remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`",
     ),
 ];
 
@@ -187,6 +189,8 @@ pub const DATED_CLAIMS: Level = 6;
 pub const FENCED_MESSAGES: Level = 6;
 /// The level at which outbox entries are removed in any order.
 pub const OUTBOX_PROGRESS: Level = 6;
+/// The level at which a connector can save a checkpoint.
+pub const CHECKPOINTS: Level = 6;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -269,6 +273,11 @@ impl ControlCommand {
             Command::RouteBatch(_) => ROUTE_ROUNDS,
             Command::Suspend(_) | Command::Resume(_) | Command::DeferKick(_) => SUSPENSION,
             Command::SetCredentials(_) => API_TOKENS,
+            Command::SetConnector(set)
+                if matches!(set.change, Some(set_connector::Change::Checkpoint(_))) =>
+            {
+                CHECKPOINTS
+            }
             Command::SetConnector(_) => CONNECTORS,
             Command::Join(join) if join.rebuild => STORAGE_FAULTS,
             Command::NodeUp(up) if up.node.as_ref().is_some_and(|node| node.damaged || node.full) => {

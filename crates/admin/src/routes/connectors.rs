@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use zwerm_api_types::{
     AffectedMessages, ApiRole, ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest,
-    ConnectorTestRequest, DeadLetterRange, Page, QueueAction, QueueQuery, QueuedMessage, SkipRequest,
+    ConnectorTestRequest, DeadLetterQuery, DeadLetterRange, Page, QueueAction, QueuedMessage, SkipRequest,
     connector_of,
 };
 
@@ -148,7 +148,7 @@ pub(super) async fn test_connector(call: &mut Call) -> Reply<ConnectorTest> {
 }
 
 /// Lists the messages that a connector could not deliver and has kept, oldest first.
-#[utoipa::path(get, path = "/api/v1/connectors/{name}/dead-letters", params(NameInPath, QueueQuery), responses(
+#[utoipa::path(get, path = "/api/v1/connectors/{name}/dead-letters", params(NameInPath, DeadLetterQuery), responses(
     (status = 200, description = "One page of messages, each with `dead_letter`.", body = Page<QueuedMessage>),
     (status = 404, description = "There is no connector with this name."),
 ))]

@@ -78,7 +78,7 @@ impl ClusterConnectors for FakeConnectors {
         self.reply(&name, is_paused, change("updated"))
     }
 
-    fn dead_letters(&self, name: String, query: QueueQuery) -> ControlFuture<'_, Page<QueuedMessage>> {
+    fn dead_letters(&self, name: String, query: DeadLetterQuery) -> ControlFuture<'_, Page<QueuedMessage>> {
         let letter = json!({
             "position": 1, "persistent": true, "topic": "a", "qos": 1, "size": 2, "publisher": "valve",
             "dead_letter": { "id": "i", "at_ms": 1, "reason": "too_large", "detail": "d" },

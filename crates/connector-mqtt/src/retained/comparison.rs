@@ -1,104 +1,368 @@
-//! Compares what the remote broker has stored with the retained messages of the cluster, at the start of a connection.
+//! One comparison of the two brokers, which proposes repairs a page at a time.
 //!
-//! MQTT does not say how old a value is, and a replayed one looks like a new one. The first message on each topic after
-//! SUBSCRIBE is taken as replayed. Start at [`Comparison::judge`].
+//! MQTT does not say how old a value is, so only its origin can decide: a value that this bridge has forwarded is no newer than
+//! what its source has now. Start at [`Comparison::run`], and see [`judge`] for the rule.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{RetainedSource, RetainedValue};
-use zwerm_wire::QoS;
+use zwerm_connector::{Failure, Filter, Inbound, Message, RetainedSource, RetainedValue, via};
+use zwerm_wire::{Protocol, Publish, QoS, TopicFilter, TopicName};
 
-use super::{MAX_TOPICS, TopicKey, key};
-use crate::settings::Settings;
+use super::checkpoint::Reasons;
+use super::crossings::Change;
+use super::reader::{Reader, RemoteValue};
+use super::{TopicKey, key};
 use crate::translate::Translator;
 
-/// A retained message of the cluster.
-struct LocalValue {
-    payload_hash: u64,
-    /// Whether it came from the remote broker.
-    is_own: bool,
+/// The limits of a page. Within them, its size adapts so that its copies occupy the link for about [`PAGE_TIME`]. That bounds
+/// both the wait of a live message and the age of a lookup.
+const MAX_PAGE_VALUES: usize = 512;
+const MIN_PAGE_BYTES: usize = 4 << 10;
+const MAX_PAGE_BYTES: usize = 256 << 10;
+const PAGE_TIME: Duration = Duration::from_secs(1);
+/// How much earlier than its copy in the queue a retained value may have been stored, because their shards differ.
+const STORE_SKEW_MS: u64 = 10_000;
+
+/// What to do about a topic.
+pub(crate) enum Repair {
+    /// Publish the remote value in the cluster.
+    Adopt(Inbound),
+    /// Send the local value.
+    Copy(Message),
+    /// Change neither value, and report the topic.
+    Conflict(TopicName),
 }
 
-/// How a remote value relates to the local one.
+/// Repairs that are valid unless their topic has changed since `observed_at`. Dropping it lets the comparison continue.
+pub(super) struct Page {
+    pub(super) repairs: Vec<Repair>,
+    pub(super) observed_at: Instant,
+    /// The queued changes that must not replace their remote values. Only the first page has any.
+    pub(super) crossed: Vec<Change>,
+    _done: oneshot::Sender<()>,
+}
+
+/// Which of two different values is known to be the newer one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// It is a new message, or the cluster has nothing better.
-    New,
-    /// It is replayed, and the cluster has it.
-    Equal,
-    /// It is replayed, and differs from a value that was published in the cluster.
-    Conflicting,
+pub(super) enum Newer {
+    Local,
+    Remote,
+    Unknown,
 }
 
-/// The state of the cluster when the connection began.
-#[derive(Default)]
-pub(crate) struct Comparison {
-    /// The two-way topics with a queued change.
-    changed: HashSet<TopicKey>,
-    /// The values under `in` that have not been replayed yet.
-    values: HashMap<TopicKey, LocalValue>,
-    /// How many of them had QoS 1 or 2, and therefore take room in the remote session when they are replayed.
-    pub(super) queued_values: usize,
-    /// Whether the remote broker has been asked for its retained messages.
-    pub(super) is_replaying: bool,
+/// Decides by which value is a copy from the other side. A broker that has lost the session may have gone back to older data,
+/// so it is then trusted only for topics of which it is the only source.
+pub(super) fn judge(
+    is_local_a_copy: bool,
+    is_remote_a_copy: bool,
+    is_two_way: bool,
+    reasons: Reasons,
+) -> Newer {
+    match (is_local_a_copy, is_remote_a_copy) {
+        (true, false) if !(reasons.has_moved || (is_two_way && reasons.is_session_lost)) => Newer::Remote,
+        (false, true) => Newer::Local,
+        _ => Newer::Unknown,
+    }
 }
 
-impl Comparison {
-    /// Reads the state of the cluster, or returns `None` if the bridge has nothing to compare.
-    pub(super) async fn read(
-        settings: &Settings,
-        translator: Translator,
-        source: Option<Arc<dyn RetainedSource>>,
-    ) -> Option<Self> {
-        let routes = &settings.routes;
-        let has_two_way_topics = routes.loop_through(routes);
-        let mut comparison = (has_two_way_topics || settings.fetches_retained()).then(Self::default)?;
-        let Some(source) = source else { return Some(comparison) };
-        if has_two_way_topics {
-            let mut queued = Arc::clone(&source).queued().take(MAX_TOPICS);
-            while let Some(message) = queued.next().await {
-                if routes.is_two_way(&message.topic) && !translator.is_looping(&message) {
-                    comparison.changed.insert(key(&message.topic));
+/// What it means if the remote broker has no value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    /// It has never been sent, so it is sent even if the bridge may not read the topic.
+    SendFirst,
+    SendAgain,
+    Report,
+    Ignore,
+}
+
+/// A local value to look up.
+struct Candidate {
+    local: RetainedValue,
+    remote_topic: TopicName,
+    if_missing: IfMissing,
+}
+
+/// What to compare.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) reasons: Reasons,
+    /// The keys of the new entries of `out`.
+    pub(super) new_outbound: Vec<u32>,
+    /// The remote filters to list.
+    pub(super) listed: Vec<TopicFilter>,
+    /// Whether to look up the inbound values with QoS 0, and from which time on the outbound ones.
+    pub(super) inbound_qos0: bool,
+    pub(super) outbound_qos0_ms: Option<u64>,
+}
+
+/// The state of a comparison.
+pub(super) struct Comparison<'a> {
+    pub(super) plan: Plan,
+    pub(super) reader: Reader<'a>,
+    /// Whether the broker admits the reader. Otherwise, all of its values are hidden.
+    pub(super) can_read: bool,
+    /// The size from which the broker does not retain a payload.
+    pub(super) unretained_size: usize,
+    pub(super) translator: Translator,
+    pub(super) source: Arc<dyn RetainedSource>,
+    /// The two-way topics that had a queued change when the connection began.
+    pub(super) queued: HashMap<TopicKey, Change>,
+    pub(super) pages: mpsc::Sender<Page>,
+}
+
+impl Comparison<'_> {
+    /// Returns a description of the remote values that could not be listed, if there are any.
+    pub(super) async fn run(mut self) -> Result<Option<String>, Failure> {
+        let routes = &self.reader.settings.routes;
+        let plan = self.plan.clone();
+        let mut listed = HashSet::new();
+        let mut omission = None;
+        // This page also waits until the cluster has stored the inbound messages so far, before its values are read.
+        let crossed = self.find_crossed().await?;
+        self.propose(Vec::new(), crossed, Instant::now()).await;
+        for filter in &plan.listed {
+            if !self.compare_tree(filter, &mut listed).await? {
+                omission = Some(format!(
+                    "the broker did not send all values of {:?}; raise its queue limit (max_queued_messages in \
+                     Mosquitto), or split the filter",
+                    filter.as_str()
+                ));
+            }
+        }
+        if plan.inbound_qos0 || !plan.listed.is_empty() {
+            let queued = self.queued.clone();
+            let values = Arc::clone(&self.source).stored(routes.inbound_filters());
+            self.compare_values(values, |local| {
+                let topic = &local.message.topic;
+                let (route, remote_topic) = routes.source_of(topic)?;
+                let may_have_qos0 = local.message.qos == QoS::AtMostOnce || route.min_qos != QoS::AtMostOnce;
+                let is_due = (plan.inbound_qos0 && may_have_qos0)
+                    || plan.listed.iter().any(|filter| filter.matches(&remote_topic));
+                let is_left_to_outbound = plan.reasons.is_session_lost && routes.is_two_way(topic);
+                let is_settled = listed.contains(&key(topic)) || queued.contains_key(&key(topic));
+                (local.is_own && is_due && !is_left_to_outbound && !is_settled).then_some(Candidate {
+                    local,
+                    remote_topic,
+                    if_missing: IfMissing::Report,
+                })
+            })
+            .await?;
+        }
+        let has_outbound_reason = Reasons { has_missed_inbound: false, ..plan.reasons } != Reasons::default();
+        if has_outbound_reason || !plan.new_outbound.is_empty() || plan.outbound_qos0_ms.is_some() {
+            self.reader.close().await;
+            self.compare_outbound(&plan, &listed).await?;
+        }
+        self.reader.close().await;
+        Ok(omission)
+    }
+
+    fn max_page_values(&self) -> usize {
+        let settings = self.reader.settings;
+        settings.max_retained_fetch.min(settings.limits.max_subscriptions).min(MAX_PAGE_VALUES)
+    }
+
+    /// Returns the queued changes whose remote topics may have had a change that the session has missed.
+    async fn find_crossed(&mut self) -> Result<Vec<Change>, Failure> {
+        let Reader { settings, context, .. } = self.reader;
+        let queued = self.queued.values().filter(|_| self.can_read && self.plan.reasons.has_missed_inbound);
+        let changes: Vec<_> = queued
+            .filter_map(|change| Some((change.clone(), settings.routes.source_of(&change.topic)?.1)))
+            .collect();
+        let mut crossed = Vec::new();
+        for page in changes.chunks(self.max_page_values()) {
+            let topics: Vec<_> = page.iter().map(|(_, remote)| remote).collect();
+            for ((change, _), remote) in page.iter().zip(self.reader.look_up(&topics).await?) {
+                if let RemoteValue::Stored(remote) = remote
+                    && xxh3_64(&remote.payload) != change.payload_hash
+                    && !via::ends_with(remote.properties.as_deref(), &context.cluster_id)
+                {
+                    crossed.push(change.clone());
                 }
             }
         }
-        if settings.fetches_retained() {
-            let mut stored = source.stored(routes.inbound_filters()).take(MAX_TOPICS);
-            while let Some(RetainedValue { message, is_own }) = stored.next().await {
-                comparison.queued_values += usize::from(message.qos != QoS::AtMostOnce);
-                let value = LocalValue { payload_hash: xxh3_64(message.payload()), is_own };
-                comparison.values.insert(key(&message.topic), value);
+        Ok(crossed)
+    }
+
+    /// Compares the remote values under a filter, and adds the settled topics to `listed`. Returns whether none was omitted.
+    async fn compare_tree(
+        &mut self,
+        filter: &TopicFilter,
+        listed: &mut HashSet<TopicKey>,
+    ) -> Result<bool, Failure> {
+        let routes = &self.reader.settings.routes;
+        let observed_at = Instant::now();
+        let (values, is_complete) = self.reader.list(filter).await?;
+        self.reader.close().await;
+        for page in values.chunks(MAX_PAGE_VALUES) {
+            let local_topic = |remote: &TopicName| routes.for_remote(remote)?.local_topic(remote).ok();
+            let mut page: Vec<_> = page
+                .iter()
+                .filter_map(|publish| Some((local_topic(publish.topic.as_ref()?)?, publish)))
+                .collect();
+            page.retain(|(topic, _)| !self.queued.contains_key(&key(topic)));
+            let filters =
+                page.iter().filter_map(|(topic, _)| TopicFilter::new(topic.to_string()).ok().map(Filter));
+            let mut stored: Vec<_> = Arc::clone(&self.source).stored(filters.collect()).collect().await;
+            let mut repairs = Vec::new();
+            for (topic, publish) in page {
+                let mut publish = publish.clone();
+                // Such a listing has hidden the real QoS, and a value with QoS 0 would be looked up after each outage.
+                if self.reader.protocol != Protocol::V5 {
+                    publish.qos = QoS::AtLeastOnce;
+                }
+                let local = stored.extract_if(.., |local| local.message.topic == topic).next();
+                match self.decide(&topic, local, publish) {
+                    // Only the outbound part knows that no newer value is queued.
+                    Some(Repair::Copy(_)) => continue,
+                    repair => repairs.extend(repair),
+                }
+                listed.insert(key(&topic));
             }
+            self.propose(repairs, Vec::new(), observed_at).await;
         }
-        Some(comparison)
+        Ok(is_complete)
     }
 
-    /// Without `is_distinct`, the replay cannot be told from other messages, so all of them count as new.
-    pub(super) fn start_replay(&mut self, is_distinct: bool) {
-        self.is_replaying = true;
-        if !is_distinct {
-            self.values = HashMap::new();
+    async fn compare_outbound(&mut self, plan: &Plan, listed: &HashSet<TopicKey>) -> Result<(), Failure> {
+        let routes = &self.reader.settings.routes;
+        let Reasons { is_session_lost, is_history_unknown, dropped_after_ms, .. } = plan.reasons;
+        let (translator, unretained_size) = (self.translator.clone(), self.unretained_size);
+        let queued_from_ms = self.source.wait_for_backlog().await;
+        let values = Arc::clone(&self.source).stored(routes.local_filters());
+        self.compare_values(values, |local| {
+            let message = &local.message;
+            let route = routes.for_local(&message.topic)?;
+            let is_comparable =
+                route.keeps_topics_apart(message) && message.payload().len() < unretained_size;
+            let is_forwarded = if local.is_own {
+                is_comparable && routes.is_two_way(&message.topic)
+            } else {
+                message.received_ms < queued_from_ms
+            };
+            if !is_forwarded
+                || !local.meets_conditions
+                || translator.is_looping(message)
+                || listed.contains(&key(&message.topic))
+            {
+                return None;
+            }
+            let is_local_since =
+                |ms: Option<u64>| !local.is_own && ms.is_some_and(|ms| message.received_ms > ms);
+            let is_local_near =
+                |ms: Option<u64>| is_local_since(ms.map(|ms| ms.saturating_sub(STORE_SKEW_MS)));
+            let has_qos0 = message.qos.min(route.qos) == QoS::AtMostOnce;
+            let if_missing = match () {
+                () if plan.new_outbound.contains(&route.key) => IfMissing::SendFirst,
+                () if !is_comparable => return None,
+                () if is_history_unknown => IfMissing::Report,
+                () if is_session_lost || is_local_since(dropped_after_ms) => IfMissing::SendAgain,
+                () if is_local_near(dropped_after_ms)
+                    || (has_qos0 && is_local_near(plan.outbound_qos0_ms)) =>
+                {
+                    IfMissing::Ignore
+                }
+                () => return None,
+            };
+            Some(Candidate { remote_topic: route.remote_topic(message).ok()?, local, if_missing })
+        })
+        .await
+    }
+
+    /// Looks up the selected local values.
+    async fn compare_values(
+        &mut self,
+        mut values: impl Stream<Item = RetainedValue> + Unpin,
+        select: impl Fn(RetainedValue) -> Option<Candidate>,
+    ) -> Result<(), Failure> {
+        let max_values = self.max_page_values();
+        let observed_at = Instant::now();
+        let (mut max_bytes, mut fastest) = (MIN_PAGE_BYTES, Duration::MAX);
+        let mut has_more = true;
+        while has_more {
+            let (mut page, mut bytes) = (Vec::new(), 0);
+            while has_more && page.len() < max_values && bytes < max_bytes {
+                let value = values.next().await;
+                has_more = value.is_some();
+                if let Some(candidate) = value.and_then(&select) {
+                    bytes += candidate.remote_topic.len() + candidate.local.message.payload().len();
+                    page.push(candidate);
+                }
+            }
+            let started = Instant::now();
+            let repairs = self.look_up(page).await?;
+            self.propose(repairs, Vec::new(), observed_at).await;
+            fastest = fastest.min(started.elapsed());
+            max_bytes =
+                if started.elapsed() < fastest + PAGE_TIME / 2 { max_bytes * 2 } else { max_bytes / 2 };
+            max_bytes = max_bytes.clamp(MIN_PAGE_BYTES, MAX_PAGE_BYTES);
+        }
+        Ok(())
+    }
+
+    async fn look_up(&mut self, page: Vec<Candidate>) -> Result<Vec<Repair>, Failure> {
+        let mut found = Vec::new();
+        if self.can_read && !page.is_empty() {
+            found =
+                self.reader.look_up(&page.iter().map(|one| &one.remote_topic).collect::<Vec<_>>()).await?;
+        }
+        found.resize_with(page.len(), || RemoteValue::Hidden);
+        let repair = |(Candidate { local, if_missing, .. }, remote): (Candidate, RemoteValue)| {
+            let topic = local.message.topic.clone();
+            match (remote, if_missing) {
+                (RemoteValue::Stored(publish), _) => {
+                    self.decide(&topic, Some(local), *publish).filter(|repair| {
+                        // The other side may well have replaced a message that did arrive.
+                        if_missing != IfMissing::Ignore || !matches!(repair, Repair::Conflict(_))
+                    })
+                }
+                (_, IfMissing::Ignore) => None,
+                (RemoteValue::Hidden, IfMissing::SendFirst) if local.is_own => None,
+                (_, IfMissing::SendFirst) | (RemoteValue::Missing, IfMissing::SendAgain) => {
+                    Some(Repair::Copy(local.message))
+                }
+                _ => Some(Repair::Conflict(topic)),
+            }
+        };
+        Ok(page.into_iter().zip(found).filter_map(repair).collect())
+    }
+
+    fn decide(&self, topic: &TopicName, local: Option<RetainedValue>, remote: Publish) -> Option<Repair> {
+        let routes = &self.reader.settings.routes;
+        if local.as_ref().is_some_and(|local| *local.message.payload() == remote.payload) {
+            return None;
+        }
+        let is_remote_a_copy = via::ends_with(remote.properties.as_deref(), &self.reader.context.cluster_id);
+        let is_two_way = routes.is_two_way(topic);
+        let newer = match &local {
+            Some(local) => judge(local.is_own, is_remote_a_copy, is_two_way, self.plan.reasons),
+            // The deletion here is the newer change, or the value has expired.
+            None if is_remote_a_copy && is_two_way => Newer::Unknown,
+            None => Newer::Remote,
+        };
+        match newer {
+            Newer::Local => local.map(|local| Repair::Copy(local.message)),
+            Newer::Remote => self
+                .translator
+                .inbound(routes, &remote.topic.clone()?, remote)
+                .ok()
+                .flatten()
+                .map(Repair::Adopt),
+            Newer::Unknown => Some(Repair::Conflict(topic.clone())),
         }
     }
 
-    pub(super) fn has_queued_change(&self, topic: TopicKey) -> bool {
-        self.changed.contains(&topic)
-    }
-
-    /// Classifies an inbound message with the RETAIN flag.
-    pub(super) fn judge(&mut self, topic: TopicKey, payload: &[u8]) -> Verdict {
-        let payload_hash = xxh3_64(payload);
-        let local = self.values.remove(&topic);
-        if !self.is_replaying && !payload.is_empty() && self.values.len() < MAX_TOPICS {
-            self.values.insert(topic, LocalValue { payload_hash, is_own: true });
-        }
-        match local.filter(|_| self.is_replaying && !payload.is_empty()) {
-            Some(local) if local.payload_hash == payload_hash => Verdict::Equal,
-            Some(local) if !local.is_own => Verdict::Conflicting,
-            _ => Verdict::New,
+    /// Returns when the repairs have taken effect.
+    async fn propose(&mut self, repairs: Vec<Repair>, crossed: Vec<Change>, observed_at: Instant) {
+        let (done, is_done) = oneshot::channel();
+        if self.pages.send(Page { repairs, observed_at, crossed, _done: done }).await.is_ok() {
+            drop(is_done.await);
         }
     }
 }

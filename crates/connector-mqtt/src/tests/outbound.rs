@@ -3,6 +3,7 @@
 use std::num::{NonZeroU16, NonZeroU32};
 
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 use zwerm_connector::{FailureKind, Metadata};
 use zwerm_wire::ReasonCode::{NotAuthorized, QuotaExceeded, Success, TopicNameInvalid, UnspecifiedError};
 use zwerm_wire::{Ack, ConnAckProperties, Packet, QoS, ReasonCode};
@@ -193,6 +194,35 @@ async fn a_message_that_always_closes_the_connection_is_skipped() {
     let mut remote = bridge.accept(true).await;
     remote.answer(3, Success).await;
     assert_eq!(bridge.outcomes(3).await, ["delivered", "breaks_connection", "delivered"]);
+}
+
+#[tokio::test]
+async fn a_topic_that_closes_the_connection_is_learned_from_two_messages() {
+    let mut bridge = forwarding_everything().await;
+    for (number, topic) in (1..).zip(["a", "denied", "a", "denied", "denied", "denied", "a"]) {
+        bridge.offer(number, topic);
+    }
+    let mut suspects = Vec::new();
+    loop {
+        let mut remote = bridge.accept(true).await;
+        let denied = loop {
+            let publish = remote.publish().await;
+            if publish.topic.as_deref() == Some("denied") {
+                break publish.payload;
+            }
+            remote.send(Packet::PubAck(Ack::success(publish.packet_id.unwrap()))).await;
+            if publish.payload == "7" {
+                let outcomes = bridge.outcomes(7).await;
+                assert_eq!(outcomes.iter().filter(|outcome| **outcome == "breaks_connection").count(), 4);
+                suspects.dedup();
+                return assert_eq!(suspects, ["2", "4"]);
+            }
+        };
+        suspects.push(denied);
+        // Closing with unread input would discard the acknowledgments.
+        remote.stream.shutdown().await.unwrap();
+        bridge.skip_backoff().await;
+    }
 }
 
 #[tokio::test]

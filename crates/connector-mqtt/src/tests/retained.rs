@@ -1,16 +1,18 @@
 //! The synchronization of retained messages, in the cases that need an exact order of packets.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream};
-use serde_json::json;
-use zwerm_connector::{Event, Filter, Message, Metadata, RetainedSource, RetainedValue};
-use zwerm_wire::{Packet, Publish, QoS, ReasonCode, RetainHandling};
+use futures::{FutureExt as _, StreamExt as _};
+use serde_json::{Value, json};
+use zwerm_connector::{Event, Filter, Message, Metadata, RetainedSource, RetainedState, RetainedValue};
+use zwerm_wire::{ConnAckProperties, Packet, Publish, QoS, ReasonCode, RetainHandling, SubAck};
 
-use super::fixture::{Fixture, metadata, numbered, soon, via};
+use super::fixture::{Fixture, Remote, ack, advance, metadata, numbered, soon};
 
-/// The retained values of the cluster. The payload of each is its ID.
+/// The retained values of a cluster with a new bridge. The payload of each is its ID.
 #[derive(Debug)]
 struct Values(Vec<Metadata>);
 
@@ -19,26 +21,63 @@ impl RetainedSource for Values {
         stream::empty().boxed()
     }
 
-    fn stored(self: Arc<Self>, _: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
-        self.values()
+    fn wait_for_backlog(&self) -> BoxFuture<'_, u64> {
+        ready(u64::MAX).boxed()
     }
 
-    fn values(self: Arc<Self>) -> BoxStream<'static, RetainedValue> {
+    fn stored(self: Arc<Self>, _: Vec<Filter>) -> BoxStream<'static, RetainedValue> {
         let value = |metadata: Metadata| {
             let payload = metadata.id.0.to_string().into();
-            RetainedValue { message: Message::new(metadata, payload), is_own: false }
+            RetainedValue { message: Message::new(metadata, payload), is_own: false, meets_conditions: true }
         };
         stream::iter(self.0.clone()).map(value).boxed()
+    }
+
+    fn restored_until_ms(&self) -> BoxFuture<'_, u64> {
+        ready(0).boxed()
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn dropped(&self) -> Option<u64> {
+        None
+    }
+
+    fn checkpoint(&self) -> Option<String> {
+        Some(String::new())
+    }
+
+    fn save(&self, _: String) -> BoxFuture<'_, bool> {
+        ready(true).boxed()
     }
 }
 
 fn retained(number: u16, topic: &str) -> Metadata {
-    Metadata { retain: true, ..metadata(number, topic) }
+    Metadata { retain: true, received_ms: number.into(), ..metadata(number, topic) }
 }
 
-async fn outbound_bridge(values: Vec<Metadata>) -> Fixture {
-    let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true, "on_rejected": "stop" });
+fn change(number: u16, topic: &str, qos: QoS) -> Packet {
+    Packet::Publish(Publish { retain: true, ..numbered(number, topic, qos) })
+}
+
+async fn start(settings: Value, values: Vec<Metadata>) -> Fixture {
     Fixture::start_with(settings, Some(Arc::new(Values(values)))).await
+}
+
+/// Accepts the probe and then the reader.
+async fn accept_reader(bridge: &Fixture) -> Remote {
+    bridge.accept(false).await.expect_disconnect().await;
+    bridge.accept(false).await
+}
+
+async fn problem(bridge: &mut Fixture) -> RetainedState {
+    let select = |event: &Event| match event {
+        Event::Retained(state) if state.problem.is_some() => Some(state.clone()),
+        _ => None,
+    };
+    bridge.event(select).await
 }
 
 #[tokio::test]
@@ -48,9 +87,9 @@ async fn a_message_that_crosses_a_local_change_is_published_but_not_retained() {
     let mut remote = bridge.accept(false).await;
     remote.grant().await;
     let ack = remote.expect(1).await;
-    let change =
-        |number| Packet::Publish(Publish { retain: true, ..numbered(number, "lamp", QoS::AtMostOnce) });
-    for packet in [change(2), Packet::PubAck(ack), change(3)] {
+    for packet in
+        [change(2, "lamp", QoS::AtMostOnce), Packet::PubAck(ack), change(3, "lamp", QoS::AtMostOnce)]
+    {
         remote.send(packet).await;
     }
     for (payload, retain) in [("2", false), ("3", true)] {
@@ -60,71 +99,124 @@ async fn a_message_that_crosses_a_local_change_is_published_but_not_retained() {
 }
 
 #[tokio::test]
-async fn a_bridged_value_is_sent_only_to_a_broker_that_has_lost_the_session() {
-    let bridged = Metadata { properties: via("there"), ..retained(1, "a") };
-    for (is_session_present, first) in [(true, 2), (false, 1)] {
-        let bridge = outbound_bridge(vec![bridged.clone(), retained(2, "b")]).await;
-        bridge.accept(is_session_present).await.expect(first).await;
+async fn other_messages_pass_a_change_that_waits_for_the_backlog_and_neither_side_of_a_conflict_is_retained()
+{
+    let both = json!([{ "filter": "#" }]);
+    let mut bridge = start(json!({ "out": both, "in": both, "protocol": "3.1.1" }), Vec::new()).await;
+    bridge.offer_message(retained(1, "lamp"), "1");
+    bridge.offer(2, "alarm");
+    let mut remote = bridge.accept(true).await;
+    // The backlog is not over while this is unanswered.
+    assert_eq!(remote.next().await, Some(Packet::PingReq));
+    advance(Duration::from_secs(3)).await;
+    remote.answer(2, ReasonCode::Success).await;
+    remote.send(change(3, "lamp", QoS::AtMostOnce)).await;
+    assert!(!soon(bridge.runtime.inbound.recv()).await.unwrap().retain);
+    remote.send(Packet::PingResp).await;
+    let mut sent = None;
+    while sent.is_none() {
+        match remote.receive().await {
+            Some(Packet::Subscribe(subscribe)) => remote.suback(&subscribe, ReasonCode::GrantedQoS1).await,
+            Some(Packet::Publish(publish)) => sent = Some((publish.payload, publish.retain)),
+            other => panic!("unexpected {other:?}"),
+        }
     }
+    assert_eq!(sent, Some(("1".into(), false)));
+    assert_eq!(problem(&mut bridge).await.conflicts, ["lamp"]);
 }
 
 #[tokio::test]
-async fn values_that_the_broker_refuses_do_not_block_the_bridge() {
-    let mut bridge = outbound_bridge(vec![retained(1, "harmful"), retained(2, "denied")]).await;
-    for _ in 0..2 {
-        bridge.accept(true).await.expect(1).await;
-        bridge.skip_backoff().await;
-    }
-    let mut remote = bridge.accept(true).await;
-    remote.answer(2, ReasonCode::NotAuthorized).await;
-    bridge.offer(3, "denied");
+async fn a_new_filter_sends_only_the_missing_values_and_reports_the_others() {
+    let values = vec![retained(1, "equal"), retained(2, "different"), retained(3, "missing")];
+    let mut bridge = start(json!({ "out": [{ "filter": "#" }], "sync_retained": true }), values).await;
+    let mut remote = bridge.accept(false).await;
+    let mut reader = accept_reader(&bridge).await;
+    reader.grant().await;
+    reader.send(change(1, "equal", QoS::AtMostOnce)).await;
+    reader.send(change(4, "different", QoS::AtMostOnce)).await;
+    let Some(Packet::Unsubscribe(request)) = reader.receive().await else { panic!("expected UNSUBSCRIBE") };
+    let reasons = vec![ReasonCode::Success; request.filters.len()];
+    reader.send(Packet::UnsubAck(SubAck { packet_id: request.packet_id, reasons, properties: None })).await;
     remote.answer(3, ReasonCode::Success).await;
-    assert_eq!(bridge.outcomes(1).await, ["delivered"]);
-    assert!(bridge.events.contains(&Event::Counted("retained_refused")));
+    assert_eq!(problem(&mut bridge).await.conflicts, ["different"]);
+    remote.expect_silence().await;
 }
 
 #[tokio::test]
-async fn a_replayed_value_is_published_only_if_the_session_can_have_missed_it() {
-    let both = json!([{ "filter": "#" }]);
-    let settings = json!({ "out": both, "in": both, "sync_retained": true, "protocol": "3.1.1" });
-    let values = Values(vec![retained(1, "equal"), retained(2, "changed"), retained(3, "stale")]);
-    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
-    let mut remote = bridge.accept(true).await;
-    remote.grant().await;
-    let replay =
-        [(1, "equal", QoS::AtMostOnce), (4, "stale", QoS::AtLeastOnce), (5, "changed", QoS::AtMostOnce)];
-    for (number, topic, qos) in replay {
-        remote.send(Packet::Publish(Publish { retain: true, ..numbered(number, topic, qos) })).await;
-    }
-    assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "5");
-    bridge.runtime.accepted.send_replace(1);
-    assert!(matches!(remote.receive().await, Some(Packet::PubAck(_))));
-    remote.expect(3).await;
-}
-
-#[tokio::test]
-async fn too_many_two_way_values_are_neither_fetched_nor_overwritten() {
-    let settings = json!({
-        "out": [{ "filter": "#" }], "in": [{ "filter": "both" }], "sync_retained": true, "max_retained_fetch": 0,
+async fn a_fetched_value_does_not_replace_one_that_has_arrived_meanwhile() {
+    let mut bridge = start(json!({ "in": [{ "filter": "#" }], "sync_retained": true }), Vec::new()).await;
+    let mut remote = bridge.accept(false).await;
+    assert_eq!(remote.grant().await.filters[0].options.retain_handling, RetainHandling::DoNotSend);
+    let mut reader = tokio::select! {
+        reader = accept_reader(&bridge) => reader,
+        other = remote.receive() => panic!("unexpected {other:?}"),
+    };
+    reader.grant().await;
+    remote.send(change(2, "door", QoS::AtMostOnce)).await;
+    reader.send(change(1, "door", QoS::AtMostOnce)).await;
+    reader.send(change(3, "fence", QoS::AtMostOnce)).await;
+    tokio::spawn(async move {
+        tokio::join!(remote.receive(), async { while reader.receive().await.is_some() {} })
     });
-    let values = Values(vec![retained(1, "both"), retained(2, "out")]);
-    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
-    let mut remote = bridge.accept(true).await;
-    remote.grant().await;
-    remote.expect(2).await;
-    bridge.event(|event| (*event == Event::Counted("retained_fetch_skipped")).then_some(())).await;
+    for payload in ["2", "3"] {
+        assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, payload);
+    }
 }
 
 #[tokio::test]
-async fn no_local_is_off_only_while_two_way_values_are_fetched() {
-    let both = json!([{ "filter": "#" }]);
-    let bridge = Fixture::start(json!({ "out": both, "in": both, "sync_retained": true })).await;
+async fn a_broker_that_gives_the_probe_the_session_of_the_bridge_never_gets_a_clean_start() {
+    let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true });
+    let mut bridge = start(settings, vec![retained(1, "config")]).await;
+    let mut remote = bridge.accept(false).await;
+    let (mut probe, connect) = bridge.incoming().await;
+    assert!(!connect.clean_start && connect.will.is_none());
+    probe.connack(ReasonCode::Success, true, ConnAckProperties::default()).await;
+    remote.answer(1, ReasonCode::Success).await;
+    assert!(problem(&mut bridge).await.problem.unwrap().contains("sync_retained = false"));
+    assert!(bridge.listener.accept().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn a_replay_that_fills_the_window_is_not_over_until_fewer_messages_are_in_flight() {
+    let settings = json!({ "in": [{ "filter": "#" }], "protocol": "3.1.1" });
+    let mut bridge = start(settings, vec![retained(1, "a"), retained(2, "b")]).await;
+    let mut remote = bridge.accept(false).await;
+    remote.grant().await;
+    // This broker has a window of one message.
+    assert_eq!(remote.next().await, Some(Packet::PingReq));
+    remote.send(change(1, "a", QoS::AtLeastOnce)).await;
+    remote.send(Packet::PingResp).await;
+    assert_eq!(remote.next().await, Some(Packet::PubAck(ack(1))));
+    remote.send(change(9, "b", QoS::AtLeastOnce)).await;
+    assert_eq!(problem(&mut bridge).await.conflicts, ["b"]);
+    assert!(bridge.runtime.inbound.is_empty());
+}
+
+#[tokio::test]
+async fn over_mqtt_311_the_bridge_subscribes_again_only_if_a_connack_was_lost() {
+    let mut bridge =
+        Fixture::start(json!({ "in": [{ "filter": "#" }], "protocol": "3.1.1", "bridge_bit": false })).await;
+    let mut remote = bridge.accept(false).await;
+    remote.grant().await;
+    bridge.connected().await;
+    drop(remote);
+    bridge.skip_backoff().await;
+    bridge.accept(true).await.expect_silence().await;
+    bridge.skip_backoff().await;
+    // This attempt may have replaced a lost session with an empty one.
+    drop(bridge.incoming().await);
+    bridge.skip_backoff().await;
+    bridge.accept(true).await.grant().await;
+}
+
+#[tokio::test]
+async fn the_rest_of_an_interrupted_replay_is_not_taken_for_live_messages() {
+    let mut bridge =
+        start(json!({ "in": [{ "filter": "#" }], "protocol": "3.1.1" }), vec![retained(1, "gate")]).await;
+    bridge.accept(false).await.grant().await;
+    bridge.skip_backoff().await;
     let mut remote = bridge.accept(true).await;
-    for is_fetch in [false, true, false] {
-        let options = remote.grant().await.filters[0].options;
-        assert_eq!(
-            (options.retain_handling == RetainHandling::Send, options.no_local),
-            (is_fetch, !is_fetch)
-        );
-    }
+    remote.send(change(1, "gate", QoS::AtLeastOnce)).await;
+    remote.send(change(2, "fence", QoS::AtLeastOnce)).await;
+    assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "2");
 }

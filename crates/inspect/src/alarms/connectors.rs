@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use zwerm_api_types::{Alarm, ConnectorState};
 use zwerm_connector_runtime::Connectors;
 
-use super::kinds::{CONNECTOR_DEAD_LETTERS, CONNECTOR_FAILING};
+use super::kinds::{CONNECTOR_DEAD_LETTERS, CONNECTOR_FAILING, CONNECTOR_RETAINED_MISMATCH};
 
 /// The number of connectors that one alarm names.
 const MAX_NAMED: usize = 3;
@@ -19,23 +19,27 @@ pub struct FailingConnectors {
     pub unplaced: BTreeSet<String>,
     /// Those with dead letters that the node stores.
     pub with_dead_letters: BTreeSet<String>,
+    /// The bridges on the node whose retained messages are not synchronized.
+    pub unsynchronized: BTreeSet<String>,
 }
 
 impl FailingConnectors {
     /// Reads the state of the connectors from local memory.
     #[must_use]
     pub fn of(connectors: &Connectors) -> Self {
-        let failing =
-            connectors.local_workers().into_iter().filter(|worker| worker.state == ConnectorState::Failing);
+        let workers = connectors.local_workers();
+        let failing = workers.iter().filter(|worker| worker.state == ConnectorState::Failing);
+        let unsynchronized = workers.iter().filter(|worker| worker.retained_problem.is_some());
         let dead_letters = connectors.dead_letter_counts().into_iter().filter(|(_, count)| *count > 0);
         Self {
-            local: failing.map(|worker| worker.connector).collect(),
+            local: failing.map(|worker| worker.connector.clone()).collect(),
+            unsynchronized: unsynchronized.map(|worker| worker.connector.clone()).collect(),
             unplaced: connectors.unplaced().into_iter().collect(),
             with_dead_letters: dead_letters.map(|(name, _)| name).collect(),
         }
     }
 
-    /// Returns at most one alarm about `node`, and two about the cluster.
+    /// Returns at most two alarms about `node`, and two about the cluster.
     pub(super) fn alarms(&self, node: &str, now_ms: u64) -> impl Iterator<Item = Alarm> {
         let local = subject(&self.local).map(|subject| {
             let verb = if self.local.len() == 1 { "is" } else { "are" };
@@ -50,9 +54,18 @@ impl FailingConnectors {
                 format!("The {subject} could not deliver some messages."),
             )
         });
-        [(local, &self.local), (unplaced, &self.unplaced), (dead_letters, &self.with_dead_letters)]
-            .into_iter()
-            .filter_map(|(alarm, names)| Some(with_names(alarm?, names)))
+        let unsynchronized = subject(&self.unsynchronized).map(|subject| {
+            let message = format!("The {subject} on {node} cannot synchronize some retained messages.");
+            CONNECTOR_RETAINED_MISMATCH.raise(Some(node), now_ms, message)
+        });
+        [
+            (local, &self.local),
+            (unplaced, &self.unplaced),
+            (dead_letters, &self.with_dead_letters),
+            (unsynchronized, &self.unsynchronized),
+        ]
+        .into_iter()
+        .filter_map(|(alarm, names)| Some(with_names(alarm?, names)))
     }
 }
 

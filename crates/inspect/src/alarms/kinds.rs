@@ -37,7 +37,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 26] = [
+pub const KINDS: [Kind; 27] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -59,6 +59,7 @@ pub const KINDS: [Kind; 26] = [
     OUTBOX_STALLED,
     CONNECTOR_FAILING,
     CONNECTOR_DEAD_LETTERS,
+    CONNECTOR_RETAINED_MISMATCH,
     AUTH_BACKEND_FAILING,
     CERTIFICATE_EXPIRING,
     CRL_EXPIRING,
@@ -184,6 +185,11 @@ pub(crate) const CONNECTOR_DEAD_LETTERS: Kind = Kind {
     name: "connector_dead_letters",
     severity: Warning,
     remedy: "Find the reasons with `zwerm ctl connector dead-letters list NAME`, and retry or drop the messages.",
+};
+pub(crate) const CONNECTOR_RETAINED_MISMATCH: Kind = Kind {
+    name: "connector_retained_mismatch",
+    severity: Warning,
+    remedy: "Find the cause and the topics with `zwerm ctl connector show NAME`. Other messages are still forwarded.",
 };
 pub(crate) const AUTH_BACKEND_FAILING: Kind = Kind {
     name: "auth_backend_failing",

@@ -273,6 +273,10 @@ const RAISING: &[(Change, &str)] = &[
         "Warning connector_dead_letters -: The connector db could not deliver some messages.",
     ),
     (
+        |node| node.connectors.unsynchronized = ["site".into()].into(),
+        "Warning connector_retained_mismatch node-1: The connector site on node-1 cannot synchronize some retained messages.",
+    ),
+    (
         |node| certificate(node, NOW_MS + 14 * DAY_MS),
         "Warning certificate_expiring node-1: The certificate in cluster.cert on node-1 expires within 14 days.",
     ),

@@ -29,6 +29,11 @@ pub(super) fn metrics(workers: &[ConnectorWorker], out: &mut Exposition) {
         let is_failing = |state| matches!(state, ConnectorState::Failing | ConnectorState::Unplaced);
         f64::from(workers.iter().any(|worker| is_failing(worker.state)))
     });
+    gauge(
+        "connector_retained_mismatch",
+        "1 if a bridge cannot synchronize some retained messages, otherwise 0",
+        |workers| f64::from(workers.iter().any(|worker| worker.retained_problem.is_some())),
+    );
     let mut counter = |name, label, help, of: fn(&ConnectorWorker) -> Vec<(&str, u64)>| {
         let mut sums: BTreeMap<_, u64> = BTreeMap::new();
         for worker in workers {

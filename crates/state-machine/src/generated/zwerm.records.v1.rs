@@ -703,7 +703,7 @@ pub struct SetConnector {
     /// The author, for the change history.
     #[prost(string, tag = "9")]
     pub by: ::prost::alloc::string::String,
-    #[prost(oneof = "set_connector::Change", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "set_connector::Change", tags = "2, 3, 4, 5, 6, 7, 10")]
     pub change: ::core::option::Option<set_connector::Change>,
 }
 /// Nested message and enum types in `SetConnector`.
@@ -728,6 +728,9 @@ pub mod set_connector {
         /// Replaces the report of a node.
         #[prost(message, tag = "7")]
         Report(super::ConnectorReport),
+        /// Replaces what the connector remembers across restarts (level 6).
+        #[prost(message, tag = "10")]
+        Checkpoint(super::SaveCheckpoint),
     }
 }
 /// The definition of a connector. Ignored if it adds workers while the sessions of earlier ones are being deleted.
@@ -739,6 +742,16 @@ pub struct PutConnector {
     /// The number of workers, as in the settings.
     #[prost(uint32, tag = "2")]
     pub workers: u32,
+}
+/// Replaces `Connector.checkpoint`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SaveCheckpoint {
+    /// The version that the worker runs. The command is ignored if the connector has another.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The new checkpoint.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 /// Pauses or resumes a connector.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -838,6 +851,10 @@ pub struct Connector {
     /// The incarnation of that node.
     #[prost(uint64, tag = "10")]
     pub cleaner_incarnation: u64,
+    /// What its worker remembers across restarts, in a format of its own. Empty at first; absent if the connector was created below
+    /// level 6 and has saved nothing since.
+    #[prost(string, optional, tag = "11")]
+    pub checkpoint: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The result of a control command.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,13 +1,13 @@
 //! The definitions of connectors: limits, retries, the cleanup of their sessions, and what a restored cluster keeps.
 
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::{ACCESS, CONNECTORS};
+use zwerm_state_machine::level::{ACCESS, CHECKPOINTS, CONNECTORS};
 use zwerm_state_machine::limits::{MAX_CONNECTOR_BYTES, MAX_CONNECTORS};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{
     ConnectorCleanup, ConnectorProblem, ConnectorReport, NodeDown, PauseConnector, PutConnector, Refusal,
-    SetConnector, WorkerReady,
+    SaveCheckpoint, SetConnector, WorkerReady,
 };
 
 use crate::access::formed;
@@ -74,6 +74,26 @@ fn only_real_changes_get_a_version_and_an_audit_entry() {
     for stale in [pause(None, 2), Change::Ready(WorkerReady { worker: 0, version: 2 })] {
         assert_eq!(apply(&mut control, set(6, "c", stale)), Err(Refusal::StaleVersion));
     }
+}
+
+#[test]
+fn a_checkpoint_survives_changes_but_not_a_deletion() {
+    let save = |version| Change::Checkpoint(SaveCheckpoint { version, text: "saved".to_owned() });
+    let checkpoint = |control: &Control| control.connectors().get("c").unwrap().checkpoint.clone();
+    let mut old = formed(CHECKPOINTS - 1);
+    apply(&mut old, set(1, "c", put("a", 1))).unwrap();
+    assert_eq!((apply(&mut old, set(2, "c", save(1))), checkpoint(&old)), (Err(Refusal::Level), None));
+
+    let mut control = formed(CHECKPOINTS);
+    for (id, change) in (1..).zip([put("a", 1), save(1), put("b", 1)]) {
+        apply(&mut control, set(id, "c", change)).unwrap();
+    }
+    assert_eq!(apply(&mut control, set(4, "c", save(1))), Err(Refusal::StaleVersion));
+    assert_eq!(checkpoint(&control).as_deref(), Some("saved"));
+    for (id, change) in (5..).zip([Change::Delete(true), cleanup(1, 3, true), put("a", 1)]) {
+        apply(&mut control, set(id, "c", change)).unwrap();
+    }
+    assert_eq!(checkpoint(&control).as_deref(), Some(""));
 }
 
 #[test]

@@ -1,13 +1,97 @@
-//! The retained messages of a cluster and of mosquitto converge after each kind of interruption.
+//! The retained messages of a bridge to a mosquitto with its default limits. `model` combines the faults at random.
 
+mod model;
+
+use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use zwerm_harness::{Client, DEADLINE, Options, QoS, Signal, Version, until_ok};
+use zwerm_api_types::{ConnectorRow, ConnectorState};
+use zwerm_harness::{Client, DEADLINE, Options, QoS, Version, cli, until_ok};
 
 use super::remote::Remote;
 use super::systems::mosquitto;
-use crate::connectors::harness::{ConnectorCluster, Relay};
+use crate::connectors::harness::{ConnectorCluster, Relay, SlowLink, Speed};
+
+const NAME: &str = "site";
+const ALL_DIRECTIONS: &str = "out = [{ filter = 'both/#' }, { filter = 'out/#' }]
+                              in = [{ filter = 'both/#' }, { filter = 'in/#' }]";
+
+/// A cluster, and a mosquitto behind a link.
+struct Site {
+    cluster: ConnectorCluster,
+    remote: Remote,
+    relay: Relay,
+    link: SlowLink,
+}
+
+impl Site {
+    async fn start(speed: Speed, cluster_settings: &[&str]) -> Result<Self> {
+        let remote =
+            Remote::start(|directory, ports| mosquitto(directory, ports, "max_queued_messages 1000")).await?;
+        let link = SlowLink::start(remote.address(), speed).await?;
+        let relay = Relay::start(link.address).await?;
+        let cluster =
+            ConnectorCluster::start_with(1, &[&["cluster.shards=2"], cluster_settings].concat()).await?;
+        Ok(Self { cluster, remote, relay, link })
+    }
+
+    fn brokers(&self) -> [SocketAddr; 2] {
+        [self.cluster.cluster.mqtt(1), self.remote.address()]
+    }
+
+    async fn apply(&self, settings: &str) -> Result<()> {
+        let address = self.relay.address();
+        let head =
+            format!("name = '{NAME}'\ntype = 'mqtt'\naddress = 'mqtt://{address}'\nclient_id = 'site'");
+        self.cluster.apply(&format!("[[connector]]\n{head}\n{settings}")).await.map(drop)
+    }
+
+    async fn comparisons(&self) -> Result<u64> {
+        Ok(events(&self.cluster.connector(NAME).await?, "retained_compared"))
+    }
+
+    /// Waits until the bridge has finished more than this many comparisons.
+    async fn wait_for_comparison(&self, before: u64) -> Result<ConnectorRow> {
+        self.cluster.wait_for(NAME, "a comparison", |row| events(row, "retained_compared") > before).await
+    }
+
+    async fn zwerm(&self, command: &[&str], option: [&str; 2]) -> Result<()> {
+        let file = self.cluster.secrets_dir().join("backup").display().to_string();
+        let output = cli::zwerm(&[command, &[&file], &option].concat()).await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    }
+
+    async fn back_up(&self) -> Result<()> {
+        drop(fs::remove_file(self.cluster.secrets_dir().join("backup")));
+        self.zwerm(&["ctl", "backup"], ["--http", &self.cluster.cluster.node(1).admin_url()]).await
+    }
+
+    /// Kills the node, and starts it with its data or with that of the backup.
+    async fn restart(&mut self, restores: bool) -> Result<()> {
+        self.cluster.cluster.node_mut(1).kill().await?;
+        if restores {
+            let data = self.cluster.cluster.node(1).data_dir();
+            fs::remove_dir_all(&data)?;
+            self.zwerm(&["restore"], ["--data-dir", &data.display().to_string()]).await?;
+        }
+        self.cluster.restart(1).await?;
+        self.cluster.wait_for(NAME, "a worker", |row| !row.workers.is_empty()).await.map(drop)
+    }
+
+    /// Cuts the link when everything has been acknowledged, and waits until the bridge has noticed.
+    async fn cut(&self) -> Result<()> {
+        self.cluster.wait_for(NAME, "an empty queue", |row| row.lag_messages == 0).await?;
+        self.relay.cut();
+        self.cluster.wait_for(NAME, "the outage", |row| row.state != ConnectorState::Running).await.map(drop)
+    }
+}
+
+fn events(row: &ConnectorRow, name: &str) -> u64 {
+    row.workers.iter().filter_map(|worker| worker.events.get(name)).sum()
+}
 
 async fn connect(broker: SocketAddr, id: &str) -> Result<Client> {
     Client::connect(Options::new(broker, id, Version::V5)).await
@@ -23,81 +107,174 @@ async fn store(broker: SocketAddr, qos: QoS, values: &str) -> Result<()> {
     client.close().await
 }
 
-async fn wait_for_values(brokers: [SocketAddr; 2], expected: &str) -> Result<()> {
+async fn values(broker: SocketAddr) -> Result<BTreeMap<String, String>> {
+    let mut client = connect(broker, "reader").await?;
+    client.subscribe("#", QoS::Zero).await?;
+    client.publish("fence", b"fence", QoS::Zero, false).await?;
+    let retained = client.until_fence("fence").await?.into_iter().filter(|message| message.retain);
+    let values = retained.map(|value| (value.topic.clone(), value.text())).collect();
+    client.close().await?;
+    Ok(values)
+}
+
+async fn wait_for_values(broker: SocketAddr, expected: &str) -> Result<()> {
     let compare = async || {
-        for broker in brokers {
-            let mut client = connect(broker, "reader").await?;
-            client.subscribe("#", QoS::Zero).await?;
-            client.publish("fence", b"fence", QoS::Zero, false).await?;
-            let retained = client.until_fence("fence").await?.into_iter().filter(|message| message.retain);
-            let mut values: Vec<_> =
-                retained.map(|value| format!("{}={}", value.topic, value.text())).collect();
-            values.sort();
-            ensure!(values.join(" ") == expected, "{broker} has {values:?}");
-        }
+        let found: Vec<_> =
+            values(broker).await?.iter().map(|(topic, value)| format!("{topic}={value}")).collect();
+        ensure!(found.join(" ") == expected, "found {found:?}");
         Ok(())
     };
-    until_ok(&format!("both brokers to have {expected}"), DEADLINE, compare).await.map(drop)
+    until_ok(&format!("{broker} to have {expected}"), DEADLINE, compare).await.map(drop)
 }
 
-async fn converge(protocol: &str) -> Result<()> {
-    let mut remote = Remote::start(|directory, ports| mosquitto(directory, ports, "")).await?;
-    let relay = Relay::start(remote.address()).await?;
-    let cluster = ConnectorCluster::start_with(1, &["cluster.shards=2"]).await?;
-    let brokers @ [here, there] = [cluster.mqtt()[0], remote.address()];
-    let definition = |address| {
-        format!(
-            "[[connector]]\nname = 'site'\ntype = 'mqtt'\naddress = 'mqtt://{address}'\nprotocol = '{protocol}'
-             out = [{{ filter = 'both/#' }}, {{ filter = 'out/#' }}]
-             in = [{{ filter = 'both/#' }}, {{ filter = 'in/#' }}]"
-        )
-    };
-
-    // The brokers disagree when the bridge is created.
-    store(here, QoS::One, "both/fan=1 both/lamp=on both/old=1 out/config=1").await?;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_bridge_copies_what_is_missing_and_an_alarm_lasts_until_each_conflict_is_settled() -> Result<()>
+{
+    let mut site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    store(here, QoS::One, "both/fan=1 both/lamp=on out/config=1").await?;
     store(there, QoS::One, "both/lamp=dim both/pump=1 in/door=closed").await?;
-    cluster.apply(&definition(relay.address())).await?;
-    wait_for_values(brokers, "both/fan=1 both/lamp=on both/old=1 both/pump=1 in/door=closed out/config=1")
-        .await?;
-    cluster.wait_for("site", "an empty queue", |row| row.lag_messages == 0).await?;
+    site.apply(ALL_DIRECTIONS).await?;
+    wait_for_values(here, "both/fan=1 both/lamp=on both/pump=1 in/door=closed out/config=1").await?;
+    wait_for_values(there, "both/fan=1 both/lamp=dim both/pump=1 in/door=closed out/config=1").await?;
+    let has_conflict =
+        |row: &ConnectorRow| row.workers.iter().any(|worker| worker.retained_conflicts == ["both/lamp"]);
+    site.wait_for_comparison(0).await?;
+    site.cluster.wait_for(NAME, "the conflict", has_conflict).await?;
 
-    // Messages with QoS 0 are lost in both directions, and the conflicting changes wait behind more than a window of others.
-    relay.freeze();
-    store(here, QoS::Zero, "out/config=2").await?;
-    cluster
-        .wait_for("site", "a lost message", |row| row.workers.iter().any(|worker| worker.unconfirmed == 1))
-        .await?;
-    relay.cut();
-    let mut lamp = connect(here, "lamp").await?;
-    lamp.publish_all("out/filler", vec![Vec::new(); 5_000], QoS::One).await?;
-    store(there, QoS::Zero, "both/fan=2 in/door=open").await?;
-    store(there, QoS::One, "both/old=2").await?;
-    store(here, QoS::One, "both/lamp=off both/old=").await?;
-    lamp.subscribe("both/lamp", QoS::One).await?;
-    relay.restore();
-    wait_for_values(brokers, "both/fan=2 both/lamp=off both/pump=1 in/door=open out/config=2").await?;
-    lamp.publish("both/lamp", b"fence", QoS::One, false).await?;
-    let seen = lamp.until_fence("fence").await?;
-    ensure!(seen.iter().all(|message| message.text() == "off"), "the lamp was rolled back: {seen:?}");
-
-    // The remote broker loses its data, and is then replaced.
-    let outbound = "both/fan=2 both/lamp=off both/pump=1 out/config=2";
-    remote.stop(Signal::KILL).await?;
-    store(here, QoS::One, "in/door=").await?;
-    remote.start_again().await?;
-    wait_for_values(brokers, outbound).await?;
-    let replacement = Remote::start(|directory, ports| mosquitto(directory, ports, "")).await?;
-    cluster.apply(&definition(replacement.address())).await?;
-    wait_for_values([here, replacement.address()], outbound).await?;
-    cluster.finish().await
+    site.restart(false).await?;
+    site.cluster.wait_for(NAME, "the conflict after a restart", has_conflict).await?;
+    let status = site.cluster.cluster.node(1).status().await?;
+    ensure!(status["alarms"].to_string().contains("connector_retained_mismatch"), "{status}");
+    store(here, QoS::One, "both/lamp=off").await?;
+    let is_settled = |row: &ConnectorRow| row.workers.iter().all(|worker| worker.retained_problem.is_none());
+    site.cluster.wait_for(NAME, "the end of the conflict", is_settled).await?;
+    wait_for_values(there, "both/fan=1 both/lamp=off both/pump=1 in/door=closed out/config=1").await?;
+    site.cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retained_messages_converge_over_mqtt_5() -> Result<()> {
-    converge("5").await
+async fn messages_that_a_full_queue_or_a_dying_connection_loses_are_repaired_without_repeating_a_command()
+-> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &["mqtt.session_queue_messages=20"]).await?;
+    let [here, there] = site.brokers();
+    site.apply("out = [{ filter = 'out/#' }]").await?;
+    site.wait_for_comparison(0).await?;
+    store(here, QoS::One, "out/gate=open out/level=1 out/mode=1").await?;
+    wait_for_values(there, "out/gate=open out/level=1 out/mode=1").await?;
+    store(there, QoS::One, "out/gate=").await?;
+    site.cluster.wait_for(NAME, "three deliveries", |row| row.workers[0].delivered == 3).await?;
+
+    site.relay.freeze();
+    store(here, QoS::Zero, "out/level=2").await?;
+    site.cluster.wait_for(NAME, "a lost message", |row| row.workers[0].unconfirmed == 1).await?;
+    site.cut().await?;
+    site.relay.restore();
+    wait_for_values(there, "out/level=2 out/mode=1").await?;
+
+    site.cluster.pause_workers(NAME).await?;
+    let mut sensor = connect(here, "sensor").await?;
+    sensor.publish_all("out/filler", vec![Vec::new(); 30], QoS::One).await?;
+    store(here, QoS::One, "out/mode=2 out/new=1").await?;
+    sensor.publish_all("out/filler", vec![Vec::new(); 30], QoS::One).await?;
+    site.cluster.set_paused(NAME, false).await?;
+    wait_for_values(there, "out/level=2 out/mode=2 out/new=1").await?;
+    site.cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retained_messages_converge_over_mqtt_311() -> Result<()> {
-    converge("3.1.1").await
+async fn a_change_in_a_restored_queue_does_not_replace_a_later_remote_value() -> Result<()> {
+    let mut site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    site.apply(ALL_DIRECTIONS).await?;
+    site.wait_for_comparison(0).await?;
+    site.cluster.pause_workers(NAME).await?;
+    store(here, QoS::One, "both/setpoint=20").await?;
+    site.back_up().await?;
+    site.cluster.set_paused(NAME, false).await?;
+    wait_for_values(there, "both/setpoint=20").await?;
+    site.cluster.wait_for(NAME, "an empty queue", |row| row.lag_messages == 0).await?;
+    store(there, QoS::One, "both/setpoint=25").await?;
+    wait_for_values(here, "both/setpoint=25").await?;
+
+    site.restart(true).await?;
+    site.cluster.set_paused(NAME, false).await?;
+    site.wait_for_comparison(0).await?;
+    site.cluster
+        .wait_for(NAME, "the conflict", |row| row.workers[0].retained_conflicts == ["both/setpoint"])
+        .await?;
+    assert_eq!(values(there).await?["both/setpoint"], "25");
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_value_at_a_standby_broker_does_not_replace_one_from_the_first() -> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let standby = Remote::start(|directory, ports| mosquitto(directory, ports, "")).await?;
+    let [here, there] = site.brokers();
+    store(standby.address(), QoS::One, "in/valve=old").await?;
+    store(there, QoS::One, "in/valve=new").await?;
+    let addresses = [site.relay.address(), standby.address()].map(|address| format!("mqtt://{address}"));
+    let settings = format!("name = '{NAME}'\ntype = 'mqtt'\naddress = {addresses:?}\n{ALL_DIRECTIONS}");
+    site.cluster.apply(&format!("[[connector]]\n{settings}")).await?;
+    site.wait_for_comparison(0).await?;
+    site.relay.cut();
+    site.cluster
+        .wait_for(NAME, "the conflict", |row| row.workers[0].retained_conflicts == ["in/valve"])
+        .await?;
+    assert_eq!(values(here).await?["in/valve"], "new");
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queued_change_does_not_replace_one_that_a_full_remote_queue_has_dropped() -> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    site.apply(ALL_DIRECTIONS).await?;
+    site.wait_for_comparison(0).await?;
+    site.cut().await?;
+    store(here, QoS::One, "both/fan=older both/lamp=on").await?;
+    connect(there, "sensor").await?.publish_all("in/filler", vec![Vec::new(); 1_100], QoS::One).await?;
+    store(there, QoS::One, "both/fan=newer in/door=open").await?;
+    site.relay.restore();
+    wait_for_values(here, "both/fan=older both/lamp=on in/door=open").await?;
+    site.cluster
+        .wait_for(NAME, "the conflict", |row| {
+            row.lag_messages == 0 && row.workers[0].retained_conflicts == ["both/fan"]
+        })
+        .await?;
+    wait_for_values(there, "both/fan=newer both/lamp=on in/door=open").await?;
+    site.cluster.finish().await
+}
+
+async fn exchange_large_trees(protocol: &str, size: u64) -> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    let tree =
+        |prefix: &str| (0..size).map(|number| format!("{prefix}/{number}={number} ")).collect::<String>();
+    let trees = [tree("out"), tree("in")];
+    tokio::try_join!(store(here, QoS::One, &trees[0]), store(there, QoS::One, &trees[1]))?;
+    site.apply(&format!("protocol = '{protocol}'\n{ALL_DIRECTIONS}")).await?;
+    let row = site.wait_for_comparison(0).await?;
+    assert_eq!((row.workers[0].received, events(&row, "retained_resent")), (size, size), "{row:?}");
+    assert_eq!(values(there).await?.len() as u64, 2 * size);
+
+    site.cluster.pause_workers(NAME).await?;
+    let (bytes, comparisons) = (site.link.bytes(), site.comparisons().await?);
+    site.cluster.set_paused(NAME, false).await?;
+    let row = site.wait_for_comparison(comparisons).await?;
+    ensure!(site.link.bytes() - bytes < 500, "a reconnect took {} bytes", site.link.bytes() - bytes);
+    assert_eq!(row.workers[0].retained_problem, None);
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trees_beyond_the_remote_queue_are_exchanged_once_over_mqtt_311() -> Result<()> {
+    exchange_large_trees("3.1.1", 1_200).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: ./tests/run --full"]
+async fn trees_of_10000_values_are_exchanged_once_over_mqtt_5() -> Result<()> {
+    exchange_large_trees("5", 10_000).await
 }

@@ -56,6 +56,47 @@ async fn a_dead_letter_survives_its_node_and_is_retried_unchanged() -> Result<()
 }
 
 #[tokio::test]
+async fn dead_letters_are_selected_by_reason_and_topic_and_read_in_full() -> Result<()> {
+    let nodes = ConnectorCluster::start_small().await?;
+    let (receiver, _) = pipeline(&nodes, "hook", "").await?;
+    nodes.pause_workers("hook").await?;
+    let large = "x".repeat(100_000);
+    let mut sensor = nodes.client("sensor").await?;
+    for (topic, payload) in [
+        ("hook/a", &*large),
+        ("hook/a", "poison"),
+        ("hook/b", "poison"),
+        ("hook/b", "poison"),
+        ("hook/a", "good"),
+    ] {
+        sensor.publish(topic, payload.as_bytes(), QoS::One, false).await?;
+    }
+    ctl(&nodes, 1, "skip hook").await?;
+    nodes.set_paused("hook", false).await?;
+    wait_for_counts(&nodes, 0, 4).await?;
+    let listed = ctl(&nodes, 1, "dead-letters list hook --reason rejected --topic +/a").await?;
+    assert_eq!((&listed[0]["position"], &listed[1]), (&json!(2), &Value::Null));
+    let shown =
+        zwerm_harness::ctl::ctl(&nodes.cluster, 1, &["connector", "dead-letters", "show", "hook", "1"])
+            .await?;
+    ensure!(shown.stdout == large.as_bytes(), "the payload has {} bytes", shown.stdout.len());
+    assert_eq!(
+        nodes.request("POST", "/connectors/hook/dead-letters/drop", r##"{"topic":"#/a"}"##).await?.status,
+        400
+    );
+
+    assert_eq!(ctl(&nodes, 1, "dead-letters drop hook 1-3 --topic hook/b").await?["messages"], 1);
+    assert_eq!(ctl(&nodes, 1, "dead-letters retry hook --reason skipped_by_operator").await?["messages"], 1);
+    wait_for_counts(&nodes, 0, 2).await?;
+    assert_eq!(receiver.accepted().len(), 2);
+    assert_eq!(
+        ctl(&nodes, 1, "delete hook").await?["warnings"],
+        json!(["deleting it discards 2 dead letters"])
+    );
+    nodes.finish().await
+}
+
+#[tokio::test]
 async fn full_queues_hold_rejected_messages_and_count_their_drops() -> Result<()> {
     let nodes = ConnectorCluster::start_with(1, &["mqtt.session_queue_messages=3"]).await?;
     let (receiver, _) = pipeline(&nodes, "hook", "").await?;

@@ -16,6 +16,7 @@ use zwerm_terminal::{note, one_line, print, print_json};
 use super::super::target::Target;
 use super::super::values::count;
 use super::file::{Entry, Source};
+use super::losses;
 use super::requests::Connectors;
 use super::text::settings;
 
@@ -66,7 +67,12 @@ pub(super) async fn run(Arguments { file, dry_run, prune, target }: Arguments) -
         total <= MAX_CONNECTORS,
         "the cluster would have {total} connectors, but the limit is {MAX_CONNECTORS}; delete some first"
     );
+    // These warnings come first, because they may be about messages that a later step destroys.
+    for step in &steps {
+        step.print_warnings(0);
+    }
     for step in &mut steps {
+        let printed = step.warnings.len();
         if !dry_run {
             let name = step.name;
             step.execute(&connectors).await.with_context(|| {
@@ -75,9 +81,7 @@ pub(super) async fn run(Arguments { file, dry_run, prune, target }: Arguments) -
         }
         if !target.json {
             print(&step.describe())?;
-            step.warnings
-                .iter()
-                .for_each(|warning| note(&format!("warning: connector {}: {warning}", step.name)));
+            step.print_warnings(printed);
         }
     }
     if target.json {
@@ -112,11 +116,11 @@ fn plan<'a>(entries: &'a [Entry], existing: &'a [ConnectorRow], prune: bool) -> 
         if old.is_some_and(|old| old.paused_reason.is_some()) {
             warnings.push(format!("it is paused; `zwerm ctl connector resume {name}` starts it"));
         }
+        warnings.extend(old.into_iter().flat_map(|old| losses::of_changing(old, definition)));
         Step { name, outcome, differences, warnings, definition: Some(definition) }
     };
     let delete = |row: &'a ConnectorRow| {
-        let lost = format!("deleting it discards {}", count(row.lag_messages, "queued message"));
-        let warnings = (row.lag_messages > 0).then_some(lost).into_iter().collect();
+        let warnings = losses::of_deleting(row).into_iter().collect();
         Step {
             name: &row.name,
             outcome: ConnectorOutcome::Deleted,
@@ -154,6 +158,12 @@ impl Step<'_> {
             }
         }
         Ok(())
+    }
+
+    fn print_warnings(&self, printed: usize) {
+        for warning in self.warnings.iter().skip(printed) {
+            note(&format!("warning: connector {}: {warning}", self.name));
+        }
     }
 
     fn describe(&self) -> String {

@@ -8,6 +8,7 @@ mod dead_letters;
 mod file;
 #[cfg(test)]
 mod file_tests;
+mod losses;
 mod requests;
 mod text;
 
@@ -119,7 +120,12 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Apply(arguments) => apply::run(arguments).await,
         Command::Check(CheckArguments { file, json }) => check(&file, json),
         Command::Delete(Named { name, target }) => {
-            let change = Connectors::at(&target).await?.delete(&name).await?;
+            let connectors = Connectors::at(&target).await?;
+            // If the connector cannot be described, deleting it reports why.
+            let losses = connectors.get(&name).await.ok().and_then(|row| losses::of_deleting(&row));
+            losses.iter().for_each(|warning| note(&format!("warning: {warning}")));
+            let mut change = connectors.delete(&name).await?;
+            change.warnings.extend(losses.filter(|_| target.json));
             print_change(&change, &target, ["deleted, with its queue", "already deleted"])
         }
         Command::Pause(Named { name, target }) => {

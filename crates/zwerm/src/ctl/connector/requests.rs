@@ -53,7 +53,7 @@ impl Connectors {
     pub(super) async fn act_on_queue(
         &self,
         name: &str,
-        action: QueueAction,
+        action: &QueueAction,
     ) -> anyhow::Result<AffectedMessages> {
         let (route, body) = match action {
             QueueAction::Retry(range) => ("/dead-letters/retry", json!(range)),

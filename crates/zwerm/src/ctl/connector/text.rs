@@ -79,6 +79,9 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
     for worker in workers {
         text += &section(&format!("Worker {}", worker.index), &describe_worker(worker, now_ms));
     }
+    let retained =
+        workers.iter().flat_map(|worker| worker.retained_problem.iter().chain(&worker.retained_conflicts));
+    text += &section("Retained messages that are not synchronized", &lines(retained.cloned()));
     let mut errors: Vec<_> = workers.iter().flat_map(|worker| &worker.recent_errors).collect();
     errors.sort_by_key(|error| Reverse(error.at_ms));
     text += &section(
