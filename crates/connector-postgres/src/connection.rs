@@ -48,7 +48,7 @@ pub(crate) struct Connection {
     /// The version and the address of the server.
     pub(crate) description: String,
     /// The statements that start a transaction with the settings of the URL.
-    pub(crate) begin: String,
+    begin: String,
     _reader: AbortOnDropHandle<()>,
 }
 
@@ -129,17 +129,20 @@ impl Connection {
 
     /// Runs a query about the table whose quoted name is `$1`.
     pub(crate) async fn query(&self, sql: &str, table: &str) -> Result<Vec<Row>, Failure> {
+        self.call(self.transaction(self.client.query_typed(sql, &[(&table, Type::TEXT)]), "COMMIT")).await
+    }
+
+    /// Runs requests between `BEGIN` and the statement `end`, in one round trip. `requests` must send all of them when it is
+    /// first polled.
+    pub(crate) async fn transaction<T>(
+        &self,
+        requests: impl Future<Output = Result<T, Error>>,
+        end: &str,
+    ) -> Result<T, Error> {
         let Self { client, begin, .. } = self;
-        self.call(async {
-            let (begun, rows, ended) = join3(
-                client.batch_execute(begin),
-                client.query_typed(sql, &[(&table, Type::TEXT)]),
-                client.batch_execute("COMMIT"),
-            )
-            .await;
-            begun.and(rows).and_then(|rows| ended.map(|()| rows))
-        })
-        .await
+        let (begun, result, ended) =
+            join3(client.batch_execute(begin), requests, client.batch_execute(end)).await;
+        begun.and(result).and_then(|result| ended.map(|()| result))
     }
 }
 

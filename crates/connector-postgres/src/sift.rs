@@ -3,8 +3,9 @@
 //! An anonymous PL/pgSQL block inserts a few rows at a time, and those of a failed group one by one. It cannot have parameters,
 //! so the rows reach it through one cursor, and the errors return through another. Start at [`Sift::execute`].
 
-use futures::future::{join, join3};
-use zwerm_connector::{Rejections, SendError};
+use futures::FutureExt as _;
+use futures::future::join3;
+use zwerm_connector::{Rejections, SendError, Sifting};
 
 use crate::array::{Array, Encoding, parameters};
 use crate::columns::{Layout, Row};
@@ -92,13 +93,14 @@ impl Sift {
         }
     }
 
-    /// Commits the rows that are not returned.
+    /// Commits the rows that are not returned, unless it is a dry run.
     pub(crate) async fn execute(
         &self,
         connection: &Connection,
         settings: &Settings,
         encodings: &[Encoding],
         rows: &[Row],
+        sifting: Sifting,
     ) -> Result<Rejections, SendError> {
         let mut rejections = Vec::new();
         let mut sent: Vec<usize> = (0..rows.len()).collect();
@@ -111,19 +113,15 @@ impl Sift {
         let arrays = arrays.map_err(SendError::Unconvertible)?;
         let parameters = parameters(&arrays, encodings);
         let client = &connection.client;
-        let requests = join(
-            join3(
-                client.batch_execute(&connection.begin),
-                client.query_typed(&self.cursor, &parameters),
-                client.batch_execute(&self.block),
-            ),
-            join(client.query_typed("FETCH ALL FROM zwerm_rejected", &[]), client.batch_execute("COMMIT")),
-        );
-        let ((begun, declared, inserted), (fetched, committed)) =
-            limited(requests).await.map_err(SendError::TimedOut)?;
+        let requests = join3(
+            client.query_typed(&self.cursor, &parameters),
+            client.batch_execute(&self.block),
+            client.query_typed("FETCH ALL FROM zwerm_rejected", &[]),
+        )
+        .map(|(declared, inserted, fetched)| declared.and(inserted).and(fetched));
+        let end = if sifting == Sifting::Store { "COMMIT" } else { "ROLLBACK" };
+        let result = limited(connection.transaction(requests, end)).await.map_err(SendError::TimedOut)?;
         let password = connection.password.as_ref();
-        let result =
-            begun.and(declared).and(inserted).and(fetched).and_then(|found| committed.map(|()| found));
         for row in result.map_err(|error| errors::from_insert(&error, &settings.layout, password))? {
             let rejection = errors::of_row(&get::<String>(&row, 1)?, &get::<String>(&row, 2)?, password);
             rejections.extend(sent.get(get::<i32>(&row, 0)? as usize).map(|index| (*index, rejection)));

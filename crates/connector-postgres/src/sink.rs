@@ -1,7 +1,7 @@
 //! Inserts batches, each with one statement and therefore in one transaction.
 
 use zwerm_connector::{
-    BatchLimits, Context, Failure, FailureKind, Message, Rejection, Rejections, SendError, Sink,
+    BatchLimits, Context, Failure, FailureKind, Message, Rejection, Rejections, SendError, Sifting, Sink,
 };
 
 use crate::columns::{Cell, Row};
@@ -64,9 +64,9 @@ impl Sink for PostgresSink<'_> {
         result
     }
 
-    async fn sift(&mut self, batch: &[Row]) -> Option<Result<Rejections, SendError>> {
+    async fn sift(&mut self, batch: &[Row], sifting: Sifting) -> Option<Result<Rejections, SendError>> {
         let (connection, insert) = self.open.as_ref()?;
-        match insert.sift(connection, self.settings, batch).await {
+        match insert.sift(connection, self.settings, batch, sifting).await {
             // The table has been altered, or the user may not run PL/pgSQL. An ordinary insert handles both.
             Err(SendError::Failed(failure)) if failure.kind == FailureKind::Configuration => None,
             result => {

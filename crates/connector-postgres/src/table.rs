@@ -4,8 +4,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use futures::future::join3;
-use zwerm_connector::{Failure, Rejections, SendError};
+use zwerm_connector::{Failure, Rejections, SendError, Sifting};
 
 use crate::array::{Array, Encoding, parameters};
 use crate::columns::Row;
@@ -168,8 +167,9 @@ impl Insert {
         connection: &Connection,
         settings: &Settings,
         rows: &[Row],
+        sifting: Sifting,
     ) -> Result<Rejections, SendError> {
-        self.sift.execute(connection, settings, &self.encodings, rows).await
+        self.sift.execute(connection, settings, &self.encodings, rows, sifting).await
     }
 
     /// Commits all rows or none.
@@ -212,14 +212,8 @@ impl Insert {
     ) -> Result<Vec<tokio_postgres::Row>, SendError> {
         let arrays = Array::encode_rows(&self.encodings, &rows.iter()).map_err(SendError::Unconvertible)?;
         let parameters = parameters(&arrays, &self.encodings);
-        let client = &connection.client;
-        let requests = join3(
-            client.batch_execute(&connection.begin),
-            client.query_typed(sql, &parameters),
-            client.batch_execute(end),
-        );
-        let (begun, result, ended) = limited(requests).await.map_err(SendError::TimedOut)?;
-        let result = begun.and(result).and_then(|result| ended.map(|()| result));
+        let requests = connection.transaction(connection.client.query_typed(sql, &parameters), end);
+        let result = limited(requests).await.map_err(SendError::TimedOut)?;
         result.map_err(|error| errors::from_insert(&error, &settings.layout, connection.password.as_ref()))
     }
 }

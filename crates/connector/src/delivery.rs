@@ -5,7 +5,8 @@
 //! one at a time, as probes, while the oldest is retried. A rejection is final once the destination has rejected a message,
 //! stored a later one, and rejected the first again. Until then, the queue is held.
 //!
-//! A sink that can [sift](Sink::sift) a batch gathers the same evidence for all of its messages in one request.
+//! A sink that can [sift](Sink::sift) a batch gathers the same evidence for all of its messages in one request. If it
+//! rejects all of them, dry runs find the first later message that is worth a probe.
 //!
 //! If an outage ends just before a probe, the probe overtakes the suspects. It is then sent again after them, so that the
 //! newest message still arrives last. Start at [`deliver`].
@@ -23,7 +24,7 @@ use self::backlog::Backlog;
 use self::destination::Destination;
 use crate::failure::{Failure, Rejection};
 use crate::link::{Event, Link, Reporter};
-use crate::sink::{Rejections, SendError, Sink};
+use crate::sink::{Rejections, SendError, Sifting, Sink};
 
 /// From this many rejected messages in a row, the destination is presumed to be at fault.
 const MASS_REJECTION: usize = 10;
@@ -89,9 +90,16 @@ impl<S: Sink> Delivery<S> {
         self.destination.connect().await?;
         self.destination.report_recovery().await?;
         loop {
-            let count = self.backlog.next_batch(&mut self.destination.sink, self.max_batch).await?;
+            let max =
+                if self.confirmed > 0 { self.confirmed.min(self.max_suspects()) } else { self.max_batch };
+            let count = self.backlog.next_batch(&mut self.destination.sink, 0, max).await?;
             self.send_oldest(count).await?;
         }
+    }
+
+    /// Returns how many suspects can be judged in one request.
+    fn max_suspects(&self) -> usize {
+        if self.expects_rejections { self.destination.sink.limits().messages } else { 1 }
     }
 
     /// Sends the `count` oldest messages until they are finished, or a different batch is needed.
@@ -145,7 +153,7 @@ impl<S: Sink> Delivery<S> {
         let (sink, batch) = (&mut self.destination.sink, self.backlog.items(0..count));
         let mut may_sift = count > 1 && !self.reporter.stops_on_rejection();
         if may_sift && std::mem::take(&mut self.expects_rejections) {
-            match sink.sift(batch).await {
+            match sink.sift(batch, Sifting::Store).await {
                 // The rows may depend on each other, and be acceptable together.
                 Some(Err(error)) if error.is_rejection() => may_sift = false,
                 Some(outcome) => return outcome,
@@ -153,7 +161,9 @@ impl<S: Sink> Delivery<S> {
             }
         }
         match sink.send(batch).await {
-            Err(error) if may_sift && error.is_rejection() => sink.sift(batch).await.unwrap_or(Err(error)),
+            Err(error) if may_sift && error.is_rejection() => {
+                sink.sift(batch, Sifting::Store).await.unwrap_or(Err(error))
+            }
             outcome => outcome.map(|()| Vec::new()),
         }
     }
@@ -161,6 +171,12 @@ impl<S: Sink> Delivery<S> {
     /// Finishes a batch up to its last stored message. Nothing shows yet that those behind it are at fault.
     async fn finish_batch(&mut self, count: usize, mut rejections: Rejections) -> Result<(), Failure> {
         self.expects_rejections = !rejections.is_empty();
+        if rejections.len() == count && count <= self.confirmed {
+            for (_, rejection) in rejections {
+                self.finish_rejected(rejection).await?;
+            }
+            return Ok(());
+        }
         let mut end = count;
         while rejections.pop_if(|(index, _)| *index + 1 == end).is_some() {
             end -= 1;
@@ -248,7 +264,7 @@ impl<S: Sink> Delivery<S> {
         self.destination.reconnect_after(failure).await
     }
 
-    /// Sends up to `max` of the messages that follow the suspects, and confirms the suspects if one is stored.
+    /// Makes up to `max` requests with the messages that follow the suspects, and confirms the suspects if one is stored.
     async fn probe(&mut self, max: usize) -> Result<Probed, Failure> {
         self.max_batch = 1;
         self.suspects = self.suspects.max(1);
@@ -260,6 +276,14 @@ impl<S: Sink> Delivery<S> {
                     Probed::Nothing if self.suspects > 1 => Ok(self.probe_with_suspect().await),
                     probed => Ok(probed),
                 };
+            }
+            match self.count_rejected().await? {
+                Ok(0) => {}
+                Ok(count) => {
+                    self.suspects += count;
+                    continue;
+                }
+                Err(failure) => return Ok(Probed::Failed(failure)),
             }
             match self.probe_with(self.suspects).await {
                 Probed::Nothing => self.suspects += 1,
@@ -277,6 +301,29 @@ impl<S: Sink> Delivery<S> {
             (self.suspects, self.confirmed, self.is_probe_stored) = (index, index, true);
         }
         probed
+    }
+
+    /// Returns how many messages in a row a dry run rejects after the suspects. The inner error is the destination's.
+    async fn count_rejected(&mut self) -> Result<Result<usize, Failure>, Failure> {
+        let (start, max) = (self.suspects, self.max_suspects());
+        let sink = &mut self.destination.sink;
+        let count = self.backlog.next_batch(sink, start, max).await?;
+        if count < 2 {
+            return Ok(Ok(0));
+        }
+        Ok(match sink.sift(self.backlog.items(start..start + count), Sifting::DryRun).await {
+            Some(Ok(rejections)) => {
+                Ok(rejections.iter().zip(0..).take_while(|((index, _), place)| index == place).count())
+            }
+            Some(Err(SendError::TimedOut(failure) | SendError::Failed(failure))) => {
+                self.expects_rejections = false;
+                Err(failure)
+            }
+            _ => {
+                self.expects_rejections = false;
+                Ok(0)
+            }
+        })
     }
 
     /// Probes with each of the later suspects in turn, because an outage may have ended while the oldest is really bad.

@@ -35,6 +35,6 @@ pub use message::{Message, MessageId, Metadata, NotJson};
 pub use retained::{RetainedSource, RetainedState, RetainedValue};
 pub use secrets::{Secret, SecretFile, Secrets};
 pub use settings::{Filter, Invalid, parse_settings};
-pub use sink::{BatchLimits, Rejections, SendError, Sink};
+pub use sink::{BatchLimits, Rejections, SendError, Sifting, Sink};
 pub use template::{Escape, Template};
 pub use tls::{TlsFiles, TlsMode};

@@ -39,9 +39,19 @@ pub trait Sink: Send {
     fn sift(
         &mut self,
         _batch: &[Self::Item],
+        _sifting: Sifting,
     ) -> impl Future<Output = Option<Result<Rejections, SendError>>> + Send {
         ready(None)
     }
+}
+
+/// What becomes of the acceptable items of a sifted batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sifting {
+    /// They are stored.
+    Store,
+    /// Nothing is stored.
+    DryRun,
 }
 
 /// The indexes of rejected items in ascending order, with the reasons.

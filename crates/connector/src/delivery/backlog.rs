@@ -42,25 +42,31 @@ impl<S: Sink> Backlog<S> {
         &self.items[range]
     }
 
-    /// Waits until the oldest messages form a batch of at most `max`, and returns their number.
-    pub(super) async fn next_batch(&mut self, sink: &mut S, max: usize) -> Result<usize, Failure> {
+    /// Waits until the messages from `start` on form a batch of at most `max`, and returns their number. That can be zero
+    /// unless `start` is.
+    pub(super) async fn next_batch(
+        &mut self,
+        sink: &mut S,
+        start: usize,
+        max: usize,
+    ) -> Result<usize, Failure> {
         let limits = sink.limits();
-        let mut count = 0;
+        let mut end = start;
         let mut bytes = 0;
-        while count < max && bytes < limits.bytes {
+        while end - start < max && bytes < limits.bytes {
             let deadline = self.entries.first().map(|oldest| oldest.taken_at + limits.linger);
-            if count == self.len() && !self.extend(sink, deadline).await? {
+            if end == self.len() && !self.extend(sink, deadline).await? {
                 break;
             }
-            bytes += self.entries[count].bytes;
-            if count > 0
-                && (bytes > limits.bytes || !sink.can_follow(&self.items[count - 1], &self.items[count]))
+            bytes += self.entries[end].bytes;
+            if end > start
+                && (bytes > limits.bytes || !sink.can_follow(&self.items[end - 1], &self.items[end]))
             {
                 break;
             }
-            count += 1;
+            end += 1;
         }
-        Ok(count)
+        Ok(end - start)
     }
 
     /// Adds the next message that the sink can prepare. Returns false if there is none before the deadline.

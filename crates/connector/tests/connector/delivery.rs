@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zwerm_connector::{
     BatchLimits, Event, Failure, FailureKind, Link, Message, MessageId, Metadata, OnRejected, Rejection,
-    Rejections, Reporter, RuntimeEnd, SendError, Sink, deliver,
+    Rejections, Reporter, RuntimeEnd, SendError, Sifting, Sink, deliver,
 };
 
 use crate::samples::metadata;
@@ -73,12 +73,13 @@ impl Sink for &mut Destination {
         Ok(())
     }
 
-    async fn sift(&mut self, batch: &[String]) -> Option<Result<Rejections, SendError>> {
+    async fn sift(&mut self, batch: &[String], sifting: Sifting) -> Option<Result<Rejections, SendError>> {
         self.can_sift.then(|| {
             self.attempts.push((self.start.elapsed().as_millis(), format!("sift {}", batch.join(" "))));
             let is_down = self.outage.as_ref().is_some_and(|(_, attempts)| self.attempts.len() <= *attempts);
             let is_bad = |item: &String| is_down || item.contains(['?', '#']);
-            self.stored.extend(batch.iter().filter(|item| !is_bad(item)).cloned());
+            self.stored
+                .extend(batch.iter().filter(|item| sifting == Sifting::Store && !is_bad(item)).cloned());
             let rejected = batch.iter().enumerate().filter(|(_, item)| is_bad(item));
             Ok(rejected.map(|(index, _)| (index, Rejection::new("rejected", "no"))).collect())
         })
@@ -182,6 +183,15 @@ async fn sifting_takes_one_request_for_each_batch_and_blames_only_what_a_stored_
     let (events, _) = destination.run(OnRejected::Skip, &at_once("a ? c ? e f g h i j k l m n o")).await;
     let expected = ["a ? c ?", "sift a ? c ?", "sift ? e f g", "sift h i j k", "l m n o"];
     assert_eq!((destination.attempts(), rejected(&events)), (at_once_attempts(&expected), vec![1, 3]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_run_of_bad_messages_takes_a_few_requests_for_each_batch() {
+    let mut destination = Destination { can_sift: true, ..Destination::new(100, 1_000) };
+    let payloads = format!("{}a ? b", "? ".repeat(1_050));
+    let (events, _) = destination.run(OnRejected::Skip, &at_once(&payloads)).await;
+    assert_eq!((rejected(&events).len(), destination.stored.join(" ")), (1_051, "a b".to_owned()));
+    assert!(destination.attempts.len() <= 30, "{} requests", destination.attempts.len());
 }
 
 fn at_once_attempts<'a>(batches: &[&'a str]) -> Vec<(u128, &'a str)> {
