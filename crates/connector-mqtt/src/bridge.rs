@@ -32,11 +32,12 @@ const LAZY_BYTES: usize = 1 << 20;
 pub(crate) async fn run(settings: &Settings, context: &Context, link: Link) -> Failure {
     let Link { outbound, reporter, inbound, accepted, retained } = link;
     let translator = Translator::new(&context.cluster_id);
-    let retained = RetainedSync::new(settings, context, retained);
+    let mut reports = Reports::new(reporter);
+    let retained = RetainedSync::new(settings, context, retained, &mut reports);
     let queues = Queues {
         outbox: Outbox::new(&settings.routes, translator.clone(), outbound, retained),
         inbox: Inbox::new(&settings.routes, translator, inbound, accepted),
-        reports: Reports::new(reporter),
+        reports,
     };
     let mut bridge = Bridge { settings, context, queues, backoff: Backoff::default(), has_failed: false };
     let Err(failure) = bridge.run().await;

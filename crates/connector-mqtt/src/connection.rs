@@ -42,6 +42,8 @@ pub(crate) struct Connection {
     pub(crate) limits: Limits,
     /// The flag in CONNACK, which MQTT 3.1 never sets.
     pub(crate) is_session_present: bool,
+    /// How long the broker keeps the session without a connection, as far as the bridge knows.
+    pub(crate) session_expiry_s: u32,
     /// Whether the session may have been created by an attempt whose CONNACK did not arrive.
     pub(crate) may_hide_new_session: bool,
     /// The better version that the broker neither accepted nor refused, if there is one.

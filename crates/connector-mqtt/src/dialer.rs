@@ -247,6 +247,7 @@ impl<'a> Dialer<'a> {
             version,
             limits: settings.limits.lowered_by(version.protocol, &connack.properties),
             is_session_present: connack.session_present,
+            session_expiry_s: connack.properties.session_expiry.unwrap_or(settings.session_expiry_s),
             may_hide_new_session: false,
             unanswered: None,
             replace_at,

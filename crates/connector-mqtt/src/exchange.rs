@@ -265,7 +265,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
                 self.last_message_at = now;
                 if publish.packet_id.is_some() {
                     self.catch_up.record_received(client);
-                    outbox.retained.record_inbound();
+                    outbox.retained.record_inbound(reports);
                 }
                 inbox.receive(publish, outbox, reports, now)?;
             }

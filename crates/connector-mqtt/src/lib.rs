@@ -15,7 +15,6 @@ mod inbox;
 mod limits;
 mod outbox;
 mod pacer;
-mod pattern;
 mod property_bag;
 mod reports;
 mod retained;

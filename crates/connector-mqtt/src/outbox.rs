@@ -234,11 +234,6 @@ impl<'a> Outbox<'a> {
         }
     }
 
-    fn report_refused_copy(&mut self, copy: &Message, reports: &mut Reports) {
-        reports.push(Event::Counted("retained_refused"));
-        self.retained.add_conflict(&copy.topic, 0, reports);
-    }
-
     /// Discards the waiting messages that would be sent with QoS 0. Retained ones are state, which is worth sending late.
     pub(crate) fn drop_qos0(&mut self, reports: &mut Reports) {
         self.waiting.retain(|entry| {
@@ -292,7 +287,7 @@ impl<'a> Outbox<'a> {
             }
             if entry.is_copy() {
                 if result.is_err() {
-                    self.report_refused_copy(&entry.message, reports);
+                    self.retained.record_refused_copy(&entry.message.topic, reports);
                 }
                 continue;
             }
@@ -468,7 +463,7 @@ impl<'a> Outbox<'a> {
                 connection.client.queue(&packet)?;
             }
             Err(_) if entry.is_probe() => {}
-            Err(_) if entry.is_copy() => self.report_refused_copy(&entry.message, reports),
+            Err(_) if entry.is_copy() => self.retained.record_refused_copy(&entry.message.topic, reports),
             // Earlier messages are delivered before the bridge stops.
             Err(rejection) if self.window.is_empty() || !reports.stops_on_rejection() => {
                 reports.reject(entry.message, rejection);

@@ -9,6 +9,7 @@ mod checkpoint;
 mod comparison;
 mod crossings;
 mod reader;
+mod retries;
 mod schedule;
 mod upkeep;
 
@@ -16,10 +17,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use tokio::time::Instant;
+use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{Context, Event, Inbound, Message, RetainedSource, RetainedState};
+use zwerm_connector::{Context, Event, Inbound, Message, RetainedSource};
 use zwerm_wire::{Protocol, RetainHandling, TopicName};
 
 use self::checkpoint::Checkpoint;
@@ -27,7 +28,9 @@ use self::comparison::Plan;
 pub(crate) use self::comparison::Repair;
 pub(crate) use self::crossings::Crossings;
 use self::crossings::Verdict;
+use self::retries::Retries;
 use self::schedule::Run;
+use self::upkeep::Upkeep;
 use crate::connection::Connection;
 use crate::reports::Reports;
 use crate::routes::RemoteFilter;
@@ -66,12 +69,7 @@ pub(crate) struct RetainedSync<'a> {
     checkpoint: Checkpoint,
     /// Whether nothing was saved at the start, so that a filter which seems known may be new.
     is_checkpoint_assumed: bool,
-    saved: Option<String>,
-    saving: Option<BoxFuture<'a, Option<String>>>,
-    tick_at: Instant,
-    /// When the cluster received the last delivered retained message: now, and at the last tick.
-    delivered_ms: [u64; 2],
-    save_deliveries_at: Instant,
+    upkeep: Upkeep,
     pub(crate) phase: Phase,
     /// The messages with QoS 1 or 2 that have arrived since the bridge was last caught up.
     backlog: usize,
@@ -82,15 +80,11 @@ pub(crate) struct RetainedSync<'a> {
     qos0: Plan,
     sent_qos0_ms: Option<u64>,
     run: Option<Run<'a>>,
-    /// The number of comparisons in a row that did not finish, why the last did not, and when the next may start.
-    failures: u32,
-    failure: Option<String>,
-    start_at: Instant,
+    retries: Retries,
     /// Why the broker admits no second connection.
     refusal: Option<String>,
     /// Whether the connection's own SUBSCRIBE brings the values of new filters.
     subscribes_with_replay: bool,
-    reported: Option<RetainedState>,
 }
 
 impl<'a> RetainedSync<'a> {
@@ -98,24 +92,32 @@ impl<'a> RetainedSync<'a> {
         settings: &'a Settings,
         context: &'a Context,
         source: Option<Arc<dyn RetainedSource>>,
+        reports: &mut Reports,
     ) -> Self {
+        // There is no checkpoint below feature level 6.
         let saved = source.as_ref().and_then(|source| source.checkpoint());
-        let mut checkpoint = Checkpoint::load(saved.as_deref(), settings);
-        if saved.is_none() {
-            checkpoint.dropped = source.as_ref().and_then(|source| source.dropped()).unwrap_or_default();
-        }
-        let now = Instant::now();
+        let loaded = saved.as_deref().map(|text| Checkpoint::load(text, settings));
+        let is_checkpoint_assumed = !matches!(loaded, Some(Ok(_)));
+        let checkpoint = match loaded {
+            Some(Ok(checkpoint)) => checkpoint,
+            unusable => {
+                let mut checkpoint = Checkpoint::assume(settings);
+                checkpoint.dropped = source.as_ref().and_then(|source| source.dropped()).unwrap_or_default();
+                if let Some(Err(error)) = unusable {
+                    warn!(connector = context.name, %error, "failed to read the bridge's checkpoint; comparing its retained messages");
+                    reports.push(Event::Counted("retained_checkpoint_unreadable"));
+                    checkpoint.reasons.is_history_unknown = true;
+                }
+                checkpoint
+            }
+        };
         Self {
             settings,
             context,
             source,
-            delivered_ms: [checkpoint.delivered_ms; 2],
+            upkeep: Upkeep::new(saved, checkpoint.delivered_ms),
             checkpoint,
-            is_checkpoint_assumed: saved.is_none(),
-            saved,
-            saving: None,
-            tick_at: now,
-            save_deliveries_at: now,
+            is_checkpoint_assumed,
             phase: Phase::Live,
             backlog: 0,
             crossings: Crossings::default(),
@@ -123,13 +125,14 @@ impl<'a> RetainedSync<'a> {
             qos0: Plan::default(),
             sent_qos0_ms: None,
             run: None,
-            failures: 0,
-            failure: None,
-            start_at: now,
+            retries: Retries::new(),
             refusal: None,
             subscribes_with_replay: false,
-            reported: None,
         }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.source.as_ref().map_or(0, |source| source.now_ms())
     }
 
     fn can_read(&self) -> bool {
@@ -145,9 +148,11 @@ impl<'a> RetainedSync<'a> {
         let Self { settings, context, .. } = *self;
         let protocol = connection.version.protocol;
         let address = settings.addresses[connection.address].to_string();
-        if self.checkpoint.record_connection(connection, address, &context.cluster_id) {
+        let now_ms = self.now_ms();
+        if self.checkpoint.record_connection(connection, address, &context.cluster_id, now_ms) {
             reports.push(Event::Counted("remote_session_lost"));
         }
+        self.checkpoint.renew_session(connection, settings.keep_alive_s, now_ms);
         self.abandon_run();
         // It cannot show whether a second connection has reached the bridge's session.
         if protocol == Protocol::V31 && self.can_read() {
@@ -156,7 +161,7 @@ impl<'a> RetainedSync<'a> {
                     .to_owned(),
             );
         }
-        self.tick_at = Instant::now();
+        self.upkeep.save_soon();
         self.qos0.outbound_qos0_ms =
             self.qos0.outbound_qos0_ms.or(self.sent_qos0_ms.take()).filter(|_| protocol == Protocol::V5);
         let has_backlog = connection.is_session_present || protocol == Protocol::V31;
@@ -207,9 +212,15 @@ impl<'a> RetainedSync<'a> {
     }
 
     /// Counts an inbound message with QoS 1 or 2. A long backlog may have overflowed the remote session.
-    pub(crate) fn record_inbound(&mut self) {
-        self.backlog += usize::from(self.phase != Phase::Live);
+    pub(crate) fn record_inbound(&mut self, reports: &mut Reports) {
+        if self.phase == Phase::Live {
+            return;
+        }
+        self.backlog += 1;
         self.checkpoint.reasons.has_missed_inbound |= self.backlog >= self.settings.max_retained_fetch;
+        if self.backlog == self.settings.max_retained_fetch {
+            reports.push(Event::Counted("remote_queue_full"));
+        }
     }
 
     /// Ends the phase `Backlog`, just before the bridge subscribes.
@@ -217,7 +228,7 @@ impl<'a> RetainedSync<'a> {
         self.phase = Phase::Replay;
         self.checkpoint.is_replaying = self.expects_replay();
         self.crossings.start_replay();
-        self.tick_at = Instant::now();
+        self.upkeep.save_soon();
     }
 
     /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
@@ -232,7 +243,7 @@ impl<'a> RetainedSync<'a> {
             self.checkpoint
                 .inbound
                 .extend(self.settings.routes.remote_filters().iter().map(|filter| filter.key));
-            self.tick_at = Instant::now();
+            self.upkeep.save_soon();
         }
     }
 
@@ -240,7 +251,7 @@ impl<'a> RetainedSync<'a> {
     /// has failed delays no message.
     pub(crate) fn is_holding(&self) -> bool {
         let awaits_lookup = self.checkpoint.reasons.has_missed_inbound && !self.crossings.is_looked_up;
-        self.phase == Phase::Backlog || (awaits_lookup && self.can_read() && self.failures == 0)
+        self.phase == Phase::Backlog || (awaits_lookup && self.can_read() && !self.retries.has_failed())
     }
 
     /// Returns whether an outbound message must wait for that reason.
@@ -307,7 +318,7 @@ impl<'a> RetainedSync<'a> {
 
     /// Returns a time that is certainly past. It covers the changes in the queue that the outbox has not seen.
     fn earlier_ms(&self) -> u64 {
-        self.source.as_ref().map_or(0, |source| source.now_ms().saturating_sub(CLOCK_TOLERANCE_MS))
+        self.now_ms().saturating_sub(CLOCK_TOLERANCE_MS)
     }
 
     fn may_be_replayed(&self, topic: &TopicName) -> bool {
@@ -317,7 +328,7 @@ impl<'a> RetainedSync<'a> {
 
     pub(crate) fn add_conflict(&mut self, topic: &str, until_ms: u64, reports: &mut Reports) {
         if self.checkpoint.conflicts.is_empty() {
-            self.tick_at = Instant::now();
+            self.upkeep.save_soon();
         }
         self.checkpoint.add_conflict(topic, until_ms);
         reports.push(Event::Counted("retained_conflict"));
@@ -337,7 +348,7 @@ impl<'a> RetainedSync<'a> {
         if !self.is_replaced(message) {
             self.checkpoint.conflicts.remove(&*message.topic);
         }
-        self.delivered_ms[0] = self.delivered_ms[0].max(message.received_ms);
+        self.upkeep.record_delivered(message.received_ms);
         if !is_confirmed {
             self.sent_qos0_ms.get_or_insert(message.received_ms.saturating_sub(1));
         }

@@ -4,10 +4,9 @@
 
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
+use zwerm_connector::pattern;
 use zwerm_connector::{Filter, Invalid, Message, Rejection, Template};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
-
-use crate::pattern;
 
 /// The maximum number of entries in each direction.
 pub(crate) const MAX_ROUTES: usize = 200;

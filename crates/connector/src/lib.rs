@@ -13,6 +13,7 @@ mod failure;
 pub mod json;
 mod link;
 mod message;
+pub mod pattern;
 mod reader;
 mod retained;
 mod secrets;

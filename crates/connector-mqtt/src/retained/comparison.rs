@@ -3,7 +3,7 @@
 //! MQTT does not say how old a value is, so only its origin can decide: a value that this bridge has forwarded is no newer than
 //! what its source has now. Start at [`Comparison::run`], and see [`judge`] for the rule.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::checkpoint::Reasons;
 use super::crossings::Change;
 use super::reader::{Reader, RemoteValue};
 use super::{TopicKey, key};
+use crate::settings::Settings;
 use crate::translate::Translator;
 
 /// The limits of a page. Within them, its size adapts so that its copies occupy the link for about [`PAGE_TIME`]. That bounds
@@ -39,13 +40,22 @@ pub(crate) enum Repair {
     Conflict(TopicName),
 }
 
-/// Repairs that are valid unless their topic has changed since `observed_at`. Dropping it lets the comparison continue.
+/// Repairs that are valid unless their topic has changed since `observed_at`.
 pub(super) struct Page {
     pub(super) repairs: Vec<Repair>,
     pub(super) observed_at: Instant,
     /// The queued changes that must not replace their remote values. Only the first page has any.
     pub(super) crossed: Vec<Change>,
-    _done: oneshot::Sender<()>,
+    /// Whether no repair has been dropped or refused.
+    pub(super) is_intact: bool,
+    done: oneshot::Sender<bool>,
+}
+
+impl Page {
+    /// Lets the comparison continue, unless it has ended.
+    pub(super) fn finish(self) {
+        let _ = self.done.send(self.is_intact);
+    }
 }
 
 /// Which of two different values is known to be the newer one.
@@ -74,9 +84,10 @@ pub(super) fn judge(
 /// What it means if the remote broker has no value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IfMissing {
-    /// It has never been sent, so it is sent even if the bridge may not read the topic.
-    SendFirst,
-    SendAgain,
+    /// It is sent if the bridge can read the topics of the entry of `out` with this key.
+    Send(u32),
+    /// It is sent without that evidence, because the bridge is set not to compare, or the value cannot be compared.
+    SendAnyway,
     Report,
     Ignore,
 }
@@ -93,12 +104,23 @@ struct Candidate {
 pub(super) struct Plan {
     pub(super) reasons: Reasons,
     /// The keys of the new entries of `out`.
-    pub(super) new_outbound: Vec<u32>,
+    pub(super) new_outbound: BTreeSet<u32>,
+    /// Those of the entries whose remote topics could not be read before.
+    pub(super) withheld: BTreeSet<u32>,
     /// The remote filters to list.
     pub(super) listed: Vec<TopicFilter>,
     /// Whether to look up the inbound values with QoS 0, and from which time on the outbound ones.
     pub(super) inbound_qos0: bool,
     pub(super) outbound_qos0_ms: Option<u64>,
+}
+
+/// What a comparison has left undone.
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// A description of the remote values that could not be listed.
+    pub(super) omission: Option<String>,
+    /// The keys of the entries of `out` whose remote topics cannot be read.
+    pub(super) withheld: BTreeSet<u32>,
 }
 
 /// The state of a comparison.
@@ -114,21 +136,22 @@ pub(super) struct Comparison<'a> {
     /// The two-way topics that had a queued change when the connection began.
     pub(super) queued: HashMap<TopicKey, Change>,
     pub(super) pages: mpsc::Sender<Page>,
+    /// The keys of the entries of `out` under which the reader has received a message.
+    pub(super) readable: HashSet<u32>,
+    pub(super) outcome: Outcome,
 }
 
 impl Comparison<'_> {
-    /// Returns a description of the remote values that could not be listed, if there are any.
-    pub(super) async fn run(mut self) -> Result<Option<String>, Failure> {
+    pub(super) async fn run(mut self) -> Result<Outcome, Failure> {
         let routes = &self.reader.settings.routes;
         let plan = self.plan.clone();
         let mut listed = HashSet::new();
-        let mut omission = None;
         // This page also waits until the cluster has stored the inbound messages so far, before its values are read.
         let crossed = self.find_crossed().await?;
-        self.propose(Vec::new(), crossed, Instant::now()).await;
+        propose(&self.pages, Vec::new(), crossed, Instant::now()).await;
         for filter in &plan.listed {
             if !self.compare_tree(filter, &mut listed).await? {
-                omission = Some(format!(
+                self.outcome.omission = Some(format!(
                     "the broker did not send all values of {:?}; raise its queue limit (max_queued_messages in \
                      Mosquitto), or split the filter",
                     filter.as_str()
@@ -160,7 +183,7 @@ impl Comparison<'_> {
             self.compare_outbound(&plan, &listed).await?;
         }
         self.reader.close().await;
-        Ok(omission)
+        Ok(self.outcome)
     }
 
     fn max_page_values(&self) -> usize {
@@ -225,13 +248,13 @@ impl Comparison<'_> {
                 }
                 listed.insert(key(&topic));
             }
-            self.propose(repairs, Vec::new(), observed_at).await;
+            propose(&self.pages, repairs, Vec::new(), observed_at).await;
         }
         Ok(is_complete)
     }
 
     async fn compare_outbound(&mut self, plan: &Plan, listed: &HashSet<TopicKey>) -> Result<(), Failure> {
-        let routes = &self.reader.settings.routes;
+        let Settings { ref routes, sync_retained, .. } = *self.reader.settings;
         let Reasons { is_session_lost, is_history_unknown, dropped_after_ms, .. } = plan.reasons;
         let (translator, unretained_size) = (self.translator.clone(), self.unretained_size);
         let queued_from_ms = self.source.wait_for_backlog().await;
@@ -258,11 +281,13 @@ impl Comparison<'_> {
             let is_local_near =
                 |ms: Option<u64>| is_local_since(ms.map(|ms| ms.saturating_sub(STORE_SKEW_MS)));
             let has_qos0 = message.qos.min(route.qos) == QoS::AtMostOnce;
+            let is_new = plan.new_outbound.contains(&route.key);
             let if_missing = match () {
-                () if plan.new_outbound.contains(&route.key) => IfMissing::SendFirst,
+                () if is_new && !(is_comparable && sync_retained) && !local.is_own => IfMissing::SendAnyway,
+                () if is_new && sync_retained => IfMissing::Send(route.key),
                 () if !is_comparable => return None,
                 () if is_history_unknown => IfMissing::Report,
-                () if is_session_lost || is_local_since(dropped_after_ms) => IfMissing::SendAgain,
+                () if is_session_lost || is_local_since(dropped_after_ms) => IfMissing::Send(route.key),
                 () if is_local_near(dropped_after_ms)
                     || (has_qos0 && is_local_near(plan.outbound_qos0_ms)) =>
                 {
@@ -296,8 +321,8 @@ impl Comparison<'_> {
                 }
             }
             let started = Instant::now();
-            let repairs = self.look_up(page).await?;
-            self.propose(repairs, Vec::new(), observed_at).await;
+            let repairs = self.look_up(page, observed_at).await?;
+            propose(&self.pages, repairs, Vec::new(), observed_at).await;
             fastest = fastest.min(started.elapsed());
             max_bytes =
                 if started.elapsed() < fastest + PAGE_TIME / 2 { max_bytes * 2 } else { max_bytes / 2 };
@@ -306,31 +331,63 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    async fn look_up(&mut self, page: Vec<Candidate>) -> Result<Vec<Repair>, Failure> {
+    async fn look_up(&mut self, page: Vec<Candidate>, observed_at: Instant) -> Result<Vec<Repair>, Failure> {
         let mut found = Vec::new();
         if self.can_read && !page.is_empty() {
             found =
                 self.reader.look_up(&page.iter().map(|one| &one.remote_topic).collect::<Vec<_>>()).await?;
         }
         found.resize_with(page.len(), || RemoteValue::Hidden);
-        let repair = |(Candidate { local, if_missing, .. }, remote): (Candidate, RemoteValue)| {
+        for (candidate, remote) in page.iter().zip(&found) {
+            if let (IfMissing::Send(route), RemoteValue::Stored(_)) = (candidate.if_missing, remote) {
+                self.readable.insert(route);
+            }
+        }
+        let mut repairs = Vec::new();
+        for (Candidate { local, remote_topic, if_missing }, remote) in page.into_iter().zip(found) {
             let topic = local.message.topic.clone();
             match (remote, if_missing) {
                 (RemoteValue::Stored(publish), _) => {
-                    self.decide(&topic, Some(local), *publish).filter(|repair| {
-                        // The other side may well have replaced a message that did arrive.
+                    // The other side may well have replaced a message that did arrive.
+                    let is_news = |repair: &Repair| {
                         if_missing != IfMissing::Ignore || !matches!(repair, Repair::Conflict(_))
-                    })
+                    };
+                    repairs.extend(self.decide(&topic, Some(local), *publish).filter(is_news));
                 }
-                (_, IfMissing::Ignore) => None,
-                (RemoteValue::Hidden, IfMissing::SendFirst) if local.is_own => None,
-                (_, IfMissing::SendFirst) | (RemoteValue::Missing, IfMissing::SendAgain) => {
-                    Some(Repair::Copy(local.message))
+                (_, IfMissing::Ignore) => {}
+                (_, IfMissing::Report) => repairs.push(Repair::Conflict(topic)),
+                (_, IfMissing::SendAnyway) => repairs.push(Repair::Copy(local.message)),
+                (RemoteValue::Missing, IfMissing::Send(route)) if self.readable.contains(&route) => {
+                    repairs.push(Repair::Copy(local.message));
                 }
-                _ => Some(Repair::Conflict(topic)),
+                (RemoteValue::Missing, IfMissing::Send(route)) if !self.is_withheld(route) => {
+                    self.send_first(route, local.message, &remote_topic, observed_at).await?;
+                }
+                (_, IfMissing::Send(route)) => drop(self.outcome.withheld.insert(route)),
             }
+        }
+        Ok(repairs)
+    }
+
+    fn is_withheld(&self, route: u32) -> bool {
+        self.plan.withheld.contains(&route) || self.outcome.withheld.contains(&route)
+    }
+
+    /// Sends one value to find out whether those of its entry are missing or hidden. MQTT offers no test without a message.
+    async fn send_first(
+        &mut self,
+        route: u32,
+        value: Message,
+        remote_topic: &TopicName,
+        observed_at: Instant,
+    ) -> Result<(), Failure> {
+        let send = propose(&self.pages, vec![Repair::Copy(value)], Vec::new(), observed_at);
+        match self.reader.receives(remote_topic, send).await? {
+            Some(true) => self.readable.insert(route),
+            Some(false) => self.outcome.withheld.insert(route),
+            None => false,
         };
-        Ok(page.into_iter().zip(found).filter_map(repair).collect())
+        Ok(())
     }
 
     fn decide(&self, topic: &TopicName, local: Option<RetainedValue>, remote: Publish) -> Option<Repair> {
@@ -357,12 +414,16 @@ impl Comparison<'_> {
             Newer::Unknown => Some(Repair::Conflict(topic.clone())),
         }
     }
+}
 
-    /// Returns when the repairs have taken effect.
-    async fn propose(&mut self, repairs: Vec<Repair>, crossed: Vec<Change>, observed_at: Instant) {
-        let (done, is_done) = oneshot::channel();
-        if self.pages.send(Page { repairs, observed_at, crossed, _done: done }).await.is_ok() {
-            drop(is_done.await);
-        }
-    }
+/// Waits until the repairs have taken effect, and returns whether all of them did.
+async fn propose(
+    pages: &mpsc::Sender<Page>,
+    repairs: Vec<Repair>,
+    crossed: Vec<Change>,
+    observed_at: Instant,
+) -> bool {
+    let (done, is_intact) = oneshot::channel();
+    pages.send(Page { repairs, observed_at, crossed, is_intact: true, done }).await.is_ok()
+        && is_intact.await == Ok(true)
 }

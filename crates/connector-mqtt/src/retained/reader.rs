@@ -28,6 +28,8 @@ const MAX_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// How long a broker may take to answer a request while it sends no value.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a message that the bridge has sent may take to reach the reader, besides a round trip.
+const ECHO_DELAY: Duration = Duration::from_secs(5);
 
 /// What the broker has on one topic.
 pub(super) enum RemoteValue {
@@ -35,6 +37,13 @@ pub(super) enum RemoteValue {
     Missing,
     /// The bridge is not allowed to know.
     Hidden,
+}
+
+/// What ends the wait for an answer, besides a pause and a round trip that bring nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Stored(usize),
+    AnyMessage,
 }
 
 /// The answer to a set of filters.
@@ -61,15 +70,11 @@ impl Reader<'_> {
         let filters: Vec<_> =
             topics.iter().filter_map(|topic| TopicFilter::new(topic.to_string()).ok()).collect();
         let Replay { values, refused, bytes } =
-            self.replay(&filters, QoS::AtLeastOnce, filters.len()).await?;
+            self.replay(&filters, QoS::AtLeastOnce, Until::Stored(filters.len())).await?;
         if bytes > MAX_BYTES {
             return Err(Failure::temporary("the remote values of a few topics exceed 64 MiB"));
         }
-        if let Some(connection) = &mut self.connection {
-            let outcome = timeout(TIMEOUT, unsubscribe(connection, &filters)).await;
-            let outcome = outcome.unwrap_or(Err(ClientError::Unexpected("no answer to UNSUBSCRIBE")));
-            outcome.map_err(|error| Loss::from(error).failure)?;
-        }
+        self.unsubscribe(&filters).await?;
         let values: HashMap<_, _> =
             values.into_iter().filter_map(|publish| Some((publish.topic.clone()?, publish))).collect();
         let value = |topic: &&TopicName| match values.get(*topic) {
@@ -78,6 +83,25 @@ impl Reader<'_> {
             None => RemoteValue::Missing,
         };
         Ok(topics.iter().map(value).collect())
+    }
+
+    /// Returns whether the reader receives the message that `send` publishes, or `None` if `send` returns false.
+    ///
+    /// Mosquitto grants every subscription, and applies its ACL to each message. Only this tells a hidden value from a missing one.
+    pub(super) async fn receives(
+        &mut self,
+        topic: &TopicName,
+        send: impl Future<Output = bool>,
+    ) -> Result<Option<bool>, Failure> {
+        let filters: Vec<_> = TopicFilter::new(topic.to_string()).into_iter().collect();
+        self.replay(&filters, QoS::AtLeastOnce, Until::Stored(0)).await?;
+        let mut is_received = None;
+        if send.await {
+            is_received =
+                Some(!self.replay(&[], QoS::AtLeastOnce, Until::AnyMessage).await?.values.is_empty());
+        }
+        self.unsubscribe(&filters).await?;
+        Ok(is_received)
     }
 
     /// Returns the values under a filter, and whether they are complete. The reader must be closed afterward.
@@ -89,14 +113,16 @@ impl Reader<'_> {
         // Over MQTT 3.1.1, a client cannot widen Mosquitto's window of 20 messages, but QoS 0 bypasses it.
         let qos = if self.protocol == Protocol::V5 { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         let limit = self.settings.max_retained_fetch;
-        let Replay { values, refused, bytes } = self.replay(std::slice::from_ref(filter), qos, limit).await?;
+        let Replay { values, refused, bytes } =
+            self.replay(std::slice::from_ref(filter), qos, Until::Stored(limit)).await?;
         let marker = values.first().filter(|_| values.len() >= limit && filter.has_wildcard());
         let Some(marker) = marker.and_then(|first| TopicFilter::new(first.topic.as_ref()?.to_string()).ok())
         else {
             return Ok((values, refused.is_empty() && bytes <= MAX_BYTES));
         };
         self.connection = None;
-        let mut values = self.replay(&[filter.clone(), marker.clone()], qos, usize::MAX).await?.values;
+        let mut values =
+            self.replay(&[filter.clone(), marker.clone()], qos, Until::Stored(usize::MAX)).await?.values;
         let is_marker =
             |publish: &mut Publish| publish.topic.as_ref().is_some_and(|topic| marker.matches(topic));
         let mut copies: Vec<_> = values.extract_if(.., is_marker).collect();
@@ -111,23 +137,36 @@ impl Reader<'_> {
         }
     }
 
-    async fn replay(&mut self, filters: &[TopicFilter], qos: QoS, enough: usize) -> Result<Replay, Failure> {
+    async fn unsubscribe(&mut self, filters: &[TopicFilter]) -> Result<(), Failure> {
+        if let Some(connection) = &mut self.connection {
+            let outcome = timeout(TIMEOUT, unsubscribe(connection, filters)).await;
+            let outcome = outcome.unwrap_or(Err(ClientError::Unexpected("no answer to UNSUBSCRIBE")));
+            outcome.map_err(|error| Loss::from(error).failure)?;
+        }
+        Ok(())
+    }
+
+    async fn replay(&mut self, filters: &[TopicFilter], qos: QoS, until: Until) -> Result<Replay, Failure> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => Dialer::dial_reader(self.settings, self.context, self.address, self.protocol).await?,
         };
-        let replayed = replay(self.connection.insert(connection), filters, qos, enough).await;
+        let replayed = replay(self.connection.insert(connection), filters, qos, until).await;
         replayed.map_err(|error| Loss::from(error).failure)
     }
 }
 
-/// Subscribes until `enough` values have arrived, or a pause and a round trip have brought none.
+/// Subscribes, and collects the values.
 async fn replay(
     connection: &mut Connection,
     filters: &[TopicFilter],
     qos: QoS,
-    enough: usize,
+    until: Until,
 ) -> Result<Replay, ClientError> {
+    let (enough, pause) = match until {
+        Until::Stored(enough) => (enough, CHECK_DELAY),
+        Until::AnyMessage => (1, ECHO_DELAY),
+    };
     let Connection { client, limits, .. } = connection;
     let options = SubscribeOptions { qos: qos.min(limits.max_qos), ..SubscribeOptions::default() };
     let mut unanswered = packets(filters, limits);
@@ -153,7 +192,7 @@ async fn replay(
                 if let Some(id) = publish.packet_id {
                     client.queue(&Packet::PubAck(Ack::success(id)))?;
                 }
-                if publish.retain {
+                if publish.retain || until == Until::AnyMessage {
                     replay.bytes +=
                         OVERHEAD_BYTES + publish.payload.len() + publish.topic.as_deref().map_or(0, str::len);
                     replay.values.push(publish);
@@ -171,9 +210,9 @@ async fn replay(
             None if ping.is_some_and(|ping| client.has_answered(ping)) => {}
             None => {
                 let wants_ping = ping.is_none() && unanswered.is_empty();
-                let until = progress_at + if wants_ping { CHECK_DELAY } else { TIMEOUT };
-                if Instant::now() < until {
-                    timeout_at(until, client.transfer(true)).await.unwrap_or(Ok(()))?;
+                let deadline = progress_at + if wants_ping { pause } else { TIMEOUT };
+                if Instant::now() < deadline {
+                    timeout_at(deadline, client.transfer(true)).await.unwrap_or(Ok(()))?;
                 } else if wants_ping {
                     ping = Some(client.ping()?);
                 } else {

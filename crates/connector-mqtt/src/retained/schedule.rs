@@ -1,7 +1,6 @@
 //! Starts a comparison when there is a reason, validates its repairs, and retries it. Start at [`RetainedSync::compare_if_due`].
 
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -10,26 +9,18 @@ use tokio::time::Instant;
 use zwerm_connector::{Event, Failure, FailureKind, Inbound};
 
 use super::checkpoint::{Checkpoint, Reasons};
-use super::comparison::{Comparison, Page, Plan, Repair};
+use super::comparison::{Comparison, Outcome, Page, Plan, Repair};
 use super::reader::Reader;
-use super::{MAX_TOPICS, RetainedSync, TICK, TopicKey, key};
+use super::retries::{MAX_RESUME_DELAY, MAX_RETRY_DELAY, Retries};
+use super::{MAX_TOPICS, RetainedSync, TopicKey, key};
 use crate::connection::Connection;
 use crate::reports::Reports;
 use crate::routes::RemoteFilter;
 use crate::translate::Translator;
 
-/// The delay after a comparison that did not finish doubles up to these limits. The first applies if a connection was lost
-/// while no copy was in flight, so that none can have been the cause.
-const MAX_RESUME_DELAY: Duration = Duration::from_secs(30);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(3_600);
-/// An incomplete listing counts as this many failures, because it is expensive and will probably be incomplete again.
-const FAILURES_AFTER_OMISSION: u32 = 8;
-/// After this many failures, the values of new filters are forwarded without the reader that the broker refuses.
-const FAILURES_BEFORE_FALLBACK: u32 = 4;
-
 /// A comparison in progress.
 pub(super) struct Run<'a> {
-    pub(super) future: BoxFuture<'a, Result<Option<String>, Failure>>,
+    pub(super) future: BoxFuture<'a, Result<Outcome, Failure>>,
     pub(super) pages: mpsc::Receiver<Page>,
     page: Option<Page>,
     /// When a retained message last went out on each topic. `None` stands for an inbound one, which may be stored at any time.
@@ -42,17 +33,16 @@ pub(super) struct Run<'a> {
 impl RetainedSync<'_> {
     /// Starts a comparison if there is a reason. Call it only in the phase `Live`.
     pub(crate) fn compare_if_due(&mut self, connection: &Connection, is_subscribed: bool, now: Instant) {
-        if self.run.is_some() || now < self.start_at {
+        if self.run.is_some() || !self.retries.take_turn(now) {
             return;
         }
-        // The next check is a tick away.
-        self.start_at = now + TICK;
         let Self { settings, context, .. } = *self;
+        self.checkpoint.renew_session(connection, settings.keep_alive_s, self.now_ms());
         let Connection { address, version, ref limits, .. } = *connection;
         let can_read = self.can_read();
         let filters = settings.routes.remote_filters();
         self.record_replay(is_subscribed);
-        let Checkpoint { reasons, ref outbound, ref inbound, dropped, .. } = self.checkpoint;
+        let Checkpoint { reasons, ref outbound, ref inbound, ref withheld, dropped, .. } = self.checkpoint;
         let is_listed = |filter: &&RemoteFilter| {
             can_read
                 && is_subscribed
@@ -61,16 +51,21 @@ impl RetainedSync<'_> {
                     || !inbound.contains(&filter.key))
         };
         let routes = settings.routes.outbound.iter().map(|route| route.key);
-        let plan = Plan {
+        let mut plan = Plan {
             reasons,
             new_outbound: routes.filter(|key| !outbound.contains(key)).collect(),
+            withheld: withheld.clone(),
             listed: filters.iter().filter(is_listed).map(|filter| filter.filter.clone()).collect(),
             ..if can_read && settings.repair_qos0 { self.qos0.clone() } else { Plan::default() }
         };
-        if plan == Plan::default() {
+        if plan == (Plan { withheld: withheld.clone(), ..Plan::default() }) {
             return;
         }
-        let Some(source) = self.source.clone().filter(|_| settings.sync_retained) else {
+        if !settings.sync_retained {
+            // The values of the other new entries have been queued.
+            plan = Plan { new_outbound: withheld.clone(), ..Plan::default() };
+        }
+        let Some(source) = self.source.clone().filter(|_| plan != Plan::default()) else {
             return self.record_complete(dropped, false);
         };
         let (sender, pages) = mpsc::channel(1);
@@ -87,6 +82,8 @@ impl RetainedSync<'_> {
             source,
             queued: self.crossings.queued.clone(),
             pages: sender,
+            readable: HashSet::new(),
+            outcome: Outcome::default(),
         };
         let future = comparison.run().boxed();
         let is_subscribed = is_subscribed && can_read;
@@ -95,48 +92,42 @@ impl RetainedSync<'_> {
 
     fn record_complete(&mut self, dropped: u64, has_listed: bool) {
         let has_dropped_more = self.checkpoint.dropped != dropped;
-        let Checkpoint { outbound, inbound, reasons, .. } = &mut self.checkpoint;
+        let Checkpoint { outbound, inbound, withheld, reasons, .. } = &mut self.checkpoint;
         let routes = &self.settings.routes;
+        withheld.retain(|key| outbound.contains(key));
         outbound.extend(routes.outbound.iter().map(|route| route.key));
         inbound.extend(routes.remote_filters().iter().filter(|_| has_listed).map(|filter| filter.key));
         let dropped_after_ms = reasons.dropped_after_ms.filter(|_| has_dropped_more);
         *reasons = Reasons { dropped_after_ms, ..Reasons::default() };
         (self.qos0, self.checkpoint.unsaved_conflicts_ms) = (Plan::default(), None);
-        self.tick_at = Instant::now();
-    }
-
-    fn record_failure(&mut self, cause: String, max_delay: Duration) {
-        self.start_at = Instant::now() + TICK.saturating_mul(1 << self.failures.min(31)).min(max_delay);
-        (self.failures, self.failure) = (self.failures.saturating_add(1), Some(cause));
+        self.upkeep.save_soon();
     }
 
     /// Drops the comparison of the last connection.
     pub(super) fn abandon_run(&mut self) {
         if let Some(run) = self.run.take() {
             let max_delay = if run.page.is_some() { MAX_RETRY_DELAY } else { MAX_RESUME_DELAY };
-            self.record_failure("the connection was lost".to_owned(), max_delay);
-        } else if self.failures == 0 {
-            self.start_at = Instant::now();
+            self.retries.record_failure("the connection was lost".to_owned(), max_delay);
+        } else if !self.retries.has_failed() {
+            self.retries = Retries::new();
         }
     }
 
-    pub(super) fn end_run(&mut self, outcome: Result<Option<String>, Failure>, reports: &mut Reports) {
+    pub(super) fn end_run(&mut self, outcome: Result<Outcome, Failure>, reports: &mut Reports) {
         let Some(Run { dropped, is_subscribed, .. }) = self.run.take() else { return };
         match outcome {
-            Ok(omission) => {
+            Ok(Outcome { omission, withheld }) => {
                 self.record_complete(dropped, is_subscribed);
+                self.checkpoint.withheld.extend(withheld);
                 self.checkpoint.reasons.has_missed_inbound = omission.is_some();
                 match omission {
-                    Some(cause) => {
-                        self.failures = self.failures.max(FAILURES_AFTER_OMISSION);
-                        self.record_failure(cause, MAX_RETRY_DELAY);
-                    }
-                    None => (self.failures, self.failure) = (0, None),
+                    Some(cause) => self.retries.record_omission(cause),
+                    None => self.retries = Retries::new(),
                 }
                 reports.push(Event::Counted("retained_compared"));
             }
             Err(Failure { kind: FailureKind::Temporary, message, .. }) => {
-                self.record_failure(message, MAX_RESUME_DELAY)
+                self.retries.record_failure(message, MAX_RESUME_DELAY)
             }
             Err(Failure { kind, message, .. }) => {
                 let has_new_filter = self.new_filters().next().is_some()
@@ -147,11 +138,10 @@ impl RetainedSync<'_> {
                         .iter()
                         .any(|route| !self.checkpoint.outbound.contains(&route.key));
                 let message = format!("{message}; allow a second client ID, or set sync_retained = false");
-                if kind == FailureKind::Stop || (has_new_filter && self.failures >= FAILURES_BEFORE_FALLBACK)
-                {
+                if kind == FailureKind::Stop || (has_new_filter && self.retries.is_exhausted()) {
                     self.refusal = Some(message);
                 } else {
-                    self.record_failure(message, MAX_RETRY_DELAY);
+                    self.retries.record_failure(message, MAX_RETRY_DELAY);
                 }
             }
         }
@@ -186,8 +176,10 @@ impl RetainedSync<'_> {
 
     /// Returns the repairs that are still valid. The bridge must have caught up since [`has_repairs`](Self::has_repairs).
     pub(crate) fn take_repairs(&mut self, changing: &HashSet<TopicKey>) -> Vec<Repair> {
+        let can_read = self.can_read();
         let Some(Run { page: Some(page), touched, .. }) = &mut self.run else { return Vec::new() };
         let mut repairs = std::mem::take(&mut page.repairs);
+        let proposed = repairs.len();
         repairs.retain(|repair| {
             let topic = match repair {
                 Repair::Adopt(Inbound { topic, .. }) | Repair::Conflict(topic) => topic,
@@ -197,18 +189,29 @@ impl RetainedSync<'_> {
                 touched.get(&key(topic)).is_none_or(|at| at.is_some_and(|at| at < page.observed_at))
                     && !changing.contains(&key(topic));
             // A copy replaces nothing newer, unless the bridge could not look.
-            if is_current && matches!(repair, Repair::Copy(_)) && self.refusal.is_none() {
+            if is_current && matches!(repair, Repair::Copy(_)) && can_read {
                 self.checkpoint.conflicts.remove(&**topic);
             }
             is_current && !self.checkpoint.conflicts.contains_key(&**topic)
         });
+        page.is_intact &= repairs.len() == proposed;
         repairs
+    }
+
+    /// Records a copy that the broker has refused, or that exceeds its limits.
+    pub(crate) fn record_refused_copy(&mut self, topic: &str, reports: &mut Reports) {
+        reports.push(Event::Counted("retained_refused"));
+        self.add_conflict(topic, 0, reports);
+        if let Some(Run { page: Some(page), .. }) = &mut self.run {
+            page.is_intact = false;
+        }
     }
 
     /// Lets the comparison continue, because the repairs that were taken have taken effect.
     pub(crate) fn finish_repairs(&mut self) {
-        if let Some(run) = &mut self.run {
-            run.page.take_if(|page| page.repairs.is_empty());
+        if let Some(page) = self.run.as_mut().and_then(|run| run.page.take_if(|page| page.repairs.is_empty()))
+        {
+            page.finish();
         }
     }
 
@@ -217,7 +220,7 @@ impl RetainedSync<'_> {
         run.touched.entry(key(topic)).and_modify(|last| *last = last.and(at)).or_insert(at);
         if run.touched.len() > MAX_TOPICS {
             self.run = None;
-            self.record_failure("too many topics changed meanwhile".to_owned(), MAX_RETRY_DELAY);
+            self.retries.record_failure("too many topics changed meanwhile".to_owned(), MAX_RETRY_DELAY);
         }
     }
 }

@@ -12,9 +12,9 @@ use zwerm_wire::{ConnAckProperties, Packet, Publish, QoS, ReasonCode, RetainHand
 
 use super::fixture::{Fixture, Remote, ack, advance, metadata, numbered, soon};
 
-/// The retained values of a cluster with a new bridge. The payload of each is its ID.
+/// The retained values of a cluster, and the bridge's checkpoint. The payload of each value is its ID.
 #[derive(Debug)]
-struct Values(Vec<Metadata>);
+struct Values(Vec<Metadata>, &'static str);
 
 impl RetainedSource for Values {
     fn queued(self: Arc<Self>) -> BoxStream<'static, Message> {
@@ -46,7 +46,7 @@ impl RetainedSource for Values {
     }
 
     fn checkpoint(&self) -> Option<String> {
-        Some(String::new())
+        Some(self.1.to_owned())
     }
 
     fn save(&self, _: String) -> BoxFuture<'_, bool> {
@@ -63,13 +63,19 @@ fn change(number: u16, topic: &str, qos: QoS) -> Packet {
 }
 
 async fn start(settings: Value, values: Vec<Metadata>) -> Fixture {
-    Fixture::start_with(settings, Some(Arc::new(Values(values)))).await
+    Fixture::start_with(settings, Some(Arc::new(Values(values, "")))).await
 }
 
 /// Accepts the probe and then the reader.
 async fn accept_reader(bridge: &Fixture) -> Remote {
     bridge.accept(false).await.expect_disconnect().await;
     bridge.accept(false).await
+}
+
+async fn end_lookup(reader: &mut Remote) {
+    let Some(Packet::Unsubscribe(request)) = reader.receive().await else { panic!("expected UNSUBSCRIBE") };
+    let reasons = vec![ReasonCode::Success; request.filters.len()];
+    reader.send(Packet::UnsubAck(SubAck { packet_id: request.packet_id, reasons, properties: None })).await;
 }
 
 async fn problem(bridge: &mut Fixture) -> RetainedState {
@@ -134,11 +140,23 @@ async fn a_new_filter_sends_only_the_missing_values_and_reports_the_others() {
     reader.grant().await;
     reader.send(change(1, "equal", QoS::AtMostOnce)).await;
     reader.send(change(4, "different", QoS::AtMostOnce)).await;
-    let Some(Packet::Unsubscribe(request)) = reader.receive().await else { panic!("expected UNSUBSCRIBE") };
-    let reasons = vec![ReasonCode::Success; request.filters.len()];
-    reader.send(Packet::UnsubAck(SubAck { packet_id: request.packet_id, reasons, properties: None })).await;
+    end_lookup(&mut reader).await;
     remote.answer(3, ReasonCode::Success).await;
     assert_eq!(problem(&mut bridge).await.conflicts, ["different"]);
+    remote.expect_silence().await;
+}
+
+#[tokio::test]
+async fn an_unreadable_checkpoint_is_reported_and_no_value_is_sent_again() {
+    let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true });
+    let values = Values(vec![retained(1, "cleared")], "{\"outbound\":");
+    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
+    let mut remote = bridge.accept(false).await;
+    let mut reader = accept_reader(&bridge).await;
+    reader.grant().await;
+    end_lookup(&mut reader).await;
+    assert_eq!(problem(&mut bridge).await.conflicts, ["cleared"]);
+    assert!(bridge.events.contains(&Event::Counted("retained_checkpoint_unreadable")));
     remote.expect_silence().await;
 }
 
@@ -171,8 +189,8 @@ async fn a_broker_that_gives_the_probe_the_session_of_the_bridge_never_gets_a_cl
     let (mut probe, connect) = bridge.incoming().await;
     assert!(!connect.clean_start && connect.will.is_none());
     probe.connack(ReasonCode::Success, true, ConnAckProperties::default()).await;
-    remote.answer(1, ReasonCode::Success).await;
-    assert!(problem(&mut bridge).await.problem.unwrap().contains("sync_retained = false"));
+    while !problem(&mut bridge).await.problem.unwrap().contains("were not sent") {}
+    remote.expect_silence().await;
     assert!(bridge.listener.accept().now_or_never().is_none());
 }
 

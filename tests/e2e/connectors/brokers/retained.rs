@@ -30,6 +30,10 @@ impl Site {
     async fn start(speed: Speed, cluster_settings: &[&str]) -> Result<Self> {
         let remote =
             Remote::start(|directory, ports| mosquitto(directory, ports, "max_queued_messages 1000")).await?;
+        Self::with_remote(remote, speed, cluster_settings).await
+    }
+
+    async fn with_remote(remote: Remote, speed: Speed, cluster_settings: &[&str]) -> Result<Self> {
         let link = SlowLink::start(remote.address(), speed).await?;
         let relay = Relay::start(link.address).await?;
         let cluster =
@@ -244,6 +248,58 @@ async fn a_queued_change_does_not_replace_one_that_a_full_remote_queue_has_dropp
         })
         .await?;
     wait_for_values(there, "both/fan=newer both/lamp=on in/door=open").await?;
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_that_an_acl_hides_are_not_replaced_until_the_operator_says_so() -> Result<()> {
+    let remote = Remote::start(|directory, ports| {
+        fs::write(directory.join("acl"), "topic readwrite #\nuser bridge\ntopic write out/#\n")?;
+        mosquitto(directory, ports, "acl_file acl")
+    });
+    let mut site = Site::with_remote(remote.await?, Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    store(here, QoS::One, "out/1=old out/2=old out/3=old").await?;
+    store(there, QoS::One, "out/1=new out/2=new out/3=new").await?;
+    let settings = "user = 'bridge'\nout = [{ filter = 'out/#' }]";
+    site.apply(settings).await?;
+    let is_reported = |row: &ConnectorRow| {
+        row.workers
+            .iter()
+            .flat_map(|worker| &worker.retained_problem)
+            .any(|text| text.contains("were not sent"))
+    };
+    let row = site.cluster.wait_for(NAME, "the alarm", is_reported).await?;
+    assert_eq!(events(&row, "retained_resent"), 1, "only the test of the permission is sent");
+
+    store(there, QoS::One, "out/1=new out/2=new out/3=new").await?;
+    site.restart(false).await?;
+    ensure!(is_reported(&site.wait_for_comparison(0).await?));
+    wait_for_values(there, "out/1=new out/2=new out/3=new").await?;
+
+    site.apply(&format!("{settings}\nsync_retained = false")).await?;
+    wait_for_values(there, "out/1=old out/2=old out/3=old").await?;
+    site.cluster.wait_for(NAME, "the end of the alarm", |row| !is_reported(row)).await?;
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_has_merely_expired_brings_back_no_cleared_command() -> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    site.apply("session_expiry_s = 60\nout = [{ filter = 'out/#' }]").await?;
+    site.wait_for_comparison(0).await?;
+    store(here, QoS::One, "out/gate=open").await?;
+    wait_for_values(there, "out/gate=open").await?;
+    store(there, QoS::One, "out/gate=").await?;
+    site.cut().await?;
+    // A clean start ends the session as its expiry would, which the bridge must allow for within two keep alive intervals.
+    connect(there, "site").await?.close().await?;
+    site.relay.restore();
+    site.cluster
+        .wait_for(NAME, "the conflict", |row| row.workers[0].retained_conflicts == ["out/gate"])
+        .await?;
+    assert_eq!(values(there).await?, BTreeMap::new());
     site.cluster.finish().await
 }
 

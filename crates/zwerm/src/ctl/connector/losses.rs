@@ -1,8 +1,9 @@
 //! Warns about the messages that a change to a connector would destroy, or move to its dead letters.
 
 use zwerm_api_types::{ConnectorDefinition, ConnectorRow};
+use zwerm_connector::pattern::covers;
 use zwerm_connector_runtime::parse;
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_wire::TopicFilter;
 
 use super::super::values::count;
 
@@ -23,11 +24,7 @@ pub(super) fn of_changing(row: &ConnectorRow, new: &ConnectorDefinition) -> Vec<
             .map(|filter| filter.0)
     };
     let kept: Vec<_> = mapped(new).collect();
-    // A filter covers another if it matches a topic that has unusual levels in place of the other's wildcards.
-    let is_covered = |old: &TopicFilter| {
-        let sample = old.as_str().replace('+', "\u{1}").replace('#', &["\u{1}"; 16].join("/"));
-        TopicName::new(sample).is_ok_and(|sample| kept.iter().any(|new| new.matches(&sample)))
-    };
+    let is_covered = |old: &TopicFilter| kept.iter().any(|new| covers(new, old));
     let removed = mapped(&row.definition).filter(|old| !is_covered(old)).map(|old| old.to_string());
     let mut warnings: Vec<_> = removed
         .map(|filter| format!("out no longer has {filter:?}, so up to {queued} become dead letters"))

@@ -3,7 +3,8 @@
 use zwerm_wire::TopicFilter;
 
 /// Returns whether some topic matches both filters.
-pub(crate) fn overlap(left: &TopicFilter, right: &TopicFilter) -> bool {
+#[must_use]
+pub fn overlap(left: &TopicFilter, right: &TopicFilter) -> bool {
     if excludes_dollar(left, right) || excludes_dollar(right, left) {
         return false;
     }
@@ -19,7 +20,8 @@ pub(crate) fn overlap(left: &TopicFilter, right: &TopicFilter) -> bool {
 }
 
 /// Returns whether `outer` matches every topic that `inner` matches.
-pub(crate) fn covers(outer: &TopicFilter, inner: &TopicFilter) -> bool {
+#[must_use]
+pub fn covers(outer: &TopicFilter, inner: &TopicFilter) -> bool {
     if excludes_dollar(outer, inner) {
         return false;
     }
