@@ -603,6 +603,21 @@ tests:
               description: 'New revocations have no effect. `zwerm ctl alarms` gives the cause.'
               manual: docs/operations/monitoring.md#crl_reload_failed
 
+  - name: ZwermCrlOutdated
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="crl_outdated", job="zwerm", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermCrlOutdated, eval_time: 14m, exp_alerts: []}
+      - alertname: ZwermCrlOutdated
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: a, name: crl_outdated, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'a has an outdated revocation list.'
+              description: 'It may admit revoked certificates. `zwerm ctl alarms` names the file.'
+              manual: docs/operations/monitoring.md#crl_outdated
+
   - name: ZwermRoleLimitReached
     interval: 1m
     input_series:

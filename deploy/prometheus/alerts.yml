@@ -343,6 +343,15 @@ groups:
           description: 'New revocations have no effect. `zwerm ctl alarms` gives the cause.'
           manual: docs/operations/monitoring.md#crl_reload_failed
 
+      - alert: ZwermCrlOutdated
+        expr: zwerm_alarm{name="crl_outdated"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has an outdated revocation list.'
+          description: 'It may admit revoked certificates. `zwerm ctl alarms` names the file.'
+          manual: docs/operations/monitoring.md#crl_outdated
+
       - alert: ZwermRoleLimitReached
         expr: rate(zwerm_role_limit_rejections_total[5m]) > 0
         for: 15m

@@ -2,6 +2,7 @@
 //! their messages once and in order, including those of half-finished exchanges.
 
 mod backends;
+mod differential;
 mod emqx;
 mod mosquitto;
 

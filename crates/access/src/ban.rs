@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 
+use crate::mount::Mount;
 use crate::policy::{Policy, is_name};
 use crate::rule::{RuleError, address};
 
@@ -106,6 +107,8 @@ impl fmt::Display for BanTarget {
 
 impl Policy {
     /// Returns an active ban that matches the client ID, user name or address, if any.
+    ///
+    /// For the full ID of a mounted client, a ban of either of its IDs applies.
     #[must_use]
     pub fn find_ban(
         &self,
@@ -117,8 +120,10 @@ impl Policy {
         // Address bans sort last, so the greatest key shows whether any exist. They cost one lookup per prefix length.
         let last = self.bans.get_max().map(|(target, _)| target)?;
         let from = from.filter(|_| matches!(last, BanTarget::Address(_)));
+        let (mount, own_id) = Mount::split_client_id(client_id);
         let names = [
-            Some(BanTarget::ClientId(BanTarget::stored_name(client_id))),
+            Some(BanTarget::ClientId(BanTarget::stored_name(own_id))),
+            mount.map(|_| BanTarget::ClientId(BanTarget::stored_name(client_id))),
             user.map(|user| BanTarget::User(BanTarget::stored_name(user))),
         ];
         let mut all = names.into_iter().flatten().chain(from.into_iter().flat_map(ranges));

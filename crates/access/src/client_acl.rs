@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use crate::compiler::{CompiledRules, Source, SourceKind};
 use crate::coverage::{Coverage, Denial, RulePattern};
-use crate::filter::normalize;
-use crate::pattern::Values;
+use crate::filter::{Level, intersects, normalize};
+use crate::pattern::{Pattern, Placeholder, Values};
 use crate::policy::WideSubscriptions;
 use crate::rule::{Effect, Operation, Patterns, Rule};
 
@@ -51,6 +51,22 @@ impl ClientAcl {
         Self { compiled, values, cache: None }
     }
 
+    /// Returns the ACL for the messages and subscriptions with this QoS. The others allow only what every QoS may do.
+    #[must_use]
+    pub fn at(&self, qos: QoS) -> &Self {
+        self.compiled.by_qos.as_ref().map_or(self, |by_qos| &by_qos[qos as usize])
+    }
+
+    /// Returns whether [`at`](Self::at) makes a difference.
+    #[must_use]
+    pub fn depends_on_qos(&self) -> bool {
+        self.compiled.by_qos.is_some()
+    }
+
+    fn at_each_qos(&self) -> impl Iterator<Item = &Self> {
+        self.compiled.by_qos.iter().flat_map(|by_qos| by_qos.iter())
+    }
+
     /// Returns whether the client may publish to `topic` with this retain flag. The decision is cached.
     #[inline]
     pub fn may_publish(&mut self, topic: &TopicName, retain: bool) -> bool {
@@ -76,8 +92,38 @@ impl ClientAcl {
     #[must_use]
     #[inline]
     pub fn may_receive(&self, topic: &TopicName) -> bool {
-        self.compiled.receives.unwrap_or_else(|| allows(self.first_match(Operation::Receive, topic)))
-            && self.reading().is_none_or(|reading| allows(reading.first_match(Operation::Receive, topic)))
+        (self.compiled.receives.unwrap_or_else(|| allows(self.first_match(Operation::Receive, topic)))
+            && self.reading().is_none_or(|reading| allows(reading.first_match(Operation::Receive, topic))))
+            || self.may_receive_at_some_qos(topic)
+    }
+
+    #[cold]
+    fn may_receive_at_some_qos(&self, topic: &TopicName) -> bool {
+        self.at_each_qos().any(|acl| acl.may_receive(topic))
+    }
+
+    /// Returns the decision for a subscription that exists, which is valid if any QoS is allowed.
+    #[must_use]
+    pub fn existing_subscription(&self, filter: &TopicFilter) -> Verdict {
+        let is_allowed = self.at_each_qos().any(|acl| acl.subscription(filter) == Verdict::Allowed);
+        if is_allowed { Verdict::Allowed } else { self.subscription(filter) }
+    }
+
+    /// Returns whether a rule with a field of the client's certificate could allow a topic or a part of a filter.
+    #[must_use]
+    pub fn may_depend_on_certificate(&self, filter: &str) -> bool {
+        let requested = normalize(filter);
+        let is_field = |placeholder: &Placeholder| {
+            matches!(placeholder, Placeholder::CommonName | Placeholder::Organization | Placeholder::Unit)
+        };
+        let could_match = |topic: &Pattern| {
+            topic.placeholders().any(is_field)
+                && intersects(&topic.levels(&self.values).collect::<Vec<_>>(), &requested, true)
+        };
+        self.compiled.rules.iter().any(|(_, rule)| match &rule.subject {
+            Patterns::Topics(topics) => rule.effect == Effect::Allow && topics.iter().any(could_match),
+            Patterns::Filter(_) => false,
+        })
     }
 
     /// Returns the decision for a subscription to `filter`.
@@ -88,7 +134,8 @@ impl ClientAcl {
 
     /// Whether a subscription could be granted whatever its verdict, with each delivery checked by
     /// [`may_receive`](Self::may_receive). That is not the case for shared and exclusive subscriptions, which would take
-    /// messages from other clients, or for a filter that a `filter` rule denies.
+    /// messages from other clients, for a filter that a `filter` rule denies, or if the permission to receive depends
+    /// on the subscription.
     #[must_use]
     pub fn can_filter(&self, filter: &TopicFilter) -> bool {
         let is_denied_by_text = || match self.coverage(filter).denied {
@@ -97,7 +144,10 @@ impl ClientAcl {
             }
             _ => false,
         };
-        !filter.is_shared() && !filter.is_exclusive() && !is_denied_by_text()
+        !filter.is_shared()
+            && !filter.is_exclusive()
+            && !self.compiled.selects_subscriptions
+            && !is_denied_by_text()
     }
 
     /// Returns whether the client's login or ACL rows decide a PUBLISH, so that no authorization service is asked.
@@ -109,19 +159,41 @@ impl ClientAcl {
     /// Like [`decides_publish`](Self::decides_publish), for a delivery.
     #[must_use]
     pub fn decides_receive(&self, topic: &TopicName) -> bool {
-        self.has_own_rules() && self.first_match(Operation::Receive, topic).is_some_and(is_own)
+        self.has_own_rules()
+            && self.first_match(Operation::Receive, topic).is_some_and(is_own)
+            && self.at_each_qos().all(|acl| acl.decides_receive(topic))
     }
 
     /// Like [`decides_publish`](Self::decides_publish), for all topics of a filter.
     #[must_use]
     pub fn decides_subscription(&self, filter: &TopicFilter) -> bool {
         let own = self.compiled.rules.iter().take_while(|rule| is_own(rule));
-        let own = own.filter(|(_, rule)| rule.applies_to(Operation::Receive));
-        let topics = own.flat_map(|(_, rule)| rule.topics(&self.values));
-        let topics: Vec<Vec<_>> = topics.map(|topic| topic.levels(&self.values).collect()).collect();
-        let patterns = topics.iter().map(|levels| RulePattern { rule: 0, allows: true, levels });
         let requested = normalize(filter.parts().filter);
+        let own = own.filter(|(_, rule)| self.has_say(rule, filter, &requested));
+        let topics: Vec<_> = own.flat_map(|(_, rule)| self.patterns(rule, &requested)).collect();
+        let patterns = topics.iter().map(|levels| RulePattern { rule: 0, allows: true, levels });
         Coverage::evaluate(&requested, patterns.collect(), false).denied.is_none()
+    }
+
+    fn has_say(&self, rule: &Rule, filter: &TopicFilter, requested: &[Level<'_>]) -> bool {
+        rule.applies_to(Operation::Receive) && rule.applies_to_filter(filter, requested, &self.values)
+    }
+
+    /// Returns the levels of each of a rule's patterns, for comparing them with `requested`.
+    fn patterns<'a>(
+        &'a self,
+        rule: &'a Rule,
+        requested: &'a [Level<'a>],
+    ) -> impl Iterator<Item = Vec<Level<'a>>> {
+        rule.topics(&self.values).map(move |topic| {
+            let mut levels: Vec<_> = topic.levels(&self.values).collect();
+            if let (true, [first @ Level::Any, ..], [name @ Level::Name(_), ..]) =
+                (rule.scope.includes_dollar, &mut levels[..], requested)
+            {
+                *first = name.clone();
+            }
+            levels
+        })
     }
 
     fn has_own_rules(&self) -> bool {
@@ -167,7 +239,9 @@ impl ClientAcl {
         // A shared subscription is never filtered, because a message sent to a member that may not read it would be
         // lost.
         let is_plain = !filter.is_shared() && !filter.is_exclusive();
-        let filters = is_plain && self.compiled.wide == WideSubscriptions::Filter;
+        let filters = is_plain
+            && self.compiled.wide == WideSubscriptions::Filter
+            && !self.compiled.selects_subscriptions;
         match &coverage.denied {
             None if self.reading().is_none_or(|reading| reading.coverage(filter).denied.is_none()) => {
                 Verdict::Allowed
@@ -182,10 +256,9 @@ impl ClientAcl {
 
     /// Computes how much of `filter` the rules allow.
     pub(crate) fn coverage(&self, filter: &TopicFilter) -> Coverage {
-        let filter = filter.parts().filter;
-        let requested = normalize(filter);
+        let requested = normalize(filter.parts().filter);
         let rules = self.compiled.rules.iter().map(|(_, rule)| rule).enumerate();
-        let mut rules: Vec<_> = rules.filter(|(_, rule)| rule.applies_to(Operation::Receive)).collect();
+        let mut rules: Vec<_> = rules.filter(|(_, rule)| self.has_say(rule, filter, &requested)).collect();
         // A `filter` rule denies the whole subscription, unless earlier rules already allow all of it.
         let literal = rules.iter().position(|(_, rule)| match &rule.subject {
             Patterns::Filter(pattern) => pattern.is_filter(&requested, &self.values),
@@ -194,8 +267,7 @@ impl ClientAcl {
         let denied = literal.and_then(|at| rules.drain(at..).next()).map(|(rule, _)| rule);
         let topics = rules.iter().flat_map(|(at, rule)| {
             let allows = rule.effect == Effect::Allow;
-            rule.topics(&self.values)
-                .map(move |topic| (*at, allows, topic.levels(&self.values).collect::<Vec<_>>()))
+            self.patterns(rule, &requested).map(move |levels| (*at, allows, levels))
         });
         let topics: Vec<_> = topics.collect();
         let patterns =
@@ -203,7 +275,7 @@ impl ClientAcl {
         let find_allowed = denied.is_none() && self.compiled.wide == WideSubscriptions::Filter;
         let mut extent = Coverage::evaluate(&requested, patterns.collect(), find_allowed);
         if denied.is_some() && extent.denied.is_some() {
-            let refused = Some(Denial::Part { rule: denied, part: filter.to_owned() });
+            let refused = Some(Denial::Part { rule: denied, part: filter.parts().filter.to_owned() });
             extent = Coverage { denied: refused, ..Coverage::default() };
         }
         extent

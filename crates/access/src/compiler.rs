@@ -7,11 +7,14 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use zwerm_wire::QoS;
+
 use crate::client_acl::{ClientAcl, LocatedRule};
 use crate::external::ExternalRules;
 use crate::pattern::{Placeholder, Values};
 use crate::policy::{Policy, WideSubscriptions};
 use crate::rule::{Action, Caller, Effect, Operation, Patterns, Rule};
+use crate::scope::Sharing;
 
 /// The identity of a client, as seen by the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -99,6 +102,10 @@ pub(crate) struct CompiledRules {
     pub(crate) receives: Option<bool>,
     /// A second ACL that must also allow each delivery; see [`AclRows::readable`](crate::AclRows::readable).
     pub(crate) reading: Option<ClientAcl>,
+    /// The ACL for each QoS, if they differ. This one then has the denials of all, and the permissions that are common to all.
+    pub(crate) by_qos: Option<Box<[ClientAcl; 3]>>,
+    /// Whether a rule allows some deliveries only to certain subscriptions.
+    pub(crate) selects_subscriptions: bool,
 }
 
 impl AclCompiler {
@@ -134,12 +141,29 @@ impl AclCompiler {
         if is_shareable {
             return client.acl(self.shared(rules));
         }
-        let compile = |mut rules: Vec<LocatedRule>| {
-            rules.retain(|(_, rule)| rule.matches_client(&caller));
-            CompiledRules::new(rules, self.policy.settings.wide_subscriptions)
+        let compile = |rules: &[LocatedRule], qos: Option<QoS>| {
+            let applies = |(_, rule): &&LocatedRule| {
+                let for_any_qos = rule.effect == Effect::Deny || !rule.scope.depends_on_qos();
+                rule.matches_client(&caller) && qos.map_or(for_any_qos, |qos| rule.scope.includes(qos))
+            };
+            CompiledRules {
+                selects_subscriptions: rules.iter().any(|(_, rule)| rule.selects_subscriptions()),
+                ..CompiledRules::new(
+                    rules.iter().filter(applies).cloned().collect(),
+                    self.policy.settings.wide_subscriptions,
+                )
+            }
         };
-        let reading = reading.map(|rules| client.acl(Arc::new(compile(rules))));
-        client.acl(Arc::new(CompiledRules { reading, ..compile(rules) }))
+        let with_reading = |qos| {
+            let reading = reading.as_ref().map(|rules| client.acl(Arc::new(compile(rules, qos))));
+            CompiledRules { reading, ..compile(&rules, qos) }
+        };
+        let mut compiled = with_reading(None);
+        if rules.iter().any(|(_, rule)| rule.scope.depends_on_qos()) {
+            let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+            compiled.by_qos = Some(Box::new(levels.map(|qos| client.acl(Arc::new(with_reading(Some(qos)))))));
+        }
+        client.acl(Arc::new(compiled))
     }
 
     fn shared(&mut self, rules: Vec<(Source, Arc<Rule>)>) -> Arc<CompiledRules> {
@@ -193,7 +217,8 @@ impl CompiledRules {
                 Patterns::Topics(topics) => &**topics,
                 Patterns::Filter(filter) => std::slice::from_ref(filter),
             };
-            for placeholder in patterns.iter().flat_map(|pattern| pattern.placeholders()) {
+            let group = if let Sharing::Group(group) = &rule.sharing { Some(&**group) } else { None };
+            for placeholder in patterns.iter().chain(group).flat_map(|pattern| pattern.placeholders()) {
                 if !placeholders.contains(placeholder) {
                     placeholders.push(placeholder.clone());
                 }
@@ -201,7 +226,16 @@ impl CompiledRules {
         }
         let publishes = constant_verdict(&rules, Operation::Publish);
         let receives = constant_verdict(&rules, Operation::Receive);
-        Self { rules: rules.into(), wide, placeholders, publishes, receives, reading: None }
+        Self {
+            rules: rules.into(),
+            wide,
+            placeholders,
+            publishes,
+            receives,
+            reading: None,
+            by_qos: None,
+            selects_subscriptions: false,
+        }
     }
 }
 
@@ -218,6 +252,8 @@ fn constant_verdict(rules: &[(Source, Arc<Rule>)], operation: Operation) -> Opti
         .find(|rule| is_relevant(rule) && matches!(rule.subject, Patterns::Topics(_)));
     let Some(first) = first else { return Some(false) };
     let Patterns::Topics(topics) = &first.subject else { return None };
-    let is_for_all = first.applies_to(operation) && topics.iter().any(|topic| topic.is_everything());
+    let is_for_all = first.applies_to(operation)
+        && !first.scope.without_retain
+        && topics.iter().any(|topic| topic.is_everything());
     is_for_all.then_some(first.effect == Effect::Allow)
 }

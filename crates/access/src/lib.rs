@@ -45,6 +45,7 @@ mod peer_name;
 mod policy;
 mod reader;
 mod rule;
+mod scope;
 mod tenancy;
 
 pub use ban::{Ban, BanTarget, MAX_BANS};
@@ -56,6 +57,7 @@ pub use explain::Explanation;
 pub use external::{AclRows, ExternalRules};
 pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
 pub use imported::{ImportedTopic, Subject};
+pub use limit_text::parse_size;
 pub use limits::RoleLimits;
 pub use lint::{Lint, has_foreign_placeholder};
 pub use mount::{Mount, MountError, MountPoint, MountPointError};
@@ -67,3 +69,4 @@ pub use policy::{
 };
 pub use reader::{File, MAX_TEXT, ParsedPolicy, PolicyError};
 pub use rule::{Action, Effect, MAX_CONDITIONS, MAX_TOPICS, Rule, RuleError};
+pub use scope::Scope;

@@ -62,6 +62,12 @@ impl Quantity {
     }
 }
 
+/// Parses a number of bytes, such as `262144`, `256KiB` or `1MB`.
+#[must_use]
+pub fn parse_size(text: &str) -> Option<u64> {
+    SIZE.parse(text)
+}
+
 /// One field of [`RoleLimits`].
 struct Limit {
     name: &'static str,
@@ -88,6 +94,7 @@ macro_rules! limit {
 
 const LIMITS: &[Limit] = &[
     limit!(max_connections, COUNT, 0, MAX_U32),
+    limit!(max_tenant_connections, COUNT, 0, MAX_U32),
     limit!(max_subscriptions, COUNT, 0, MAX_U32),
     limit!(max_publish_rate, COUNT, 1, MAX_U32),
     limit!(max_publish_bytes_rate, SIZE, 1, MAX_BYTES),

@@ -3,8 +3,10 @@
 /// The limits of a role or, after [`or`](Self::or) has combined its roles, of a client. `None` sets no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RoleLimits {
-    /// Connections per user, on all nodes together. Anonymous clients count as one user.
+    /// Connections per user and mount point, on all nodes together. Anonymous clients count as one user.
     pub max_connections: Option<u32>,
+    /// Connections per mount point, on all nodes together. It does not apply to a client without one.
+    pub max_tenant_connections: Option<u32>,
     /// Subscriptions per session.
     pub max_subscriptions: Option<u32>,
     /// Messages per second that one connection may publish. It is at least 1.
@@ -27,6 +29,7 @@ impl RoleLimits {
     pub fn or(self, later: Self) -> Self {
         Self {
             max_connections: self.max_connections.or(later.max_connections),
+            max_tenant_connections: self.max_tenant_connections.or(later.max_tenant_connections),
             max_subscriptions: self.max_subscriptions.or(later.max_subscriptions),
             max_publish_rate: self.max_publish_rate.or(later.max_publish_rate),
             max_publish_bytes_rate: self.max_publish_bytes_rate.or(later.max_publish_bytes_rate),

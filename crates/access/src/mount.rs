@@ -107,6 +107,12 @@ impl MountPoint {
 pub struct Mount<'a>(pub(crate) &'a str);
 
 impl<'a> Mount<'a> {
+    /// Returns the mount with this prefix, which must end with `/`.
+    #[must_use]
+    pub fn new(prefix: &'a str) -> Self {
+        Self(prefix)
+    }
+
     /// Splits the ID under which the broker knows a client into its mount and the ID that the client sent.
     #[must_use]
     pub fn split_client_id(client_id: &'a str) -> (Option<Self>, &'a str) {

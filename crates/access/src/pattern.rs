@@ -148,10 +148,10 @@ impl Pattern {
     }
 
     /// Returns whether the pattern matches a topic. This is a faster equivalent of [`covers`](crate::filter::covers)
-    /// for the PUBLISH path.
-    pub(crate) fn matches(&self, topic: &[&str], values: &Values) -> bool {
+    /// for the PUBLISH path. With `includes_dollar`, a leading `+` matches every level.
+    pub(crate) fn matches(&self, topic: &[&str], values: &Values, includes_dollar: bool) -> bool {
         let mut levels = topic.iter();
-        let mut first = true;
+        let mut first = !includes_dollar;
         for part in &self.parts {
             let is_match = match (part, levels.next()) {
                 (Part::Rest, _) => return true,

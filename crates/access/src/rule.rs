@@ -15,6 +15,7 @@ use toml_writer::{ToTomlValue, TomlStringBuilder};
 use crate::filter::covers;
 use crate::mount::Mount;
 use crate::pattern::{NamePattern, Pattern, PatternError, Values};
+use crate::scope::{Scope, Sharing};
 
 /// The maximum number of topics in a rule.
 pub const MAX_TOPICS: usize = 64;
@@ -110,6 +111,8 @@ pub struct Rule {
     pub(crate) action: Action,
     pub(crate) subject: Patterns,
     pub(crate) conditions: Conditions,
+    pub(crate) scope: Scope,
+    pub(crate) sharing: Sharing,
 }
 
 /// The topics that a rule applies to.
@@ -150,12 +153,16 @@ impl Rule {
     ) -> Result<Self, RuleError> {
         let topics = topics.into_iter().map(pattern).collect::<Result<Vec<_>, _>>()?;
         let subject = Patterns::topics(if topics.is_empty() { vec![Pattern::everything()] } else { topics })?;
-        Ok(Self { effect, action, subject, conditions: Conditions::default() })
+        Ok(Self::from_parts(effect, action, subject, Conditions::default()))
     }
 
     pub(crate) fn for_everything(effect: Effect, action: Action) -> Self {
         let subject = Patterns::Topics([Pattern::everything()].into());
-        Self { effect, action, subject, conditions: Conditions::default() }
+        Self::from_parts(effect, action, subject, Conditions::default())
+    }
+
+    fn from_parts(effect: Effect, action: Action, subject: Patterns, conditions: Conditions) -> Self {
+        Self { effect, action, subject, conditions, scope: Scope::ORDINARY, sharing: Sharing::Any }
     }
 
     /// Returns the rule with a prefix added to its topics.
@@ -167,7 +174,7 @@ impl Rule {
             }
             Patterns::Filter(filter) => Patterns::Filter(filter.under(prefix)),
         };
-        Self { subject, conditions: self.conditions.clone(), ..*self }
+        Self { subject, conditions: self.conditions.clone(), sharing: self.sharing.clone(), ..*self }
     }
 
     /// Returns whether the conditions match this client. An unknown address matches a deny rule but not an allow rule.
@@ -188,6 +195,7 @@ impl Rule {
 
     pub(crate) fn applies_to(&self, operation: Operation) -> bool {
         match self.action {
+            _ if operation == Operation::Retain && self.scope.without_retain => false,
             Action::All => true,
             Action::Publish => operation != Operation::Receive,
             Action::Subscribe => operation == Operation::Receive,
@@ -210,7 +218,9 @@ impl Rule {
         // This is the same check as in `topics`, but it runs last because it is more expensive.
         let is_usable = |own: &Pattern| self.effect == Effect::Deny || own.permits(values);
         match &self.subject {
-            Patterns::Topics(topics) => topics.iter().any(|own| own.matches(topic, values) && is_usable(own)),
+            Patterns::Topics(topics) => topics
+                .iter()
+                .any(|own| own.matches(topic, values, self.scope.includes_dollar) && is_usable(own)),
             Patterns::Filter(_) => false,
         }
     }
@@ -247,7 +257,7 @@ impl Patterns {
     }
 }
 
-fn pattern(text: &str) -> Result<Pattern, RuleError> {
+pub(crate) fn pattern(text: &str) -> Result<Pattern, RuleError> {
     Pattern::new(text).map_err(|source| RuleError::Topic { topic: text.to_owned(), source })
 }
 
@@ -330,7 +340,7 @@ impl TryFrom<RawRule> for Rule {
             user: entries("user", raw.user, name)?,
             client_id: entries("client_id", raw.client_id, name)?,
         };
-        Ok(Self { effect, action, subject, conditions })
+        Ok(Self::from_parts(effect, action, subject, conditions))
     }
 }
 
@@ -444,6 +454,6 @@ impl fmt::Display for Rule {
                 write!(f, ", {key} {}", values.join(" or "))?;
             }
         }
-        Ok(())
+        f.write_str(&self.describe_scope())
     }
 }

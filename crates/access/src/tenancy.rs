@@ -9,7 +9,7 @@ use crate::policy::{ANONYMOUS, EVERYONE, Policy, Role};
 
 impl Policy {
     /// Returns the roles of a client in evaluation order.
-    pub(crate) fn roles_of<'a>(
+    pub fn roles_of<'a>(
         &'a self,
         client: &Client<'a>,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Role>)> + use<'a> {

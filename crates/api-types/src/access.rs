@@ -170,7 +170,7 @@ pub struct RoleChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount_point: Option<String>,
     /// Any of `max_connections`, `max_subscriptions`, `max_publish_rate`, `max_publish_bytes_rate`, `max_packet_size`,
-    /// `max_queued_messages`, `max_queued_bytes` and `max_session_expiry`.
+    /// `max_queued_messages`, `max_queued_bytes`, `max_session_expiry` and `max_tenant_connections`.
     #[serde(default)]
     pub limits: BTreeMap<String, LimitValue>,
 }

@@ -74,7 +74,7 @@ pub struct ClientRow {
     pub subscription_count: Option<u64>,
     /// The messages that wait for the client, on disk and in memory.
     pub queued_messages: u64,
-    /// The size of their topics and payloads.
+    /// The size of their topics, payloads and properties.
     pub queued_bytes: u64,
     /// The details of the connection, if they were requested and its node responded.
     pub connection: Option<Connection>,
@@ -105,7 +105,7 @@ pub struct Connection {
     pub write_blocked: bool,
     /// The messages that wait in the memory of the node.
     pub mailbox_messages: u64,
-    /// The size of their topics and payloads.
+    /// The size of their topics, payloads and properties.
     pub mailbox_bytes: u64,
     /// The number of messages at which the mailbox is full.
     pub mailbox_limit: u64,

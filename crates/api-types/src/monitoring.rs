@@ -65,7 +65,7 @@ pub struct ClusterTotals {
     pub retained: u64,
     /// Messages in persistent queues.
     pub queued_messages: u64,
-    /// The size of their topics and payloads.
+    /// The size of their topics, payloads and properties.
     pub queued_bytes: u64,
     /// Dropped messages per second in the last minute, by reason. Reasons without drops are omitted.
     pub drops_per_s: std::collections::BTreeMap<String, f64>,

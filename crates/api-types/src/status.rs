@@ -305,7 +305,7 @@ pub struct GroupRow {
     /// once for each.
     #[schema(required = true)]
     pub queued_messages: Option<u64>,
-    /// The bytes of their topics and payloads, counted the same way.
+    /// The bytes of their topics, payloads and properties, counted the same way.
     #[schema(required = true)]
     pub queued_bytes: Option<u64>,
 }

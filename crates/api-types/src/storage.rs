@@ -45,7 +45,7 @@ pub struct QueueRow {
     pub client_id: String,
     /// The number of queued messages.
     pub messages: u64,
-    /// The bytes of their topics and payloads.
+    /// The bytes of their topics, payloads and properties.
     pub bytes: u64,
 }
 

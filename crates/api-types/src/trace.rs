@@ -191,7 +191,7 @@ pub struct SlowClient {
     pub node: Option<String>,
     /// The messages that wait for it, on disk and in memory.
     pub queued_messages: u64,
-    /// The size of their topics and payloads.
+    /// The size of their topics, payloads and properties.
     pub queued_bytes: u64,
     /// When the oldest of them was received, or `null` if that was not recorded.
     pub oldest_ms: Option<u64>,

@@ -5,6 +5,9 @@ use crate::credential::{check_len, decode_base64};
 use crate::imported::{ImportedHash, hexadecimal};
 use crate::{Credential, CredentialError, HashFunction, ITERATIONS, Mechanism, SALT_BYTES};
 
+/// The shortest key in a `PBKDF2$…` string, which does not state its length. A truncated key would accept other passwords.
+const MIN_KEY_BYTES: usize = 16;
+
 /// How a password is hashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HashAlgorithm {
@@ -31,7 +34,7 @@ pub enum SaltPosition {
     Disable,
 }
 
-/// How the salt in a `PBKDF2$…` string is written, which the string does not reveal.
+/// How the salt in a `PBKDF2$…` or `$pbkdf2-…` string is written, which the string does not reveal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SaltEncoding {
     /// In base64.
@@ -47,7 +50,7 @@ pub struct HashFormat {
     pub algorithm: HashAlgorithm,
     /// The position of the salt for digests and plain passwords.
     pub salt_position: SaltPosition,
-    /// The encoding of the salt in `PBKDF2$…` strings.
+    /// The encoding of the salt in those strings of mosquitto-go-auth.
     pub salt_encoding: SaltEncoding,
     /// The hash function for [`HashAlgorithm::Pbkdf2`].
     pub pbkdf2_mac: HashFunction,
@@ -107,6 +110,9 @@ impl HashFormat {
         let imported = match self.algorithm {
             HashAlgorithm::Auto => match hash.strip_prefix("PBKDF2$") {
                 Some(rest) => self.go_auth(rest),
+                None if self.salt_encoding == SaltEncoding::Utf8 && hash.starts_with("$pbkdf2-") => {
+                    ImportedHash::parse_with_literal_salt(hash)
+                }
                 None => return hash.parse(),
             },
             HashAlgorithm::Bcrypt if hash.starts_with("$2") => return hash.parse(),
@@ -171,7 +177,12 @@ impl HashFormat {
             SaltEncoding::Utf8 => salt.into(),
         };
         let function = HashFunction::from_name(function).ok_or(CredentialError::Format)?;
-        ImportedHash::pbkdf2(function, iterations.parse().unwrap_or(0), salt, decode_base64(key)?)
+        ImportedHash::pbkdf2(
+            function,
+            iterations.parse().unwrap_or(0),
+            salt,
+            check_len(decode_base64(key)?, MIN_KEY_BYTES..=usize::MAX)?,
+        )
     }
 }
 
@@ -213,8 +224,9 @@ mod tests {
             "",
             "a plain password",
             "PBKDF2$sha256$1000$AAAA$",
-            "PBKDF2$sha256$0$AAAA$AAAA",
-            "PBKDF2$sha256$4000000000$AAAA$AAAA",
+            "PBKDF2$sha256$1000$AAAA$AAAA",
+            "PBKDF2$sha256$0$AAAA$AAAAAAAAAAAAAAAAAAAAAAAA",
+            "PBKDF2$sha256$4000000000$AAAA$AAAAAAAAAAAAAAAAAAAAAAAA",
             "PBKDF2$md4$1000$AAAA$AAAA",
             "$pbkdf2-sha512$i=1000,l=32$AAAA$AAAA",
         ] {

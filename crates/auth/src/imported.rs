@@ -56,9 +56,15 @@ impl ImportedHash {
             "2a" | "2b" | "2y" => ("$2b$", bcrypt(text)?),
             "sha256" => ("$sha256$", emqx(HashFunction::Sha256, rest)?),
             "sha512" => ("$sha512$", emqx(HashFunction::Sha512, rest)?),
-            _ => return pbkdf2(kind, rest),
+            _ => return pbkdf2(kind, rest, false),
         };
         Ok(Self { text: text.into(), kind, scheme })
+    }
+
+    /// Parses a `$pbkdf2-…` string whose salt is not encoded.
+    pub(crate) fn parse_with_literal_salt(text: &str) -> Result<Self, CredentialError> {
+        let (kind, rest) = text.trim_start_matches('$').split_once('$').ok_or(CredentialError::Format)?;
+        pbkdf2(kind, rest, true)
     }
 
     /// Creates a salted digest. Its text can be parsed again only for SHA-256 and SHA-512.
@@ -193,18 +199,18 @@ fn bcrypt(text: &str) -> Result<Scheme, CredentialError> {
     }
 }
 
-fn pbkdf2(kind: &str, text: &str) -> Result<ImportedHash, CredentialError> {
+fn pbkdf2(kind: &str, text: &str, is_salt_literal: bool) -> Result<ImportedHash, CredentialError> {
     let function =
         kind.strip_prefix("pbkdf2-").and_then(HashFunction::from_name).ok_or(CredentialError::Format)?;
-    let [costs, salt, key] = text.split('$').collect::<Vec<_>>()[..] else {
-        return Err(CredentialError::Format);
-    };
+    let (costs, rest) = text.split_once('$').ok_or(CredentialError::Format)?;
+    let (salt, key) = rest.rsplit_once('$').ok_or(CredentialError::Format)?;
     let costs = costs.strip_prefix("i=").and_then(|costs| costs.split_once(",l="));
     let (iterations, length) = costs.ok_or(CredentialError::Format)?;
     let length = length.parse().map_err(|_| CredentialError::Format)?;
     let bytes = |text| STANDARD_NO_PAD.decode(text).map_err(|_| CredentialError::Bytes);
     let key = check_len(bytes(key)?, length..=length)?;
-    ImportedHash::pbkdf2(function, iterations.parse().unwrap_or(0), bytes(salt)?, key)
+    let salt = if is_salt_literal { salt.into() } else { bytes(salt)? };
+    ImportedHash::pbkdf2(function, iterations.parse().unwrap_or(0), salt, key)
 }
 
 pub(crate) fn hexadecimal(text: &str) -> Result<Vec<u8>, CredentialError> {

@@ -324,6 +324,20 @@ impl Authenticator {
         self.checks.record_failure(&UserEntry::unknown(name), address);
     }
 
+    /// Records a denial that may be an outage. It only limits the guesses for this name.
+    pub(crate) fn record_doubtful_failure(&self, name: &str, address: Option<IpAddr>) {
+        info!(target: "audit", address = address.map(tracing::field::display), user = name, reason = "password", "login refused");
+        self.checks.throttle.record_name_failure(
+            &UserEntry::unknown(name).throttle_key(),
+            address,
+            Instant::now().into_std(),
+        );
+    }
+
+    pub(crate) fn allows_anonymous(&self) -> bool {
+        self.allow_anonymous
+    }
+
     /// Like [`find`](Self::find), but treats an unknown name as a user without a password.
     fn find_or_unknown(&self, name: &str, policy: Option<&Policy>) -> Result<UserEntry, Denial> {
         let known = self.find(name, policy)?;

@@ -55,7 +55,6 @@ impl Backends {
         if let Some(postgres) = &self.postgres {
             stale = postgres.reload_all().await;
         }
-        broker.review_logins();
         let unchecked = broker.clear_decisions().await;
         let problems = [
             (stale, "auth.postgres: failed to reload the ACL rows, so the previous ones still apply"),

@@ -60,3 +60,8 @@ impl ClientValues {
 pub(crate) fn has_wildcard(username: &str, client_id: &str) -> bool {
     username.contains(['+', '#']) || client_id.contains(['+', '#'])
 }
+
+/// Returns whether a login query or request, which `uses` some variables, identifies a client by something else than its user name.
+pub(crate) fn identifies_without_name(uses: impl Fn(&Variable) -> bool) -> bool {
+    !uses(&Variable::Username) && (uses(&Variable::ClientId) || uses(&Variable::CommonName))
+}

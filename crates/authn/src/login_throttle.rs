@@ -49,6 +49,11 @@ impl LoginThrottle {
             || address.is_some_and(|address| counts.addresses.is_blocked(&address, now))
     }
 
+    /// Like [`record_failure`](Self::record_failure), but does not count it against the other names at the address.
+    pub(crate) fn record_name_failure(&self, name: &str, address: Option<IpAddr>, now: Instant) {
+        self.0.lock().names.record(&(name, address.map(network)), now);
+    }
+
     /// Records a failed login, and returns the lockout that it starts, if any.
     pub(crate) fn record_failure(
         &self,

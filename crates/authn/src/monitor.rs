@@ -100,7 +100,8 @@ impl Health {
 
 impl State {
     fn problem(&self) -> Option<String> {
-        let failing = self.kinds.values().find_map(Health::problem).map(ToString::to_string);
+        let failing =
+            self.kinds.iter().find_map(|(key, health)| Some(format!("{key}: {}", health.problem()?)));
         let invalid = self.kinds.iter().find(|(_, health)| health.invalid_data_at.is_some_and(is_recent));
         let invalid = invalid
             .map(|(key, _)| format!("{key} returned an invalid hash or row; the node's log names the user"));
@@ -278,7 +279,7 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 4, "two batches run in sequence");
         join_all((0..80).map(|_| call(&monitor, 2, down()))).await;
         assert_eq!(started.elapsed().as_secs(), 6);
-        assert_eq!(monitor.status().problem.as_deref(), Some("down"));
+        assert_eq!(monitor.status().problem.as_deref(), Some("url: down"));
         assert!(call(&monitor, 2, Ok(())).await);
         assert_eq!(
             monitor.status(),

@@ -54,7 +54,7 @@ impl Default for Config {
 pub struct QueueLimits {
     /// The maximum number of messages.
     pub messages: usize,
-    /// The maximum total size of payloads and topics, in bytes.
+    /// The maximum total size of payloads, topics and properties, in bytes.
     pub bytes: usize,
     /// How long a client may take nothing while its queue is over the limits.
     pub stall_timeout: Duration,
@@ -71,7 +71,7 @@ impl Default for QueueLimits {
 pub struct SessionQueue {
     /// The maximum number of messages, or 0 for no limit.
     pub messages: u64,
-    /// The maximum total size of payloads and topics in bytes, or 0 for no limit.
+    /// The maximum total size of payloads, topics and properties in bytes, or 0 for no limit.
     pub bytes: u64,
     /// What is dropped when the queue is full.
     pub full: QueueFull,

@@ -64,6 +64,8 @@ pub struct Counters {
     pub limited_connections: Counter,
     /// Subscriptions rejected because their session had reached the limit of its role.
     pub limited_subscriptions: Counter,
+    /// Clients disconnected because they had exceeded the queue limits of their role.
+    pub limited_queues: Counter,
     /// CONNECTs, topics and filters rejected because they could not be mounted.
     pub mount_refused: Counter,
     /// Messages that were rejected because a shard was out of disk space.

@@ -58,6 +58,9 @@ pub enum AttachError {
     /// The user has as many connections as its role allows.
     #[error("the user has reached the max_connections limit of its role")]
     ConnectionLimit,
+    /// The clients with this mount point have as many connections as their role allows.
+    #[error("the tenant has reached the max_tenant_connections limit of its role")]
+    TenantLimit,
     /// The will is larger than a message that the client may publish.
     #[error("the will exceeds the max_packet_size limit of the client's role")]
     WillTooLarge,
@@ -82,7 +85,7 @@ impl AttachError {
                 ReasonCode::NotAuthorized
             }
             Self::Banned => ReasonCode::Banned,
-            Self::ConnectionLimit => ReasonCode::QuotaExceeded,
+            Self::ConnectionLimit | Self::TenantLimit => ReasonCode::QuotaExceeded,
             Self::WillTooLarge => ReasonCode::PacketTooLarge,
             Self::NotOwner | Self::ReservedClientId => ReasonCode::ClientIdentifierNotValid,
             Self::NoSession | Self::Rejected => ReasonCode::ImplementationSpecificError,

@@ -54,7 +54,7 @@ impl LiveSubscription {
 pub struct Backlog {
     /// Their number.
     pub messages: usize,
-    /// The size of their topics and payloads.
+    /// The size of their topics, payloads and properties.
     pub bytes: usize,
     /// The number at which the mailbox is full.
     pub limit: usize,

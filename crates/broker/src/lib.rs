@@ -30,7 +30,7 @@ mod trace;
 pub use access::{
     AclDecision, AclDenial, AclProbe, AuthorizationService, CountRequest, Decision, DeniedOperation,
     External, Fingerprint, Grant, Identity, LocalUsers, Operation, PolicyGate, Proof, Question, RowSource,
-    ServiceSettings, user_hash,
+    Ruling, ServiceSettings, user_hash,
 };
 pub use broker::{Broker, ClientDrain, UnstartedBroker};
 pub use client::{Accepted, Admission, Attached, Attachment, Attempt, Detach, TokenKeys};

@@ -1,13 +1,8 @@
 //! Lets a connection wait until entries of its shard's outbox are published, without blocking its task.
 
-use std::time::Duration;
-
 use tokio::sync::oneshot;
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::{Cluster, Tasks};
-
-/// How often a waiting connection looks at this node's replica of the shard.
-const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A wait for the first of some outbox entries. Dropping it ends the wait.
 #[derive(Debug)]
@@ -26,17 +21,10 @@ impl OutboxWait {
         let cluster = cluster.clone();
         let notifier = notifier.clone();
         tasks.spawn("outbox wait", async move {
-            // The replica only says when to ask again, because the intervals grow too long for a failover.
-            let wait = || cluster.shards.wait_published(shard, &sequences);
-            let published = async {
-                tokio::select! {
-                    outcome = wait() => outcome,
-                    Some(()) = removed_from_replica(&cluster, shard, sequences.first().copied()) => wait().await,
-                }
-            };
+            let replica = cluster.replicas.get(shard);
             let count = tokio::select! {
                 // It fails only when the node is shutting down, which also ends the connection.
-                Ok(count) = published => count,
+                Ok(count) = cluster.shards.wait_published(shard, replica.as_deref(), &sequences) => count,
                 () = sender.closed() => return,
             };
             sequences.truncate(count);
@@ -49,22 +37,5 @@ impl OutboxWait {
     /// Returns the entries that are known to be published, from the first on, once there is one.
     pub(crate) fn take_published(&mut self) -> Option<Vec<u64>> {
         self.0.try_recv().ok()
-    }
-}
-
-/// Resolves when an entry has left the outbox of this node's replica, or with `None` if there is no replica.
-async fn removed_from_replica(cluster: &Cluster, shard: u32, sequence: Option<u64>) -> Option<()> {
-    let sequence = sequence?;
-    let mut was_present = false;
-    loop {
-        let state = cluster.replicas.get(shard)?.state();
-        let is_present =
-            state.outbox_after(sequence.saturating_sub(1)).next().is_some_and(|(next, _)| next == sequence);
-        drop(state);
-        if was_present && !is_present {
-            return Some(());
-        }
-        was_present = is_present;
-        tokio::time::sleep(REPLICA_CHECK_INTERVAL).await;
     }
 }

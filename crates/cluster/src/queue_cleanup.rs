@@ -23,7 +23,7 @@ pub struct QueueSize {
     pub shard: u32,
     /// The number of queued messages.
     pub messages: u64,
-    /// The bytes of their topics and payloads.
+    /// The bytes of their topics, payloads and properties.
     pub bytes: u64,
 }
 

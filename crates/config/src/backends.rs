@@ -42,7 +42,7 @@ pub struct HttpAuthConfig {
     pub ca: Option<PathBuf>,
     /// How long a decision about a topic is cached, in seconds.
     pub acl_cache: u64,
-    /// The number of cached decisions per client.
+    /// The number of topics for which a client caches decisions.
     pub acl_cache_size: usize,
     /// How long an undecided packet waits, in seconds.
     pub acl_wait: u64,
@@ -76,7 +76,7 @@ impl Default for HttpAuthConfig {
             token_file: None,
             ca: None,
             acl_cache: 60,
-            acl_cache_size: 256,
+            acl_cache_size: 200_000,
             acl_wait: 10,
         }
     }
@@ -119,6 +119,24 @@ impl HttpAuthConfig {
         Url::parse(url).map_err(|problem| invalid("url", problem))?;
         Ok(Some(template))
     }
+
+    /// Describes the parts of the requests that look like placeholders, but are none.
+    pub fn unbound(&self) -> impl Iterator<Item = String> {
+        let requests = [
+            ("url", &self.login.url, &self.login),
+            ("superuser_url", &self.superuser_url, &self.login),
+            ("acl_url", &self.acl.url, &self.acl),
+        ];
+        requests.into_iter().filter_map(|(key, url, own)| {
+            let settings = RequestSettings {
+                url: url.as_ref()?,
+                headers: &own.headers.0,
+                body: &own.body.0,
+                ..RequestSettings::default()
+            };
+            Some(format!("auth.http.{key}: {}", settings.unbound()?))
+        })
+    }
 }
 
 /// The `[auth.postgres]` section.
@@ -150,6 +168,8 @@ pub struct PostgresAuthConfig {
     pub acl_query: Option<String>,
     /// What happens if no ACL row matches.
     pub acl_no_match: AclNoMatch,
+    /// Whether a row that allows `#` excludes the topics that begin with `$`.
+    pub acl_strict_wildcards: bool,
     /// The interval at which ACL rows are reloaded, in seconds.
     pub acl_refresh: u64,
     /// How passwords are stored.
@@ -172,6 +192,7 @@ impl Default for PostgresAuthConfig {
             superuser_query: None,
             acl_query: None,
             acl_no_match: AclNoMatch::Deny,
+            acl_strict_wildcards: false,
             acl_refresh: 60,
             hash: HashFormat::default(),
         }
@@ -191,6 +212,18 @@ impl PostgresAuthConfig {
         };
         let query = text.as_deref().map(|text| Query::parse(text, self.format, purpose)).transpose();
         query.map_err(|problem| InvalidKey { key: format!("auth.postgres.{name}"), problem })
+    }
+
+    /// Describes the parts of the queries that look like placeholders, but are none.
+    pub fn unbound(&self) -> impl Iterator<Item = String> {
+        let queries = [
+            ("login_query", Purpose::Login),
+            ("superuser_query", Purpose::Superuser),
+            ("acl_query", Purpose::AclRows),
+        ];
+        queries.into_iter().filter_map(|(key, purpose)| {
+            Some(format!("auth.postgres.{key}: {}", self.query(purpose).ok()??.unbound?))
+        })
     }
 }
 

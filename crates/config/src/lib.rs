@@ -315,13 +315,13 @@ pub struct MqttConfig {
     pub max_inflight_qos2_v3: NonZeroU16,
     /// The maximum number of messages queued in memory for a connected client.
     pub max_queued_messages: usize,
-    /// The maximum size of the topics and payloads queued in memory for a connected client.
+    /// The maximum size of the topics, payloads and properties queued in memory for a connected client.
     pub max_queued_bytes: ByteSize,
     /// The maximum session expiry interval in seconds. `u32::MAX` means no limit, and 0 disables persistent sessions.
     pub session_expiry_maximum: u32,
     /// The maximum number of messages queued on disk for a persistent session. 0 means no limit.
     pub session_queue_messages: u64,
-    /// The maximum size of the topics and payloads queued on disk for a persistent session. 0 means no limit.
+    /// The maximum size of the topics, payloads and properties queued on disk for a persistent session. 0 means no limit.
     pub session_queue_bytes: ByteSize,
     /// The overflow policy for the queue of a persistent session.
     pub session_queue_full: QueueFull,

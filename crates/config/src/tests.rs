@@ -184,6 +184,7 @@ superuser_query = "SELECT admin($1)"
 acl_query = "SELECT acl($1, $2)"
 acl_no_match = "continue"
 acl_refresh = 5
+acl_strict_wildcards = true
 password_hash = "pbkdf2"
 salt_position = "suffix"
 salt_encoding = "utf-8"
@@ -384,6 +385,7 @@ fn every_key_of_postgres() -> PostgresAuthConfig {
         acl_query: Some("SELECT acl($1, $2)".into()),
         acl_no_match: AclNoMatch::Continue,
         acl_refresh: 5,
+        acl_strict_wildcards: true,
         hash: HashFormat {
             algorithm: HashAlgorithm::Pbkdf2,
             salt_position: SaltPosition::Suffix,

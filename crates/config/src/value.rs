@@ -444,13 +444,7 @@ const UNITS: [(&str, u64); 7] = [
 
 impl ByteSize {
     fn parse(text: &str) -> Option<Self> {
-        let text = text.trim();
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at_checked(digits)?;
-        let number: u64 = number.parse().ok()?;
-        let unit = unit.trim_start();
-        let scale = if unit.is_empty() { 1 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };
-        number.checked_mul(scale).map(Self)
+        zwerm_access::parse_size(text.trim()).map(Self)
     }
 }
 

@@ -66,7 +66,7 @@ impl Connection {
         Self::connect(&target).await
     }
 
-    /// Connects to the only host, or to the first that accepts writes.
+    /// Connects to the only host, or to the first that suits `target_session_attrs`.
     pub(crate) async fn connect(target: &Target<'_>) -> Result<Self, Failure> {
         if let [only] = &target.url.servers[..] {
             return Self::open_one(only, TIMEOUT, target).await;

@@ -82,7 +82,7 @@ impl Pool {
     /// The URL is invalid, or contradicts the other settings.
     pub fn new(settings: PoolSettings) -> Result<Self, String> {
         let has_tls = !settings.url.split(['?', '&']).any(|parameter| parameter == "sslmode=disable");
-        let url = Url::parse(&settings.url, has_tls).map_err(|problem| {
+        let url = Url::parse(&settings.url, has_tls, false).map_err(|problem| {
             problem.replace(TLS_SETTINGS, "use one sslmode, and the keys ca, cert and key")
         })?;
         if !has_tls && (settings.ca.is_some() || settings.cert.is_some()) {

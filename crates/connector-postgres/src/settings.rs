@@ -61,7 +61,7 @@ impl Settings {
         let written: Written = parse_settings(settings)?;
         common.require_from()?;
         let has_tls = written.tls != Some(false);
-        let url = Url::parse(&written.url, has_tls).map_err(|problem| Invalid::new("url", problem))?;
+        let url = Url::parse(&written.url, has_tls, true).map_err(|problem| Invalid::new("url", problem))?;
         let files = TlsFiles::new(written.ca, written.cert, written.key)?
             .with_mode(written.tls_mode.or(url.tls_mode))?;
         let tls = match written.tls {

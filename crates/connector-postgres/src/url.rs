@@ -40,7 +40,8 @@ pub(crate) struct Server {
 }
 
 impl Url {
-    pub(crate) fn parse(url: &str, has_tls: bool) -> Result<Self, String> {
+    /// With `writes`, only a primary among several hosts is used.
+    pub(crate) fn parse(url: &str, has_tls: bool, writes: bool) -> Result<Self, String> {
         if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
             return Err(EXPECTED.to_owned());
         }
@@ -76,7 +77,7 @@ impl Url {
             return Err(HAS_PASSWORD.to_owned());
         }
         all.ssl_mode(if has_tls { SslMode::Require } else { SslMode::Disable });
-        if all.get_hosts().len() > 1 {
+        if writes && all.get_hosts().len() > 1 {
             all.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
         let servers =

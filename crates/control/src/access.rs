@@ -94,7 +94,7 @@ pub async fn change_access(
     let set = SetAccess { by: by.clone(), ..set };
     let bytes = set.encoded_len();
     let level = set.required_level();
-    let too_low = if level == ROLE_SETTINGS { AccessError::RoleSettings } else { AccessError::Level };
+    let too_low = if level >= ROLE_SETTINGS { AccessError::RoleSettings } else { AccessError::Level };
     wait_for_level(control, level).await.map_err(too_low)?;
     if bytes > MAX_COMMAND_BYTES {
         return Err(AccessError::TooLarge { bytes });

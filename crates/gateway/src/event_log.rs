@@ -129,7 +129,10 @@ pub(crate) fn describe_close(cause: Cause) -> Option<(&'static str, String)> {
         }
         Cause::Kicked(reason @ ReasonCode::QuotaExceeded) => (
             DISCONNECTED,
-            format!("{}: too slow, because it took nothing from its full mailbox", named(reason)),
+            format!(
+                "{}: too slow, because its mailbox exceeded the limits of the node or of its role",
+                named(reason)
+            ),
         ),
         Cause::Kicked(reason) => (DISCONNECTED, named(reason)),
     })

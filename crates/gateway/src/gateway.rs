@@ -201,13 +201,11 @@ impl Gateway {
         info!(address = %bind, tls = config.tls.is_some(), websocket = config.websocket.is_some(),
             "listening for MQTT clients");
         self.addresses.push(bind.clone());
-        if let Some(name) = &config.name {
-            self.logins.add(Arc::clone(name), connections.0.logins.clone());
-        }
+        self.logins.add(config.name.clone(), connections.0.logins.clone());
         let stop = shutdown.child_token();
         if let Some(certificates) = handshake.certificates.clone() {
             certificates.log_crl();
-            self.revocation.0.push(Arc::clone(&certificates));
+            self.revocation.listeners.push(Arc::clone(&certificates));
             let interval = connections.0.config.file_interval;
             let counters = Arc::clone(&self.counters);
             let count = move |is_used| counters.certificates_reloaded(is_used);

@@ -27,3 +27,4 @@ pub use listeners::handshake::Router;
 pub use listeners::logins::Logins;
 pub use listeners::revocation_lists::RevocationLists;
 pub use zwerm_transport::CrlStatus;
+pub use zwerm_transport::CrlVersion;

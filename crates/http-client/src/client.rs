@@ -69,6 +69,12 @@ pub fn client(roots: Trust) -> anyhow::Result<Client> {
     proxied_client(Some(roots.client_config(None)?), None)
 }
 
+/// Creates a client like [`client`], and one that opens a new connection for each request.
+pub(super) fn pooled_and_unpooled(roots: Trust) -> anyhow::Result<[Client; 2]> {
+    let tls = roots.client_config(None)?;
+    Ok([builder(tls.clone()).build()?, builder(tls).pool_max_idle_per_host(0).build()?])
+}
+
 /// Creates a client that accepts only the first certificate in `file`, which the key `setting` names. That suits a node that
 /// this process has started, whose certificate is usually not valid for its loopback address.
 pub(super) fn pinned_client(setting: &'static str, file: &Path) -> anyhow::Result<Client> {
@@ -83,17 +89,21 @@ pub(super) fn pinned_client(setting: &'static str, file: &Path) -> anyhow::Resul
 /// Fails if rustls or reqwest rejects the settings.
 pub fn proxied_client(tls: Option<ClientConfig>, proxy: Option<&Url>) -> anyhow::Result<Client> {
     let tls = tls.map_or_else(|| Trust::default().client_config(None), Ok)?;
-    let mut builder = Client::builder()
+    let mut builder = builder(tls);
+    if let Some(proxy) = proxy {
+        builder = builder.proxy(Proxy::all(proxy.clone())?);
+    }
+    Ok(builder.build()?)
+}
+
+fn builder(tls: ClientConfig) -> reqwest::ClientBuilder {
+    Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(Policy::none())
         .no_proxy()
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-        .user_agent("zwerm");
-    if let Some(proxy) = proxy {
-        builder = builder.proxy(Proxy::all(proxy.clone())?);
-    }
-    Ok(builder.build()?)
+        .user_agent("zwerm")
 }
 
 /// Sends a request and returns the status and a body of at most `max_bytes`, all within `timeout`.

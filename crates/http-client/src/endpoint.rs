@@ -10,7 +10,7 @@ use reqwest::header::{ACCEPT, HeaderMap};
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use zwerm_transport::Trust;
 
-use super::client::{HttpError, client, read_response, trusted_roots, with_timeout};
+use super::client::{HttpError, client, pooled_and_unpooled, read_response, trusted_roots, with_timeout};
 
 /// The largest response body, in bytes.
 pub(super) const MAX_RESPONSE: usize = 256 << 10;
@@ -41,7 +41,11 @@ impl Url {
 
     /// Creates a client for this URL. The certificate authorities are loaded only if it uses TLS.
     pub(super) fn client(&self, ca_setting: &'static str, ca_file: Option<&Path>) -> anyhow::Result<Client> {
-        client(if self.has_tls() { trusted_roots(ca_setting, ca_file)? } else { Trust::default() })
+        client(self.roots(ca_setting, ca_file)?)
+    }
+
+    fn roots(&self, ca_setting: &'static str, ca_file: Option<&Path>) -> anyhow::Result<Trust> {
+        if self.has_tls() { trusted_roots(ca_setting, ca_file) } else { Ok(Trust::default()) }
     }
 }
 
@@ -50,6 +54,8 @@ impl Url {
 pub struct Endpoint {
     url: Url,
     client: Client,
+    /// The client for retries, because the pool may hold more connections that the server has closed.
+    unpooled: Client,
     timeout: Duration,
 }
 
@@ -65,7 +71,8 @@ impl Endpoint {
         ca_file: Option<&Path>,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        Ok(Self { client: url.client(ca_setting, ca_file)?, url, timeout })
+        let [client, unpooled] = pooled_and_unpooled(url.roots(ca_setting, ca_file)?)?;
+        Ok(Self { url, client, unpooled, timeout })
     }
 
     /// Starts a request, to be passed to [`send`](Self::send) or [`fetch`](Self::fetch).
@@ -80,7 +87,7 @@ impl Endpoint {
 
     /// Sends a request and returns the status, the headers and the body. The request must be safe to repeat: a server
     /// may close a pooled connection just as it is reused, so a request that breaks before any response is sent once
-    /// more.
+    /// more, on a new connection.
     ///
     /// # Errors
     /// See [`HttpError`]. An HTTP error status is not treated as an error.
@@ -88,7 +95,9 @@ impl Endpoint {
         let retry = request.try_clone();
         with_timeout(self.timeout, async {
             let response = match (request.send().await, retry) {
-                (Err(error), Some(retry)) if !error.is_connect() => retry.send().await,
+                (Err(error), Some(retry)) if !error.is_connect() => {
+                    self.unpooled.execute(retry.build()?).await
+                }
                 (response, _) => response,
             }?;
             let headers = response.headers().clone();

@@ -105,7 +105,11 @@ async fn connections_are_reused_and_one_that_the_server_closes_fails_no_request(
     }
     let closing = endpoint(&format!("http://{at}/once"), None, TIMEOUT).unwrap();
     for _ in 0..10 {
-        assert_eq!(get(&closing).await.as_deref(), Ok("1"));
+        // These leave several connections in the pool, which all fail when they are used again.
+        let responses: [_; 3] = tokio::join!(get(&closing), get(&closing), get(&closing)).into();
+        for response in responses.into_iter().chain([get(&closing).await]) {
+            assert_eq!(response.as_deref(), Ok("1"));
+        }
     }
 }
 

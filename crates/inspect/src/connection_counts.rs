@@ -1,4 +1,4 @@
-//! Counts the connections of users on the other nodes, for the limit `max_connections` of roles.
+//! Counts the connections of users and tenants on the other nodes, for the limits of roles.
 //!
 //! One round runs at a time, and serves all the logins that arrived during the previous one. A node that does not
 //! respond counts as having no connections, so that its clients can move to the others. Start at [`run`].
@@ -57,8 +57,5 @@ pub(crate) async fn run(local: &Arc<Local>) {
 fn serving_peers(local: &Local) -> Vec<NodeId> {
     let control = local.cluster().control.state();
     let others = control.nodes().filter(|node| node.id != local.cluster().own.id);
-    others
-        .filter(|node| node.up && control.suspension(node.id).is_none())
-        .map(|node| NodeId(node.id))
-        .collect()
+    others.filter(|node| control.is_active(node.id)).map(|node| NodeId(node.id)).collect()
 }

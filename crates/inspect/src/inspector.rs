@@ -19,8 +19,8 @@ use zwerm_api_types::{
 use crate::connectors::changes::{self, control_error};
 use crate::local::Local;
 use crate::{
-    access_caches, actions, clients, connection_counts, connectors, denials, events, forwarding, nodes,
-    publish, purge, queue, retained, retained_tree, serve, subscriptions, top, trace, why,
+    access_caches, actions, clients, connection_counts, connectors, crl_versions, denials, events,
+    forwarding, nodes, publish, purge, queue, retained, retained_tree, serve, subscriptions, top, trace, why,
 };
 
 /// Inspects the whole cluster from this node, and answers the queries of the other nodes.
@@ -34,10 +34,11 @@ impl Inspector {
         Self(Arc::new(local))
     }
 
-    /// Answers the queries of other nodes, and counts their connections for the broker, until `stop` is cancelled.
+    /// Answers the queries of other nodes, counts their connections and compares their revocation lists, until `stop` is cancelled.
     pub async fn serve(self, stop: CancellationToken) {
         let counting = stop.run_until_cancelled(connection_counts::run(&self.0));
-        tokio::join!(serve::serve(Arc::clone(&self.0), stop.clone()), counting);
+        let comparing = stop.run_until_cancelled(crl_versions::run(&self.0));
+        tokio::join!(serve::serve(Arc::clone(&self.0), stop.clone()), counting, comparing);
     }
 }
 

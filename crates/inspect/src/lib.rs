@@ -12,6 +12,7 @@ mod clients;
 mod connection_counts;
 mod connections;
 mod connectors;
+mod crl_versions;
 mod denials;
 mod events;
 mod forwarding;

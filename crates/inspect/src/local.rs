@@ -7,6 +7,7 @@ use zwerm_admin::{ActionLog, LoginCodes, NodeAccess, NodeControl, NodeView};
 use zwerm_broker::Broker;
 use zwerm_cluster::Cluster;
 use zwerm_connector_runtime::Connectors;
+use zwerm_gateway::RevocationLists;
 use zwerm_gateway_socketio::Sockets;
 
 /// The limits of the MQTT listeners, which apply to the API too.
@@ -34,6 +35,8 @@ pub struct Local {
     pub sockets: Option<Sockets>,
     /// The connectors, with their workers on this node.
     pub connectors: Connectors,
+    /// The certificate revocation lists of the listeners.
+    pub revocation: RevocationLists,
     /// The recent administrative actions on this node.
     pub actions: ActionLog,
     /// The limits for published messages.

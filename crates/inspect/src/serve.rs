@@ -33,6 +33,7 @@ const QUERIES: &[Handler] = &[
     query::<crate::connectors::ConnectorWorkers>(),
     query::<crate::connectors::ConnectorDrops>(),
     query::<crate::connectors::changes::TestConnector>(),
+    query::<crate::crl_versions::CrlVersions>(),
     query::<crate::events::ClientEvents>(),
     query::<crate::top::SaturatedClients>(),
     query::<crate::top::Traffic>(),

@@ -10,7 +10,7 @@ use zwerm_broker::Broker;
 use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
-use zwerm_gateway::Logins;
+use zwerm_gateway::{Logins, RevocationLists};
 use zwerm_gateway_socketio::Sockets;
 use zwerm_inspect::{Inspector, Local, PacketRules};
 use zwerm_transport::{ReloadHandle, watch};
@@ -33,6 +33,7 @@ pub(crate) struct Components {
     /// The handle through which SIGHUP reloads files, and the status reports the ones that are unusable.
     pub(crate) files: ReloadHandle,
     pub(crate) logins: Logins,
+    pub(crate) revocation: RevocationLists,
 }
 
 /// The running HTTP server.
@@ -50,7 +51,7 @@ impl AdminServer {
         config: &Config,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
-        let Components { broker, view, control, connectors, sockets, files, logins } = components;
+        let Components { broker, view, control, connectors, sockets, files, logins, revocation } = components;
         let serving = Tasks::new(broker.cluster().watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
         let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), logins, config));
@@ -63,6 +64,7 @@ impl AdminServer {
             login_codes: login_codes.clone(),
             sockets: sockets.clone(),
             connectors,
+            revocation,
             actions: actions.clone(),
             packet_rules: PacketRules {
                 max_packet_size: crate::settings::max_packet_size(&config.mqtt),

@@ -210,6 +210,7 @@ impl App {
             sockets: socketio.sockets(),
             files: gateway.files(),
             logins: gateway.logins(),
+            revocation: gateway.revocation(),
         };
         let server = AdminServer::start(port.hand_over()?, http, components, &config, &tasks)?;
         let sys_interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));

@@ -44,6 +44,7 @@ pub(crate) fn backend(config: &HttpAuthConfig) -> anyhow::Result<Option<Arc<Auth
             "auth.http.url does not use TLS, so client passwords are sent in plaintext; use https://"
         );
     }
+    config.unbound().for_each(|problem| tracing::warn!("{problem}"));
     let endpoint =
         Endpoint::new(url, "auth.http.ca", config.ca.as_deref(), Duration::from_secs(config.timeout))?;
     let transport = HttpAuthTransport { endpoint, token_file: config.token_file.clone() };

@@ -33,6 +33,7 @@ pub(crate) fn backend(config: &PostgresAuthConfig) -> anyhow::Result<Option<Arc<
     });
     let pool = pool.map_err(anyhow::Error::msg).context("auth.postgres.url")?;
     check_files(config)?;
+    config.unbound().for_each(|problem| tracing::warn!("{problem}"));
     let settings = PostgresSettings {
         login: config.query(Purpose::Login)?,
         superuser: config.query(Purpose::Superuser)?,
@@ -40,6 +41,7 @@ pub(crate) fn backend(config: &PostgresAuthConfig) -> anyhow::Result<Option<Arc<
         format: config.format,
         hash: config.hash,
         denies_unmatched: config.acl_no_match == AclNoMatch::Deny,
+        has_strict_wildcards: config.acl_strict_wildcards,
         refresh: Duration::from_secs(config.acl_refresh),
         pool_size: config.pool_size,
         listeners: config.listeners.clone(),

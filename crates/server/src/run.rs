@@ -25,6 +25,8 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         .map(|warning| format!("warning: auth.policy_file: {}", one_line(warning)))
         .collect();
     warnings.extend(listener_warnings.iter().map(|warning| format!("warning: {warning}")));
+    let unbound = config.auth.postgres.unbound().chain(config.auth.http.unbound());
+    warnings.extend(unbound.map(|problem| format!("warning: {}", one_line(&problem))));
     warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
     // This is only a warning, because the configuration is still valid for a node from a release without peer
     // authentication.

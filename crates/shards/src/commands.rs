@@ -6,10 +6,12 @@
 //! [`Shards::claim`].
 
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::try_join_all;
 use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
@@ -29,11 +31,32 @@ use zwerm_wire::TopicFilter;
 use crate::proposal_queue::{
     MESSAGE_LIMITS, PRIORITY_LIMITS, ProposalLimits, ShardClient, ShardCounters, ShardError,
 };
+use crate::replica::ShardView;
 use crate::space_limit::SpaceLimit;
 
 /// The first and the longest interval at which a shard is asked whether an outbox entry is published.
 const OUTBOX_CHECK_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_millis(500);
+/// How often this node's replica is checked for that, because those intervals grow too long for a failover.
+const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Resolves when an entry has left the outbox of a replica, or with `None` if there is none.
+async fn left_outbox(replica: Option<&ShardView>, sequence: Option<u64>) -> Option<()> {
+    let (replica, sequence) = replica.zip(sequence)?;
+    let is_present = || {
+        replica
+            .state()
+            .outbox_after(sequence.saturating_sub(1))
+            .next()
+            .is_some_and(|(next, _)| next == sequence)
+    };
+    for awaited in [true, false] {
+        while is_present() != awaited {
+            tokio::time::sleep(REPLICA_CHECK_INTERVAL).await;
+        }
+    }
+    Some(())
+}
 
 /// The proposal queues of all shards.
 #[derive(Debug)]
@@ -206,15 +229,25 @@ impl Shards {
     }
 
     /// Waits until the first of some outbox entries is published, and returns how many of them are, up to the first that is
-    /// not. The shard may have no replica on this node, so it is asked at growing intervals. It requires feature level 6.
+    /// not. The shard may have no replica on this node, so it is asked at growing intervals. If there is a
+    /// `replica`, it only says when to ask again. It requires feature level 6.
     ///
     /// # Errors
     /// [`ShardError::Unavailable`] if the node shuts down first.
-    pub async fn wait_published(&self, shard: u32, sequences: &[u64]) -> Result<usize, ShardError> {
+    pub async fn wait_published(
+        &self,
+        shard: u32,
+        replica: Option<&ShardView>,
+        sequences: &[u64],
+    ) -> Result<usize, ShardError> {
         let client = self.client(shard).ok_or(ShardError::Unavailable)?;
         let mut interval = *OUTBOX_CHECK_INTERVALS.start();
+        let mut has_left = pin!(left_outbox(replica, sequences.first().copied()).fuse());
         loop {
-            tokio::time::sleep(interval).await;
+            tokio::select! {
+                () = tokio::time::sleep(interval) => {}
+                Some(()) = &mut has_left => interval = *OUTBOX_CHECK_INTERVALS.start(),
+            }
             let pending = client.check_outbox(sequences.to_vec()).await?;
             if sequences.first() != Some(&pending) {
                 return Ok(sequences.iter().take_while(|sequence| **sequence != pending).count());

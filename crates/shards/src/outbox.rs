@@ -29,6 +29,7 @@ use zwerm_raft::Group;
 use zwerm_routing::Destination;
 use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_state_machine::{Picked, Shard, Target};
 use zwerm_wire::{QoS, TopicFilter};
@@ -236,7 +237,7 @@ impl Publisher<'_> {
             let may_be_picked = message.qos == u32::from(QoS::ExactlyOnce as u8) && entry.picks.is_empty();
             let (sole_sender, proof) = may_be_picked.then(SoleSender::new).unzip();
             let is_restart = window.sent() == 0;
-            let published = window.push(sequence, message.payload.len(), proof, Instant::now());
+            let published = window.push(sequence, content_size(&message), proof, Instant::now());
             let message = OutboxMessage {
                 message,
                 target: OutboxTarget::from(&entry.target),

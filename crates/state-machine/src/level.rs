@@ -77,7 +77,8 @@ pub const FEATURES: &[(Level, &str)] = &[
          `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`; \
          fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
          `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`; what a bridge \
-         remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`",
+         remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`; properties in the size of queued \
+         messages: `Properties.is_counted`; the limit `max_tenant_connections` in `AccessRole.limits`",
     ),
 ];
 
@@ -191,6 +192,10 @@ pub const FENCED_MESSAGES: Level = 6;
 pub const OUTBOX_PROGRESS: Level = 6;
 /// The level at which a connector can save a checkpoint.
 pub const CHECKPOINTS: Level = 6;
+/// The level at which the properties of a message count toward the limits of queues.
+pub const COUNTED_PROPERTIES: Level = 6;
+/// The level at which a role can limit the connections of a mount point.
+pub const TENANT_LIMIT: Level = 6;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -309,6 +314,9 @@ impl SetAccess {
             Some(access_change::Change::Settings(settings)) if settings.refuses_unverified_names => {
                 VERIFIED_NAMES
             }
+            Some(access_change::Change::Role(role)) if role.limits.contains("max_tenant_connections") => {
+                TENANT_LIMIT
+            }
             Some(access_change::Change::Role(role))
                 if !role.mount_point.is_empty() || !role.limits.is_empty() =>
             {
@@ -326,6 +334,9 @@ impl ShardBatch {
     #[must_use]
     pub fn required_level(&self) -> Option<Level> {
         let needs = |command: &ShardCommand| match command.command.as_ref()? {
+            any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
+                Some(COUNTED_PROPERTIES)
+            }
             shard_command::Command::Claim(claim) if claim.arrived_ms > 0 || claim.qos2_window > 0 => {
                 Some(DATED_CLAIMS)
             }

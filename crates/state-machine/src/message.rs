@@ -8,11 +8,12 @@ use prost::Message as _;
 use thiserror::Error;
 use zwerm_wire::{MessageProperties, QoS, TopicError, TopicName};
 
-use crate::level::{Level, RECEIVED_TIME};
+use crate::level::{COUNTED_PROPERTIES, Level, RECEIVED_TIME};
 use crate::limits::MAX_MESSAGE;
 use crate::records::shard_command::Command;
 use crate::records::{
-    Deliver, Enqueue, Message, Properties, Refusal, Retain, ShardBatch, UserProperty, Will,
+    Claim, Delay, Deliver, Enqueue, Message, Properties, Receive, Refusal, Retain, ShardBatch, UserProperty,
+    Will,
 };
 
 /// The error for a record that describes no valid packet. Its writer is faulty or newer.
@@ -96,9 +97,13 @@ impl ShardBatch {
     }
 
     /// Sets the time of every command and, if the cluster's `level` allows it, of every message to be queued or retained.
+    /// It also decides whether their properties count.
     pub fn set_time(&mut self, now_ms: u64, level: Level) {
         for command in &mut self.commands {
             command.at_ms = now_ms;
+            if let Some(properties) = command.command.as_mut().and_then(Command::queued_properties_mut) {
+                properties.is_counted = level >= COUNTED_PROPERTIES;
+            }
             if let Some(
                 Command::Enqueue(Enqueue { message: Some(message), .. })
                 | Command::Deliver(Deliver { message: Some(message), .. })
@@ -108,6 +113,35 @@ impl ShardBatch {
             {
                 message.received_ms = if level >= RECEIVED_TIME { now_ms } else { 0 };
             }
+        }
+    }
+}
+
+impl Command {
+    /// Returns the properties of the message that the command puts into a queue or the outbox, now or later.
+    pub(crate) fn queued_properties(&self) -> Option<&Properties> {
+        match self {
+            Self::Enqueue(Enqueue { message, .. })
+            | Self::Deliver(Deliver { message, .. })
+            | Self::Receive(Receive { message, .. })
+            | Self::Delay(Delay { message, .. })
+            | Self::Claim(Claim { will: Some(Will { message, .. }), .. }) => {
+                message.as_ref()?.properties.as_ref()
+            }
+            _ => None,
+        }
+    }
+
+    fn queued_properties_mut(&mut self) -> Option<&mut Properties> {
+        match self {
+            Self::Enqueue(Enqueue { message, .. })
+            | Self::Deliver(Deliver { message, .. })
+            | Self::Receive(Receive { message, .. })
+            | Self::Delay(Delay { message, .. })
+            | Self::Claim(Claim { will: Some(Will { message, .. }), .. }) => {
+                message.as_mut()?.properties.as_mut()
+            }
+            _ => None,
         }
     }
 }
@@ -170,9 +204,20 @@ pub fn is_expired(message: &Message, now_ms: u64) -> bool {
     message.expires_at_ms > 0 && message.expires_at_ms <= now_ms
 }
 
-/// Returns the size that counts against limits: the payload plus the topic.
+/// Returns the bytes of the payload, the topic and the properties.
+#[must_use]
+#[inline]
+pub fn content_size(message: &Message) -> usize {
+    message.payload.len()
+        + message.topic.len()
+        + message.properties.as_ref().map_or(0, Properties::encoded_len)
+}
+
+/// Returns the size that counts against the limits of a shard. Before feature level 6, it omits the properties.
 pub(crate) fn size(message: &Message) -> u32 {
-    u32::try_from(message.payload.len() + message.topic.len()).unwrap_or(u32::MAX)
+    let properties = message.properties.as_ref().filter(|properties| properties.is_counted);
+    let bytes = message.payload.len() + message.topic.len() + properties.map_or(0, Properties::encoded_len);
+    u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// Validates the fields that `apply` relies on, and returns the topic.
@@ -219,6 +264,7 @@ fn properties_record(properties: &MessageProperties) -> Option<Properties> {
         user: user
             .map(|(name, value)| UserProperty { name: name.to_string(), value: value.to_string() })
             .collect(),
+        is_counted: false,
     };
     (record != Properties::default()).then_some(record)
 }

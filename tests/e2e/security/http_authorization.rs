@@ -1,5 +1,6 @@
 //! Logins and per-topic decisions by an HTTP service that was written for EMQX or mosquitto-go-auth.
 
+mod bench;
 mod decisions;
 mod deliveries;
 mod outages;

@@ -12,6 +12,7 @@ use zwerm_harness::{
 };
 
 const GUIDE: &str = include_str!("../../../docs/guides/certificate-revocation.md");
+const SERVER: &str = "cert = '/etc/zwerm/server.pem'\nkey = '/etc/zwerm/server.key'";
 const LISTS: &str = "client_ca = '/etc/zwerm/clients.pem'\ncrl = '/etc/zwerm/clients.crl'";
 const LOADED: &str = "certificate revocation lists loaded";
 
@@ -47,8 +48,7 @@ impl Site {
 
     fn listen(&self, kind: &str, transport: Transport, keys: &str) -> Result<()> {
         let bind = self.node().address(transport);
-        let tls =
-            if kind == "ws" { "" } else { "cert = '/etc/zwerm/server.pem'\nkey = '/etc/zwerm/server.key'" };
+        let tls = if kind == "ws" { "" } else { SERVER };
         self.node().append_config(
             &self.localize(&format!("[[listener]]\nkind = '{kind}'\nbind = '{bind}'\n{tls}\n{keys}")),
         )
@@ -232,6 +232,49 @@ async fn a_revoked_intermediate_ca_takes_its_clients_with_it() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_list_of_a_ca_from_the_clients_chain_needs_its_signature() -> Result<()> {
+    let mut site = Site::new(&format!("{LISTS}\ncrl_reject_expired = true"))?;
+    site.shell(
+        "root clients; intermediate clients plant; intermediate clients namesake plant
+         client plant kept; client plant lost; revoke plant lost; cat plant.pem >> lost.pem
+         cat namesake.pem plant.pem >> kept.pem
+         list plant | deploy",
+    )
+    .await?;
+    site.cluster.run().await?;
+    site.expect(&["kept"], &["lost"]).await?;
+    for lists in ["list namesake", "rm plant.index; expired plant; list namesake"] {
+        site.deploy(lists).await?;
+        site.expect(&[], &["kept", "lost"]).await?;
+    }
+    site.node().wait_for_log(&["client rejected", "not signed with the CA's key"]).await?;
+    site.cluster.finish().await
+}
+
+#[tokio::test]
+async fn an_alarm_reports_a_list_that_is_older_than_its_predecessor_or_that_of_a_peer() -> Result<()> {
+    let mut site = Site { cluster: Cluster::configure(2, &["cluster.shards=1"])?, dir: TempDir::new()? };
+    Certificates::generate(site.dir.path())?;
+    site.listen("mqtts", Transport::Tls, LISTS)?;
+    let peer = site.cluster.node(2);
+    let listener =
+        format!("[[listener]]\nkind = 'mqtts'\nbind = '{}'\n{SERVER}\n{LISTS}", peer.address(Transport::Tls));
+    peer.append_config(&site.localize(&listener.replace("clients.crl", "new.crl")))?;
+    site.shell(
+        "root clients; client clients lost; list clients > old.crl; deploy < old.crl
+         revoke clients lost; list clients > new.crl",
+    )
+    .await?;
+    site.cluster.run().await?;
+    site.expect_alarm("crl_outdated", Some("is older than that on node-2")).await?;
+    site.deploy("cat new.crl").await?;
+    site.expect_alarm("crl_outdated", None).await?;
+    site.deploy("cat old.crl").await?;
+    site.expect_alarm("crl_outdated", Some("was replaced by an older one")).await?;
+    site.cluster.finish().await
+}
+
+#[tokio::test]
 async fn an_alarm_precedes_expiry_which_rejects_clients_only_if_configured() -> Result<()> {
     for rejects in [false, true] {
         let mut site = Site::new(&format!("{LISTS}\ncrl_reject_expired = {rejects}"))?;
@@ -270,7 +313,7 @@ async fn check_and_startup_explain_what_is_wrong_with_a_file() -> Result<()> {
     for (contents, is_usable, expected) in [
         ("true", false, "contains no revocation list"),
         ("cat clients.pem", false, "found CERTIFICATE"),
-        ("openssl x509 -in clients.pem -outform der", false, "truncated or invalid"),
+        ("openssl x509 -in clients.pem -outform der", false, "contains a certificate in DER"),
         ("list clients; list other | head -c -40", false, "truncated or invalid"),
         ("list clients; list other | tail -c +2", false, "truncated or invalid"),
         ("list clients | der; list other | der | head -c -1", false, "truncated or invalid"),

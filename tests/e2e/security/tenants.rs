@@ -9,6 +9,7 @@ use zwerm_harness::{
     Client, Cluster, DEADLINE, Options, QoS, Version, mosquitto_pub, until_ok, zwerm_binary,
 };
 
+use super::backends::expect_ctl;
 use crate::connectors::manual::code_blocks;
 
 /// Points the commands at the test's nodes.
@@ -73,6 +74,9 @@ async fn a_session_under_the_mount_point_of_a_listener_survives_its_node() -> Re
     pump.subscribe("$share/g/speed", QoS::Two).await?;
     let shown = ctl_json(&cluster, 1, &["client", "show", "$mount/site//pump"]).await?;
     ensure!(shown.to_string().contains("$share/g/site/speed"), "{shown}");
+    for command in ["client show pump", "client kick pump", "client delete pump"] {
+        expect_ctl(&cluster, command, false, "needs its full ID: '$mount/site//pump'").await?;
+    }
     cluster.node_mut(3).kill().await?;
     let (mut pump, _) =
         until_ok("the session", DEADLINE, async || Client::connect(options(cluster.mqtt(2))).await).await?;

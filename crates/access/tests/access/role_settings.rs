@@ -12,6 +12,7 @@ fn every_limit_is_read_with_its_units_and_written_back() {
         mount_point = "tenants/%u/"
         [role.tenant.limits]
         max_connections = 1_000
+        max_tenant_connections = 2_000
         max_subscriptions = 0
         max_publish_rate = 0x10
         max_publish_bytes_rate = "1 MB"
@@ -24,6 +25,7 @@ fn every_limit_is_read_with_its_units_and_written_back() {
     let role = &policy.roles["tenant"];
     let expected = RoleLimits {
         max_connections: Some(1_000),
+        max_tenant_connections: Some(2_000),
         max_subscriptions: Some(0),
         max_publish_rate: Some(16),
         max_publish_bytes_rate: Some(1_000_000),

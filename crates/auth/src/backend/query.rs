@@ -1,6 +1,6 @@
 //! Turns a configured SQL query into one statement with bound parameters. Start at [`Query::parse`].
 
-use super::template::{Purpose, Variable};
+use super::template::{Purpose, Variable, old_placeholder};
 
 /// The broker whose placeholders and result columns the queries use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct Query {
     pub sql: String,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<Variable>,
+    /// A description of the first part that looks like a placeholder, but is none.
+    pub unbound: Option<String>,
 }
 
 impl Query {
@@ -26,7 +28,7 @@ impl Query {
     /// # Errors
     /// The text is not one statement, or has a placeholder that cannot be bound.
     pub fn parse(text: &str, format: QueryFormat, purpose: Purpose) -> Result<Self, String> {
-        let mut query = Self { sql: String::new(), parameters: Vec::new() };
+        let mut query = Self { sql: String::new(), parameters: Vec::new(), unbound: None };
         let mut rest = text;
         let mut has_ended = false;
         while !rest.is_empty() {
@@ -41,6 +43,7 @@ impl Query {
             } else if let Some(variable) = placeholder(token, format, purpose)? {
                 query.bind(variable, format);
             } else {
+                query.unbound = query.unbound.or_else(|| unbound(token, format, purpose));
                 query.sql.push_str(token);
             }
         }
@@ -86,6 +89,20 @@ fn placeholder(token: &str, format: QueryFormat, purpose: Purpose) -> Result<Opt
             "unsupported placeholder {token}: format \"go-auth\" has $1 for the user name, and $2 for acc in acl_query"
         )),
         _ => Ok(None),
+    }
+}
+
+/// Describes a string that was probably meant as a parameter. ACL rows can contain placeholders of their own.
+fn unbound(token: &str, format: QueryFormat, purpose: Purpose) -> Option<String> {
+    let text = token.strip_prefix('\'')?.strip_suffix('\'')?;
+    let has_rows = purpose == Purpose::AclRows;
+    match format {
+        _ if matches!(text.trim_matches('%'), "$1" | "$2") || (!has_rows && text.contains("${")) => {
+            Some(format!("{token} is a string and not a parameter, so it binds nothing; remove the quotes"))
+        }
+        QueryFormat::Emqx => old_placeholder(text),
+        QueryFormat::GoAuth => (!has_rows && text == "%u")
+            .then(|| "'%u' is not a placeholder, so it binds nothing; write $1".to_owned()),
     }
 }
 

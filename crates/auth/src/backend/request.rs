@@ -5,7 +5,7 @@ use std::fmt;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::template::{Purpose, Template, Variable};
+use super::template::{Purpose, Template, Variable, old_placeholder};
 
 /// Everything except the unreserved characters of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -63,6 +63,15 @@ pub struct RequestSettings<'a> {
     pub body: &'a [String],
     /// The kind of service, which selects the default fields.
     pub response: ResponseMode,
+}
+
+impl RequestSettings<'_> {
+    /// Describes a part of the request that looks like a placeholder, but is none.
+    #[must_use]
+    pub fn unbound(&self) -> Option<String> {
+        let entries = self.headers.iter().chain(self.body).map(String::as_str).chain([self.url]);
+        entries.flat_map(|entry| entry.split(['/', '?', '&', '=', ' '])).find_map(old_placeholder)
+    }
 }
 
 /// The setting that is invalid, and the reason.
@@ -155,6 +164,19 @@ impl RequestTemplate {
             fields: fields.map_err(invalid("body"))?,
             encoding: has_body.then_some(encoding),
         })
+    }
+
+    /// Returns whether the request contains a variable.
+    #[must_use]
+    pub fn uses(&self, variable: &Variable) -> bool {
+        let mut templates =
+            self.segments.iter().chain(&self.query).chain(self.headers.iter().map(|(_, value)| value));
+        templates.any(|template| template.uses(variable))
+            || self.fields.iter().any(|(_, field)| match field {
+                Field::Text(template) => template.uses(variable),
+                Field::Optional(own) => own == variable,
+                Field::Acc => *variable == Variable::Acc,
+            })
     }
 
     /// Builds a request, in which missing values are empty. Returns `None` if a value cannot be encoded for its position.

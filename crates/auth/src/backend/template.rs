@@ -114,7 +114,26 @@ impl Template {
         Some(text + &self.tail)
     }
 
+    pub(super) fn uses(&self, variable: &Variable) -> bool {
+        self.parts.iter().any(|(_, used)| used == variable)
+    }
+
     pub(super) fn is_constant(&self) -> bool {
         self.parts.is_empty()
     }
+}
+
+/// Returns a warning if a whole value is a placeholder of EMQX 4, which is sent as it is.
+pub(super) fn old_placeholder(text: &str) -> Option<String> {
+    const OLD: [(&str, &str); 7] = [
+        ("%u", "username"),
+        ("%c", "clientid"),
+        ("%P", "password"),
+        ("%a", "peerhost"),
+        ("%C", "cert_common_name"),
+        ("%t", "topic"),
+        ("%A", "access"),
+    ];
+    let (old, new) = OLD.into_iter().find(|(old, _)| *old == text)?;
+    Some(format!("{old} is not a placeholder, so it binds nothing; write ${{{new}}}, without quotes"))
 }

@@ -27,6 +27,29 @@ fn placeholders_become_parameters_only_outside_strings_and_comments() {
 }
 
 #[test]
+fn placeholders_that_bind_nothing_are_reported() {
+    use QueryFormat::{Emqx, GoAuth};
+    for (value, format, purpose, expected) in [
+        ("'%u'", Emqx, Purpose::Login, Some("write ${username}")),
+        ("'%c'", Emqx, Purpose::AclRows, Some("write ${clientid}")),
+        ("'$1'", GoAuth, Purpose::Login, Some("remove the quotes")),
+        ("'%u'", GoAuth, Purpose::Login, Some("write $1")),
+        ("'a/${username}'", Emqx, Purpose::Login, Some("remove the quotes")),
+        ("'a/${username}'", Emqx, Purpose::AclRows, None),
+        ("'%u'", GoAuth, Purpose::AclRows, None),
+        ("'%user%'", Emqx, Purpose::Login, None),
+    ] {
+        let unbound = Query::parse(&format!("SELECT {value}"), format, purpose).unwrap().unbound;
+        assert!(
+            expected.map_or(unbound.is_none(), |part| unbound.as_ref().unwrap().contains(part)),
+            "{value}: {unbound:?}"
+        );
+    }
+    assert!(to("http://a/users/%u?b=%20").unbound().unwrap().contains("write ${username}"));
+    assert_eq!(to("http://a/%c3%a9").unbound(), None);
+}
+
+#[test]
 fn queries_that_cannot_be_bound_are_rejected() {
     for (text, format, expected) in [
         (" ; ", QueryFormat::Emqx, "is empty"),

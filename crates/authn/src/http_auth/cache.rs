@@ -38,6 +38,13 @@ impl ResponseCache {
         (now.saturating_duration_since(*since) < self.keep).then(|| answer.clone())
     }
 
+    /// Removes the denials that were the last to be added.
+    pub(super) fn remove_denials(&mut self) {
+        let is_denial = |key: &mut Key| matches!(self.entries.get(key), Some((_, AuthDecision::Deny)));
+        let removed: Vec<_> = std::iter::from_fn(|| self.order.pop_back_if(is_denial)).collect();
+        removed.iter().for_each(|key| drop(self.entries.remove(key)));
+    }
+
     pub(super) fn keep(&mut self, key: Key, answer: AuthDecision, now: Instant) {
         if self.keep.is_zero() {
             return;

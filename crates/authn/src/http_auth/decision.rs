@@ -30,6 +30,8 @@ pub struct ServiceResponse {
 pub(crate) enum AuthDecision {
     /// The password is wrong, or the service does not know the name.
     Deny,
+    /// It is denied, but the service may be broken. `is_repeat` is whether the same credentials have just got that answer.
+    Doubtful { is_repeat: bool },
     /// The client may connect with these permissions, until this Unix time in seconds.
     Allow(Arc<Grant>, Option<u64>),
 }
@@ -101,6 +103,21 @@ impl ServiceResponse {
             (status, _) => return Err(format!("the service returned status {status}")),
         };
         Ok(if is_allowed { Decision::Allow } else { Decision::Deny })
+    }
+
+    /// Returns the decision about a topic. EMQX takes a 4xx status for no decision, but its services also deny with 403.
+    pub(super) fn topic_decision(&self, mode: ResponseMode) -> Result<Decision, String> {
+        if mode == ResponseMode::Emqx && self.status != 403 && self.status >= 400 {
+            return Err(format!("the service returned status {}", self.status));
+        }
+        self.decision(mode)
+    }
+
+    /// Returns the status of a denial that has no decision in its body, and could therefore come from anything.
+    pub(super) fn bare_status(&self, mode: ResponseMode) -> Option<u16> {
+        let lacks_result = || self.fields().is_ok_and(|fields| !fields.contains_key("result"));
+        (self.status >= 400 || (mode == ResponseMode::Emqx && self.status == 200 && lacks_result()))
+            .then_some(self.status)
     }
 
     /// Go ignores the case of field names, so services also send `Ok`.

@@ -1,32 +1,35 @@
 //! The HTTP backend: a service that authenticates clients, authorizes their topics, or both.
 //!
-//! Login responses are cached, including denials, because rejected devices retry at once. Without a valid response, the
-//! client is rejected. An [`AuthTransport`] sends the requests. Start at [`AuthBackend::authenticate`] and
+//! Login responses are cached, including denials, because rejected devices retry at once. A denial that may be an outage
+//! is not (`denials`). Without a valid response, the client is rejected. An [`AuthTransport`] sends the requests. Start at [`AuthBackend::authenticate`] and
 //! [`ClientService`].
 
 mod authorization;
 mod cache;
 mod decision;
+mod denials;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::info;
 use zwerm_auth::backend::{Request, RequestTemplate, ResponseMode};
 
 pub(crate) use self::authorization::ClientService;
 use self::cache::ResponseCache;
 pub use self::decision::ServiceResponse;
 pub(crate) use self::decision::{AuthDecision, is_true};
-use crate::client_values::ClientValues;
+use self::denials::Denials;
+use crate::client_values::{ClientValues, identifies_without_name};
 use crate::monitor::{BackendError, BackendStatus, Monitor};
 
 /// The maximum number of concurrent requests for logins, and likewise for topics. Others are queued.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
+/// For how long the same credentials are not another guess, after a denial that may be an outage.
+const DOUBT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The HTTP transport to the service.
 pub trait AuthTransport: fmt::Debug + Send + Sync {
@@ -51,7 +54,7 @@ pub struct HttpSettings {
     pub cache_ttl: Duration,
     /// How long the broker caches a decision about a topic.
     pub acl_cache_ttl: Duration,
-    /// How many of those it caches per client.
+    /// For how many topics it does so per client.
     pub acl_cache_size: usize,
     /// How long a packet waits while the service fails.
     pub acl_wait: Duration,
@@ -65,8 +68,12 @@ pub struct AuthBackend {
     logins: Monitor,
     topics: Monitor,
     cache: Mutex<ResponseCache>,
-    /// Whether the log has explained that a 4xx status counts as a failed login.
-    logged_client_error: AtomicBool,
+    /// The logins that have recently got a doubtful denial.
+    doubted: Mutex<ResponseCache>,
+    login_denials: Denials,
+    topic_denials: Denials,
+    /// Incremented to invalidate the superuser flags that clients have cached.
+    generation: AtomicU64,
 }
 
 impl AuthBackend {
@@ -78,7 +85,10 @@ impl AuthBackend {
             logins: Monitor::new("http", "auth.http", MAX_CONCURRENT_REQUESTS),
             topics: Monitor::new("http_acl", "auth.http", MAX_CONCURRENT_REQUESTS),
             cache: Mutex::new(ResponseCache::new(settings.cache_ttl, rand::random())),
-            logged_client_error: AtomicBool::new(false),
+            doubted: Mutex::new(ResponseCache::new(DOUBT_LIFETIME, rand::random())),
+            login_denials: Denials::new("url"),
+            topic_denials: Denials::new("acl_url"),
+            generation: AtomicU64::new(0),
             settings,
         }
     }
@@ -87,30 +97,36 @@ impl AuthBackend {
         self.settings.login.is_some()
     }
 
+    /// Returns whether the login request identifies a client without a user name.
+    pub(crate) fn ignores_user_name(&self) -> bool {
+        self.settings
+            .login
+            .as_ref()
+            .is_some_and(|login| identifies_without_name(|variable| login.uses(variable)))
+    }
+
+    /// Returns the name by which the service knows a client.
+    pub(crate) fn account_of<'a>(&self, client: &'a ClientValues) -> &'a str {
+        if self.ignores_user_name() { &client.client_id } else { &client.username }
+    }
+
     pub(crate) fn authorizes(&self) -> bool {
         self.settings.acl.is_some() || self.settings.superuser.is_some()
     }
 
     pub(crate) fn status(&self) -> impl Iterator<Item = BackendStatus> {
-        let logins = self.has_login().then(|| self.logins.status());
-        logins.into_iter().chain(self.authorizes().then(|| self.topics.status()))
+        let status = |monitor: &Monitor, denials: &Denials| {
+            let status = monitor.status();
+            BackendStatus { problem: status.problem.or_else(|| denials.problem()), ..status }
+        };
+        let logins = self.has_login().then(|| status(&self.logins, &self.login_denials));
+        logins.into_iter().chain(self.authorizes().then(|| status(&self.topics, &self.topic_denials)))
     }
 
-    /// Empties the login cache. The new salt also makes the keys of responses in flight useless.
+    /// Empties the login cache, and invalidates the superuser flags. The new salt also makes the keys of responses in flight useless.
     pub(crate) fn clear_cache(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
         *self.cache.lock() = ResponseCache::new(self.settings.cache_ttl, rand::random());
-    }
-
-    /// Interprets a response. A wrong URL or token also causes a 4xx status, so the first one is logged.
-    fn interpret(&self, response: &ServiceResponse) -> Result<AuthDecision, String> {
-        let answer = AuthDecision::from_response(response, self.settings.response)?;
-        if response.status >= 400 && !self.logged_client_error.swap(true, Ordering::Relaxed) {
-            info!(
-                status = response.status,
-                "auth.http: a 4xx status counts as a failed login; if all logins fail, check auth.http.url and auth.http.token_file"
-            );
-        }
-        Ok(answer)
     }
 
     /// Returns the service's decision about a client, or `None` if there is no valid one. `now_s` is the Unix time in
@@ -126,9 +142,22 @@ impl AuthBackend {
         }
         let exchange = async {
             let response = self.transport.send(request).await.map_err(BackendError::Unavailable)?;
-            self.interpret(&response).map_err(BackendError::InvalidResponse)
+            let answer = AuthDecision::from_response(&response, self.settings.response);
+            Ok((answer.map_err(BackendError::InvalidResponse)?, response.bare_status(self.settings.response)))
         };
-        let answer = self.logins.call("url", &client.username, exchange).await.ok()?;
+        let (answer, status) = self.logins.call("url", &client.username, exchange).await.ok()?;
+        let name = self.account_of(client);
+        let is_outage = self.login_denials.record(name, status);
+        if is_outage {
+            self.cache.lock().remove_denials();
+        }
+        if is_outage || matches!(status, Some(200 | 404)) {
+            let mut doubted = self.doubted.lock();
+            let key = doubted.key(&serde_json::to_vec(&(name, &client.password)).ok()?);
+            let is_repeat = doubted.get(&key, Instant::now()).is_some();
+            doubted.keep(key, answer, Instant::now());
+            return Some(AuthDecision::Doubtful { is_repeat });
+        }
         self.cache.lock().keep(key, answer.clone(), Instant::now());
         Some(answer)
     }

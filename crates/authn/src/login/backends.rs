@@ -54,26 +54,37 @@ impl LoginChain {
         self.backends.http_for(self.listener.as_deref())
     }
 
-    /// Authenticates a name that is in no user list.
+    /// Returns whether a backend can identify a client that has no user name.
+    pub(super) fn logs_in_without_name(&self, client_id: &str) -> bool {
+        !client_id.is_empty()
+            && (self.postgres().is_some_and(|postgres| postgres.ignores_user_name())
+                || self.http().is_some_and(|service| service.ignores_user_name()))
+    }
+
+    /// Authenticates a name that is in no user list, or a client without a name. [`Denial::Anonymous`] means that no backend
+    /// knows the latter.
     pub(super) async fn log_in_with_backends(&self, connect: &Connect, peer: &Peer) -> Result<Login, Denial> {
         let address = peer.address().map(|address| address.ip());
-        let name = connect.username.as_deref().unwrap_or_default();
+        let user = connect.username.as_deref().filter(|name| !name.is_empty());
+        let name = user.unwrap_or(&connect.client_id);
         if self.authenticator.is_blocked(name, address) {
             return Err(Denial::Throttled);
         }
         let password = connect.password.as_deref().unwrap_or_default();
         // A password that is not UTF-8 cannot be sent to a backend, so it cannot be valid there.
         let as_text = || String::from_utf8(password.to_vec()).map_err(|_| Denial::BadCredentials);
-        let refuse = || {
+        let refuse = |name: &str| {
             self.authenticator.record_failure(name, address);
             Err(Denial::BadCredentials)
         };
-        let mut client = ClientValues::new(Some(name), &connect.client_id, peer, None);
-        if let Some(postgres) = self.postgres() {
+        let mut client = ClientValues::new(user, &connect.client_id, peer, None);
+        if let Some(postgres) =
+            self.postgres().filter(|postgres| user.is_some() || postgres.ignores_user_name())
+        {
             client.password = postgres.needs_password().then(as_text).transpose()?;
             if let Some(account) = postgres.account(&client).await? {
                 if !self.authenticator.verify(name, account.credential.as_slice(), password).await {
-                    return refuse();
+                    return refuse(name);
                 }
                 if self.unknown_role(&account.roles).is_some() {
                     return Err(Denial::UnknownRole);
@@ -81,15 +92,32 @@ impl LoginChain {
                 return Ok(Login::from_account(postgres, account, client).await?);
             }
         }
-        let Some(service) = self.http().filter(|service| service.has_login()) else {
+        let Some(service) = self
+            .http()
+            .filter(|service| service.has_login() && (user.is_some() || service.ignores_user_name()))
+        else {
+            if user.is_none() && self.authenticator.allows_anonymous() {
+                return Err(Denial::Anonymous);
+            }
             // The response time must not reveal that the name is unknown.
             self.authenticator.verify(name, &[], password).await;
-            return refuse();
+            return refuse(name);
         };
         client.password = Some(as_text()?);
+        // If the service ignores the user name, a client could choose a new one for each guess.
+        let account = service.account_of(&client);
+        if self.authenticator.is_blocked(account, address) {
+            return Err(Denial::Throttled);
+        }
         let now_s = || self.broker.cluster().now_ms() / 1_000;
         match service.authenticate(&client, now_s()).await.ok_or(Denial::BackendUnavailable)? {
-            AuthDecision::Deny => refuse(),
+            AuthDecision::Deny => refuse(account),
+            AuthDecision::Doubtful { is_repeat } => {
+                if !is_repeat {
+                    self.authenticator.record_doubtful_failure(account, address);
+                }
+                Err(Denial::BadCredentials)
+            }
             AuthDecision::Allow(_, Some(until_s)) if until_s <= now_s() => Err(Denial::BadCredentials),
             AuthDecision::Allow(grant, until_s) => Ok(Login {
                 proof: Proof::Service,
@@ -132,8 +160,7 @@ impl LoginChain {
         let rows = login.rows.clone().map(|rows| rows as Arc<dyn RowSource>);
         let service = self.http().filter(|backend| backend.authorizes()).cloned().map(|backend| {
             let is_verified = login.proof != Proof::None;
-            Arc::new(ClientService { backend, client: client(), is_verified })
-                as Arc<dyn AuthorizationService>
+            Arc::new(ClientService::new(backend, client(), is_verified)) as Arc<dyn AuthorizationService>
         });
         let mount_point = self.mount_point.clone();
         (rows.is_some() || service.is_some() || mount_point.is_some())
@@ -167,7 +194,7 @@ impl LoginChain {
         let Some(postgres) = self.postgres() else { return Ok(login) };
         let is_listed =
             self.authenticator.has_user(&client.username, &self.broker.cluster().control.access().policy);
-        if has_name
+        if (has_name || postgres.ignores_user_name())
             && !is_listed
             && let Some(account) = postgres.account(&client).await?
         {

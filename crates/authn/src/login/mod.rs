@@ -204,6 +204,13 @@ impl LoginChain {
                 return Box::pin(self.log_in_with_backends(connect, peer)).await;
             }
         }
+        let wants_login = connect.password.is_some() || !self.authenticator.allows_anonymous();
+        if !has_name && !is_authenticated && wants_login && self.logs_in_without_name(&connect.client_id) {
+            match Box::pin(self.log_in_with_backends(connect, peer)).await {
+                Err(Denial::Anonymous) => {}
+                outcome => return outcome,
+            }
+        }
         let admitted = self.authenticator.admit(connect, proof, address, self.wait_for_policy());
         Ok(Login { proof: admitted.await?, ..Login::default() })
     }

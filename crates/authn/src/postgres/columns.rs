@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use zwerm_access::{Action, Effect, ImportedTopic, Rule};
-use zwerm_auth::Credential;
 use zwerm_auth::backend::QueryFormat;
+use zwerm_auth::{Credential, HashAlgorithm};
 
 use super::{ACL, LOGIN, PostgresSettings, Row, SUPERUSER};
 use crate::http_auth::is_true;
@@ -15,6 +15,14 @@ use crate::monitor::BackendError;
 use crate::tokens::parse_entry;
 
 const ROLES: &str = "roles";
+
+/// What mosquitto-go-auth's ACL query is asked about.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Acc {
+    Read = 1,
+    Write = 2,
+    Subscribe = 4,
+}
 
 /// A user in the database.
 #[derive(Debug, Default)]
@@ -37,8 +45,10 @@ pub(super) fn account(rows: &[Row], settings: &PostgresSettings) -> Result<Optio
         only_column(row, LOGIN)?
     };
     let salt = row.get("salt").and_then(text).unwrap_or_default();
-    let credential =
-        text(hash).filter(|hash| !hash.is_empty()).map(|hash| settings.hash.credential(&hash, &salt));
+    // A plain password could look like the JSON form of `bytea`.
+    let is_plain = settings.hash.algorithm == HashAlgorithm::Plain;
+    let hash = text(hash).map(|hash| from_bytea(&hash).filter(|_| !is_plain).unwrap_or(hash));
+    let credential = hash.filter(|hash| !hash.is_empty()).map(|hash| settings.hash.credential(&hash, &salt));
     let credential = credential.transpose().map_err(|error| {
         BackendError::InvalidData(format!(
             "invalid password hash; check the row and auth.postgres.password_hash: {error}"
@@ -71,8 +81,13 @@ pub(super) fn is_superuser(rows: &[Row], format: QueryFormat) -> Result<bool, Ba
     }
 }
 
-/// Converts EMQX's rows in order, and reports the reason for each that is `skipped`.
-pub(super) fn emqx_rules(rows: &[Row], skipped: &dyn Fn(&str)) -> Result<Vec<Arc<Rule>>, BackendError> {
+/// Converts EMQX's rows in order, and reports the reason for each that is `skipped`. With `is_strict`, a row that allows `#`
+/// excludes the topics that begin with `$`.
+pub(super) fn emqx_rules(
+    rows: &[Row],
+    is_strict: bool,
+    skipped: &dyn Fn(&str),
+) -> Result<Vec<Arc<Rule>>, BackendError> {
     let mut all = Vec::new();
     for row in rows {
         let (Some(permission), true, Some(topic)) =
@@ -86,11 +101,14 @@ pub(super) fn emqx_rules(rows: &[Row], skipped: &dyn Fn(&str)) -> Result<Vec<Arc
             Some(ImportedTopic::Filter(filter)) if filter.contains("${") => {
                 Err("unsupported placeholder".to_owned())
             }
+            Some(ImportedTopic::All) if is_strict && permission == "allow" => {
+                parse_entry(&Value::Object(entry), |text| ImportedTopic::Filter(text.to_owned()))
+            }
             _ => parse_entry(&Value::Object(entry), ImportedTopic::from_emqx),
         };
         match rules {
             Ok(rules) if rules.is_empty() && row.get("qos").is_some_and(|qos| !qos.is_null()) => {
-                skipped(&format!("{topic}: a row cannot allow only some QoS levels; set qos to NULL"));
+                skipped(&format!("{topic}: qos must be 0, 1, 2, a list of those, or NULL"));
             }
             Ok(rules) => all.extend(rules.into_iter().map(Arc::new)),
             Err(problem) if permission == "allow" => skipped(&format!("{topic}: {problem}")),
@@ -105,10 +123,10 @@ pub(super) fn emqx_rules(rows: &[Row], skipped: &dyn Fn(&str)) -> Result<Vec<Arc
     Ok(all)
 }
 
-/// Converts mosquitto-go-auth's filters, and reports the reason for each that is `skipped`.
+/// Converts mosquitto-go-auth's filters for one value of `acc`, and reports the reason for each that is `skipped`.
 pub(super) fn go_auth_rules(
     rows: &[Row],
-    action: Action,
+    acc: Acc,
     skipped: &dyn Fn(&str),
 ) -> Result<Vec<Arc<Rule>>, BackendError> {
     let mut all = Vec::new();
@@ -119,8 +137,19 @@ pub(super) fn go_auth_rules(
             _ => return Err(must_return(ACL, "its filters as text")),
         };
         // A rule without a topic also matches `$` topics, as the plugin's `#` does.
-        match Rule::new(Effect::Allow, action, (filter != "#").then_some(filter.as_str())) {
-            Ok(rule) => all.push(Arc::new(rule)),
+        let allow = |action| {
+            Rule::new(Effect::Allow, action, (filter != "#").then_some(filter.as_str()))
+                .map(|rule| vec![rule])
+        };
+        let rules = match acc {
+            // Mosquitto asks about the whole filter of a subscription, and no message has such a topic.
+            Acc::Subscribe => Rule::for_whole_filters(&filter),
+            _ if filter.starts_with("$share/") => continue,
+            Acc::Read => allow(Action::Subscribe),
+            Acc::Write => allow(Action::Publish),
+        };
+        match rules {
+            Ok(rules) => all.extend(rules.into_iter().map(Arc::new)),
             Err(error) => skipped(&error.to_string()),
         }
     }
@@ -137,6 +166,13 @@ fn only_column<'a>(row: &'a Row, key: &str) -> Result<&'a Value, BackendError> {
 
 fn text(value: &Value) -> Option<String> {
     (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+}
+
+/// Decodes text that a `bytea` column holds.
+fn from_bytea(text: &str) -> Option<String> {
+    let digits = text.strip_prefix("\\x")?;
+    let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok());
+    String::from_utf8(bytes.collect::<Option<_>>()?).ok()
 }
 
 fn must_return(key: &str, expected: &str) -> BackendError {

@@ -19,10 +19,11 @@ use zwerm_auth::HashFormat;
 use zwerm_auth::backend::{Query, QueryFormat, Variable};
 use zwerm_broker::AclRows;
 
+use self::columns::Acc;
 pub(crate) use self::columns::Account;
 pub(crate) use self::refresh::ClientRows;
 use self::refresh::Registry;
-use crate::client_values::{ClientValues, has_wildcard};
+use crate::client_values::{ClientValues, has_wildcard, identifies_without_name};
 use crate::monitor::{BackendError, BackendStatus, Monitor};
 
 const LOGIN: &str = "login_query";
@@ -57,6 +58,8 @@ pub struct PostgresSettings {
     pub hash: HashFormat,
     /// Whether an operation that no ACL row matches is denied.
     pub denies_unmatched: bool,
+    /// Whether one of EMQX's rows that allows `#` excludes the topics that begin with `$`.
+    pub has_strict_wildcards: bool,
     /// The interval at which the rows of connected clients are reloaded.
     pub refresh: Duration,
     /// The maximum number of concurrent queries, which is at least 1.
@@ -75,7 +78,7 @@ pub struct PostgresBackend {
 }
 
 /// What a login has established about a client, which determines whether it can be a superuser.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Standing {
     /// It has not proved a user name.
     Unverified,
@@ -108,6 +111,14 @@ impl PostgresBackend {
 
     pub(crate) fn needs_password(&self) -> bool {
         self.settings.login.as_ref().is_some_and(|query| query.parameters.contains(&Variable::Password))
+    }
+
+    /// Returns whether the login query finds an account without a user name.
+    pub(crate) fn ignores_user_name(&self) -> bool {
+        self.settings
+            .login
+            .as_ref()
+            .is_some_and(|query| identifies_without_name(|variable| query.parameters.contains(variable)))
     }
 
     /// Returns the account of a client, or `None` if the database has none.
@@ -144,13 +155,23 @@ impl PostgresBackend {
             |problem: &str| self.monitor.warn("an ACL row that allows access is ignored", user, problem);
         let read = async {
             if self.settings.format == QueryFormat::Emqx {
-                let rules = columns::emqx_rules(&self.query(query, client, "").await?, &skipped)?;
+                let rules = columns::emqx_rules(
+                    &self.query(query, client, "").await?,
+                    self.settings.has_strict_wildcards,
+                    &skipped,
+                )?;
                 return Ok(AclRows { rules, is_final, readable: None });
             }
-            let allow = |action, rows: Vec<Row>| columns::go_auth_rules(&rows, action, &skipped);
-            let readable = allow(Action::Subscribe, self.query(query, client, "1").await?)?;
-            let mut rules = allow(Action::Publish, self.query(query, client, "2").await?)?;
-            rules.extend(allow(Action::Subscribe, self.query(query, client, "4").await?)?);
+            let allow = async |acc| {
+                columns::go_auth_rules(
+                    &self.query(query, client, &(acc as u8).to_string()).await?,
+                    acc,
+                    &skipped,
+                )
+            };
+            let readable = allow(Acc::Read).await?;
+            let mut rules = allow(Acc::Write).await?;
+            rules.extend(allow(Acc::Subscribe).await?);
             Ok(AclRows { rules, is_final, readable: Some(readable) })
         };
         self.monitor.call(ACL, user, read).await
@@ -176,22 +197,31 @@ impl PostgresBackend {
     }
 
     async fn query(&self, query: &Query, client: &ClientValues, acc: &str) -> Result<Vec<Row>, BackendError> {
-        let value = |variable: &Variable| match variable {
-            Variable::Acc => acc.to_owned(),
-            Variable::PeerHost => {
-                client.address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
-            }
-            _ => client.get(variable).unwrap_or_default(),
-        };
-        let parameters: Vec<_> = query.parameters.iter().map(value).collect();
+        let parameters = parameters(query, client, acc);
+        let is_login = self.settings.login.as_ref() == Some(query);
         let password = client.password.as_deref().filter(|password| !password.is_empty());
-        self.database.query(&query.sql, &parameters).await.map_err(|error| match (error, password) {
-            (BackendError::InvalidData(text), Some(password)) => {
-                BackendError::InvalidData(text.replace(password, "[redacted]"))
+        self.database.query(&query.sql, &parameters).await.map_err(|error| {
+            let BackendError::InvalidData(mut text) = error else { return error };
+            // The server quotes a value that it cannot convert, which may be the hash.
+            if let Some(quote) = text.find('"').filter(|_| is_login) {
+                text.replace_range(quote.., "[redacted]");
             }
-            (error, _) => error,
+            BackendError::InvalidData(
+                password.into_iter().fold(text, |text, password| text.replace(password, "[redacted]")),
+            )
         })
     }
+}
+
+fn parameters(query: &Query, client: &ClientValues, acc: &str) -> Vec<String> {
+    let value = |variable: &Variable| match variable {
+        Variable::Acc => acc.to_owned(),
+        Variable::PeerHost => {
+            client.address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
+        }
+        _ => client.get(variable).unwrap_or_default(),
+    };
+    query.parameters.iter().map(value).collect()
 }
 
 /// No row can have a value that its column cannot represent, such as a name that is not a `uuid`.

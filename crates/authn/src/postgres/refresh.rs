@@ -3,6 +3,7 @@
 //! Rows expire all at once, when the generation advances. Each load belongs to the generation in which it began, so a slow
 //! one never replaces newer rows. A client whose rows cannot be loaded keeps its last ones. Start at [`PostgresBackend::run`].
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep};
 use zwerm_broker::{AclRows, RowSource};
 
-use super::{PostgresBackend, Standing, allow_all, deny_all};
+use super::{PostgresBackend, Standing, allow_all, deny_all, parameters};
 use crate::client_values::ClientValues;
 use crate::monitor::BackendError;
 
@@ -70,11 +71,8 @@ impl Registry {
         rows
     }
 
-    /// Returns the clients in a random order, so that those whose queries always time out cannot starve the others.
-    fn shuffled(&self) -> Vec<Weak<ClientRows>> {
-        let mut clients = self.clients.lock().clone();
-        clients.shuffle(&mut rand::rng());
-        clients
+    fn all(&self) -> Vec<Weak<ClientRows>> {
+        self.clients.lock().clone()
     }
 
     /// Marks all rows as expired, and returns the new generation.
@@ -98,7 +96,7 @@ impl PostgresBackend {
         }
         // It is registered first, so that a concurrent reload does not miss it.
         let rows = self.registry.add(client, standing);
-        self.load(&rows).await?;
+        self.load(std::slice::from_ref(&rows)).await?;
         Ok(Some(rows))
     }
 
@@ -128,12 +126,12 @@ impl PostgresBackend {
             let loaded = rows.loaded.lock();
             loaded.generation < generation || !loaded.is_valid
         };
-        self.registry.shuffled().iter().filter_map(Weak::upgrade).filter(has_failed).count()
+        self.registry.all().iter().filter_map(Weak::upgrade).filter(has_failed).count()
     }
 
     /// Reloads the rows from before `generation`, and returns whether any have changed. It leaves half of the pool to logins.
     async fn reload(&self, generation: u64) -> bool {
-        let mut clients = self.registry.shuffled();
+        let mut groups = self.expired_groups(generation).await;
         let mut loading = FuturesUnordered::new();
         let mut failures = 0;
         let mut is_complete = true;
@@ -141,13 +139,23 @@ impl PostgresBackend {
         loop {
             while loading.len() < self.settings.pool_size.div_ceil(2)
                 && failures < MAX_FAILURES
-                && let Some(client) = clients.pop()
+                && let Some(group) = groups.pop()
             {
-                let expired = client.upgrade().filter(|rows| rows.loaded.lock().generation < generation);
-                loading.extend(expired.map(|rows| async move {
-                    let before = rows.current();
-                    let result = self.load(&rows).await;
-                    (result, !Arc::ptr_eq(&before, &rows.current()))
+                let expired = group
+                    .iter()
+                    .filter_map(Weak::upgrade)
+                    .filter(|rows| rows.loaded.lock().generation < generation);
+                let expired: Vec<_> = expired.collect();
+                loading.extend((!expired.is_empty()).then_some(async move {
+                    let before: Vec<_> = expired.iter().map(|rows| rows.current()).collect();
+                    let result = self.load(&expired).await;
+                    (
+                        result,
+                        before
+                            .iter()
+                            .zip(&expired)
+                            .any(|(before, rows)| !Arc::ptr_eq(before, &rows.current())),
+                    )
                 }));
             }
             let Some((result, is_different)) = loading.next().await else { break };
@@ -161,31 +169,72 @@ impl PostgresBackend {
         has_changed
     }
 
-    async fn load(&self, own: &ClientRows) -> Result<(), BackendError> {
+    /// Groups the clients with rows from before `generation` whose queries have the same parameters.
+    async fn expired_groups(&self, generation: u64) -> Vec<Vec<Weak<ClientRows>>> {
+        let mut groups: HashMap<_, Vec<_>> = HashMap::new();
+        for client in self.registry.all() {
+            tokio::task::consume_budget().await;
+            let Some(rows) = client.upgrade().filter(|rows| rows.loaded.lock().generation < generation)
+            else {
+                continue;
+            };
+            let flag = if rows.standing == Standing::Superuser {
+                &self.settings.login
+            } else {
+                &self.settings.superuser
+            };
+            let values: Vec<_> = flag
+                .iter()
+                .chain(&self.settings.acl)
+                .map(|query| parameters(query, &rows.client, ""))
+                .collect();
+            groups.entry((rows.standing, self.is_unsafe(&rows.client), values)).or_default().push(client);
+        }
+        // The order is random, so that the clients whose queries always time out cannot starve the others.
+        let mut groups: Vec<_> = groups.into_values().collect();
+        groups.shuffle(&mut rand::rng());
+        groups
+    }
+
+    /// Loads the rows of a group of clients with one set of queries.
+    async fn load(&self, group: &[Arc<ClientRows>]) -> Result<(), BackendError> {
+        let Some(first) = group.first() else { return Ok(()) };
         let generation = self.registry.generation.load(Ordering::SeqCst);
-        let is_superuser = self.is_superuser(&own.client, own.standing).await;
+        let is_superuser = self.is_superuser(&first.client, first.standing).await;
         let result = match &is_superuser {
             Ok(true) => Ok(allow_all()),
-            Ok(false) => self.acl_rows(&own.client).await,
+            Ok(false) => self.acl_rows(&first.client).await,
             Err(error) => Err(error.clone()),
         };
-        let mut loaded = own.loaded.lock();
-        if loaded.generation > generation {
-            return result.map(drop);
+        let result = result.map(Arc::new);
+        for own in group {
+            own.loaded.lock().update(generation, is_superuser.as_ref().ok().copied(), &result);
+        }
+        result.map(drop)
+    }
+}
+
+impl Loaded {
+    fn update(
+        &mut self,
+        generation: u64,
+        is_superuser: Option<bool>,
+        result: &Result<Arc<AclRows>, BackendError>,
+    ) {
+        if self.generation > generation {
+            return;
         }
         if !matches!(result, Err(BackendError::Unavailable(_))) {
-            loaded.generation = generation;
-            loaded.is_valid = result.is_ok();
+            self.generation = generation;
+            self.is_valid = result.is_ok();
         }
         // A revoked flag must not survive because the rows that replace it are unusable.
-        if loaded.is_superuser && is_superuser == Ok(false) {
-            loaded.rows = Arc::new(deny_all());
+        if self.is_superuser && is_superuser == Some(false) {
+            self.rows = Arc::new(deny_all());
         }
-        loaded.is_superuser = is_superuser?;
-        let rows = result?;
-        if *loaded.rows != rows {
-            loaded.rows = Arc::new(rows);
+        self.is_superuser = is_superuser.unwrap_or(self.is_superuser);
+        if let Some(rows) = result.as_ref().ok().filter(|rows| **rows != self.rows) {
+            self.rows = Arc::clone(rows);
         }
-        Ok(())
     }
 }

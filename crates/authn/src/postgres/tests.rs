@@ -40,6 +40,7 @@ fn backend(format: QueryFormat, tables: Value) -> (PostgresBackend, Arc<Mutex<Va
         format,
         hash: HashFormat { algorithm: HashAlgorithm::Plain, ..HashFormat::default() },
         denies_unmatched: true,
+        has_strict_wildcards: false,
         refresh: Duration::from_secs(60),
         pool_size: 2,
         listeners: Vec::new(),
@@ -86,9 +87,9 @@ async fn accounts_are_read_in_both_formats() {
 #[tokio::test]
 async fn unusable_emqx_rows_never_widen_access() {
     let acl = json!([
-        { "permission": "deny", "action": "publish", "topic": "a", "qos": 1 },
+        { "permission": "deny", "action": "publish", "topic": "a", "qos": 3 },
         { "permission": "allow", "action": "all", "topic": "%u/${username}", "id": 7, "qos": null },
-        { "permission": "allow", "action": "all", "topic": "b", "qos": 1 },
+        { "permission": "allow", "action": "all", "topic": "b", "qos": 3 },
         { "permission": "allow", "action": "all", "topic": "#/c" },
     ]);
     let (backend, tables) = backend(QueryFormat::Emqx, json!({ "acl": acl }));
@@ -143,7 +144,7 @@ async fn an_outage_keeps_the_last_rows_until_the_database_recovers() {
 async fn an_outage_and_its_end_are_noticed_without_clients() {
     let (backend, tables) = backend(QueryFormat::Emqx, json!(null));
     let mut running = Box::pin(backend.run(&|| ()));
-    for expected in [Some("down"), None] {
+    for expected in [Some("acl_query: down"), None] {
         timeout(Duration::from_secs(3), &mut running).await.unwrap_err();
         assert_eq!(backend.status().problem.as_deref(), expected);
         *tables.lock() = allowing("a");

@@ -1,7 +1,7 @@
 //! Converts an ACL claim in either of EMQX's two forms to zwerm rules.
 //!
 //! A list contains allow and deny rules, and roles decide whatever it does not match. An object,
-//! `{"pub": [], "sub": [], "all": []}`, is a complete allowlist. Unsupported conditions, such as a QoS, fail closed: an
+//! `{"pub": [], "sub": [], "all": []}`, is a complete allowlist. Unsupported conditions, such as a regular expression, fail closed: an
 //! allow rule with one is dropped, and a deny rule applies without it. Start at [`read`].
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tracing::debug;
-use zwerm_access::{Action, Effect, ImportedTopic, Rule, Subject};
+use zwerm_access::{Action, Effect, ImportedTopic, Rule, Scope, Subject};
 
 /// Returns the rules of a claim in order, or `None` if its form or one of its rules is invalid.
 pub(crate) fn read(claim: &Value) -> Option<Vec<Arc<Rule>>> {
@@ -37,10 +37,16 @@ fn parse_allowlists(lists: &Map<String, Value>) -> Result<Vec<Rule>, String> {
         };
         for topic in topics.as_array().ok_or("pub, sub and all must be lists")? {
             let topic = topic.as_str().ok_or("a topic must be a string")?;
-            all.extend(rules(Effect::Allow, action, &ImportedTopic::from_emqx_or_native(topic), None)?);
+            all.extend(rules(
+                Effect::Allow,
+                action,
+                &ImportedTopic::from_emqx_or_native(topic),
+                None,
+                Scope::ORDINARY,
+            )?);
         }
     }
-    all.extend(rules(Effect::Deny, Action::All, &ImportedTopic::All, None)?);
+    all.extend(rules(Effect::Deny, Action::All, &ImportedTopic::All, None, Scope::ORDINARY)?);
     Ok(all)
 }
 
@@ -82,21 +88,24 @@ pub(crate) fn parse_entry(
     let topics = raw.topic.as_ref().map(std::slice::from_ref).or(raw.topics.as_deref());
     let topics = topics.ok_or("a rule needs topic or topics")?;
     let allows = raw.permission == Permission::Allow;
-    if allows && !(raw.is_for_every_qos() && raw.others.values().all(Value::is_null)) {
+    if allows && !raw.others.values().all(Value::is_null) {
         return Ok(Vec::new());
     }
     let effect = if allows { Effect::Allow } else { Effect::Deny };
     let retain = if action == Action::Subscribe { None } else { raw.retain()? };
     let actions = match (action, retain) {
-        (Action::Publish, Some(true)) => vec![(effect, Action::Retain)],
-        (Action::All, Some(true)) => vec![(effect, Action::Retain), (effect, Action::Subscribe)],
-        (_, Some(false)) if allows => vec![(Effect::Deny, Action::Retain), (effect, action)],
-        _ => vec![(effect, action)],
+        (Action::Publish, Some(true)) => &[Action::Retain][..],
+        (Action::All, Some(true)) => &[Action::Retain, Action::Subscribe],
+        _ => &[action],
     };
+    // An invalid QoS is an unsupported condition.
+    let Some(qos) = raw.qos().or((!allows).then_some(Scope::ORDINARY.qos)) else { return Ok(Vec::new()) };
+    let scope =
+        Scope { qos, without_retain: retain == Some(false), includes_dollar: !allows, ..Scope::ORDINARY };
     let mut all = Vec::new();
     for topic in topics.iter().map(|topic| parse_topic(topic)) {
-        for &(effect, action) in &actions {
-            all.extend(rules(effect, action, &topic, raw.ipaddr.as_deref())?);
+        for &action in actions {
+            all.extend(rules(effect, action, &topic, raw.ipaddr.as_deref(), scope)?);
         }
     }
     Ok(all)
@@ -104,13 +113,15 @@ pub(crate) fn parse_entry(
 
 impl RawRule {
     /// EMQX accepts a number, a list of numbers or strings, and a string such as `"0,1,2"`.
-    fn is_for_every_qos(&self) -> bool {
+    fn qos(&self) -> Option<[bool; 3]> {
+        const LEVELS: [&str; 3] = ["0", "1", "2"];
         let levels: Vec<_> = match &self.qos {
-            None => return true,
+            None => return Some([true; 3]),
             Some(Value::Array(levels)) => levels.iter().map(unquoted).collect(),
             Some(levels) => unquoted(levels).split(',').map(str::to_owned).collect(),
         };
-        ["0", "1", "2"].iter().all(|wanted| levels.iter().any(|level| level == wanted))
+        let is_valid = !levels.is_empty() && levels.iter().all(|level| LEVELS.contains(&level.as_str()));
+        is_valid.then(|| LEVELS.map(|wanted| levels.iter().any(|level| level == wanted)))
     }
 
     /// Returns the retain flag that the rule is limited to, or `None` if it applies to both.
@@ -135,8 +146,11 @@ fn rules(
     action: Action,
     topic: &ImportedTopic,
     from: Option<&str>,
+    scope: Scope,
 ) -> Result<Vec<Rule>, String> {
     let effect_key = if effect == Effect::Allow { "allow" } else { "deny" };
+    let is_exact =
+        effect == Effect::Allow && matches!(topic, ImportedTopic::Text(text) if text.contains(['+', '#']));
     let rule = |(action, subject): (Action, Subject)| {
         let mut rule = Map::from_iter([(effect_key.to_owned(), action.to_string().into())]);
         match subject {
@@ -147,7 +161,8 @@ fn rules(
         if let Some(from) = from {
             rule.insert("from".to_owned(), from.into());
         }
-        Rule::deserialize(Value::Object(rule)).map_err(|error| error.to_string())
+        let rule = Rule::deserialize(Value::Object(rule)).map_err(|error| error.to_string())?;
+        Ok(rule.within(Scope { is_exact, ..scope }))
     };
     topic.subjects(effect, action).into_iter().map(rule).collect()
 }
@@ -179,23 +194,24 @@ mod tests {
             ),
             (rule("deny", "all", "t/3", none()), vec!["deny all t/3"]),
             (rule("deny", "publish", "t/2", json!({ "retain": true })), vec!["deny retain t/2"]),
-            (rule("deny", "publish", "t/2", json!({ "retain": false })), vec!["deny publish t/2"]),
-            (rule("allow", "publish", "t/2", json!({ "retain": true })), vec!["allow retain t/2"]),
             (
-                rule("allow", "all", "t/2", json!({ "retain": false })),
-                vec!["deny retain t/2", "allow all t/2"],
+                rule("deny", "publish", "t/2", json!({ "retain": false })),
+                vec!["deny publish t/2, without retain"],
             ),
+            (rule("allow", "publish", "t/2", json!({ "retain": true })), vec!["allow retain t/2"]),
+            (rule("allow", "all", "t/2", json!({ "retain": false })), vec!["allow all t/2, without retain"]),
             (rule("allow", "all", "#", none()), vec!["allow all"]),
-            (rule("allow", "subscribe", "eq t/1/#", none()), vec!["allow subscribe t/1/#"]),
+            (rule("allow", "subscribe", "eq t/1/#", none()), vec!["allow subscribe t/1/#, only this filter"]),
             // A topic name cannot contain a wildcard, so no publish rule results.
-            (rule("allow", "all", "eq t/1/#", none()), vec!["allow subscribe t/1/#"]),
+            (rule("allow", "all", "eq t/1/#", none()), vec!["allow subscribe t/1/#, only this filter"]),
             (rule("allow", "publish", "eq t/1/#", none()), vec![]),
             (rule("deny", "subscribe", "eq #", none()), vec!["deny subscribe with the filter #"]),
             (rule("deny", "all", "eq #", none()), vec!["deny subscribe with the filter #"]),
             (rule("deny", "all", "eq a", none()), vec!["deny publish a", "deny subscribe with the filter a"]),
             (rule("allow", "subscribe", "t", json!({ "qos": [0, 1, 2] })), vec!["allow subscribe t"]),
-            (rule("allow", "subscribe", "t", json!({ "qos": [1] })), vec![]),
-            (rule("deny", "subscribe", "t", json!({ "qos": [1] })), vec!["deny subscribe t"]),
+            (rule("allow", "subscribe", "t", json!({ "qos": [1] })), vec!["allow subscribe t, QoS 1"]),
+            (rule("deny", "subscribe", "t", json!({ "qos": [1] })), vec!["deny subscribe t, QoS 1"]),
+            (rule("deny", "subscribe", "t", json!({ "qos": [1, 7] })), vec!["deny subscribe t"]),
             (rule("allow", "all", "t", json!({ "clientid_re": "^a" })), vec![]),
             (rule("deny", "all", "t", json!({ "zone": "z" })), vec!["deny all t"]),
             (
@@ -219,9 +235,10 @@ mod tests {
             (json!({ "topics": ["a"] }), vec!["allow publish t"]),
             (json!({ "retain": "all", "qos": null, "username_re": null }), vec!["allow publish t"]),
             (json!({ "retain": 1, "qos": "0,1,2" }), vec!["allow retain t"]),
-            (json!({ "retain": "false", "qos": ["0", 1, "2"] }), vec!["deny retain t", "allow publish t"]),
-            (json!({ "qos": "0,1" }), vec![]),
-            (json!({ "qos": 1 }), vec![]),
+            (json!({ "retain": "false", "qos": ["0", 1, "2"] }), vec!["allow publish t, without retain"]),
+            (json!({ "qos": "0,1" }), vec!["allow publish t, QoS 0 or 1"]),
+            (json!({ "qos": 1 }), vec!["allow publish t, QoS 1"]),
+            (json!({ "qos": 3 }), vec![]),
         ] {
             let mut entry = json!({ "permission": "allow", "action": "publish", "topic": "t" });
             entry.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

@@ -81,6 +81,7 @@ impl Broker {
         } else if let Some(reason) = reserved(client_id, topic) {
             (false, reason.to_owned(), None)
         } else {
+            let acl = acl.at(QoS::AtLeastOnce);
             let explanation = acl.explain_publish(topic, false);
             let service = service.filter(|_| !acl.decides_publish(topic, false));
             (explanation.verdict == Verdict::Allowed, explanation.reason, service)
@@ -89,7 +90,9 @@ impl Broker {
         let decision = match service.map(|service| (service, service.cached(rules, operation, topic))) {
             None => Ok(Decision::Ignore),
             Some((_, Some(cached))) => Ok(cached.decision),
-            Some((service, None)) => service.ask(rules.include_mount_point, operation, topic).await,
+            Some((service, None)) => {
+                service.ask(rules.include_mount_point, operation, topic).await.map(|ruling| ruling.decision)
+            }
         };
         let is_undecided = decision.is_err();
         let (is_allowed, reason) = match decision {
@@ -108,7 +111,7 @@ impl Broker {
 fn decide_receive(acl: &ClientAcl, topic: &TopicName) -> (bool, String) {
     let is_allowed = acl.may_receive(topic);
     let filter = TopicFilter::new(topic.as_byte_string().clone()).ok();
-    let explanation = filter.map(|filter| acl.explain_subscription(&filter));
+    let explanation = filter.map(|filter| acl.at(QoS::AtLeastOnce).explain_subscription(&filter));
     let agreeing = explanation.filter(|explanation| (explanation.verdict == Verdict::Allowed) == is_allowed);
     let fallback = if is_allowed { "a rule allows the topic" } else { "no rule allows it" };
     (is_allowed, agreeing.map_or_else(|| fallback.to_owned(), |explanation| explanation.reason))

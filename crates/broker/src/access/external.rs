@@ -33,7 +33,7 @@ pub trait AuthorizationService: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The reason why there is no decision.
-    fn ask<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Decision, String>>;
+    fn ask<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Ruling, String>>;
 
     /// Returns how the broker uses the service.
     fn settings(&self) -> ServiceSettings;
@@ -42,11 +42,12 @@ pub trait AuthorizationService: fmt::Debug + Send + Sync {
 /// How the broker uses the authorization service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceSettings {
-    /// Whether to ask about each topic that a client receives, and not only about its subscriptions.
+    /// Whether to ask about each topic that a client receives, and not only about its subscriptions. Such a service was
+    /// written for Mosquitto, and also expects the prefix of a shared subscription.
     pub checks_deliveries: bool,
     /// How long a decision is cached. Zero disables the cache.
     pub cache_ttl: Duration,
-    /// The number of cached decisions per client.
+    /// The number of topics for which a client caches decisions.
     pub cache_size: usize,
     /// How long a packet waits while the service fails.
     pub wait: Duration,
@@ -61,7 +62,7 @@ pub struct Question<'a> {
     pub mount_point: &'a str,
     /// What the client wants to do.
     pub operation: Operation,
-    /// The topic or filter as the service expects it, without `$share/<group>/`, `$exclusive/` or `$delayed/<seconds>/`.
+    /// The topic or filter as the service expects it, without `$exclusive/` or `$delayed/<seconds>/`.
     pub topic: &'a str,
 }
 
@@ -90,6 +91,21 @@ pub enum Decision {
     Deny,
     /// The roles decide.
     Ignore,
+}
+
+/// A decision, and how long it may be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ruling {
+    /// The decision.
+    pub decision: Decision,
+    /// The longest time for which it may be cached, whatever the settings allow.
+    pub max_age: Duration,
+}
+
+impl From<Decision> for Ruling {
+    fn from(decision: Decision) -> Self {
+        Self { decision, max_age: Duration::MAX }
+    }
 }
 
 impl Decision {

@@ -20,7 +20,7 @@ mod user_connections;
 pub use self::denials::{AclDenial, DeniedOperation};
 pub use self::explain::AclDecision;
 pub use self::external::{
-    AuthorizationService, Decision, External, Operation, Question, RowSource, ServiceSettings,
+    AuthorizationService, Decision, External, Operation, Question, RowSource, Ruling, ServiceSettings,
 };
 pub use self::gate::PolicyGate;
 pub use self::identity::{Grant, Identity};

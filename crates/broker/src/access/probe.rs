@@ -52,10 +52,22 @@ impl AclProbe {
     pub async fn ask(&self, operation: Operation, topic: &str) -> Result<Decision, String> {
         match self.permissions.service() {
             Some(service) if operation != Operation::Receive || service.settings.checks_deliveries => {
-                service.ask(self.include_mount_point, operation, topic).await
+                service.ask(self.include_mount_point, operation, topic).await.map(|ruling| ruling.decision)
             }
             _ => Ok(Decision::Ignore),
         }
+    }
+
+    /// Returns the text about which its authorization service is asked when it subscribes.
+    #[must_use]
+    pub fn subject_of<'a>(&self, filter: &'a TopicFilter) -> &'a str {
+        self.permissions.service().map_or(filter.as_str(), |service| service.subject_of(filter))
+    }
+
+    /// Returns the ID under which the broker would know it.
+    #[must_use]
+    pub fn client_id(&self) -> &str {
+        self.permissions.client_id()
     }
 
     /// Adds a subscription that the service has allowed to its ACL.

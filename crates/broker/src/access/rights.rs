@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, Verdict};
 #[cfg(feature = "sabotage")]
 use zwerm_sabotage::Rule;
-use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
+use zwerm_wire::{QoS, ReasonCode, TopicFilter, TopicName};
 
 use super::denials::DeniedOperation;
 use super::identity::Identity;
@@ -127,12 +127,13 @@ impl ClientPermissions {
 
     /// Returns whether the client may receive everything that a filter matches.
     pub(crate) fn may_receive_all(&self, filter: &TopicFilter, rules: &Rules) -> bool {
-        rules.version() == 0 || self.query(rules, |acl| acl.subscription(filter)) == Some(Verdict::Allowed)
+        rules.version() == 0
+            || self.query(rules, |acl| acl.existing_subscription(filter)) == Some(Verdict::Allowed)
     }
 
     /// Counts and records a denied or revoked subscription.
-    pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter) {
-        let explain = || self.query(rules, |acl| acl.explain_subscription(filter).reason);
+    pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter, qos: QoS) {
+        let explain = || self.query(rules, |acl| acl.at(qos).explain_subscription(filter).reason);
         self.record_denial(rules, now_ms, DeniedOperation::Subscribe, filter.as_str(), explain);
     }
 
@@ -143,11 +144,12 @@ impl ClientPermissions {
         now_ms: u64,
         what: DeniedOperation,
         topic: &TopicName,
+        qos: QoS,
         retain: bool,
     ) {
         let explain = || match reserved(&self.client_id, topic) {
             Some(reason) => Some(reason.to_owned()),
-            None => self.query(rules, |acl| acl.explain_publish(topic, retain).reason),
+            None => self.query(rules, |acl| acl.at(qos).explain_publish(topic, retain).reason),
         };
         self.record_denial(rules, now_ms, what, topic, explain);
     }

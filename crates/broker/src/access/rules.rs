@@ -15,6 +15,7 @@ use zwerm_cluster::NodeContext;
 use zwerm_state_machine::is_connector;
 use zwerm_wire::ReasonCode;
 
+use super::decision_cache::CacheBudget;
 use super::denials::DenialHistory;
 use super::gate::PolicyGate;
 use super::identity::Identity;
@@ -41,6 +42,8 @@ pub(crate) struct Rules {
     pub(super) include_mount_point: bool,
     /// Incremented to invalidate all decisions of the authorization service.
     decision_generation: AtomicU64,
+    /// The room for the decisions of all clients.
+    pub(super) cache_budget: CacheBudget,
 }
 
 /// One version of the policy in compiled form.
@@ -154,12 +157,16 @@ impl Rules {
         let is_excluded = !keeps_mount
             || client.user.is_some_and(is_revoked)
             || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
-        let find_ban = |client_id| policy.find_ban(client_id, client.user, client.address, node.now_ms());
-        let acl = match find_ban(client.client_id).or_else(|| mounted_id.and_then(find_ban)) {
+        let acl = match policy.find_ban(permissions.client_id(), client.user, client.address, node.now_ms()) {
             Some(_) => Err(ReasonCode::Banned),
             None if is_excluded => Err(ReasonCode::NotAuthorized),
             None => Ok(permissions.compile(programs, self.include_mount_point)),
         };
         Some(CachedAcl { version: *version, is_user: user.is_some(), acl })
+    }
+
+    /// Returns whether any client has borrowed room for its decisions.
+    pub(crate) fn has_lent_cache(&self) -> bool {
+        self.cache_budget.is_used()
     }
 }

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep_until};
 use zwerm_access::{Action, Effect, Mount, Rule};
 use zwerm_wire::{QoS, TopicFilter};
 
-use super::decision_cache::DecisionCache;
-use super::external::{AuthorizationService, Decision, Operation, Question, ServiceSettings};
+use super::decision_cache::{CacheLimits, DecisionCache};
+use super::external::{AuthorizationService, Decision, Operation, Question, Ruling, ServiceSettings};
 use super::rules::Rules;
 use crate::client::ClientContext;
 use crate::delivery::Mailbox;
@@ -29,6 +29,8 @@ const FIRST_RETRY: Duration = Duration::from_millis(100);
 const MAX_RETRY: Duration = Duration::from_secs(2);
 /// How long a result that is not cached remains valid for the message that waited for it.
 const RESULT_LIFETIME: Duration = Duration::from_secs(5);
+/// The most requests that one client has in flight for messages that are not next.
+const MAX_AHEAD: usize = 32;
 
 /// A decision and its validity.
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +75,35 @@ struct State {
     cache: DecisionCache,
     /// At most one for each waiter.
     background: Vec<Background>,
+    /// The questions in flight whose answers only go to the cache.
+    ahead: Vec<(Operation, Arc<str>)>,
+    /// Whether the last response was not worth caching.
+    has_failed: bool,
     subscriptions: BTreeMap<TopicFilter, Subscription>,
+}
+
+impl Background {
+    fn awaits(&self, operation: Operation, topic: &str) -> bool {
+        self.operation == operation && *self.topic == *topic && self.result.is_none()
+    }
+}
+
+impl State {
+    /// Passes the outcome of an early request to those that wait for it. After a failure, they ask for themselves.
+    fn finish_ahead(&mut self, operation: Operation, topic: &str, answer: Option<Answer>) {
+        self.ahead.retain(|(asked, about)| *asked != operation || **about != *topic);
+        self.background.retain_mut(|asked| {
+            let is_waiting = asked.awaits(operation, topic);
+            if is_waiting {
+                asked.result = Some((Instant::now(), answer));
+            }
+            !is_waiting || answer.is_some()
+        });
+    }
+
+    fn is_asked_ahead(&self, operation: Operation, topic: &str) -> bool {
+        self.ahead.iter().any(|(asked, about)| *asked == operation && **about == *topic)
+    }
 }
 
 /// The authorization service of one client. All its methods take full topics.
@@ -96,12 +126,24 @@ impl ServiceClient {
         include_mount_point: bool,
         operation: Operation,
         topic: &str,
-    ) -> Result<Decision, String> {
+    ) -> Result<Ruling, String> {
         let (mount, client_id) = Mount::split_client_id(&self.client_id);
-        let seen = mount.filter(|_| !include_mount_point).map_or(Some(topic), |mount| mount.strip(topic));
-        let Some(topic) = seen else { return Ok(Decision::Deny) };
+        let shared = topic.strip_prefix("$share/").filter(|_| matches!(operation, Operation::Subscribe(_)));
+        let own = shared.and_then(|rest| rest.split_once('/')).map_or(topic, |(_, own)| own);
+        let seen = mount.filter(|_| !include_mount_point).map_or(Some(own), |mount| mount.strip(own));
+        let Some(seen) = seen else { return Ok(Decision::Deny.into()) };
+        let topic = &[&topic[..topic.len() - own.len()], seen].concat();
         let mount_point = mount.map(Mount::as_str).unwrap_or_default();
         self.service.ask(Question { client_id, mount_point, operation, topic }).await
+    }
+
+    /// Returns the part of a subscription's filter about which the service is asked.
+    pub(crate) fn subject_of<'a>(&self, filter: &'a TopicFilter) -> &'a str {
+        if filter.is_shared() && self.settings.checks_deliveries {
+            filter.as_str()
+        } else {
+            filter.parts().filter
+        }
     }
 
     pub(crate) fn cached(&self, rules: &Rules, operation: Operation, topic: &str) -> Option<Answer> {
@@ -124,13 +166,20 @@ impl ServiceClient {
         let mut pause = FIRST_RETRY;
         loop {
             let generation = rules.decision_generation();
-            match self.ask(rules.include_mount_point, operation, topic).await {
+            let outcome = self.ask(rules.include_mount_point, operation, topic).await;
+            self.state.lock().has_failed =
+                outcome.as_ref().ok().is_none_or(|ruling| ruling.max_age.is_zero());
+            match outcome {
                 // The cache was cleared meanwhile, so the response may predate the change.
                 Ok(_) if generation != rules.decision_generation() => {}
-                Ok(decision) => {
-                    let answer = Answer { decision, expires_at: Instant::now() + cache_ttl, generation };
-                    if !cache_ttl.is_zero() {
-                        self.state.lock().cache.insert(operation, topic, answer, cache_size);
+                Ok(Ruling { decision, max_age }) => {
+                    let now = Instant::now();
+                    let answer = Answer { decision, expires_at: now + cache_ttl.min(max_age), generation };
+                    if answer.expires_at > now {
+                        let is_mounted = Mount::split_client_id(&self.client_id).0.is_some();
+                        let limits =
+                            CacheLimits { max_topics: cache_size, budget: &rules.cache_budget, is_mounted };
+                        self.state.lock().cache.insert(operation, topic, answer, limits, now);
                     }
                     return Some(answer);
                 }
@@ -171,11 +220,14 @@ impl ServiceClient {
         }
         let topic = Arc::<str>::from(topic);
         {
-            let background = &mut self.state.lock().background;
-            if background.iter().any(|asked| asked.waiter == waiter) {
+            let mut state = self.state.lock();
+            if state.background.iter().any(|asked| asked.waiter == waiter) {
                 return Poll::Pending;
             }
-            background.push(Background { waiter, operation, topic: Arc::clone(&topic), result: None });
+            state.background.push(Background { waiter, operation, topic: Arc::clone(&topic), result: None });
+            if state.is_asked_ahead(operation, &topic) {
+                return Poll::Pending;
+            }
         }
         let rules = Arc::clone(rules);
         let mailbox = Arc::clone(mailbox);
@@ -190,6 +242,54 @@ impl ServiceClient {
             mailbox.notifier().notify();
         });
         Poll::Pending
+    }
+
+    /// Returns how many waiting messages to [ask about in advance](Self::ask_ahead). Their answers must stay in the cache until
+    /// they are needed.
+    pub(crate) fn lookahead(&self) -> usize {
+        if self.settings.cache_ttl.is_zero() {
+            0
+        } else {
+            MAX_AHEAD.min(self.settings.cache_size / MAX_AHEAD)
+        }
+    }
+
+    /// Asks some questions once and concurrently, unless they are answered or asked. `mailbox` is notified after each.
+    pub(crate) fn ask_ahead<'a>(
+        &self,
+        context: &ClientContext,
+        mailbox: &Arc<Mailbox>,
+        questions: impl Iterator<Item = (Operation, &'a str)>,
+    ) {
+        let rules = &context.local.rules;
+        for (operation, topic) in
+            questions.filter(|(operation, topic)| self.cached(rules, *operation, topic).is_none())
+        {
+            let mut state = self.state.lock();
+            let is_next = state.background.iter().any(|asked| asked.awaits(operation, topic));
+            // After a failure, only the next message is asked about until that succeeds.
+            if state.ahead.len() >= MAX_AHEAD || state.has_failed {
+                return;
+            }
+            if is_next || state.is_asked_ahead(operation, topic) {
+                continue;
+            }
+            let topic = Arc::<str>::from(topic);
+            state.ahead.push((operation, Arc::clone(&topic)));
+            drop(state);
+            let (rules, mailbox) = (Arc::clone(rules), Arc::clone(mailbox));
+            context.tasks.spawn("early authorization request", async move {
+                let Some(service) = mailbox.permissions().service() else { return };
+                let answer = service.decide(&rules, operation, &topic, Instant::now()).await;
+                service.state.lock().finish_ahead(operation, &topic, answer);
+                mailbox.notifier().notify();
+            });
+        }
+    }
+
+    /// Returns the room that expired decisions have borrowed from the node.
+    pub(crate) fn trim_cache(&self) {
+        self.state.lock().cache.trim(usize::MAX, Instant::now());
     }
 
     /// Returns whether a request is in flight for a waiter.
@@ -207,7 +307,11 @@ impl ServiceClient {
     ) -> bool {
         let effect = if decision == Some(Decision::Allow) { Effect::Allow } else { Effect::Deny };
         let literal = filter.parts().filter.replace('%', "%%");
-        let Ok(rule) = Rule::new(effect, Action::Subscribe, [literal.as_str()]) else { return false };
+        let mut rule = Rule::new(effect, Action::Subscribe, [literal.as_str()]);
+        if self.settings.checks_deliveries {
+            rule = rule.and_then(|rule| rule.shared_like(filter));
+        }
+        let Ok(rule) = rule else { return false };
         let rule = (decision != Some(Decision::Ignore)).then(|| Arc::new(rule));
         self.state.lock().subscriptions.insert(filter.detached(), Subscription { qos, decision, rule });
         true

@@ -1,4 +1,4 @@
-//! Counts the connections of users whose role limits them.
+//! Counts the connections of the users and tenants whose role limits them.
 //!
 //! A CONNECT asks the other nodes for their counts, and then takes its place here. The limit is therefore exact on one node,
 //! and can be exceeded only by CONNECTs on several nodes at once. Exchanging all counts periodically would cost a message
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use zwerm_access::RoleLimits;
 
 use super::owner::user_hash;
 use super::rights::ClientPermissions;
@@ -20,8 +21,30 @@ const MAX_BATCH: usize = 1_024;
 /// The most requests that wait for a round. Further CONNECTs are rejected, and counted as failed attaches.
 const MAX_WAITING: usize = 16 * MAX_BATCH;
 
-/// The hashes of a user name and a client ID.
+/// The hashes of what is limited, which is a user or a tenant, and of a client ID.
 type Key = (u64, u64);
+
+/// One limit on the connections of a client.
+struct Quota {
+    key: Key,
+    limit: u32,
+    error: AttachError,
+}
+
+/// Returns the limits that apply to a client. A name cannot contain NUL, so the keys of different kinds are distinct.
+fn quotas(client: &ClientPermissions, limits: &RoleLimits) -> impl Iterator<Item = Quota> + use<> {
+    let user = client.identity().user.as_deref();
+    let mount = client.mount().map(|mount| mount.as_str());
+    let quota = |owner, limit, error| Quota { key: (owner, user_hash(client.client_id())), limit, error };
+    let of_user = limits.max_connections.map(|limit| {
+        let in_mount = mount.map(|mount| user_hash(&format!("{}\0{mount}", user.unwrap_or_default())));
+        quota(in_mount.or(user.map(user_hash)).unwrap_or(0), limit, AttachError::ConnectionLimit)
+    });
+    let of_tenant = limits.max_tenant_connections.zip(mount);
+    let of_tenant = of_tenant
+        .map(|(limit, mount)| quota(user_hash(&format!("\0\0{mount}")), limit, AttachError::TenantLimit));
+    of_user.into_iter().chain(of_tenant)
+}
 
 /// A CONNECT that waits for the number of its user's connections to other nodes.
 #[derive(Debug)]
@@ -56,6 +79,14 @@ impl Counts {
 pub(crate) struct CountedConnection {
     counts: Arc<Mutex<Counts>>,
     key: Key,
+    /// The same connection under another limit.
+    next: Option<Box<CountedConnection>>,
+}
+
+impl CountedConnection {
+    fn has(&self, key: Key) -> bool {
+        self.key == key || self.next.as_ref().is_some_and(|next| next.has(key))
+    }
 }
 
 impl Drop for CountedConnection {
@@ -82,23 +113,37 @@ pub(crate) struct UserConnections {
 }
 
 impl UserConnections {
-    /// Counts a new connection, unless its user has reached `limit`. Cancel safe.
-    pub(crate) async fn admit(&self, client: &ClientPermissions, limit: u32) -> Result<(), AttachError> {
-        let key = key_of(client);
-        if self.counts.lock().others(key) >= limit {
-            return Err(AttachError::ConnectionLimit);
+    /// Counts a new connection, unless its user or its tenant has reached a limit. Cancel safe.
+    pub(crate) async fn admit(
+        &self,
+        client: &ClientPermissions,
+        limits: &RoleLimits,
+    ) -> Result<(), AttachError> {
+        for Quota { key, limit, error } in quotas(client, limits) {
+            if self.counts.lock().others(key) >= limit {
+                return Err(error);
+            }
+            let elsewhere = self.request(key).await.map_err(|_| AttachError::Unavailable)?;
+            if !self.add(client, key, limit.saturating_sub(elsewhere)) {
+                return Err(error);
+            }
         }
-        let elsewhere = self.request(key).await.map_err(|_| AttachError::Unavailable)?;
-        if self.add(client, limit.saturating_sub(elsewhere)) {
-            Ok(())
-        } else {
-            Err(AttachError::ConnectionLimit)
-        }
+        Ok(())
     }
 
-    /// Counts a connection if its user has fewer than `limit` others on this node, and returns whether it did.
-    pub(crate) fn add(&self, client: &ClientPermissions, limit: u32) -> bool {
-        let key = key_of(client);
+    /// Counts an open connection toward the limits that it does not count toward yet, and returns whether there were any.
+    pub(crate) fn add_existing(&self, client: &ClientPermissions, limits: &RoleLimits) -> bool {
+        let is_new =
+            |quota: &Quota| client.counted.lock().as_ref().is_none_or(|counted| !counted.has(quota.key));
+        let mut has_added = false;
+        for quota in quotas(client, limits).filter(is_new) {
+            has_added |= self.add(client, quota.key, u32::MAX);
+        }
+        has_added
+    }
+
+    /// Counts a connection if there are fewer than `limit` others on this node, and returns whether it did.
+    fn add(&self, client: &ClientPermissions, key: Key, limit: u32) -> bool {
         {
             let mut counts = self.counts.lock();
             if counts.others(key) >= limit {
@@ -106,8 +151,9 @@ impl UserConnections {
             }
             *counts.0.entry(key.0).or_default().entry(key.1).or_default() += 1;
         }
-        let counted = Box::new(CountedConnection { counts: Arc::clone(&self.counts), key });
-        let _previous = client.counted.lock().replace(counted);
+        let mut counted = client.counted.lock();
+        *counted =
+            Some(Box::new(CountedConnection { counts: Arc::clone(&self.counts), key, next: counted.take() }));
         true
     }
 
@@ -141,8 +187,4 @@ impl UserConnections {
         let counts = self.counts.lock();
         keys.iter().map(|key| counts.others(*key)).collect()
     }
-}
-
-fn key_of(client: &ClientPermissions) -> Key {
-    (client.identity().user.as_deref().map_or(0, user_hash), user_hash(client.client_id()))
 }

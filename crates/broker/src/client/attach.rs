@@ -186,8 +186,7 @@ impl Claims {
         // predecessor.
         let taken_over = close_previous(context, &client_id, &claimed);
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        let queue = context.queue.within(permissions.limits.as_deref());
-        let mailbox = Arc::new(Mailbox::new(queue, Notifier::new()).with_client(permissions, key));
+        let mailbox = Arc::new(Mailbox::new(context.queue, Notifier::new()).with_client(permissions, key));
         match guard.attach(claimed.epoch, claim_guard.is_awaited(), &mailbox) {
             Registered::Superseded => return Err(AttachError::TakenOver),
             Registered::Active => {}
@@ -327,7 +326,9 @@ impl Claims {
         // The will that announces a closed socket comes from the broker, not the client, and needs no permission.
         let will = will.filter(|will| !is_socket_event_topic(&will.topic));
         let is_allowed = |acl: &mut ClientAcl| {
-            will.is_none_or(|will| decision.allows(|| acl.may_have_will(&will.topic, will.retain)))
+            will.is_none_or(|will| {
+                decision.allows(|| acl.at(will.qos).may_have_will(&will.topic, will.retain))
+            })
         };
         match permissions.query(rules, is_allowed) {
             Some(true) => Ok(()),
@@ -360,6 +361,7 @@ impl Claims {
             cluster.now_ms(),
             DeniedOperation::Will,
             &will.topic,
+            will.qos,
             will.retain,
         );
     }

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, Instant, timeout};
 use zwerm_access::RoleLimits;
+use zwerm_cluster::QueuedMessage;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
 use zwerm_state_machine::records::{Subscription, UnpublishedEntry};
@@ -622,13 +623,17 @@ impl Attachment {
         let before = into.len();
         take(max.div_ceil(2), into);
         let rules = &*context.local.rules;
-        let may_receive = |topic: &TopicName| {
+        let may_receive = |topic: &TopicName, later: &[QueuedMessage]| {
             let allowed = mailbox.permissions().check_receive(topic, rules);
             if allowed.is_none() {
                 disconnect_if_excluded(mailbox, rules);
             }
             match check {
-                Some(check) if allowed == Some(true) => check.may_receive(Waiter::PersistentQueue, topic),
+                Some(check) if allowed == Some(true) => check.may_receive(
+                    Waiter::PersistentQueue,
+                    topic,
+                    later.iter().map(|queued| &*queued.message.topic),
+                ),
                 _ => allowed,
             }
         };
@@ -754,7 +759,6 @@ impl Attachment {
             cluster: context.cluster.clone(),
             local: Arc::clone(&context.local),
             retained: Arc::clone(&context.retained),
-            rules: Arc::clone(&context.local.rules),
             tasks: context.tasks.clone(),
             key: mailbox.key(),
             mailbox: Arc::clone(mailbox),

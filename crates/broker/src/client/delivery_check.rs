@@ -29,8 +29,14 @@ impl<'a> DeliveryCheck<'a> {
         Some(Self { context, mailbox, service })
     }
 
-    /// Returns whether the client may receive a topic that its ACL allows, or `None` if the message has to wait.
-    pub(super) fn may_receive(self, waiter: Waiter, topic: &TopicName) -> Option<bool> {
+    /// Returns whether the client may receive a topic that its ACL allows, or `None` if the message has to wait. The
+    /// service is then also asked about the `later` topics.
+    pub(super) fn may_receive<'t>(
+        self,
+        waiter: Waiter,
+        topic: &TopicName,
+        later: impl Iterator<Item = &'t str>,
+    ) -> Option<bool> {
         let Self { context, mailbox, service } = self;
         if mailbox.permissions().query(&context.local.rules, |acl| acl.decides_receive(topic))? {
             return Some(true);
@@ -40,12 +46,28 @@ impl<'a> DeliveryCheck<'a> {
                 Poll::Ready(Some(answer)) => break answer,
                 // The next poll starts another series of requests.
                 Poll::Ready(None) => {}
-                Poll::Pending => return None,
+                Poll::Pending => {
+                    self.ask_ahead(later);
+                    return None;
+                }
             }
         };
         let is_denied = answer.decision == Decision::Deny;
         context.local.counters.withheld.add(u64::from(is_denied));
         Some(!is_denied)
+    }
+
+    fn ask_ahead<'t>(self, later: impl Iterator<Item = &'t str>) {
+        let Self { context, mailbox, service } = self;
+        let is_open = |topic: &&str| {
+            TopicName::new(topic.to_string()).is_ok_and(|topic| {
+                mailbox.permissions().query(&context.local.rules, |acl| {
+                    acl.may_receive(&topic) && !acl.decides_receive(&topic)
+                }) == Some(true)
+            })
+        };
+        let topics = later.take(service.lookahead()).filter(is_open);
+        service.ask_ahead(context, mailbox, topics.map(|topic| (Operation::Receive, topic)));
     }
 
     /// Takes up to `max` allowed deliveries from the mailbox.
@@ -63,7 +85,8 @@ impl<'a> DeliveryCheck<'a> {
             let is_repeat =
                 allowed == Some(true) && into.last().is_some_and(|last| last.message.topic() == topic);
             if !is_repeat {
-                allowed = self.may_receive(Waiter::Mailbox, topic);
+                let later = taken.as_slice().iter().map(|later| &**later.message.topic());
+                allowed = self.may_receive(Waiter::Mailbox, topic, later);
             }
             match allowed {
                 Some(true) => into.push(delivery),

@@ -116,11 +116,18 @@ impl PublishAuthorizer {
         if reserved(mailbox.client_id(), topic).is_none() {
             let service = permissions.service();
             let result = permissions.query(rules, |acl| {
-                let service = service.filter(|_| !acl.decides_publish(topic, retain));
-                (acl.may_publish(topic, retain), acl.may_publish_everything(), service)
+                let service = service.filter(|_| !acl.at(message.qos()).decides_publish(topic, retain));
+                let for_any_qos = acl.may_publish(topic, retain);
+                let allowed = for_any_qos
+                    || (acl.depends_on_qos() && acl.at(message.qos()).may_have_will(topic, retain));
+                // Another QoS may be up to the service.
+                let is_lasting = for_any_qos && !(acl.depends_on_qos() && permissions.service().is_some());
+                (allowed, is_lasting, acl.may_publish_everything(), service)
             });
             // The client is no longer allowed to be connected.
-            let Some((allowed, allows_all, service)) = result else { return PublishDecision::Disconnect };
+            let Some((allowed, is_lasting, allows_all, service)) = result else {
+                return PublishDecision::Disconnect;
+            };
             if let Some(service) = service {
                 let asked = self.asked.get_or_insert_default();
                 let Poll::Ready(answer) = asked.poll(service, context, mailbox, message, since) else {
@@ -146,11 +153,13 @@ impl PublishAuthorizer {
                     );
                     return PublishDecision::denial(context);
                 }
-            } else if allows_all {
+            } else if allows_all && is_lasting {
                 self.allow_all_version = truncate_version(version);
                 return PublishDecision::Allow;
             } else if allowed {
-                self.last.set(version, message);
+                if is_lasting {
+                    self.last.set(version, message);
+                }
                 return PublishDecision::Allow;
             }
         }
@@ -159,6 +168,7 @@ impl PublishAuthorizer {
             context.cluster.now_ms(),
             DeniedOperation::Publish,
             topic,
+            message.qos(),
             retain,
         );
         PublishDecision::denial(context)

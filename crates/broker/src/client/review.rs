@@ -5,6 +5,7 @@
 //! also marks fully allowed subscriptions, so that delivery can skip their checks. Start at [`review`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use tokio::task::yield_now;
@@ -12,7 +13,7 @@ use zwerm_access::Policy;
 use zwerm_state_machine::is_connector;
 
 use super::context::ClientContext;
-use crate::access::{Rules, UserConnections};
+use crate::access::{Rules, ServiceClient, UserConnections};
 use crate::delivery::Mailbox;
 use crate::subscribe::reauthorize;
 
@@ -20,15 +21,21 @@ use crate::subscribe::reauthorize;
 const BATCH_SIZE: usize = 1_000;
 /// The number of clients about which the authorization service is asked at once.
 const CONCURRENT_CLIENTS: usize = 16;
+/// How often the expired decisions of idle clients are evicted.
+const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reviews all clients at every change, until the cluster stops.
 pub(crate) async fn review(context: &ClientContext) {
     loop {
-        // Both are cancel safe.
+        // All are cancel safe.
         tokio::select! {
             biased;
             () = context.cluster.control.access_changed() => {}
             () = context.local.rules.users_changed.notified() => {}
+            () = tokio::time::sleep(TRIM_INTERVAL) => {
+                trim_caches(context).await;
+                continue;
+            }
         }
         review_clients(context).await;
         review_subscriptions(context).await;
@@ -39,6 +46,19 @@ pub(crate) async fn review(context: &ClientContext) {
 pub(super) fn disconnect_if_excluded(mailbox: &Mailbox, rules: &Rules) {
     if let Some(reason) = mailbox.permissions().disconnect_reason(rules) {
         mailbox.kick(reason);
+    }
+}
+
+async fn trim_caches(context: &ClientContext) {
+    if !context.local.rules.has_lent_cache() {
+        return;
+    }
+    for clients in context.clients.live().chunks(BATCH_SIZE) {
+        clients
+            .iter()
+            .filter_map(|mailbox| mailbox.permissions().service())
+            .for_each(ServiceClient::trim_cache);
+        yield_now().await;
     }
 }
 
@@ -69,11 +89,9 @@ async fn review_subscriptions(context: &ClientContext) {
 fn count_if_limited(context: &ClientContext, policy: &Policy, mailbox: &Arc<Mailbox>) {
     let client = mailbox.permissions();
     let is_exempt = client.identity().is_internal || is_connector(client.client_id());
-    let is_counted = client.counted.lock().is_some();
-    if is_exempt || is_counted || policy.limits_of(&client.client()).max_connections.is_none() {
+    if is_exempt || !context.user_connections.add_existing(client, &policy.limits_of(&client.client())) {
         return;
     }
-    context.user_connections.add(client, u32::MAX);
     // The connection may have closed meanwhile, and would then never be removed.
     if !context.clients.get(client.client_id()).is_some_and(|live| Arc::ptr_eq(&live, mailbox)) {
         UserConnections::remove(client);

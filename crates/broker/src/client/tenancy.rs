@@ -13,9 +13,9 @@ use zwerm_wire::{Connect, Protocol, Will};
 
 use super::context::ClientContext;
 use crate::access::{ClientPermissions, Decision, DeniedOperation, Identity, Operation};
-use crate::config::{QueueLimits, SessionQueue};
+use crate::config::SessionQueue;
 use crate::error::AttachError;
-use crate::message::{is_socket, reserved};
+use crate::message::{is_socket, properties_size, reserved};
 
 /// The CONNECT of a client that has a mount point, limits or an authorization service.
 #[derive(Debug)]
@@ -42,27 +42,26 @@ pub(super) fn permissions_of(
     let client_id = match identity.mounted_id(&client_id, &access.policy) {
         Ok(None) => client_id,
         Ok(Some(_)) | Err(MountError::UnsafeValue) if is_socket(&client_id) => {
-            return Err(record(context, &client_id, MountError::SocketIo.into()));
+            return Err(count(context, MountError::SocketIo.into()));
         }
         Ok(Some(_)) if control.level() < ROLE_SETTINGS => return Err(AttachError::MountUnsupported),
         Ok(Some(mounted)) => mounted.into(),
-        Err(error) => return Err(record(context, &client_id, error.into())),
+        Err(error) => return Err(count(context, error.into())),
     };
     let mut permissions = ClientPermissions::new(client_id, identity);
     permissions.limits = (!limits.is_empty()).then(|| Box::new(limits));
     Ok(permissions)
 }
 
-/// Counts and records a rejected CONNECT.
-fn record(context: &ClientContext, client_id: &str, error: AttachError) -> AttachError {
+/// Counts a rejected CONNECT.
+fn count(context: &ClientContext, error: AttachError) -> AttachError {
     let counters = &context.local.counters;
     match error {
         AttachError::Mount(_) => counters.mount_refused.add(1),
-        AttachError::ConnectionLimit => counters.limited_connections.add(1),
+        AttachError::ConnectionLimit | AttachError::TenantLimit => counters.limited_connections.add(1),
         AttachError::Undecided => counters.undecided.add(1),
         _ => counters.attach_failed.add(1),
     }
-    context.local.rejections.record(client_id, "", error.reason());
     error
 }
 
@@ -86,20 +85,19 @@ impl Tenancy {
             *expiry = max.max(u32::from(is_socket(client.client_id()))).min(*expiry);
         }
         if let Some((will, max)) = connect.will.as_ref().zip(limits.max_packet_size)
-            && will.topic.len() + will.payload.len() > max as usize
+            && will.topic.len() + will.payload.len() + will.properties.as_deref().map_or(0, properties_size)
+                > max as usize
             && !is_socket(client.client_id())
         {
             return Err(AttachError::WillTooLarge);
         }
         mount_will(context, &mut connect, client)?;
-        let reject = |error| record(context, client.client_id(), error);
+        let reject = |error| count(context, error);
         let will = decide_will(context, connect.will.as_ref(), client)
             .await
             .ok_or_else(|| reject(AttachError::Undecided))?;
-        if let Some(limit) = limits.max_connections {
-            let admitted = timeout(within, context.user_connections.admit(client, limit)).await;
-            admitted.unwrap_or(Err(AttachError::Unavailable)).map_err(reject)?;
-        }
+        let admitted = timeout(within, context.user_connections.admit(client, &limits)).await;
+        admitted.unwrap_or(Err(AttachError::Unavailable)).map_err(reject)?;
         Ok(Box::new(Self { connect, will }))
     }
 }
@@ -148,25 +146,14 @@ async fn decide_will(
     let is_open = |will: &&Will| {
         !is_socket(client.client_id())
             && reserved(client.client_id(), &will.topic).is_none()
-            && client.query(rules, |acl| acl.decides_publish(&will.topic, will.retain)) == Some(false)
+            && client.query(rules, |acl| acl.at(will.qos).decides_publish(&will.topic, will.retain))
+                == Some(false)
     };
     let Some((service, will)) = client.service().zip(will.filter(is_open)) else {
         return Some(Decision::Ignore);
     };
     let operation = Operation::Publish { qos: will.qos, retain: will.retain };
     Some(service.decide(rules, operation, strip_delay_prefix(&will.topic), Instant::now()).await?.decision)
-}
-
-impl QueueLimits {
-    /// Returns the limits of a client's mailbox.
-    pub(super) fn within(self, role: Option<&RoleLimits>) -> Self {
-        let Some(role) = role else { return self };
-        let least = |node: usize, role: Option<u64>| {
-            role.and_then(|role| usize::try_from(role).ok()).map_or(node, |role| role.min(node))
-        };
-        let messages = least(self.messages, role.max_queued_messages.map(u64::from));
-        Self { messages, bytes: least(self.bytes, role.max_queued_bytes), ..self }
-    }
 }
 
 impl SessionQueue {

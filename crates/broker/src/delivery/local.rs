@@ -213,6 +213,9 @@ impl LocalSessions {
         if pushed.is_congested {
             self.congested.lock().push(Arc::clone(&subscriber.mailbox));
         }
+        if pushed.is_overrun {
+            self.count_slow(&subscriber.mailbox);
+        }
         if pushed.is_gone && group.is_none() {
             self.counters.dropped_with_session.add(deliveries.count() as u64);
         }
@@ -348,15 +351,21 @@ impl LocalSessions {
         self.congested.lock().retain(|mailbox| {
             // Waiting for the authorization service is not the client's fault.
             if mailbox.permissions().service().is_some_and(|service| service.is_asking(Waiter::Mailbox)) {
-                mailbox.touch();
+                mailbox.restart_timer();
             }
             let Some(since) = mailbox.idle_since() else { return false };
             let idle = now.saturating_duration_since(since);
             let too_long = idle >= self.stall_timeout && idle >= self.stall_timeout + lost_time(since);
             if too_long && mailbox.kick(ReasonCode::QuotaExceeded) {
-                self.counters.kicked_slow.add(1);
+                self.count_slow(mailbox);
             }
             !too_long
         });
+    }
+
+    #[cold]
+    fn count_slow(&self, mailbox: &Mailbox) {
+        self.counters.kicked_slow.add(1);
+        self.counters.limited_queues.add(u64::from(mailbox.has_role_limit()));
     }
 }

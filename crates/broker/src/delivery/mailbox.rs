@@ -5,10 +5,12 @@
 //! takes them, so the excess is bounded by what publishers may have in flight.
 //!
 //! Blocking instead would stop a publisher's messages to all other subscribers, and one slow client would stall a lane
-//! for all topics. A client that takes nothing for too long is disconnected. Start at [`Mailbox::push`].
+//! for all topics. A client that takes nothing for too long is disconnected. `overflow` has the exceptions
+//! for tenants. Start at [`Mailbox::push`].
 
 mod contents;
 mod load;
+mod overflow;
 mod replays;
 
 use std::collections::VecDeque;
@@ -72,7 +74,8 @@ struct Queue {
     bytes: usize,
     /// The oldest policy version that authorized a queued message, or 0 if some were not checked.
     allowed_by: u64,
-    /// While the queue is over its limits, the time since which the client has taken nothing.
+    /// While the queue is over its limits, the time since which the client has taken nothing. With the limits of a
+    /// role, it is the time at which it exceeded them.
     idle_since: Option<Instant>,
     /// Whether the mailbox is on the list of congested ones.
     watched: bool,
@@ -95,6 +98,8 @@ pub(crate) struct PushOutcome {
     pub(crate) last_dropped: Option<Arc<Message>>,
     /// Whether the queue has just become congested, so that the caller must start watching it.
     pub(crate) is_congested: bool,
+    /// Whether the client is being disconnected because of this batch, whose publisher does not wait for it.
+    pub(crate) is_overrun: bool,
     /// Whether the client is gone or closing, in which case nothing was queued.
     pub(crate) is_gone: bool,
 }
@@ -122,6 +127,8 @@ pub(crate) struct Mailbox {
     permissions: ClientPermissions,
     /// The limits, in messages and in bytes.
     limits: (usize, usize),
+    /// The limit on messages that it would have without a role.
+    node_messages: u32,
     queue: Mutex<Queue>,
     notifier: Notifier,
     not_full: Notify,
@@ -144,6 +151,7 @@ impl Mailbox {
             attached_at: Instant::now(),
             permissions: ClientPermissions::default(),
             limits: (limits.messages, limits.bytes),
+            node_messages: u32::try_from(limits.messages).unwrap_or(u32::MAX),
             queue: Mutex::default(),
             notifier,
             not_full: Notify::new(),
@@ -156,9 +164,16 @@ impl Mailbox {
         }
     }
 
-    /// Assigns the mailbox to a client.
+    /// Assigns the mailbox to a client, whose roles can lower its limits.
     pub(crate) fn with_client(self, permissions: ClientPermissions, key: u64) -> Self {
-        Self { permissions, key, ..self }
+        let least = |node: usize, role: Option<u64>| {
+            role.and_then(|role| usize::try_from(role).ok()).map_or(node, |role| role.min(node))
+        };
+        let (messages, bytes) = self.limits;
+        let limits = permissions.limits.as_deref().map_or(self.limits, |role| {
+            (least(messages, role.max_queued_messages.map(u64::from)), least(bytes, role.max_queued_bytes))
+        });
+        Self { permissions, limits, key, ..self }
     }
 
     pub(crate) fn key(&self) -> u64 {
@@ -211,6 +226,8 @@ impl Mailbox {
         let was_over = queue.idle_since.is_some();
         queue.allowed_by = if was_empty { allowed_by } else { queue.allowed_by.min(allowed_by) };
         let mut slow = None;
+        // The client has had no chance to take anything of this batch.
+        let before = (queue.items.len(), queue.bytes);
         for (delivery, number) in deliveries {
             if let Some(replays) = &mut queue.replays {
                 replays.note_live(&delivery.message);
@@ -222,7 +239,11 @@ impl Mailbox {
                         continue;
                     }
                 } else {
-                    slow.get_or_insert(number);
+                    if self.holds_back(&delivery.message) {
+                        slow.get_or_insert(number);
+                    } else if self.is_overrun(before) {
+                        pushed.is_overrun |= self.kick(ReasonCode::QuotaExceeded);
+                    }
                     queue.idle_since.get_or_insert_with(Instant::now);
                     pushed.is_congested |= !std::mem::replace(&mut queue.watched, true);
                 }
@@ -388,7 +409,7 @@ impl Mailbox {
         let below = !self.is_over_limits(&queue);
         if below {
             queue.idle_since = None;
-        } else if count > 0 {
+        } else if count > 0 && !self.has_role_limit() {
             queue.touch();
         }
         if queue.items.is_empty() && queue.items.capacity() > 1_024 {
@@ -417,8 +438,16 @@ impl Mailbox {
         }
     }
 
-    /// Records that the client is making progress on messages that it has already taken.
+    /// Records that the client is making progress on messages that it has already taken. That does not excuse it from the
+    /// limits of a role.
     pub(crate) fn touch(&self) {
+        if !self.has_role_limit() {
+            self.restart_timer();
+        }
+    }
+
+    /// Resets the timer for a slow client, because the delay is not its fault.
+    pub(crate) fn restart_timer(&self) {
         self.queue.lock().touch();
     }
 

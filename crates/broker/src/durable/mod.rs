@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::{Cluster, QueueReader, QueuedMessage, Tasks};
 use zwerm_state_machine::is_connector;
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Resumed;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
 
@@ -138,11 +139,11 @@ impl Durable {
 
     /// Takes up to `max` messages from the queue in order, or fewer while many acknowledgements are uncommitted. A
     /// message that the client may not receive counts as completed. If `may_receive` returns `None`, there is no decision
-    /// yet or the client may not be connected at all, and the messages stay queued.
+    /// yet or the client may not be connected at all, and the messages stay queued. Its second argument is the messages that follow.
     pub(crate) fn take(
         &mut self,
         max: usize,
-        may_receive: impl Fn(&TopicName) -> Option<bool>,
+        may_receive: impl Fn(&TopicName, &[QueuedMessage]) -> Option<bool>,
         into: &mut Vec<Delivery>,
     ) {
         if self.reassignments.as_ref().is_some_and(|reassignments| reassignments.is_pending()) {
@@ -152,7 +153,8 @@ impl Durable {
         let mut batch = std::mem::take(&mut self.batch);
         self.reader.read(self.taken, max, &mut batch);
         let mut now = None;
-        for queued in batch.drain(..) {
+        let mut rest = batch.drain(..);
+        while let Some(queued) = rest.next() {
             if self
                 .reassignments
                 .as_ref()
@@ -170,11 +172,13 @@ impl Durable {
             }
             let position = queued.position;
             let is_qos2 = queued.qos == QoS::ExactlyOnce;
-            self.acknowledgements.record_size(queued.message.topic.len() + queued.message.payload.len());
+            self.acknowledgements.record_size(content_size(&queued.message));
             let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
             let delivery = self.delivery(queued, now_ms, now);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
-            let Some(allowed) = topic.map_or(Some(false), &may_receive) else { break };
+            let Some(allowed) = topic.map_or(Some(false), |topic| may_receive(topic, rest.as_slice())) else {
+                break;
+            };
             if allowed && topic.is_some_and(|topic| self.acknowledgements.would_overtake(topic)) {
                 break;
             }
@@ -197,7 +201,7 @@ impl Durable {
                 }
             }
         }
-        batch.clear();
+        drop(rest);
         self.batch = batch;
     }
 

@@ -313,7 +313,7 @@ impl Message {
     /// Returns the number of bytes that it counts for in a queue.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.payload.len() + self.topic.len()
+        self.payload.len() + self.topic.len() + self.properties.as_deref().map_or(0, properties_size)
     }
 
     /// Returns the remaining lifetime, rounded up to seconds.
@@ -473,6 +473,20 @@ impl Message {
         let user = self.user().map_or(user, |user| user).to_owned();
         records::Message { version: self.version(), user, ..record }
     }
+}
+
+/// Returns the bytes of the properties whose size the publisher chooses, as in a packet.
+#[inline(never)]
+pub(crate) fn properties_size(properties: &MessageProperties) -> usize {
+    let MessageProperties { content_type, response_topic, correlation_data, user, .. } = properties;
+    let lengths = [
+        content_type.as_ref().map(|text| text.len()),
+        response_topic.as_ref().map(|topic| topic.len()),
+        correlation_data.as_ref().map(Bytes::len),
+    ];
+    let user = user.iter().map(|(name, value)| name.len() + 2 + value.len());
+    // Each has an identifier and a length.
+    lengths.into_iter().flatten().chain(user).map(|bytes| 3 + bytes).sum()
 }
 
 /// The node and connection that a message was published through.

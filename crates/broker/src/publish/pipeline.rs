@@ -288,6 +288,14 @@ impl<T> Pipeline<T> {
         Poll::Ready(())
     }
 
+    /// Returns the messages that are not authorized yet, oldest first.
+    pub(crate) fn unauthorized(&self) -> impl Iterator<Item = &Message> {
+        self.pending.range(self.routed..).filter_map(|pending| match &pending.stage {
+            Stage::ToAuthorize(waiting) => Some(&*waiting.0),
+            _ => None,
+        })
+    }
+
     /// Returns whether a subscription change is not in effect yet, so that later messages must wait.
     pub(crate) fn has_barrier(&self) -> bool {
         #[cfg(feature = "sabotage")]

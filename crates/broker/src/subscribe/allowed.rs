@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 use zwerm_access::{ClientAcl, Verdict};
-use zwerm_wire::{ReasonCode, Subscribe, TopicFilter};
+use zwerm_wire::{QoS, ReasonCode, Subscribe, TopicFilter};
 
 use super::exclusive::merge_reasons;
 use super::subscribing::Subscribing;
@@ -39,7 +39,7 @@ impl Subscribing {
     ) -> Vec<ReasonCode> {
         rejections.resize(subscribe.filters.len(), None);
         for (entry, rejection) in subscribe.filters.iter().zip(&mut rejections) {
-            if rejection.is_none() && !self.may_subscribe(&entry.filter) {
+            if rejection.is_none() && !self.may_subscribe(&entry.filter, entry.options.qos) {
                 *rejection = Some(ReasonCode::NotAuthorized);
             }
         }
@@ -85,13 +85,13 @@ impl Subscribing {
         reason
     }
 
-    fn may_subscribe(&self, filter: &TopicFilter) -> bool {
-        let rules = &*self.rules;
+    fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {
+        let rules = &*self.local.rules;
         let permissions = self.mailbox.permissions();
         if rules.version() == 0 {
             return true;
         }
-        let verdict = |acl: &mut ClientAcl| match acl.subscription(filter) {
+        let verdict = |acl: &mut ClientAcl| match acl.at(qos).subscription(filter) {
             Verdict::Denied if self.grants_unauthorized && acl.can_filter(filter) => Verdict::Filtered,
             verdict => verdict,
         };
@@ -103,7 +103,9 @@ impl Subscribing {
                 }
                 return true;
             }
-            Some(Verdict::Denied) => permissions.record_denied_filter(rules, self.cluster.now_ms(), filter),
+            Some(Verdict::Denied) => {
+                permissions.record_denied_filter(rules, self.cluster.now_ms(), filter, qos)
+            }
             // The client is no longer allowed to be connected.
             None => drop(self.mailbox.kick(ReasonCode::NotAuthorized)),
         }

@@ -6,7 +6,7 @@
 use zwerm_access::Verdict;
 use zwerm_cluster::Cluster;
 use zwerm_state_machine::records::{Holder, Unsubscribe};
-use zwerm_wire::TopicFilter;
+use zwerm_wire::{QoS, TopicFilter};
 
 use super::exclusive::release_exclusive;
 use crate::access::{ClientPermissions, Rules};
@@ -24,10 +24,12 @@ pub(crate) fn revoked<'a>(
     // Nothing is revoked for a client that may not connect at all, because that may be temporary.
     let is_revoked = |filter: &&TopicFilter| {
         (filter.is_shared() || filter.is_exclusive())
-            && permissions.query(rules, |acl| acl.subscription(filter)) == Some(Verdict::Denied)
+            && permissions.query(rules, |acl| acl.existing_subscription(filter)) == Some(Verdict::Denied)
     };
     let revoked: Vec<TopicFilter> = filters.into_iter().filter(is_revoked).cloned().collect();
-    revoked.iter().for_each(|filter| permissions.record_denied_filter(rules, now_ms, filter));
+    revoked
+        .iter()
+        .for_each(|filter| permissions.record_denied_filter(rules, now_ms, filter, QoS::AtLeastOnce));
     revoked
 }
 

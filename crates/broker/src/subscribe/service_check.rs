@@ -23,9 +23,9 @@ async fn decide(
     qos: QoS,
     deadline: Instant,
 ) -> Result<Option<Decision>, AttachError> {
-    let is_open = client.query(rules, |acl| acl.decides_subscription(filter)) == Some(false);
+    let is_open = client.query(rules, |acl| acl.at(qos).decides_subscription(filter)) == Some(false);
     let Some(service) = client.service().filter(|_| is_open) else { return Ok(None) };
-    let answer = service.decide(rules, Operation::Subscribe(qos), filter.parts().filter, deadline).await;
+    let answer = service.decide(rules, Operation::Subscribe(qos), service.subject_of(filter), deadline).await;
     Ok(Some(answer.ok_or(AttachError::Undecided)?.decision))
 }
 
@@ -75,15 +75,16 @@ impl Subscribing {
         let deadline = since + service.settings.wait;
         let mut rejections = Vec::with_capacity(filters.len());
         for SubscribeFilter { filter, options } in filters {
-            let Ok(decision) = decide(client, &self.rules, filter, options.qos, deadline).await else {
+            let Ok(decision) = decide(client, &self.local.rules, filter, options.qos, deadline).await else {
                 break;
             };
             let denial = match decision {
                 Some(Decision::Deny) => Some(SERVICE_DENIES),
                 _ => (!service.set_subscription(filter, options.qos, decision)).then_some(INVALID_IN_RULE),
             };
-            denial
-                .inspect(|reason| record_denial(client, &self.rules, self.cluster.now_ms(), filter, reason));
+            denial.inspect(|reason| {
+                record_denial(client, &self.local.rules, self.cluster.now_ms(), filter, reason)
+            });
             rejections.push(denial.map(|_| ReasonCode::NotAuthorized));
         }
         for entry in filters.iter().skip(rejections.len()) {

@@ -25,7 +25,6 @@ use super::exclusive::holder;
 use super::replay::{Budget, Head, Replay, ReplayGuard, Retained, WantedReplay, wants_replay};
 use super::revoked::{remove_revoked, revoked};
 use super::service_check::reauthorize;
-use crate::access::Rules;
 use crate::delivery::{
     FilterOutcome, LocalSessions, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied,
 };
@@ -57,7 +56,6 @@ pub(crate) struct Subscribing {
     pub(crate) cluster: Cluster,
     pub(crate) local: Arc<LocalSessions>,
     pub(crate) retained: Arc<Retained>,
-    pub(crate) rules: Arc<Rules>,
     pub(crate) tasks: Tasks,
     pub(crate) key: SessionKey,
     /// The mailbox, which also holds the client ID.
@@ -118,7 +116,7 @@ impl Subscribing {
                 self.mailbox.activity().note_filter(filter.filter.as_str(), outcome);
             }
             // A policy change reviews only existing subscriptions, so check again in case it changed just before.
-            subscriber.update_coverage(&filter.filter, &self.rules);
+            subscriber.update_coverage(&filter.filter, &self.local.rules);
             requests.push(FilterRequest { subscriber, filter, is_new, queues_qos0, replay_guard });
         }
         if self.is_durable {
@@ -286,7 +284,7 @@ impl Subscribing {
                 Some((TopicFilter::new(record.filter.as_str()).ok()?, options(record).qos))
             };
             let filters = subscriptions.iter().filter_map(parse).collect();
-            reauthorize(client, &self.rules, self.cluster.now_ms(), filters).boxed().await?;
+            reauthorize(client, &self.local.rules, self.cluster.now_ms(), filters).boxed().await?;
         }
         let mut filters = Vec::with_capacity(subscriptions.len());
         let revoked = self.remove_revoked(subscriptions).await;
@@ -302,7 +300,7 @@ impl Subscribing {
                 record.queues_qos0 && !filter.is_shared(),
             ));
             self.local.subscriptions.add(&filter, Arc::clone(&subscriber));
-            subscriber.update_coverage(&filter, &self.rules);
+            subscriber.update_coverage(&filter, &self.local.rules);
             filters.push((filter, record.since));
         }
         let local =
@@ -316,7 +314,7 @@ impl Subscribing {
     async fn remove_revoked(&self, subscriptions: &[Subscription]) -> Vec<TopicFilter> {
         let filters = subscriptions.iter().filter_map(|record| TopicFilter::new(record.filter.as_str()).ok());
         let filters: Vec<TopicFilter> = filters.collect();
-        let revoked = revoked(self.mailbox.permissions(), &self.rules, self.cluster.now_ms(), &filters);
+        let revoked = revoked(self.mailbox.permissions(), &self.local.rules, self.cluster.now_ms(), &filters);
         remove_revoked(&self.cluster, holder(self.client_id(), self.epoch), revoked.clone()).await;
         revoked
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
-use zwerm_broker::{AuthorizationService, Config, Decision, External, Identity, Question, ServiceSettings};
+use zwerm_broker::{
+    AuthorizationService, Config, Decision, External, Identity, Question, Ruling, ServiceSettings,
+};
 use zwerm_fixture::soon;
 use zwerm_wire::{Connect, Protocol, QoS, ReasonCode};
 
@@ -19,11 +21,11 @@ type Request = (String, oneshot::Sender<Decision>);
 struct Service(mpsc::Sender<Request>, ServiceSettings);
 
 impl AuthorizationService for Service {
-    fn ask<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Decision, String>> {
+    fn ask<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Ruling, String>> {
         Box::pin(async move {
             let (reply, decision) = oneshot::channel();
             self.0.send((question.topic.to_owned(), reply)).await.map_err(|error| error.to_string())?;
-            decision.await.map_err(|error| error.to_string())
+            decision.await.map(Ruling::from).map_err(|error| error.to_string())
         })
     }
 

@@ -108,11 +108,12 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     within(
         1,
-        65_536,
+        1_000_000,
         &key(
             "acl_cache_size",
             |c| &mut c.auth.http.acl_cache_size,
-            "The maximum number of cached decisions per client.",
+            "The maximum number of topics for which one client's decisions are cached. Beyond 256 each, the clients of a \
+             node share room for one million.",
         ),
     ),
     within(

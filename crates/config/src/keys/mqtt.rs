@@ -163,7 +163,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
         &key(
             "session_queue_bytes",
             |c| &mut c.mqtt.session_queue_bytes,
-            "The maximum total size of the topics and payloads in the queue of one persistent session. It is \
+            "The maximum total size of the topics, payloads and properties in the queue of one persistent session. It is \
              enforced like `session_queue_messages`. 0 disables the limit.",
         ),
     ),

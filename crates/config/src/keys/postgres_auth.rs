@@ -82,6 +82,12 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "With `acl_query`: whether an operation that no row matches is denied, or continues to \
          `auth.http.acl_url` and the roles.",
     ),
+    key(
+        "acl_strict_wildcards",
+        |c| &mut c.auth.postgres.acl_strict_wildcards,
+        "With `acl_query` in EMQX's format: whether a row that allows `#` excludes the topics that begin with `$`, as \
+         in EMQX 5.8.2 and later.",
+    ),
     within(
         1,
         86_400,

@@ -10,23 +10,27 @@ use zwerm_authn::{Backends, LoginChain};
 pub struct Logins {
     default: LoginChain,
     named: BTreeMap<Arc<str>, LoginChain>,
+    first_unnamed: Option<LoginChain>,
     backends: Backends,
 }
 
 impl Logins {
     pub(crate) fn new(default: LoginChain, backends: Backends) -> Self {
-        Self { default, named: BTreeMap::new(), backends }
+        Self { default, named: BTreeMap::new(), first_unnamed: None, backends }
     }
 
     /// Adds a listener, unless an earlier one has the same name.
-    pub(crate) fn add(&mut self, name: Arc<str>, chain: LoginChain) {
-        self.named.entry(name).or_insert(chain);
+    pub(crate) fn add(&mut self, name: Option<Arc<str>>, chain: LoginChain) {
+        match name {
+            Some(name) => self.named.entry(name).or_insert(chain),
+            None => self.first_unnamed.get_or_insert(chain),
+        };
     }
 
-    /// Returns the chain of the listener with this name, or else the gateway's default.
+    /// Returns the chain of the listener with this name or of the first without one, or else the gateway's default.
     #[must_use]
     pub fn of_listener(&self, name: Option<&str>) -> LoginChain {
-        name.and_then(|name| self.named.get(name)).unwrap_or(&self.default).clone()
+        name.map_or(self.first_unnamed.as_ref(), |name| self.named.get(name)).unwrap_or(&self.default).clone()
     }
 
     /// Returns the database and the HTTP service that the listeners share.

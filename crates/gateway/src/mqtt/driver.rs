@@ -480,7 +480,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 if connect.protocol == Protocol::V5
                     && matches!(
                         error,
-                        AttachError::Mount(_) | AttachError::ConnectionLimit | AttachError::WillTooLarge
+                        AttachError::Mount(_)
+                            | AttachError::ConnectionLimit
+                            | AttachError::TenantLimit
+                            | AttachError::WillTooLarge
                     )
                 {
                     self.cold.get_or_insert_default().rejection = Some(error);

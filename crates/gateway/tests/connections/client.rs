@@ -44,8 +44,24 @@ impl Server {
     }
 
     pub async fn start_with_socketio(config: Config, socketio: Option<SocketIoConfig>) -> Self {
+        Self::start_all(config, socketio, zwerm_broker::Config::default()).await
+    }
+
+    /// Starts a node with mailboxes for this many messages, whose slow subscribers never time out.
+    pub async fn start_with_mailboxes(messages: usize) -> Self {
+        let mut broker = zwerm_broker::Config::default();
+        broker.queue.messages = messages;
+        broker.queue.stall_timeout = Duration::from_secs(3_600);
+        Self::start_all(Config::default(), None, broker).await
+    }
+
+    async fn start_all(
+        config: Config,
+        socketio: Option<SocketIoConfig>,
+        broker: zwerm_broker::Config,
+    ) -> Self {
         let mut world = World::new(1);
-        let unstarted = UnstartedBroker::new(zwerm_broker::Config::default());
+        let unstarted = UnstartedBroker::new(broker);
         let callbacks = unstarted.callbacks();
         let fence = Arc::clone(&callbacks);
         world

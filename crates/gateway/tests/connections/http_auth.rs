@@ -91,6 +91,7 @@ impl FakeDatabase {
             format,
             hash: HashFormat { algorithm: HashAlgorithm::Plain, ..HashFormat::default() },
             denies_unmatched: true,
+            has_strict_wildcards: false,
             refresh: Duration::from_secs(3_600),
             pool_size: 2,
             listeners,

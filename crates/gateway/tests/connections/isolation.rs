@@ -1,7 +1,8 @@
 //! A property test: what a tenant observes does not depend on what another one does.
 //!
 //! Two tenants run random operations, interleaved and with the same client IDs and topics. Each then runs its own alone,
-//! on a new node. The reason codes, session states and messages must be the same.
+//! on a new node. The reason codes, session states and messages must be the same. On the shared node, a third tenant has
+//! flooded its own subscriber. Every step waits for its result, so the test also checks that the others make progress.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +15,7 @@ use zwerm_wire::{Connect, Disconnect, Packet, Protocol, Publish, QoS, ReasonCode
 
 use crate::acl::set_policy;
 use crate::client::{Client, Server, ack, durable, id, publish, subscription, transient};
+use crate::flood::{Flood, MAILBOX};
 use crate::mounts::{TENANTS, as_user, will};
 
 /// A topic that starts with `a/` would reach the second tenant if the first one's prefix lacked its `/`.
@@ -156,18 +158,22 @@ impl Tenant<'_> {
 
     /// Waits until wills and delayed messages have been published, and records what each device has received.
     async fn settle(&mut self, step: usize) {
-        let broker = self.server.broker();
-        let shards =
-            || (0..).map_while(|shard| broker.cluster().replicas.get(shard)).map(|replica| replica.state());
-        until("the outboxes are empty", || {
-            shards().all(|shard| shard.outbox_len() + shard.delayed_messages() == 0)
-        })
-        .await;
+        wait_for_outboxes(self.server).await;
         for (number, device) in &mut self.devices {
             let messages = device.drain(&format!("<{step} {number}>")).await;
             self.observed.extend(messages.iter().map(|message| format!("{number}: {message}")));
         }
     }
+}
+
+pub async fn wait_for_outboxes(server: &Server) {
+    let broker = server.broker();
+    let shards =
+        || (0..).map_while(|shard| broker.cluster().replicas.get(shard)).map(|replica| replica.state());
+    until("the outboxes are empty", || {
+        shards().all(|shard| shard.outbox_len() + shard.delayed_messages() == 0)
+    })
+    .await;
 }
 
 /// The tenant, its device, and what that does.
@@ -177,10 +183,12 @@ type Step = (usize, usize, Operation);
 async fn observe(server: &Server, steps: &[Step], active: &[usize]) -> [Vec<String>; 2] {
     let mut tenants =
         ["ann", "anna"].map(|name| Tenant { server, name, devices: BTreeMap::new(), observed: Vec::new() });
+    let others = server.connections.counters().connections_current.get();
     for (step, (tenant, number, operation)) in steps.iter().enumerate() {
         if active.contains(tenant) {
             tenants[*tenant].run(step, *number, *operation).await;
-            server.wait_for_connections(tenants.iter().map(|tenant| tenant.devices.len() as u64).sum()).await;
+            let own: u64 = tenants.iter().map(|tenant| tenant.devices.len() as u64).sum();
+            server.wait_for_connections(others + own).await;
         }
     }
     for tenant in &mut tenants {
@@ -190,9 +198,10 @@ async fn observe(server: &Server, steps: &[Step], active: &[usize]) -> [Vec<Stri
 }
 
 /// Returns what each tenant observes beside the other, and what it observes alone.
-async fn compare(policy: &str, steps: &[Step]) -> [[Vec<String>; 2]; 2] {
+async fn compare(policy: &str, flood: Flood, steps: &[Step]) -> [[Vec<String>; 2]; 2] {
     let run = async |active: &[usize]| {
-        let server = Server::start().await;
+        let server = Server::start_with_mailboxes(MAILBOX.into()).await;
+        let _flood = if active.len() > 1 { flood.start(&server).await } else { Vec::new() };
         set_policy(&server.broker(), policy).await;
         let observed = observe(&server, steps, active).await;
         server.shutdown().await;
@@ -213,8 +222,8 @@ fn neither_of_two_tenants_observes_the_other() {
         ..ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(32))
     };
     let steps = prop::collection::vec((0..2_usize, 0..2_usize, operation()), 60..100);
-    let result = TestRunner::new(config).run(&steps, |steps| {
-        let [together, alone] = runtime.block_on(compare(TENANTS, &steps));
+    let result = TestRunner::new(config).run(&(select(Flood::all()), steps), |(flood, steps)| {
+        let [together, alone] = runtime.block_on(compare(TENANTS, flood, &steps));
         messages.fetch_add(
             together.concat().iter().filter(|line| line.contains("message")).count(),
             Ordering::Relaxed,
@@ -229,6 +238,24 @@ fn neither_of_two_tenants_observes_the_other() {
 #[tokio::test]
 async fn the_comparison_detects_tenants_that_share_a_mount_point() {
     let steps = [(0, 0, Operation::Subscribe(0)), (1, 1, Operation::Disconnect { with_will: true })];
-    let [together, alone] = compare(&TENANTS.replace("%u", "both"), &steps).await;
+    let [together, alone] = compare(&TENANTS.replace("%u", "both"), Flood::all()[0], &steps).await;
     assert_ne!(together, alone);
+}
+
+#[tokio::test]
+async fn no_flood_holds_back_the_messages_wills_or_logins_of_another_tenant() {
+    let publish = |topic| (0, 1, Operation::Publish { topic, retain: false });
+    let steps = [
+        (0, 0, Operation::Subscribe(1)),
+        publish("x"),
+        publish("$delayed/0/x"),
+        (0, 1, Operation::Disconnect { with_will: true }),
+    ];
+    for flood in Flood::all() {
+        let server = Server::start_with_mailboxes(MAILBOX.into()).await;
+        let _open = flood.start(&server).await;
+        let [observed, _] = observe(&server, &steps, &[0]).await;
+        assert_eq!(observed.iter().filter(|line| line.starts_with("0: message")).count(), 3, "{flood:?}");
+        server.shutdown().await;
+    }
 }

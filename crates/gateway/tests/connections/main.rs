@@ -18,6 +18,7 @@ mod buffered_link;
 mod client;
 mod closing;
 mod durable;
+mod flood;
 mod http_auth;
 mod isolation;
 mod mounts;

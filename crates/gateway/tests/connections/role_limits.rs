@@ -1,15 +1,16 @@
 //! Tests of the limits of roles on one node.
 
+use tokio::task::JoinHandle;
 use zwerm_fixture::until;
 use zwerm_gateway::Config;
 use zwerm_gateway_socketio::SocketIoConfig;
-use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode, Subscribe};
+use zwerm_wire::{Connect, MessageProperties, Packet, Protocol, Publish, QoS, ReasonCode, Subscribe};
 
 use crate::acl::set_policy;
 use crate::authentication::connack_reason;
 use crate::browser::Browser;
 use crate::client::{Client, Server, durable, publish, subscription, transient};
-use crate::mounts::{as_user, will};
+use crate::mounts::{TENANTS, as_user, will};
 
 async fn set_limits(server: &Server, limits: &str) {
     set_policy(
@@ -19,15 +20,78 @@ async fn set_limits(server: &Server, limits: &str) {
     .await;
 }
 
-#[tokio::test]
-async fn connections_are_limited_per_user() {
-    let server = Server::start().await;
+/// Simulates another node, which has one connection of each user and tenant.
+fn other_node(server: &Server) -> JoinHandle<()> {
     let broker = server.broker();
-    let other_node = tokio::spawn(async move {
+    tokio::spawn(async move {
         loop {
             broker.count_requests().await.into_iter().for_each(|request| request.reply(1));
         }
-    });
+    })
+}
+
+#[tokio::test]
+async fn connections_are_limited_per_mount_point() {
+    use ReasonCode::{QuotaExceeded, Success};
+    let server = Server::start().await;
+    let other_node = other_node(&server);
+    let limits = "limits = { max_connections = 2, max_tenant_connections = 3 }";
+    let mut open = Vec::new();
+    set_policy(&server.broker(), &(TENANTS.replace("%u", "acme") + limits)).await;
+    for (user, id, expected) in [
+        ("gateway", "a", Success),
+        ("gateway", "b", QuotaExceeded),
+        ("pump", "b", Success),
+        ("valve", "c", QuotaExceeded),
+        ("pump", "b", Success),
+    ] {
+        let mut client = Client::send_connect(&server, as_user(user, transient(Protocol::V5, id))).await;
+        assert_eq!(client.next_connack().await.reason, expected, "{user} {id}");
+        open.push(client);
+    }
+    set_policy(&server.broker(), &(TENANTS.replace("%u", "%c") + limits)).await;
+    for tenant in ["bolt", "cargo"] {
+        open.push(Client::connect(&server, as_user("gateway", transient(Protocol::V5, tenant))).await.0);
+    }
+    other_node.abort();
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn properties_count_toward_the_size_of_a_queue() {
+    let server = Server::start().await;
+    set_limits(&server, "max_queued_bytes = 2500").await;
+    let (mut away, _) = Client::connect(&server, durable(Protocol::V5, "away")).await;
+    away.subscribe("a", QoS::AtLeastOnce).await;
+    away.cut();
+    server.wait_for_connections(0).await;
+    let mut connect = transient(Protocol::V5, "slow");
+    connect.properties.receive_maximum = 1.try_into().ok();
+    let (mut slow, _) = Client::connect(&server, connect).await;
+    slow.subscribe("a", QoS::AtLeastOnce).await;
+    let (mut publisher, _) = Client::connect(&server, transient(Protocol::V5, "p")).await;
+    let properties = MessageProperties {
+        user: vec![("k".into(), "x".repeat(1_000).into())],
+        ..MessageProperties::default()
+    };
+    for number in 1..=9 {
+        let message = Publish {
+            properties: Some(properties.clone().into()),
+            ..publish("a", &number.to_string(), QoS::AtLeastOnce, 1)
+        };
+        publisher.send(Packet::Publish(message)).await;
+        assert!(matches!(publisher.next().await, Packet::PubAck(_)));
+    }
+    assert_eq!(server.broker().counters().limited_queues.get(), 1);
+    let (mut away, _) = Client::connect(&server, durable(Protocol::V5, "away")).await;
+    assert_eq!(away.next_publish().await.payload, "8");
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn connections_are_limited_per_user() {
+    let server = Server::start().await;
+    let other_node = other_node(&server);
     let connect = |user, id| as_user(user, transient(Protocol::V5, id));
     let earlier = Client::connect(&server, connect("ann", "a")).await;
     set_limits(&server, "max_connections = 3").await;

@@ -18,7 +18,7 @@ use super::backends::External;
 use super::hocon;
 use super::listeners::Listener;
 use super::mounts::RulePrefixes;
-use super::settings::{Settings, Version, enabled, is_on};
+use super::settings::{Settings, enabled, is_on};
 use super::tables::{RULES, Tables};
 use super::term::Term;
 use super::term_parser::read;
@@ -28,8 +28,6 @@ const FIRST: &str = "first";
 const REST_IS_DENIED: &str = "It may have denied anything, so later sources and no_match are left out, and what no earlier rule \
                               allows is denied. Add the permissions that clients need to policy.toml.";
 const DEFAULT_ACL: &str = "${EMQX_ETC_DIR}/acl.conf";
-/// Since this version, `#` in a rule does not match topics that begin with `$`.
-const FIRST_WITH_STRICT_WILDCARDS: Version = [5, 8, 2];
 
 /// All rules, in evaluation order.
 #[derive(Debug, Default)]
@@ -60,7 +58,7 @@ pub(super) fn add(
 ) -> Result<(), ImportError> {
     let dialect = Dialect {
         profile: settings.profile,
-        wildcards_match_system_topics: settings.version.is_some_and(|own| own < FIRST_WITH_STRICT_WILDCARDS),
+        wildcards_match_system_topics: settings.wildcards_match_system_topics(),
         assigns_client_ids: settings.assigns_client_ids(),
     };
     let mut rules = Rules { dialect, ..Rules::default() };

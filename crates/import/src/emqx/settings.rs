@@ -134,6 +134,12 @@ impl Settings {
         lists.flat_map(enabled).next().is_some()
     }
 
+    /// Returns whether `#` in a rule certainly matched the topics that begin with `$`.
+    pub(super) fn wildcards_match_system_topics(&self) -> bool {
+        const FIRST_WITH_STRICT_WILDCARDS: Version = [5, 8, 2];
+        self.version.is_some_and(|own| own < FIRST_WITH_STRICT_WILDCARDS)
+    }
+
     /// Returns whether EMQX derived client IDs from user names or certificates in any zone, so that clients could not
     /// choose them.
     pub(super) fn assigns_client_ids(&self) -> bool {

@@ -180,7 +180,7 @@ impl StateBuilder {
         let port = contents.session.as_ref().map_or(0, |session| session.port);
         let prefixes = mounts.candidates(port, &filters.chain(queued).collect::<Vec<_>>());
         let client_id = match prefixes.first().filter(|prefix| !prefix.is_empty()) {
-            Some(prefix) => format!("$mount/{prefix}/{own}"),
+            Some(prefix) => Mount::new(prefix).client_id(own),
             // This session would belong to a mounted client.
             None if Mount::split_client_id(own).0.is_some() => {
                 self.remarks.add_name(Remark::Rejected, format!("{own} (reserved client ID)"));

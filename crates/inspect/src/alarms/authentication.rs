@@ -3,7 +3,7 @@
 use zwerm_api_types::Alarm;
 use zwerm_terminal::one_line;
 
-use super::kinds::{AUTH_BACKEND_FAILING, CRL_EXPIRING, CRL_RELOAD_FAILED, Kind};
+use super::kinds::{AUTH_BACKEND_FAILING, CRL_EXPIRING, CRL_OUTDATED, CRL_RELOAD_FAILED, Kind};
 
 const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;
@@ -17,6 +17,8 @@ pub struct Authentication {
     pub failing_backends: Vec<FailingBackend>,
     /// The files of revocation lists.
     pub crls: Vec<CrlFile>,
+    /// A description of a list that is older than another one of its issuer.
+    pub outdated_crl: Option<String>,
 }
 
 /// A database or an HTTP service that gives no valid responses.
@@ -56,7 +58,9 @@ impl CrlFile {
 impl Authentication {
     /// Returns at most one alarm of each kind about `node`.
     pub(super) fn alarms(&self, node: &str, now_ms: u64) -> impl Iterator<Item = Alarm> {
-        let findings = [self.backends(node), self.expiry(node, now_ms / 1_000), self.reload(node)];
+        let outdated =
+            self.outdated_crl.as_ref().map(|problem| (CRL_OUTDATED, format!("On {node}, {problem}.")));
+        let findings = [self.backends(node), self.expiry(node, now_ms / 1_000), self.reload(node), outdated];
         findings
             .into_iter()
             .flatten()

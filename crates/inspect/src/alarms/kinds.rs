@@ -37,7 +37,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 27] = [
+pub const KINDS: [Kind; 28] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -64,6 +64,7 @@ pub const KINDS: [Kind; 27] = [
     CERTIFICATE_EXPIRING,
     CRL_EXPIRING,
     CRL_RELOAD_FAILED,
+    CRL_OUTDATED,
     CONFIGURATION_PROBLEM,
 ];
 
@@ -211,6 +212,11 @@ pub(crate) const CRL_RELOAD_FAILED: Kind = Kind {
     name: "crl_reload_failed",
     severity: Warning,
     remedy: "Correct the file. The previous lists stay active, but the node cannot start with this file.",
+};
+pub(crate) const CRL_OUTDATED: Kind = Kind {
+    name: "crl_outdated",
+    severity: Warning,
+    remedy: "Replace the file with the CA's current list, on every node. Until then, revoked certificates may be admitted.",
 };
 pub(crate) const CONFIGURATION_PROBLEM: Kind = Kind {
     name: "configuration_problem",

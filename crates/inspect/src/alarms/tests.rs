@@ -317,6 +317,10 @@ const RAISING: &[(Change, &str)] = &[
         "Warning crl_reload_failed node-1: node-1 failed to reload ca.crl, so new revocations have no effect: it is empty.",
     ),
     (
+        |node| node.authentication.outdated_crl = Some("a list is older".into()),
+        "Warning crl_outdated node-1: On node-1, a list is older.",
+    ),
+    (
         |node| node.problems = vec!["users: no such file".into(), "another".into()],
         "Warning configuration_problem node-1: node-1 has a configuration problem: users: no such file (and 1 more).",
     ),

@@ -195,8 +195,8 @@ fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: O
         Some(user) => (!user.allows_client_id(own_id)).then(|| BlockedUser::WrongClientId(name.to_owned())),
         None => login?.is_cluster_user.then(|| BlockedUser::Deleted(name.to_owned())),
     });
-    let find_ban = |id| access.policy.find_ban(id, user, last_address(&party), local.cluster().now_ms());
-    let ban = find_ban(own_id).or_else(|| find_ban(&party.id)).map(|(target, ban)| ActiveBan {
+    let ban = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster().now_ms());
+    let ban = ban.map(|(target, ban)| ActiveBan {
         target: target.to_string(),
         until_ms: ban.until_ms,
         reason: ban.reason.clone(),

@@ -17,7 +17,9 @@ const BACKEND_FAILURES: [&str; 3] = [
 ];
 
 pub(super) fn is_connection_limit(event: &ClientEvent) -> bool {
-    event.detail == AttachError::ConnectionLimit.to_string()
+    [AttachError::ConnectionLimit, AttachError::TenantLimit]
+        .iter()
+        .any(|error| event.detail == error.to_string())
 }
 
 /// `who` is the subject of the sentences.
@@ -43,6 +45,12 @@ fn turned_away(facts: &Facts, who: &str, party: &Party) -> Option<Finding> {
         )
     } else if !facts.is_recent(event.at_ms) {
         return None;
+    } else if event.detail == AttachError::TenantLimit.to_string() {
+        (
+            Cause::RoleLimit,
+            "Close other connections with this mount point, or raise the limit with `zwerm ctl role set ROLE \
+             --max-tenant-connections N`.",
+        )
     } else if is_connection_limit(event) {
         (
             Cause::RoleLimit,

@@ -97,7 +97,7 @@ impl Test {
         topic: Topic,
     ) -> Result<Self, String> {
         let now_ms = broker.map_or(0, |broker| broker.cluster().now_ms());
-        connect_rejection(policy, &request, now_ms).map_or(Ok(()), Err)?;
+        let known = policy;
         let mut policy = policy.clone();
         if let Some((name, grant)) = request.user.as_deref().zip(identity.token.as_mut()) {
             let user = Arc::make_mut(policy.users.entry(name.into()).or_default());
@@ -106,8 +106,10 @@ impl Test {
         let mut notes = if identity.has_own_rules() { Vec::new() } else { notes(&policy, &request) };
         identity.listener = request.listener.as_deref().map(Into::into);
         let client_id = request.client_id.as_deref().unwrap_or_default();
-        let client =
-            AclProbe::new(broker, &policy, client_id, identity).map_err(|error| error.to_string())?;
+        let client = AclProbe::new(broker, &policy, client_id, identity).map_err(|error| error.to_string());
+        let full_id = client.as_ref().map_or(client_id, AclProbe::client_id);
+        connect_rejection(known, &request, full_id, now_ms).map_or(Ok(()), Err)?;
+        let client = client?;
         notes.extend(
             client.mount().map(|mount| format!("the mount point {} is added to the topic", mount.as_str())),
         );
@@ -125,6 +127,7 @@ impl Test {
         const DENIED: Option<(Verdict, &str)> = Some((Verdict::Refused, "denies it"));
         let acl = self.client.acl(Arc::clone(&self.policy));
         let qos = QoS::AtLeastOnce;
+        let acl = acl.at(qos);
         Ok(match &self.topic {
             Topic::Publish(topic, retain) if !acl.decides_publish(topic, *retain) => {
                 match self
@@ -139,7 +142,7 @@ impl Test {
             }
             Topic::Subscribe(filter) if !acl.decides_subscription(filter) => {
                 let topic = filter.parts().filter;
-                match self.client.ask(Operation::Subscribe(qos), topic).await? {
+                match self.client.ask(Operation::Subscribe(qos), self.client.subject_of(filter)).await? {
                     Decision::Allow => self.client.allow_subscription(filter),
                     Decision::Deny => return Ok(DENIED),
                     Decision::Ignore => return Ok(None),
@@ -162,13 +165,33 @@ fn without_rule(verdict: Verdict, reason: String, notes: Vec<String>) -> AclTest
 
 /// Evaluates the rules.
 fn evaluate(Test { policy, request, client, topic, notes }: Test) -> AclTestResponse {
-    let unmodified = topic.explain(&client.acl(Arc::clone(&policy)));
+    let acl = client.acl(Arc::clone(&policy));
+    let unmodified = topic.explain(acl.at(QoS::AtLeastOnce));
+    if acl.depends_on_qos() {
+        let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
+            .map(|qos| (qos as u8, topic.explain(acl.at(qos))));
+        if levels.iter().any(|(_, explanation)| explanation.verdict != unmodified.verdict) {
+            let each = levels.map(|(qos, explanation)| format!("with {qos}, {explanation}"));
+            return without_rule(Verdict::Depends, format!("depends on the QoS: {}", each.join("; ")), notes);
+        }
+    }
+    if unmodified.verdict == Judged::Denied
+        && unmodified.rule.is_none()
+        && acl.may_depend_on_certificate(topic.text())
+    {
+        return without_rule(
+            Verdict::Depends,
+            "depends on unspecified inputs: the client's certificate".to_owned(),
+            notes,
+        );
+    }
     let missing = MissingInputs::new(&policy, &request);
     if missing.0.is_empty() {
         return to_answer(unmodified, notes);
     }
-    let taken =
-        |favored: &[&str]| topic.explain(&client.acl(Arc::new(missing.assume(&policy, &request, favored))));
+    let taken = |favored: &[&str]| {
+        topic.explain(client.acl(Arc::new(missing.assume(&policy, &request, favored))).at(QoS::AtLeastOnce))
+    };
     let worst = taken(&[]);
     let best = taken(&missing.0);
     if worst.verdict != best.verdict {
@@ -210,6 +233,14 @@ impl Topic {
         })
     }
 
+    /// Returns the text to which rules apply.
+    fn text(&self) -> &str {
+        match self {
+            Self::Publish(topic, _) => strip_delay_prefix(topic),
+            Self::Subscribe(filter) => filter.parts().filter,
+        }
+    }
+
     fn explain(&self, acl: &ClientAcl) -> Explanation {
         match self {
             Self::Publish(topic, retain) => acl.explain_publish(topic, *retain),
@@ -229,11 +260,14 @@ fn to_answer(explanation: Explanation, notes: Vec<String>) -> AclTestResponse {
 }
 
 /// Returns why the client cannot connect at all, regardless of the rules.
-fn connect_rejection(policy: &Policy, request: &AclTestRequest, now_ms: u64) -> Option<String> {
-    let AclTestRequest { client_id, user, from, .. } = request;
-    if let Some((banned, _)) =
-        policy.find_ban(client_id.as_deref().unwrap_or_default(), user.as_deref(), *from, now_ms)
-    {
+fn connect_rejection(
+    policy: &Policy,
+    request: &AclTestRequest,
+    full_id: &str,
+    now_ms: u64,
+) -> Option<String> {
+    let AclTestRequest { user, from, .. } = request;
+    if let Some((banned, _)) = policy.find_ban(full_id, user.as_deref(), *from, now_ms) {
         return Some(format!("{banned} is banned"));
     }
     let name = request.user.as_deref()?;

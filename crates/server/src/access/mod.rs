@@ -29,7 +29,7 @@ use zwerm_api_types::{
     DenialLog, DenialRow, Difference, PolicyChange, PolicyPage, PolicyQuery, Roles, UserRow,
 };
 use zwerm_broker::{AclDenial, Broker};
-use zwerm_cluster::level::{ABBREVIATED_BANS, Level, ROLE_SETTINGS};
+use zwerm_cluster::level::{ABBREVIATED_BANS, Level, ROLE_SETTINGS, TENANT_LIMIT};
 use zwerm_cluster::{AccessChanged, AccessError, ChangeAccess, LevelTooLow};
 
 pub use bans::describe_expiry as ban_end;
@@ -89,12 +89,15 @@ impl Access {
             .await;
             let Plan { changed, warnings, changes } = planned?;
             // A dry run is never proposed, but must fail where the change would.
-            if dry_run
-                && changes
-                    .iter()
-                    .any(|change| matches!(change, Change::Role(_, Some(role)) if role.is_confining()))
-            {
-                LevelTooLow::check(&self.broker.cluster().control.state(), ROLE_SETTINGS)
+            let level_of = |change: &Change| match change {
+                Change::Role(_, Some(role)) if role.limits.max_tenant_connections.is_some() => {
+                    Some(TENANT_LIMIT)
+                }
+                Change::Role(_, Some(role)) if role.is_confining() => Some(ROLE_SETTINGS),
+                _ => None,
+            };
+            if let Some(needed) = changes.iter().filter_map(level_of).max().filter(|_| dry_run) {
+                LevelTooLow::check(&self.broker.cluster().control.state(), needed)
                     .map_err(|error| to_control_error(&AccessError::RoleSettings(error)))?;
             }
             if dry_run || changed.is_empty() {

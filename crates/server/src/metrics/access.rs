@@ -20,7 +20,11 @@ pub(super) fn condition(backends: &Backends, lists: &RevocationLists) -> Authent
         rejects_when_expired: file.rejects_when_expired,
         load_error: file.load_error,
     });
-    Authentication { failing_backends: failing.collect(), crls: crls.collect() }
+    Authentication {
+        failing_backends: failing.collect(),
+        crls: crls.collect(),
+        outdated_crl: lists.outdated(),
+    }
 }
 
 pub(super) fn backend_metrics(backends: &Backends, out: &mut Exposition) {
@@ -75,11 +79,14 @@ pub(super) fn rejection_metrics(broker: &Counters, out: &mut Exposition) {
         "Total operations that failed because the authorization service gave no decision in time",
         broker.undecided.get(),
     );
-    let limited =
-        [("connections", &broker.limited_connections), ("subscriptions", &broker.limited_subscriptions)];
+    let limited = [
+        ("connections", &broker.limited_connections),
+        ("subscriptions", &broker.limited_subscriptions),
+        ("queue", &broker.limited_queues),
+    ];
     out.counters(
         "role_limit_rejections",
-        "Total connections and subscriptions rejected by the limits of a role",
+        "Total connections and subscriptions rejected, and slow clients disconnected, by the limits of a role",
         limited.map(|(limit, count)| ([("limit", limit)], count.get())),
     );
     out.counter(

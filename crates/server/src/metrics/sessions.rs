@@ -35,7 +35,7 @@ pub(super) fn metrics(cluster: &Cluster, status: &ClusterStatus, out: &mut Expos
     });
     family(
         "session_queue_bytes",
-        "Size of the topics and payloads queued for persistent sessions, in bytes",
+        "Size of the topics, payloads and properties queued for persistent sessions, in bytes",
         &Shard::queued_bytes,
     );
     // Counting visits every session, so it is done once for both names.

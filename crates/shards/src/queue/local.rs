@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use zwerm_control::Tasks;
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_state_machine::{Queued, Shard};
 
@@ -135,7 +136,7 @@ impl LocalReader {
             let Some(message) = recent.or_else(|| loaded.messages.remove(&queued.message)) else {
                 return Some(ShortRead::Missing(queued.position));
             };
-            bytes += message.payload.len();
+            bytes += content_size(&message);
             into.push(QueuedMessage::new(queued, message));
         }
         None

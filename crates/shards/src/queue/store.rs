@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 use zwerm_raft::{DiskWork, GroupId};
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
 
@@ -31,7 +32,7 @@ struct MessageCache {
 }
 
 fn cost(message: &Message) -> usize {
-    MESSAGE_OVERHEAD + message.payload.len() + message.topic.len()
+    MESSAGE_OVERHEAD + content_size(message)
 }
 
 impl MessageCache {

@@ -1546,6 +1546,9 @@ pub struct Properties {
     /// The user properties, in order. Names may repeat.
     #[prost(message, repeated, tag = "5")]
     pub user: ::prost::alloc::vec::Vec<UserProperty>,
+    /// Whether the properties count toward the limits of queues. The leader sets it, so that all replicas agree. From level 6.
+    #[prost(bool, tag = "6")]
+    pub is_counted: bool,
 }
 /// A user property.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -38,6 +38,7 @@ fn full_message() -> Message {
             response_topic: Some("answers".into()),
             correlation_data: Some(Bytes::from_static(&[0, 255])),
             user: vec![user("unit", "C"), user("unit", "K")],
+            is_counted: false,
         }),
         expires_at_ms: NOW + 60_000,
         publisher: "thermometer".into(),

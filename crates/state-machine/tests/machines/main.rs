@@ -15,6 +15,7 @@ mod frozen;
 mod levels;
 mod membership;
 mod presence;
+mod properties;
 mod queue_edits;
 mod random;
 mod received_time;

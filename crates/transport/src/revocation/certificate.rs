@@ -36,6 +36,10 @@ impl Certificate {
         })
     }
 
+    pub(super) fn public_key(&self) -> Option<&[u8]> {
+        Some(X509Certificate::from_der(&self.der).ok()?.1.tbs_certificate.subject_pki.raw)
+    }
+
     /// Returns whether the signature was made with this certificate's key.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let algorithms = provider().signature_verification_algorithms.all.iter();

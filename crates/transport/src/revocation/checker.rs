@@ -1,18 +1,24 @@
 //! Applies one version of a listener's revocation lists to certificate chains. Start at [`Checker::check`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::ASN1Time;
 
 use super::certificate::Certificate;
 use super::file::{self, IssuerLists, Lists, Validity};
-use super::{CrlRejection, CrlStatus};
+use super::{CrlRejection, CrlStatus, CrlVersion};
 use crate::certificates::CertificateProblem;
 use crate::tls_config::CrlConfig;
 
 /// The number of CAs above a certificate that are followed in the CA file, where CAs may have signed each other.
 const MAX_DEPTH: u8 = 8;
+/// The most certificates of a client whose signatures are followed.
+const MAX_CHAIN: usize = 16;
+/// The number of intermediate CAs for which the verification of their lists is remembered.
+const MAX_SIGNERS: usize = 1_024;
 
 /// The certificates that a client has presented, and the CA file with which they were verified. The file may supply
 /// intermediate CAs, whose revocation must reach the client even after they are removed from it.
@@ -28,7 +34,14 @@ pub(crate) struct Checker {
     config: CrlConfig,
     lists: Lists,
     authorities: Arc<[Certificate]>,
+    /// The newest version of each issuer's lists that the listener has ever loaded.
+    newest: BTreeMap<String, CrlVersion>,
+    /// The results of [`signed_until`](Self::signed_until), because a list can be large.
+    signers: Mutex<BTreeMap<Signer, Option<u64>>>,
 }
+
+/// The name and the public key of a CA.
+type Signer = (String, Vec<u8>);
 
 impl Checker {
     /// Reads the lists. Unchanged CAs are shared with `previous`, because open connections keep them in memory.
@@ -45,7 +58,12 @@ impl Checker {
             _ => authorities.into(),
         };
         let lists = file::read(&config.file, &authorities).map_err(CertificateProblem::Crl)?;
-        Ok(Self { config: config.clone(), lists, authorities })
+        let mut newest = previous.map(|previous| previous.newest.clone()).unwrap_or_default();
+        for (issuer, lists) in &lists {
+            let known = newest.entry(issuer.clone()).or_default();
+            *known = lists.version().max(*known);
+        }
+        Ok(Self { config: config.clone(), lists, authorities, newest, signers: Mutex::default() })
     }
 
     /// Parses the verified certificates of a client, which begin with its own.
@@ -68,7 +86,60 @@ impl Checker {
         if self.config.reject_expired && lists.validity().end_s() <= now.as_secs() {
             return Err(CrlRejection::Expired(issuer.clone()));
         }
+        self.check_signatures(chain, now)
+    }
+
+    /// Verifies the lists of the CAs that only the client's chain has (RFC 5280 section 6.3.3). It follows the signatures up from
+    /// the client's own certificate, because a client can present any others.
+    fn check_signatures(
+        &self,
+        Chain { presented, authorities }: &Chain,
+        now: UnixTime,
+    ) -> Result<(), CrlRejection> {
+        if self.lists.values().all(|lists| lists.unverified.is_empty()) {
+            return Ok(());
+        }
+        let mut reached: Vec<_> = presented.first().into_iter().collect();
+        let mut at = 0;
+        while let Some(&certificate) = reached.get(at) {
+            let name = &certificate.issuer;
+            let is_issuer = |other: &&Certificate| other.subject == *name && other.has_issued(certificate);
+            for issuer in presented.iter().filter(is_issuer) {
+                if !reached.contains(&issuer) {
+                    reached.push(issuer);
+                }
+            }
+            if reached.len() > MAX_CHAIN {
+                return Err(CrlRejection::Malformed);
+            }
+            if let Some(lists) = self.lists.get(name).filter(|lists| !lists.unverified.is_empty()) {
+                // The CA may have left the CA file during the handshake.
+                let issuer = reached.iter().copied().chain(authorities.iter()).find(is_issuer);
+                let end_s = issuer.and_then(|issuer| self.signed_until(issuer, lists));
+                let end_s = end_s.ok_or_else(|| CrlRejection::Signature(name.clone()))?;
+                if at == 0 && self.config.reject_expired && end_s <= now.as_secs() {
+                    return Err(CrlRejection::Expired(name.clone()));
+                }
+            }
+            at += 1;
+        }
         Ok(())
+    }
+
+    /// Returns when the last of the lists that a CA has signed expires, or `None` if it has signed none.
+    fn signed_until(&self, issuer: &Certificate, lists: &IssuerLists) -> Option<u64> {
+        let signer = (issuer.subject.clone(), issuer.public_key().unwrap_or_default().to_vec());
+        let known = self.signers.lock().get(&signer).copied();
+        known.unwrap_or_else(|| {
+            let signed =
+                lists.unverified.iter().filter(|list| issuer.has_signed(&list.contents, &list.signature));
+            let end_s = signed.map(|list| list.end_s).max();
+            let mut signers = self.signers.lock();
+            if signers.len() < MAX_SIGNERS {
+                signers.insert(signer, end_s);
+            }
+            end_s
+        })
     }
 
     /// Checks a connected client, which a missing or expired list does not affect.
@@ -118,7 +189,11 @@ impl Checker {
     pub(crate) fn status(&self, load_error: Option<String>, rejected_total: u64) -> CrlStatus {
         let first =
             self.lists.values().map(IssuerLists::validity).min_by_key(Validity::end_s).unwrap_or_default();
+        let is_rolled_back =
+            |(issuer, lists): &(&String, &IssuerLists)| self.newest.get(*issuer) > Some(&lists.version());
         CrlStatus {
+            versions: self.lists.iter().map(|(issuer, lists)| (issuer.clone(), lists.version())).collect(),
+            rolled_back: self.lists.iter().find(is_rolled_back).map(|(issuer, _)| issuer.clone()),
             path: self.config.file.clone(),
             this_update_s: first.this_update_s,
             next_update_s: first.next_update_s,

@@ -12,9 +12,10 @@ use rustls::pki_types::pem::PemObject as _;
 use thiserror::Error;
 use x509_parser::oid_registry::{OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER};
 use x509_parser::prelude::{
-    ASN1Time, CertificateRevocationList, FromDer as _, ParsedExtension, X509Extension,
+    ASN1Time, CertificateRevocationList, FromDer as _, ParsedExtension, X509Certificate, X509Extension,
 };
 
+use super::CrlVersion;
 use super::certificate::{Certificate, Serial, name_text};
 use crate::pem::{Pem, Sections};
 
@@ -39,6 +40,9 @@ pub enum CrlProblem {
         "contains no revocation list (expected DER, or a PEM section X509 CRL); {0}; create a list with: openssl ca -gencrl"
     )]
     NoList(Sections),
+    /// The file holds a certificate in DER.
+    #[error("contains a certificate in DER, and no revocation list; create a list with: openssl ca -gencrl")]
+    Certificate,
     /// The file cannot be parsed.
     #[error("is truncated or invalid; expected complete revocation lists, either all in PEM or all in DER")]
     Malformed,
@@ -90,12 +94,28 @@ pub(super) struct IssuerLists {
     /// Whether any of them is about client certificates, and not only about subordinate CAs.
     pub(super) covers_clients: bool,
     newest: BTreeMap<Scope, Validity>,
+    /// If the issuer is not among the authorities, the lists themselves, which only a client's chain can verify.
+    pub(super) unverified: Vec<SignedList>,
+}
+
+/// The signed part of a list, its signature, and the Unix time at which it expires.
+#[derive(Debug)]
+pub(super) struct SignedList {
+    pub(super) contents: Box<[u8]>,
+    pub(super) signature: Box<[u8]>,
+    pub(super) end_s: u64,
 }
 
 impl IssuerLists {
     /// Returns the validity of the current list that expires first.
     pub(super) fn validity(&self) -> Validity {
         self.newest.values().copied().min_by_key(Validity::end_s).unwrap_or_default()
+    }
+
+    pub(super) fn version(&self) -> CrlVersion {
+        let this_update_s =
+            self.newest.values().map(|validity| validity.this_update_s).max().unwrap_or_default();
+        CrlVersion { this_update_s, revoked: self.revoked.len() }
     }
 
     fn add(&mut self, list: &CertificateRevocationList<'_>, signer: Option<usize>) {
@@ -111,6 +131,11 @@ impl IssuerLists {
             this_update_s: seconds(list.last_update()),
             next_update_s: list.next_update().map(seconds),
         };
+        if signer.is_none() {
+            let (contents, signature) =
+                (list.tbs_cert_list.as_ref().into(), (*list.signature_value.data).into());
+            self.unverified.push(SignedList { contents, signature, end_s: validity.end_s() });
+        }
         let newest =
             self.newest.entry(Scope { signer, partition: point.map(|(_, der)| der.to_vec()) }).or_default();
         *newest = validity.max(*newest);
@@ -157,7 +182,9 @@ fn add_list<'a>(
     der: &'a [u8],
     authorities: &[Certificate],
 ) -> Result<&'a [u8], CrlProblem> {
-    let (rest, list) = CertificateRevocationList::from_der(der).map_err(|_| CrlProblem::Malformed)?;
+    let (rest, list) = CertificateRevocationList::from_der(der).map_err(|_| {
+        if X509Certificate::from_der(der).is_ok() { CrlProblem::Certificate } else { CrlProblem::Malformed }
+    })?;
     let issuer = name_text(list.issuer());
     let of_entries = list.iter_revoked_certificates().flat_map(|entry| entry.extensions());
     if let Some(feature) = list.extensions().iter().chain(of_entries).find_map(unsupported_feature) {

@@ -12,6 +12,7 @@ mod file;
 mod rejection;
 mod tracker;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub(crate) use checker::Checker;
@@ -19,6 +20,15 @@ pub use file::CrlProblem;
 pub use rejection::CrlRejection;
 pub use tracker::TrackedCertificate;
 pub(crate) use tracker::Tracker;
+
+/// How recent the lists of an issuer are. Newer ones sort last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CrlVersion {
+    /// The Unix time at which the newest was issued.
+    pub this_update_s: u64,
+    /// The number of revoked certificates, which orders the lists of one second.
+    pub revoked: usize,
+}
 
 /// The state of a file with certificate revocation lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +41,10 @@ pub struct CrlStatus {
     pub next_update_s: Option<u64>,
     /// The number of revoked certificates in all lists.
     pub revoked: usize,
+    /// The version of the lists of each issuer.
+    pub versions: BTreeMap<String, CrlVersion>,
+    /// An issuer whose lists are older than some that the file has had since the node started.
+    pub rolled_back: Option<String>,
     /// Whether an expired list rejects all new clients of its CA.
     pub rejects_when_expired: bool,
     /// The reason why the last reload failed. The other fields then describe the previous lists, which remain active.

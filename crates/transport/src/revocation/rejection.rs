@@ -28,6 +28,11 @@ pub enum CrlRejection {
     /// The file has no list of this CA, which has issued the client's certificate.
     #[error("revocation status unknown: add to the listener's crl file the list of {0:?}")]
     NoList(String),
+    /// No list with the name of this CA was signed with the key that the client's chain has for it.
+    #[error(
+        "revocation status unknown: the list is not signed with the CA's key, or uses SHA-1 or MD5: replace the list of {0:?}"
+    )]
+    Signature(String),
     /// The list of this CA has expired.
     #[error("revocation list expired, and crl_reject_expired is set: renew the list of {0:?}")]
     Expired(String),
@@ -46,7 +51,7 @@ impl CrlRejection {
     pub(crate) fn raise(self) -> CertificateError {
         let error = match self {
             Self::Revoked { .. } => CertificateError::Revoked,
-            Self::NoList(_) => CertificateError::UnknownRevocationStatus,
+            Self::NoList(_) | Self::Signature(_) => CertificateError::UnknownRevocationStatus,
             Self::Expired(_) => CertificateError::ExpiredRevocationList,
             Self::Malformed => CertificateError::BadEncoding,
         };

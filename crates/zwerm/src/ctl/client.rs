@@ -3,10 +3,12 @@
 //! `client_text` formats the results. Start at [`run`].
 
 use clap::{Args, Subcommand};
+use zwerm_access::Mount;
 use zwerm_api_types::{
-    ClientDetail, ClientEvent, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected, Page,
-    QueueQuery,
+    ClientDetail, ClientEvent, ClientRow, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected,
+    Page, QueueQuery,
 };
+use zwerm_http_client::HttpError;
 use zwerm_terminal::{note, one_line, print, print_json};
 
 use super::bulk::{Bulk, Confirmation, Verb};
@@ -168,17 +170,19 @@ pub(super) struct PurgeArguments {
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::List(arguments) => list(arguments).await,
-        Command::Show(client) => show(client).await,
+        Command::Show(client) => naming_mounted(&client, show(&client).await).await,
         Command::Queue(arguments) => queue(arguments).await,
         Command::Events(client) => events(client).await,
         Command::Kick(Selection { client_id: Some(client_id), target, .. }) => {
-            kick(OneClient { client_id, target }).await
+            let client = OneClient { client_id, target };
+            naming_mounted(&client, kick(&client).await).await
         }
         Command::Kick(many) => {
             change_many(many, "/api/v1/bulk/clients/disconnect", Verb::DISCONNECT, "client").await
         }
         Command::Delete(Selection { client_id: Some(client_id), target, .. }) => {
-            delete(OneClient { client_id, target }).await
+            let client = OneClient { client_id, target };
+            naming_mounted(&client, delete(&client).await).await
         }
         Command::Delete(many) => {
             change_many(many, "/api/v1/bulk/clients/delete", Verb::DELETE, "session").await
@@ -213,9 +217,9 @@ async fn list(arguments: ListArguments) -> anyhow::Result<()> {
     listing.print(&node, |client| client_text::row(client, detail, now_ms())).await
 }
 
-async fn show(OneClient { client_id, target }: OneClient) -> anyhow::Result<()> {
+async fn show(OneClient { client_id, target }: &OneClient) -> anyhow::Result<()> {
     let (node, _) = target.any().await?;
-    let client: ClientDetail = node.inspect(&client_path(&client_id, "")?).await?;
+    let client: ClientDetail = node.inspect(&client_path(client_id, "")?).await?;
     report_missing(&client.missing);
     if target.json { print_json(&client) } else { print(&client_text::describe(&client, now_ms())) }
 }
@@ -247,9 +251,35 @@ async fn events(OneClient { client_id, target }: OneClient) -> anyhow::Result<()
     print(&client_text::events(&events.items))
 }
 
-async fn kick(OneClient { client_id, target }: OneClient) -> anyhow::Result<()> {
+/// Adds to a failure the full IDs of the clients with a mount point that have sent this ID.
+async fn naming_mounted(
+    OneClient { client_id, target }: &OneClient,
+    outcome: anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let Err(error) = outcome else { return Ok(()) };
+    if error.downcast_ref::<HttpError>().is_some() {
+        return Err(error);
+    }
+    let query = ClientsQuery {
+        prefix: Some("$mount/".to_owned()),
+        contains: Some(format!("//{client_id}")),
+        ..ClientsQuery::default()
+    };
+    let search = async {
+        target.any().await?.0.inspect::<Page<ClientRow>>(&with_query("/api/v1/clients", &query)?).await
+    };
+    let found = search.await.map(|page| page.items).unwrap_or_default();
+    let namesakes = found.iter().filter(|row| Mount::split_client_id(&row.id).1 == client_id).take(5);
+    let ids: Vec<_> = namesakes.map(|row| format!("'{}'", one_line(&row.id))).collect();
+    if ids.is_empty() {
+        return Err(error);
+    }
+    anyhow::bail!("{error:#}; a client with a mount point needs its full ID: {}", ids.join(", "))
+}
+
+async fn kick(OneClient { client_id, target }: &OneClient) -> anyhow::Result<()> {
     let (node, _) = target.any().await?;
-    let kicked: Disconnected = node.delete(&client_path(&client_id, "/connection")?).await?;
+    let kicked: Disconnected = node.delete(&client_path(client_id, "/connection")?).await?;
     if target.json {
         return print_json(&kicked);
     }
@@ -261,10 +291,11 @@ async fn kick(OneClient { client_id, target }: OneClient) -> anyhow::Result<()> 
     })
 }
 
-async fn delete(OneClient { client_id, target }: OneClient) -> anyhow::Result<()> {
+async fn delete(OneClient { client_id, target }: &OneClient) -> anyhow::Result<()> {
     let (node, _) = target.any().await?;
-    let deleted: DeletedClient =
-        node.send("/api/v1/client/delete", &DeleteClientRequest { client_id }, INSPECT_TIMEOUT).await?;
+    let deleted: DeletedClient = node
+        .send("/api/v1/client/delete", &DeleteClientRequest { client_id: client_id.clone() }, INSPECT_TIMEOUT)
+        .await?;
     if target.json {
         return print_json(&deleted);
     }

@@ -134,9 +134,12 @@ struct RoleSettings {
     /// Prefix for all topics of the role's clients, which ends with / and may contain %u for the user name
     #[arg(long, value_name = "PREFIX")]
     mount_point: Option<String>,
-    /// Connections per user, on all nodes together
+    /// Connections per user and mount point, on all nodes together
     #[arg(long, value_name = "N")]
     max_connections: Option<String>,
+    /// Connections per mount point, on all nodes together
+    #[arg(long, value_name = "N")]
+    max_tenant_connections: Option<String>,
     /// Subscriptions per session
     #[arg(long, value_name = "N")]
     max_subscriptions: Option<String>,
@@ -164,6 +167,7 @@ impl RoleSettings {
     fn into_change(self, name: String) -> RoleChange {
         let limits = [
             ("max_connections", self.max_connections),
+            ("max_tenant_connections", self.max_tenant_connections),
             ("max_subscriptions", self.max_subscriptions),
             ("max_publish_rate", self.max_publish_rate),
             ("max_publish_bytes_rate", self.max_publish_bytes_rate),

@@ -1,9 +1,10 @@
 //! The check of each delivery, which services for mosquitto-go-auth expect as `acc` 1.
 
 use anyhow::Result;
+use zwerm_harness::raw::DISCONNECT;
 
 use super::service::{Answer, Service};
-use crate::security::backends::{Device, OK, UNDECIDED, check_socketio, login, start};
+use crate::security::backends::{DENIED, Device, OK, UNDECIDED, check_socketio, expect_ctl, login, start};
 
 #[tokio::test]
 async fn undecided_deliveries_stay_queued_and_denied_ones_are_dropped() -> Result<()> {
@@ -50,5 +51,53 @@ async fn undecided_deliveries_stay_queued_and_denied_ones_are_dropped() -> Resul
             "reader {index}"
         );
     }
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_service_for_go_auth_sees_the_prefix_of_a_shared_subscription() -> Result<()> {
+    let service = Service::start("status").await?;
+    service.answer("acl viewer 4 $share/g/jobs/#", Answer::Deny);
+    service.answer("acl worker 4 jobs/#", Answer::Deny);
+    let cluster = start(1, &service.config("acl_url = 'URL/acl'")).await?;
+    for (user, expected) in [("viewer", [DENIED, OK]), ("worker", [OK, DENIED])] {
+        let mut device = Device::connect(cluster.mqtt(1), &login(user)).await?;
+        assert_eq!(
+            [device.subscribe("$share/g/jobs/#").await?, device.subscribe("jobs/#").await?],
+            expected,
+            "{user}"
+        );
+    }
+    let mut both = Device::connect(cluster.mqtt(1), &login("both")).await?;
+    assert_eq!([both.subscribe("$share/g/jobs/#").await?, both.subscribe("jobs/#").await?], [OK; 2]);
+    service.answer("acl both 4 $share", Answer::Deny);
+    expect_ctl(&cluster, "acl clear-cache", true, "").await?;
+    assert_eq!(both.connection.expect(DISCONNECT).await?.reason_code()?, DENIED);
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_back_end_asks_once_about_each_of_many_topics() -> Result<()> {
+    let service = Service::start("status").await?;
+    service.answer("superuser root", Answer::Allow);
+    let cluster = start(
+        1,
+        &service.config(
+            "url = 'URL/auth'\nsuperuser_url = 'URL/superuser'\nacl_url = 'URL/acl'\nacl_cache = 3600",
+        ),
+    )
+    .await?;
+    let mut root = Device::connect(cluster.mqtt(1), &login("root")).await?;
+    let mut reader = Device::connect(cluster.mqtt(1), &login("reader")).await?;
+    assert_eq!(reader.subscribe("#").await?, OK);
+    for _ in 0..2 {
+        for device in 0..600 {
+            assert_eq!(root.publish(&device.to_string()).await?, OK);
+        }
+        for device in 0..600 {
+            assert_eq!(reader.receive().await?, device.to_string());
+        }
+    }
+    assert_eq!([service.count("superuser"), service.count("acl reader 1")], [2, 600]);
     cluster.finish().await
 }

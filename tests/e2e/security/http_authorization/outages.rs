@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use zwerm_harness::raw::{Connect, Connection, PUBREC, Publish, try_connect};
-use zwerm_harness::{Cluster, QoS, Version};
+use zwerm_harness::{Cluster, DEADLINE, QoS, Version, until_ok};
 
 use super::service::{Answer, Service};
 use crate::security::backends::{
-    Device, OK, UNAVAILABLE, UNDECIDED, check_socketio, expect_alarm, expect_ctl, expect_recovery, login,
-    start, will,
+    BAD_PASSWORD, DENIED, Device, OK, UNAVAILABLE, UNDECIDED, check_socketio, expect_alarm, expect_ctl,
+    expect_recovery, login, start, will,
 };
 
 const SETTINGS: &str =
@@ -43,6 +43,90 @@ async fn a_failure_raises_an_alarm_and_is_never_cached() -> Result<()> {
         }
         expect_recovery(&cluster, async || Ok(connect().await?.max(resident.publish(cause).await?))).await?;
     }
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_message_outlasts_a_status_that_is_no_decision() -> Result<()> {
+    let service = Service::start("emqx").await?;
+    let cluster = start(1, &service.config("acl_url = 'URL/acl'\nacl_wait = 60")).await?;
+    let mut reader = Device::connect(cluster.mqtt(1), &login("reader")).await?;
+    let mut writer = Device::connect(cluster.mqtt(1), &login("writer")).await?;
+    assert_eq!(reader.subscribe("#").await?, OK);
+    for status in [400, 401, 404, 413] {
+        let topic = format!("plant/{status}");
+        service.answer(&topic, Answer::Raw(status, ""));
+        writer.send(&topic, 1).await?;
+        service.wait_for(&topic, 2).await?;
+        service.answer(&topic, Answer::Allow);
+        assert_eq!((writer.puback().await?, reader.receive().await?), (OK, topic));
+    }
+    service.answer("forbidden", Answer::Raw(403, ""));
+    assert_eq!(writer.publish("forbidden").await?, DENIED);
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_status_that_denies_everyone_raises_an_alarm_and_leaves_no_trace() -> Result<()> {
+    let service = Service::start("status").await?;
+    let cluster =
+        start(1, &service.config("url = 'URL/auth'\nacl_url = 'URL/acl'\ncache = 3600\nacl_cache = 3600"))
+            .await?;
+    let node = cluster.mqtt(1);
+    let mut residents = Vec::new();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        residents.push(Device::connect(node, &login(name)).await?);
+    }
+    for status in [404, 401] {
+        let topic = &format!("plant/{status}");
+        let names: Vec<_> = (0..120).map(|number| format!("pump-{status}-{number}")).collect();
+        service.answer("", Answer::Raw(status, ""));
+        for (name, client_id) in names.iter().zip(&names).chain([&names[0]; 20].into_iter().zip(&names)) {
+            assert_eq!(
+                try_connect(node, &Connect { client_id, ..login(name) }).await?,
+                BAD_PASSWORD,
+                "{name}"
+            );
+        }
+        for resident in &mut residents {
+            assert_eq!(resident.publish(topic).await?, DENIED);
+        }
+        for key in ["url", "acl_url"] {
+            let check = async || {
+                expect_ctl(
+                    &cluster,
+                    "alarms --json",
+                    true,
+                    &format!(" {key}: all recent requests got status {status}"),
+                )
+                .await
+            };
+            until_ok("the alarm", DEADLINE, check).await?;
+        }
+        service.answer("", Answer::Allow);
+        for name in &names {
+            assert_eq!(try_connect(node, &login(name)).await?, OK, "{name}");
+        }
+        for resident in &mut residents {
+            expect_recovery(&cluster, async || resident.publish(topic).await).await?;
+        }
+    }
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn guesses_are_limited_for_a_client_id_whose_denials_could_be_an_outage() -> Result<()> {
+    let service = Service::start("status").await?;
+    service.answer("", Answer::Raw(404, ""));
+    let cluster =
+        start(1, &service.config("url = 'URL/auth'\nbody = ['id=${clientid}', 'password=${password}']"))
+            .await?;
+    let mut codes = Vec::new();
+    for guess in (0..20).map(|number| number.to_string()) {
+        codes.push(try_connect(cluster.mqtt(1), &login("pump").with_login(&guess, &guess)).await?);
+    }
+    codes.dedup();
+    assert_eq!(codes, [BAD_PASSWORD, 0x9f]);
     cluster.finish().await
 }
 

@@ -25,6 +25,8 @@ INSERT INTO mqtt_acl (username, permission, action, topic, retain) VALUES
     ('pump', 'allow', 'publish', 'live/${clientid}', 0), ('pump', 'allow', 'subscribe', 'eq all/#', NULL),
     ('pump', 'allow', 'publish', 'literal/%u', NULL), ('web', 'deny', 'all', '$io/main/to/secret/#', NULL),
     ('web', 'allow', 'all', '$io/#', NULL), ('web', 'allow', 'all', 'open/#', NULL);
+INSERT INTO mqtt_acl (username, permission, action, topic, qos) VALUES
+    ('pump', 'allow', 'publish', 'fast', 0), ('pump', 'allow', 'publish', 'card/${cert_common_name}', NULL);
 INSERT INTO mqtt_acl (username, permission, action, topic)
     SELECT username, 'allow', 'all', 'home/${username}/#' FROM mqtt_user WHERE username <> 'rowless'";
 
@@ -82,6 +84,8 @@ async fn the_first_matching_row_decides(cluster: &Cluster) -> Result<()> {
     for (connect, expected) in [(login("root"), OK), (login("rowless"), DENIED), (anonymous, DENIED)] {
         assert_eq!(Device::connect(node, &connect).await?.publish("office").await?, expected, "{connect:?}");
     }
+    expect_ctl(cluster, "acl test pump publish fast --from 127.0.0.1", false, "depends on the QoS").await?;
+    expect_ctl(cluster, "acl test pump publish card/x --from 127.0.0.1", false, "certificate").await?;
     expect_ctl(cluster, "acl test pump publish plant/1 --from 127.0.0.1", true, "plant/#").await?;
     expect_ctl(cluster, "acl test pump publish plant/safe/1 --from 127.0.0.1", false, "plant/safe/#").await
 }
@@ -147,5 +151,26 @@ async fn concurrent_logins_share_the_pool() -> Result<()> {
     assert_eq!(postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'zwerm'").await?, "3");
     assert_eq!(backend_metric(&cluster, "failures_total", "postgres").await?, 0.0);
     assert!(backend_metric(&cluster, "requests_total", "postgres").await? >= 200.0);
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_device_without_a_user_name_logs_in_by_client_id_at_a_standby() -> Result<()> {
+    let postgres =
+        database(&format!("{TABLES}; ALTER ROLE zwerm SET default_transaction_read_only = on")).await?;
+    let hosts = format!("127.0.0.1:{0},127.0.0.1:{0}", postgres.port());
+    let config = config(&postgres, postgres.port(), &SETTINGS.replace("${username}", "${clientid}"));
+    let cluster = start(1, &config.replace(&format!("127.0.0.1:{}", postgres.port()), &hosts)).await?;
+    let nameless =
+        |client_id, password| Connect { username: None, password: Some(password), ..login(client_id) };
+    assert_eq!(try_connect(cluster.mqtt(1), &nameless("root", "wrong")).await?, BAD_PASSWORD);
+    for (client_id, expected) in [("root", [OK, OK]), ("pump", [OK, DENIED])] {
+        let mut device = Device::connect(cluster.mqtt(1), &nameless(client_id, PASSWORD)).await?;
+        assert_eq!(
+            [device.publish("plant/1").await?, device.publish("office").await?],
+            expected,
+            "{client_id}"
+        );
+    }
     cluster.finish().await
 }

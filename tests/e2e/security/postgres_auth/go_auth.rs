@@ -17,6 +17,8 @@ INSERT INTO test_user (username, is_admin, password_hash) VALUES
     ('literal', false, 'PBKDF2$sha256$901$Lwo9CBCsxwfSSqYR$rxfnP2NGTaj6BXjsNLOdE0T2ELtC5GrV'),
     ('root', true, '$2a$04$L0/zhGh3XssALnnJO8OZfuBZdfJEv8OZg5kCs3ckCSgtmuW18xezu'),
     ('phc', false, '$pbkdf2-sha512$i=1000,l=32$be18yAAJ8VHcUdWhDzs50w$3UW413yLZFasC+Y4lQ4sFJMbUEzT4mdYB+vFrAjA9MM'),
+    ('binary', false, to_jsonb('$2a$04$L0/zhGh3XssALnnJO8OZfuBZdfJEv8OZg5kCs3ckCSgtmuW18xezu'::bytea) #>> '{}'),
+    ('literal phc', false, '$pbkdf2-sha256$i=901,l=24$Lwo9CBCsxwfSSqYR$rxfnP2NGTaj6BXjsNLOdE0T2ELtC5GrV'),
     ('null', false, NULL);
 INSERT INTO test_acl (test_user_id, topic, rw) VALUES
     (1, 'read', 1), (1, 'write/%u/%c', 2), (1, 'full/#', 3), (1, 'news/#', 4), (1, 'news/public', 1)";
@@ -44,6 +46,8 @@ async fn the_tables_of_go_auth_decide_behind_pgbouncer() -> Result<()> {
         (&cluster, "literal", BAD_PASSWORD),
         (&literal_salts, "literal", OK),
         (&cluster, "phc", OK),
+        (&literal_salts, "literal phc", OK),
+        (&cluster, "binary", OK),
         (&cluster, "null", BAD_PASSWORD),
     ] {
         assert_eq!(try_connect(cluster.mqtt(1), &login(user)).await?, expected, "{user}");

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use tokio::time::Instant;
+use zwerm_access::strip_delay_prefix;
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, TopicName};
 
 use super::{Admission, Attachment};
 use crate::access::{Decision, Operation, Waiter};
 use crate::client::permission::PublishDecision;
 use crate::client::teardown::Ownership;
-use crate::message::{Message, is_socket};
+use crate::message::{Message, is_socket, reserved};
 use crate::publish::WhenFull;
 
 impl Attachment {
@@ -25,8 +26,27 @@ impl Attachment {
         let progress = pipeline.authorize(self.durable.is_some(), |message, since, token, is_resent| {
             self.authorize_late(message, since, token.copied(), is_resent)
         });
+        if progress.is_pending() {
+            self.ask_ahead(pipeline.unauthorized());
+        }
         self.publisher.get_or_insert_default().has_unauthorized = progress.is_pending();
         self.pipeline = Some(pipeline);
+    }
+
+    /// Asks the authorization service about the messages that wait behind an undecided one.
+    fn ask_ahead<'a>(&self, waiting: impl Iterator<Item = &'a Message>) {
+        let Ownership { context, mailbox, .. } = &self.ownership;
+        let client = mailbox.permissions();
+        let Some(service) = client.service().filter(|service| service.is_asking(Waiter::Pipeline)) else {
+            return;
+        };
+        let questions = waiting.take(service.lookahead()).filter_map(|message| {
+            let (topic, qos, retain) = (message.topic(), message.qos(), message.retain());
+            let is_open = reserved(client.client_id(), topic).is_none()
+                && !client.query(&context.local.rules, |acl| acl.at(qos).decides_publish(topic, retain))?;
+            is_open.then(|| (Operation::Publish { qos, retain }, strip_delay_prefix(topic)))
+        });
+        service.ask_ahead(context, mailbox, questions);
     }
 
     /// Decides on a message that has waited in the pipeline; see [`Pipeline::authorize`](crate::publish::Pipeline::authorize).
@@ -115,7 +135,10 @@ impl Attachment {
         let decided = &mut self.publisher.get_or_insert_default().request;
         for topic in topics().into_iter().skip(decided.len()) {
             let mut decision = Decision::Ignore;
-            if client.query(&context.local.rules, |acl| acl.decides_publish(&topic, false)) == Some(false) {
+            if client
+                .query(&context.local.rules, |acl| acl.at(QoS::AtLeastOnce).decides_publish(&topic, false))
+                == Some(false)
+            {
                 let question = (Operation::Publish { qos: QoS::AtLeastOnce, retain: false }, &*topic);
                 let answer =
                     ready!(service.poll(context, mailbox, Waiter::Request, question, Instant::now()));
@@ -139,8 +162,11 @@ impl Attachment {
             None => Decision::Ignore,
         };
         rules.version() == 0
-            || self.permissions().query(rules, |acl| decision.allows(|| acl.may_publish(topic, false)))
-                == Some(true)
+            || self.permissions().query(rules, |acl| {
+                decision.allows(|| {
+                    acl.may_publish(topic, false) || acl.at(QoS::AtLeastOnce).may_have_will(topic, false)
+                })
+            }) == Some(true)
     }
 
     /// Forgets the decisions about the current request.

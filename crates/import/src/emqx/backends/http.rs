@@ -66,6 +66,7 @@ fn request(
         settings.check_placeholders(template)?;
     }
     let request = RequestSettings { url, headers: &headers, body: &body, ..RequestSettings::default() };
+    request.unbound().map_or(Ok(()), |problem| Err(format!("its request is not supported ({problem})")))?;
     RequestTemplate::parse(&request, purpose)
         .map_err(|error| format!("its request is not supported ({error})"))?;
     let mut part =

@@ -20,6 +20,9 @@ use crate::tree::Value;
 
 /// The reason why PostgreSQL cannot follow HTTP in a chain.
 pub(super) const AFTER_HTTP: &str = "it follows an HTTP service, which zwerm asks last";
+const ROW_DIFFERENCES: &str = "Rows apply to the topics of a subscription, and not to the text of its filter. One that they allow only in \
+    part is denied, or delivers only that part if the policy has wide_subscriptions = \"filter\". For a topic that begins with $, a \
+    leading wildcard always matches in a row that denies, and + never does in one that allows. A row with a $share prefix is invalid.";
 
 /// The backends that have been imported so far.
 #[derive(Debug, Default)]
@@ -45,6 +48,10 @@ impl External {
             Some("http") => self.http.add_login(http::login(authenticator, settings)?, listeners)?,
             _ => self.postgres.add_login(postgres::login(authenticator, settings)?, listeners)?,
         }
+        if ["${username}", "${clientid}"].iter().all(|placeholder| mentions(authenticator, placeholder)) {
+            let explanation = "A client without a user name is not looked up, because this authenticator also uses ${username}.";
+            report.note(Severity::Differs, &settings.location(authenticator), "authentication", explanation);
+        }
         self.record(authenticator, settings, report);
         Ok(())
     }
@@ -60,7 +67,10 @@ impl External {
         match source.text_of("type") {
             Some("http") => self.http.add_acl(http::acl(source, settings)?)?,
             _ if self.http.has_acl() => return Err(AFTER_HTTP.to_owned()),
-            _ => self.postgres.add_acl(postgres::acl(source, settings)?)?,
+            _ => {
+                self.postgres.add_acl(postgres::acl(source, settings)?)?;
+                report.note(Severity::Differs, &settings.location(source), "ACL rows", ROW_DIFFERENCES);
+            }
         }
         self.record(source, settings, report);
         Ok(())
@@ -115,4 +125,10 @@ fn check_unconditional(source: &Value) -> Result<(), String> {
         return Err("zwerm cannot evaluate its precondition".to_owned());
     }
     Ok(())
+}
+
+/// Returns whether a text in a value contains `part`.
+fn mentions(value: &Value, part: &str) -> bool {
+    value.text().is_some_and(|text| text.contains(part))
+        || value.members().is_some_and(|members| members.values().any(|member| mentions(member, part)))
 }

@@ -43,6 +43,9 @@ pub(super) fn acl(source: &Value, settings: &Settings) -> Result<Part<Database>,
     part.set("acl_query", query(source, Purpose::AclRows, settings)?);
     // The roles have the later sources and no_match.
     part.set("acl_no_match", "continue");
+    if !settings.wildcards_match_system_topics() {
+        part.set("acl_strict_wildcards", true);
+    }
     part.set("acl_refresh", settings.acl_cache_s().unwrap_or(60).max(1));
     Ok(part)
 }
@@ -50,6 +53,7 @@ pub(super) fn acl(source: &Value, settings: &Settings) -> Result<Part<Database>,
 fn query<'a>(source: &'a Value, purpose: Purpose, settings: &Settings) -> Result<&'a str, String> {
     let query = source.text_of("query").map(str::trim).ok_or("it has no query")?;
     Query::parse(query, QueryFormat::Emqx, purpose)
+        .and_then(|parsed| parsed.unbound.map_or(Ok(()), Err))
         .map_err(|problem| format!("its query is not supported ({problem})"))?;
     settings.check_placeholders(query)?;
     Ok(query)

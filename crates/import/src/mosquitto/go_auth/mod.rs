@@ -93,6 +93,11 @@ impl GoAuth {
             options.note(Severity::Access, "backends", explanation, report);
         } else if let Some(file) = acl_file {
             rules.read(&settings.existing_path(file)?, users.as_ref(), report)?;
+            if rules.has_permissions() {
+                let explanation = "The plugin compared the whole filter of a shared subscription, including $share/GROUP/, with these \
+                                   rules. zwerm ignores that prefix, so a user who may read a topic can also join its groups.";
+                report.note(Severity::Access, &file.location, &file.line, explanation);
+            }
             if http.acl && rules.has_permissions() {
                 let explanation = "These rules have no effect, because a denial by the HTTP service is final in zwerm. Let the \
                                    service allow their topics.";

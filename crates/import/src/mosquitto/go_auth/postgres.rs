@@ -44,6 +44,10 @@ pub(super) fn add(
         let explanation = "The rows are loaded when a client connects. Changes apply after auth.postgres.acl_refresh seconds, or \
                            after `zwerm ctl acl clear-cache`.";
         options.note(Severity::Differs, "pg_aclquery", explanation, report);
+        let explanation = "A subscription needs rows that cover all of its topics, so the row a/+ does not allow a/#. A shared one \
+                           needs a row with its $share prefix, as in the plugin, and also permission to read all of its topics. \
+                           A level + matches nothing that begins with $, except $share.";
+        options.note(Severity::Differs, "pg_aclquery", explanation, report);
     }
     backends.sections.push(section);
     Ok(())
@@ -52,6 +56,7 @@ pub(super) fn add(
 fn query<'a>(options: Options<'a>, name: &str, purpose: Purpose) -> Result<&'a str, String> {
     let query = options.required(name)?;
     Query::parse(query, QueryFormat::GoAuth, purpose)
+        .and_then(|parsed| parsed.unbound.map_or(Ok(()), Err))
         .map_err(|problem| format!("{name} is not supported ({problem})"))?;
     Ok(query)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use zwerm_access::{ANONYMOUS, EVERYONE, Policy, Role, Rule};
+use zwerm_access::{Client, Policy, Role, Rule};
 use zwerm_api_types::{AclTestRequest, RuleObject};
 
 use crate::access::show;
@@ -13,13 +13,7 @@ fn roles<'a>(
     policy: &'a Policy,
     request: &'a AclTestRequest,
 ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Role>)> {
-    let own = match &request.user {
-        Some(name) => policy.users.get(name.as_str()).map_or(&[][..], |user| &user.roles),
-        None => &[],
-    };
-    let anonymous = request.user.is_none().then_some(ANONYMOUS);
-    let names = own.iter().map(String::as_str).chain(anonymous).chain([EVERYONE]);
-    names.filter_map(|name| policy.roles.get_key_value(name))
+    policy.roles_of(&Client { user: request.user.as_deref(), ..Client::default() })
 }
 
 const CLIENT_ID: &str = "client_id";
