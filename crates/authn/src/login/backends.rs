@@ -55,10 +55,16 @@ impl LoginChain {
     }
 
     /// Returns whether a backend can identify a client that has no user name.
-    pub(super) fn logs_in_without_name(&self, client_id: &str) -> bool {
-        !client_id.is_empty()
+    pub(super) fn logs_in_without_name(&self, connect: &Connect) -> bool {
+        !connect.client_id.is_empty()
             && (self.postgres().is_some_and(|postgres| postgres.ignores_user_name())
-                || self.http().is_some_and(|service| service.ignores_user_name()))
+                || self.asks_service_without_name(connect))
+    }
+
+    /// A service denies an unknown client ID like a wrong password, so it is not asked about a client that wants to be anonymous.
+    fn asks_service_without_name(&self, connect: &Connect) -> bool {
+        (connect.password.is_some() || !self.authenticator.allows_anonymous())
+            && self.http().is_some_and(|service| service.ignores_user_name())
     }
 
     /// Authenticates a name that is in no user list, or a client without a name. [`Denial::Anonymous`] means that no backend
@@ -92,10 +98,9 @@ impl LoginChain {
                 return Ok(Login::from_account(postgres, account, client).await?);
             }
         }
-        let Some(service) = self
-            .http()
-            .filter(|service| service.has_login() && (user.is_some() || service.ignores_user_name()))
-        else {
+        let Some(service) = self.http().filter(|service| {
+            service.has_login() && (user.is_some() || self.asks_service_without_name(connect))
+        }) else {
             if user.is_none() && self.authenticator.allows_anonymous() {
                 return Err(Denial::Anonymous);
             }

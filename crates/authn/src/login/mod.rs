@@ -204,8 +204,7 @@ impl LoginChain {
                 return Box::pin(self.log_in_with_backends(connect, peer)).await;
             }
         }
-        let wants_login = connect.password.is_some() || !self.authenticator.allows_anonymous();
-        if !has_name && !is_authenticated && wants_login && self.logs_in_without_name(&connect.client_id) {
+        if !has_name && !is_authenticated && self.logs_in_without_name(connect) {
             match Box::pin(self.log_in_with_backends(connect, peer)).await {
                 Err(Denial::Anonymous) => {}
                 outcome => return outcome,

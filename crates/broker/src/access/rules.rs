@@ -44,6 +44,8 @@ pub(crate) struct Rules {
     decision_generation: AtomicU64,
     /// The room for the decisions of all clients.
     pub(super) cache_budget: CacheBudget,
+    /// Whether the authorization service may have denied an existing subscription of a connected client.
+    pub(crate) has_denied_subscriptions: AtomicBool,
 }
 
 /// One version of the policy in compiled form.

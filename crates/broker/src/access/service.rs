@@ -325,6 +325,21 @@ impl ServiceClient {
         }
     }
 
+    /// Returns whether the service has denied an existing subscription.
+    pub(crate) fn denies(&self, filter: &TopicFilter) -> bool {
+        self.state
+            .lock()
+            .subscriptions
+            .get(filter)
+            .is_some_and(|known| known.decision == Some(Decision::Deny))
+    }
+
+    pub(crate) fn denied_subscriptions(&self) -> Vec<(TopicFilter, QoS)> {
+        let state = self.state.lock();
+        let denied = state.subscriptions.iter().filter(|(_, known)| known.decision == Some(Decision::Deny));
+        denied.map(|(filter, known)| (filter.clone(), known.qos)).collect()
+    }
+
     pub(crate) fn subscriptions(&self) -> Vec<(TopicFilter, QoS)> {
         self.state.lock().subscriptions.iter().map(|(filter, known)| (filter.clone(), known.qos)).collect()
     }

@@ -5,6 +5,7 @@
 //! also marks fully allowed subscriptions, so that delivery can skip their checks. Start at [`review`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -21,21 +22,25 @@ use crate::subscribe::reauthorize;
 const BATCH_SIZE: usize = 1_000;
 /// The number of clients about which the authorization service is asked at once.
 const CONCURRENT_CLIENTS: usize = 16;
-/// How often the expired decisions of idle clients are evicted.
-const TRIM_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the node looks for expired decisions that no packet will replace.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reviews all clients at every change, until the cluster stops.
 pub(crate) async fn review(context: &ClientContext) {
+    tokio::select! {
+        biased;
+        () = review_changes(context) => {}
+        () = expire_decisions(context) => {}
+    }
+}
+
+async fn review_changes(context: &ClientContext) {
     loop {
-        // All are cancel safe.
+        // Both are cancel safe.
         tokio::select! {
             biased;
             () = context.cluster.control.access_changed() => {}
             () = context.local.rules.users_changed.notified() => {}
-            () = tokio::time::sleep(TRIM_INTERVAL) => {
-                trim_caches(context).await;
-                continue;
-            }
         }
         review_clients(context).await;
         review_subscriptions(context).await;
@@ -46,6 +51,37 @@ pub(crate) async fn review(context: &ClientContext) {
 pub(super) fn disconnect_if_excluded(mailbox: &Mailbox, rules: &Rules) {
     if let Some(reason) = mailbox.permissions().disconnect_reason(rules) {
         mailbox.kick(reason);
+    }
+}
+
+async fn expire_decisions(context: &ClientContext) {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        trim_caches(context).await;
+        review_denials(context).await;
+    }
+}
+
+/// Asks again about the subscriptions whose denial has expired, because an outage may have caused it.
+async fn review_denials(context: &ClientContext) {
+    let rules = &context.local.rules;
+    if !rules.has_denied_subscriptions.swap(false, Ordering::AcqRel) {
+        return;
+    }
+    let denied = |mailbox: &Mailbox| {
+        mailbox.permissions().service().map(ServiceClient::denied_subscriptions).unwrap_or_default()
+    };
+    let clients = context.clients.matching(|mailbox| !denied(mailbox).is_empty());
+    let reviews = stream::iter(clients).map(|mailbox: Arc<Mailbox>| async move {
+        let before = denied(&mailbox);
+        let outcome =
+            reauthorize(mailbox.permissions(), rules, context.cluster.now_ms(), before.clone()).await;
+        rules.has_denied_subscriptions.fetch_or(outcome.is_err(), Ordering::AcqRel);
+        denied(&mailbox) != before
+    });
+    let changes: Vec<_> = reviews.buffer_unordered(CONCURRENT_CLIENTS).collect().await;
+    if changes.contains(&true) {
+        rules.review_logins();
     }
 }
 

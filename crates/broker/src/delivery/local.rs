@@ -355,7 +355,8 @@ impl LocalSessions {
             }
             let Some(since) = mailbox.idle_since() else { return false };
             let idle = now.saturating_duration_since(since);
-            let too_long = idle >= self.stall_timeout && idle >= self.stall_timeout + lost_time(since);
+            let timeout = mailbox.stall_timeout(self.stall_timeout);
+            let too_long = idle >= timeout && idle >= timeout + lost_time(since);
             if too_long && mailbox.kick(ReasonCode::QuotaExceeded) {
                 self.count_slow(mailbox);
             }

@@ -127,8 +127,8 @@ pub(crate) struct Mailbox {
     permissions: ClientPermissions,
     /// The limits, in messages and in bytes.
     limits: (usize, usize),
-    /// The limit on messages that it would have without a role.
-    node_messages: u32,
+    /// The limits that it would have without a role.
+    node_limits: [u32; 2],
     queue: Mutex<Queue>,
     notifier: Notifier,
     not_full: Notify,
@@ -151,7 +151,8 @@ impl Mailbox {
             attached_at: Instant::now(),
             permissions: ClientPermissions::default(),
             limits: (limits.messages, limits.bytes),
-            node_messages: u32::try_from(limits.messages).unwrap_or(u32::MAX),
+            node_limits: [limits.messages, limits.bytes]
+                .map(|limit| u32::try_from(limit).unwrap_or(u32::MAX)),
             queue: Mutex::default(),
             notifier,
             not_full: Notify::new(),

@@ -1,6 +1,8 @@
 //! Asks a client's authorization service about its subscriptions: at SUBSCRIBE, when its session is resumed, and when the
 //! decisions are cleared.
 
+use std::sync::atomic::Ordering;
+
 use futures::{StreamExt as _, stream};
 use tokio::time::Instant;
 use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, TopicFilter};
@@ -35,7 +37,8 @@ fn record_denial(client: &ClientPermissions, rules: &Rules, now_ms: u64, filter:
     });
 }
 
-/// Asks once about existing subscriptions, and stops at the first failure. A denied one stays, and delivers nothing.
+/// Asks once about existing subscriptions, and stops at the first failure. A denied one stays, and delivers nothing until
+/// the service allows it again.
 pub(crate) async fn reauthorize(
     client: &ClientPermissions,
     rules: &Rules,
@@ -45,10 +48,12 @@ pub(crate) async fn reauthorize(
     let Some(service) = client.service() else { return Ok(()) };
     let requests = stream::iter(subscriptions).map(|(filter, qos)| async move {
         let decision = decide(client, rules, &filter, qos, Instant::now()).await?;
-        if decision == Some(Decision::Deny) {
+        let is_denied = decision == Some(Decision::Deny);
+        if is_denied && !service.denies(&filter) {
             record_denial(client, rules, now_ms, &filter, SERVICE_DENIES);
         }
         if service.set_subscription(&filter, qos, decision) {
+            rules.has_denied_subscriptions.fetch_or(is_denied, Ordering::AcqRel);
             return Ok(());
         }
         record_denial(client, rules, now_ms, &filter, INVALID_IN_RULE);

@@ -1,5 +1,6 @@
 //! A tenant whose subscriber acknowledges nothing, while messages for it keep coming. `isolation.rs` runs others beside it.
 
+use zwerm_fixture::until;
 use zwerm_wire::{Connect, Packet, Protocol, QoS};
 
 use crate::acl::set_policy;
@@ -49,12 +50,12 @@ impl Flood {
         let username = (!topic.contains("bob")).then(|| "bob".into());
         let (mut publisher, _) =
             Client::connect(server, Connect { username, ..durable(Protocol::V311, "flood") }).await;
-        // Only the tenant's own publisher waits for its subscriber, and not if that has the limits of a role.
-        let is_held = (limits, topic, qos) == ("", "x", QoS::AtLeastOnce);
+        // Only the tenant's own publisher waits for its subscriber.
+        let is_held = (topic, qos) == ("x", QoS::AtLeastOnce);
         for first in (1..=messages).step_by(MAILBOX.into()) {
             let burst = first..first + MAILBOX;
             publisher.send_all(burst.map(|number| Packet::Publish(publish(topic, "", qos, number)))).await;
-            let mut unfinished = if is_held && first > 1 { 0 } else { MAILBOX };
+            let mut unfinished = if is_held { 0 } else { MAILBOX };
             while unfinished > 0 {
                 match publisher.next().await {
                     Packet::PubRec(received) => publisher.send(Packet::PubRel(received)).await,
@@ -62,6 +63,7 @@ impl Flood {
                 }
             }
         }
+        until("the mailbox is full", || broker.counters().queued.get() > MAILBOX.into()).await;
         wait_for_outboxes(server).await;
 
         let is_kicked = !is_held && messages > 3 * MAILBOX;

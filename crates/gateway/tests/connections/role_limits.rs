@@ -9,7 +9,7 @@ use zwerm_wire::{Connect, MessageProperties, Packet, Protocol, Publish, QoS, Rea
 use crate::acl::set_policy;
 use crate::authentication::connack_reason;
 use crate::browser::Browser;
-use crate::client::{Client, Server, durable, publish, subscription, transient};
+use crate::client::{Client, Server, ack, durable, publish, subscription, transient};
 use crate::mounts::{TENANTS, as_user, will};
 
 async fn set_limits(server: &Server, limits: &str) {
@@ -58,6 +58,25 @@ async fn connections_are_limited_per_mount_point() {
 }
 
 #[tokio::test]
+async fn a_subscriber_that_keeps_up_survives_a_burst_above_the_limits_of_its_role() {
+    let server = Server::start_with_mailboxes(10_000).await;
+    set_limits(&server, "max_queued_bytes = 2500, max_queued_messages = 2").await;
+    let mut connect = transient(Protocol::V5, "reader");
+    connect.properties.receive_maximum = 1.try_into().ok();
+    let (mut reader, _) = Client::connect(&server, connect).await;
+    reader.subscribe("a", QoS::AtLeastOnce).await;
+    let (mut publisher, _) = Client::connect(&server, transient(Protocol::V5, "p")).await;
+    for _ in 0..100 {
+        publisher.publish("a", &"x".repeat(1_000)).await;
+    }
+    for _ in 0..100 {
+        let packet_id = reader.next_publish().await.packet_id.unwrap();
+        reader.send(Packet::PubAck(ack(packet_id))).await;
+    }
+    server.shutdown().await;
+}
+
+#[tokio::test]
 async fn properties_count_toward_the_size_of_a_queue() {
     let server = Server::start().await;
     set_limits(&server, "max_queued_bytes = 2500").await;
@@ -82,7 +101,8 @@ async fn properties_count_toward_the_size_of_a_queue() {
         publisher.send(Packet::Publish(message)).await;
         assert!(matches!(publisher.next().await, Packet::PubAck(_)));
     }
-    assert_eq!(server.broker().counters().limited_queues.get(), 1);
+    until("the slow subscriber is disconnected", || server.broker().counters().limited_queues.get() == 1)
+        .await;
     let (mut away, _) = Client::connect(&server, durable(Protocol::V5, "away")).await;
     assert_eq!(away.next_publish().await.payload, "8");
     server.shutdown().await;

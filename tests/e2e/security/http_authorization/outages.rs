@@ -130,6 +130,26 @@ async fn guesses_are_limited_for_a_client_id_whose_denials_could_be_an_outage() 
     cluster.finish().await
 }
 
+#[tokio::test]
+async fn a_subscription_that_was_resumed_during_a_404_delivers_again_afterwards() -> Result<()> {
+    let service = Service::start("status").await?;
+    let cluster = start(1, &service.config("acl_url = 'URL/acl'\nacl_cache = 0")).await?;
+    let connect = async || Device::connect(cluster.mqtt(1), &login("sleeper").durable()).await;
+    assert_eq!(connect().await?.subscribe("news").await?, OK);
+    service.answer("", Answer::Raw(404, ""));
+    let mut sleeper = connect().await?;
+    service.answer("", Answer::Allow);
+    let mut writer = Device::connect(cluster.mqtt(1), &login("writer")).await?;
+    until_ok("a delivery", DEADLINE, async || {
+        writer.publish("news").await?;
+        ensure!(service.count("acl sleeper 1 news") > 0);
+        Ok(())
+    })
+    .await?;
+    assert_eq!(sleeper.receive().await?, "news");
+    cluster.finish().await
+}
+
 /// Connects, and publishes to a topic for which the service fails.
 async fn publish_undecided(cluster: &Cluster, version: Version, qos: QoS) -> Result<Connection> {
     let name = format!("{version:?}{qos:?}");

@@ -164,6 +164,10 @@ async fn a_device_without_a_user_name_logs_in_by_client_id_at_a_standby() -> Res
     let nameless =
         |client_id, password| Connect { username: None, password: Some(password), ..login(client_id) };
     assert_eq!(try_connect(cluster.mqtt(1), &nameless("root", "wrong")).await?, BAD_PASSWORD);
+    for (client_id, expected) in [("root", BAD_PASSWORD), ("stranger", OK)] {
+        let anonymous = Connect { password: None, ..nameless(client_id, "") };
+        assert_eq!(try_connect(cluster.mqtt(1), &anonymous).await?, expected, "{client_id}");
+    }
     for (client_id, expected) in [("root", [OK, OK]), ("pump", [OK, DENIED])] {
         let mut device = Device::connect(cluster.mqtt(1), &nameless(client_id, PASSWORD)).await?;
         assert_eq!(

@@ -1,16 +1,20 @@
 //! Decides who bears the cost of a full mailbox.
 //!
 //! Usually, its publishers wait. A publisher that serves several tenants would then wait for the slowest, and so would a shard's
-//! outbox. Nobody therefore waits for a client whose role limits its queue, and only its own tenant waits for a mounted one.
+//! outbox. Only its own tenant therefore waits for a mounted client, and nobody for another one whose role limits its queue.
 //! Such a client may exceed its limits for a burst, and is disconnected if that lasts or goes too far.
+
+use std::time::Duration;
 
 use zwerm_access::Mount;
 
 use super::Mailbox;
 use crate::message::Message;
 
-/// How many times its limits a mailbox may hold of messages that nobody waits for.
+/// From how many times its limits a mailbox is far above them.
 const BURST_FACTOR: usize = 2;
+/// How much sooner a client times out while it is far above its limit on bytes.
+const BURST_TIMEOUT_DIVISOR: u32 = 10;
 
 impl Mailbox {
     /// Returns whether a role of the client limits its queue.
@@ -22,15 +26,24 @@ impl Mailbox {
     /// Returns whether the publisher of a message waits while this mailbox is full.
     #[cold]
     pub(super) fn holds_back(&self, message: &Message) -> bool {
-        let is_own = |mount| {
-            message.origin().is_none() && Mount::split_client_id(message.publisher()).0 == Some(mount)
-        };
-        !self.has_role_limit() && self.permissions.mount().is_none_or(is_own)
+        match self.permissions.mount() {
+            Some(mount) => {
+                message.origin().is_none() && Mount::split_client_id(message.publisher()).0 == Some(mount)
+            }
+            None => !self.has_role_limit(),
+        }
     }
 
-    /// Returns whether a burst has gone too far. A role's limit on messages is often far below a publisher's window, so the
-    /// node's applies here.
+    /// Returns whether a burst has gone too far. A role's limits are often far below what a publisher sends before even a fast
+    /// subscriber can react, so those of the node apply here.
     pub(super) fn is_overrun(&self, (messages, bytes): (usize, usize)) -> bool {
-        messages / BURST_FACTOR >= self.node_messages as usize || bytes / BURST_FACTOR >= self.limits.1
+        let [max_messages, max_bytes] = self.node_limits;
+        messages / BURST_FACTOR >= max_messages as usize || bytes / BURST_FACTOR >= max_bytes as usize
+    }
+
+    /// Returns how long the client may stay above its limits, given the time that is `usual`.
+    pub(crate) fn stall_timeout(&self, usual: Duration) -> Duration {
+        let is_far_above = self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits.1;
+        if is_far_above { usual / BURST_TIMEOUT_DIVISOR } else { usual }
     }
 }
