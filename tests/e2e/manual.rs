@@ -2,5 +2,6 @@
 
 mod metrics_reference;
 mod pub_sub;
+mod recipes;
 mod tutorial;
 mod up;

@@ -24,6 +24,11 @@ pub(super) fn current_name<'a>(section: &str, name: &'a str) -> &'a str {
     alias.map_or(name, |(_, _, current)| current)
 }
 
+/// Returns the section and the deprecated name of each key that has one.
+pub(super) fn deprecated() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ALIASES.into_iter().map(|(section, name, _)| (section, name))
+}
+
 /// Returns the alias of the key with this current name, if it has one.
 fn alias_of(section: &str, current: &str) -> Option<Alias> {
     ALIASES.into_iter().find(|alias| (alias.0, alias.2) == (section, current))

@@ -14,6 +14,7 @@ mod jwt;
 mod keys;
 mod load;
 mod log_filter;
+mod misspelled;
 mod one_or_more;
 mod show;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use error::{ConfigError, Origin};
 pub use jwt::{ANY_AUDIENCE, jwks_url};
 pub use load::{Override, Sources};
 pub use log_filter::{log_filter, log_level_warning};
+pub use misspelled::misspelled_variables;
 pub use one_or_more::OneOrMore;
 pub use show::reference;
 pub use value::{ByteSize, FileMode, PeerPlaintext, Seconds, SpaceAmount};

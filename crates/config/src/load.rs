@@ -17,7 +17,7 @@ use super::keys::{Key, LISTENER, LISTENER_KEYS, SECTIONS};
 use super::{Config, ConfigError, ListenerConfig, Origin, Value, aliases, check};
 
 /// The prefix of zwerm's environment variables.
-const PREFIX: &str = "ZWERM_";
+pub(super) const PREFIX: &str = "ZWERM_";
 
 /// The sources that a configuration is loaded from.
 #[derive(Debug, Clone, Default)]
@@ -216,7 +216,7 @@ impl Loader {
     /// `ZWERM_PORT` for a service named `zwerm`.
     fn variable(&mut self, name: &OsString, value: &OsString) -> Result<(), ConfigError> {
         let Some(name) = name.to_str() else { return Ok(()) };
-        let Some((section, key)) = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once("__")) else {
+        let Some((section, key)) = split_variable(name) else {
             return Ok(());
         };
         let origin = Origin::Environment(name.to_owned());
@@ -269,6 +269,11 @@ impl Loader {
         self.origins.0.insert(full, origin);
         Ok(())
     }
+}
+
+/// Returns the section and the key that a variable sets, or `None` if it is ignored.
+pub(super) fn split_variable(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix(PREFIX)?.split_once("__")
 }
 
 fn syntax_error(file: &File<'_>, error: &toml::de::Error) -> ConfigError {

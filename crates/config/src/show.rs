@@ -73,7 +73,8 @@ This page lists every configuration key. For examples, see [Listeners and TLS](.
 A node reads each value from the first of these sources that sets it:
 
 1. A flag of `zwerm serve` (`--set mqtt.max_inflight=64`, or one of the shorthand flags in `zwerm serve --help`).
-2. An environment variable of the form `ZWERM_SECTION__KEY` (`ZWERM_MQTT__MAX_INFLIGHT=64`).
+2. An environment variable of the form `ZWERM_SECTION__KEY` (`ZWERM_MQTT__MAX_INFLIGHT=64`). One without the double
+   underscore is ignored, with a warning if it resembles a key.
 3. The TOML file given with `--config`.
 4. The default.
 

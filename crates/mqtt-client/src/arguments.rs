@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The options for connecting to a broker.
 #[derive(Debug, Args)]
 pub(super) struct ConnectArguments {
-    /// Host of the broker [default: 127.0.0.1]
+    /// Host of the broker, or several nodes to try in turn, as in a,b,c:1884 [default: 127.0.0.1]
     #[arg(short = 'h', long, value_name = "HOST")]
     host: Option<String>,
     /// Port of the broker [default: 1883, or 8883 with TLS]
@@ -86,6 +86,9 @@ pub(super) struct ConnectArguments {
     tls: TlsArguments,
     #[command(flatten)]
     unsupported: UnsupportedArguments,
+    /// Exit when the connection is lost; by default, sub and pub -l connect again
+    #[arg(long)]
+    pub(super) no_reconnect: bool,
     /// Print no errors, except for invalid usage
     #[arg(long)]
     pub(super) quiet: bool,
@@ -154,10 +157,8 @@ impl ConnectArguments {
 
     /// Parses the MQTT 5.0 properties. It is a usage error to set any with another protocol version.
     pub(super) fn properties(&self) -> Result<Properties, UsageError> {
-        if self.protocol() != Protocol::V5
-            && (!self.properties.is_empty() || self.session_expiry_interval.is_some())
-        {
-            return Err(UsageError("properties and session expiry require MQTT 5.0; use -V 5".to_owned()));
+        if self.protocol() != Protocol::V5 && !self.properties.is_empty() {
+            return Err(UsageError("properties require MQTT 5.0; use -V 5".to_owned()));
         }
         Properties::parse(&self.properties)
     }
@@ -181,8 +182,10 @@ impl ConnectArguments {
             ));
         }
         let mut connect_properties = properties.connect.clone();
-        if let Some(seconds) = self.session_expiry_interval {
-            connect_properties.session_expiry = Some(seconds);
+        match self.session_expiry_interval {
+            Some(_) if self.protocol() != Protocol::V5 => self.warn("-x has no effect without MQTT 5.0"),
+            Some(seconds) => connect_properties.session_expiry = Some(seconds),
+            None => {}
         }
         if self.keep_session && self.protocol() == Protocol::V5 {
             connect_properties.session_expiry.get_or_insert(u32::MAX);
@@ -214,12 +217,22 @@ impl ConnectArguments {
         }))
     }
 
+    /// Returns at least one host, and its port if it has its own.
+    pub(super) fn nodes(&self) -> Vec<Node<'_>> {
+        let hosts = self.host.as_deref().or(self.url.as_ref().map(|url| url.host.as_str()));
+        hosts.unwrap_or("127.0.0.1").split(',').map(split_port).collect()
+    }
+
     /// Connects and waits for a successful CONNACK.
-    pub(super) async fn open(&self, connect: Connect) -> anyhow::Result<(Client<Box<dyn Stream>>, ConnAck)> {
+    pub(super) async fn open(
+        &self,
+        (host, port): Node<'_>,
+        connect: Connect,
+    ) -> anyhow::Result<(Client<Box<dyn Stream>>, ConnAck)> {
         let url = self.url.as_ref();
         let with_tls = self.tls.is_enabled() || url.is_some_and(|url| url.tls);
-        let host = self.host.as_deref().or(url.map(|url| url.host.as_str())).unwrap_or("127.0.0.1");
-        let port = self.port.or(url.and_then(|url| url.port)).unwrap_or(if with_tls { 8883 } else { 1883 });
+        let port =
+            port.or(self.port).or(url.and_then(|url| url.port)).unwrap_or(if with_tls { 8883 } else { 1883 });
         let tls = if with_tls { Some(self.tls.connector()?) } else { None };
         let tracer = self.debug.then(|| PacketTracer { id: connect.client_id.to_string() });
         let (mut client, connack) = open(&self.socket, host, port, tls, tracer, connect).await?;
@@ -228,6 +241,15 @@ impl ConnectArguments {
         }
         Ok((client, connack))
     }
+}
+
+/// A host, and perhaps a port.
+type Node<'a> = (&'a str, Option<u16>);
+
+/// An IPv6 address needs brackets to have a port.
+fn split_port(node: &str) -> Node<'_> {
+    let parts = node.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
+    parts.and_then(|(host, port)| Some((host, Some(port.parse().ok()?)))).unwrap_or((node, None))
 }
 
 /// Connects to a host and port, and waits for a successful CONNACK.
@@ -260,5 +282,16 @@ pub(super) async fn open(
     match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
         Ok(opened) => opened,
         Err(_) => anyhow::bail!("connecting to {address} timed out after {CONNECT_TIMEOUT:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_node_can_have_its_own_port() {
+        assert_eq!(
+            ["a", "a:1884", "::1", "[::1]", "[::1]:1884"].map(super::split_port),
+            [("a", None), ("a", Some(1884)), ("::1", None), ("[::1]", None), ("[::1]", Some(1884))]
+        );
     }
 }

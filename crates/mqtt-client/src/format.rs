@@ -162,7 +162,13 @@ fn escaped(letter: Option<char>) -> Result<u8, String> {
 }
 
 fn time(letter: char) -> Result<String, String> {
-    let format = format!("%{letter}");
+    // These depend on the locale, and Mosquitto's clients use that of C.
+    let format = match letter {
+        'c' => "%a %b %e %H:%M:%S %Y".to_owned(),
+        'r' => "%I:%M:%S %p".to_owned(),
+        'x' => "%m/%d/%y".to_owned(),
+        _ => format!("%{letter}"),
+    };
     strtime::format(&format, &ZonedDateTime::now()).map_err(|_| format!("unknown time field @{letter}"))?;
     Ok(format)
 }
@@ -387,6 +393,7 @@ mod tests {
                 "0000000007|7         |00007|    1|1|text/plain|text|20",
             ),
             ("%I|%U", "2026-12-20T17:15:07+0100|1797783307.052583860"),
+            ("@c|@r|@x|@X", "Sun Dec 20 17:15:07 2026|05:15:07 PM|12/20/26|17:15:07"),
             ("@Y-@m-@dT@H:@M:@S.@N@z|@@|%%", "2026-12-20T17:15:07.052583860+0100|@|%"),
             ("\\n\\t\\r\\0\\a\\e\\v\\\\", "\n\t\r\0\u{7}\u{1b}\u{b}\\"),
             (

@@ -12,6 +12,7 @@ mod format;
 mod pretty;
 mod properties;
 mod publish;
+mod reconnect;
 mod removal;
 mod retained;
 mod size_refusal;

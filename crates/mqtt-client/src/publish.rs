@@ -2,21 +2,22 @@
 //!
 //! Start at [`run`]. [`send`] is the part that is independent of the command line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Stdin, stdin};
 use zwerm_terminal::UsageError;
-use zwerm_wire::{Ack, ConnAck, MessageProperties, Packet, PacketId, Publish, QoS, TopicName};
+use zwerm_wire::{Ack, ConnAck, MessageProperties, Packet, PacketId, Publish, QoS, ReasonCode, TopicName};
 
 use super::arguments::{ConnectArguments, qos};
 use super::client::{Client, ClientError, describe_reason};
+use super::reconnect::Dialer;
 use super::source::Source;
 use super::unsupported;
 
@@ -24,6 +25,8 @@ use super::unsupported;
 const MAX_INFLIGHT: u16 = 1_000;
 /// The size of the output buffer, in bytes, at which no further message is encoded.
 pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// How often a message is sent again. An MQTT 3.x broker can reject it only by closing the connection.
+const MAX_RETRIES: u32 = 10;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -137,8 +140,11 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
         max_inflight: NonZeroU16::new(arguments.max_inflight),
     };
     let mut source = arguments.source().await?;
-    let (client, connack) = arguments.connect.open(connect).await?;
-    send(client, &connack, &template, &mut source).await
+    let mut dialer = Dialer::new(&arguments.connect, connect);
+    let opened = dialer.open().await?;
+    let reopen =
+        async |error| if arguments.what.stdin_line { dialer.reopen(error).await } else { Err(error) };
+    send(opened, reopen, &template, &mut source).await
 }
 
 /// What all messages of one run have in common.
@@ -168,9 +174,9 @@ impl Template {
         Ok(())
     }
 
-    fn message(&self, payload: Bytes, packet_id: Option<PacketId>) -> Packet {
+    fn message(&self, payload: Bytes, packet_id: Option<PacketId>, dup: bool) -> Packet {
         Packet::Publish(Publish {
-            dup: false,
+            dup,
             qos: self.qos,
             retain: self.retain,
             packet_id,
@@ -183,10 +189,11 @@ impl Template {
     }
 }
 
-/// Sends every payload of `source`, waits for all acknowledgements and disconnects.
+/// Sends every payload of `source`, waits for all acknowledgements and disconnects. After a failure, it continues on the
+/// connection that `reopen` returns.
 pub(super) async fn send<S, R>(
-    mut client: Client<S>,
-    connack: &ConnAck,
+    (mut client, mut connack): (Client<S>, ConnAck),
+    mut reopen: impl AsyncFnMut(anyhow::Error) -> anyhow::Result<(Client<S>, ConnAck)>,
     template: &Template,
     source: &mut Source<R>,
 ) -> anyhow::Result<()>
@@ -194,27 +201,87 @@ where
     S: AsyncRead + AsyncWrite,
     R: AsyncRead + Unpin,
 {
-    template.check_supported(connack)?;
-    let mut outgoing = Outgoing::new(connack);
-    if let Some(limit) = template.max_inflight {
-        outgoing.window = outgoing.window.min(limit.get());
-    }
-    let mut exhausted = false;
-    while !exhausted || !outgoing.is_done() {
-        let can_send = !exhausted && outgoing.has_capacity() && client.queued() < MAX_OUTPUT_BYTES;
-        tokio::select! {
-            packet = client.step() => if let Some(packet) = packet? { outgoing.handle_ack(packet, &mut client)?; },
-            payload = source.next(), if can_send => match payload.context("cannot read standard input")? {
-                Some(payload) => {
-                    let id = (template.qos != QoS::AtMostOnce).then(|| outgoing.begin(template.qos));
-                    client.queue(&template.message(payload, id))?;
-                }
-                None => exhausted = true,
-            },
+    let mut publisher =
+        Publisher { template, outgoing: Outgoing::new(&connack), sent: VecDeque::new(), retries: 0 };
+    loop {
+        publisher.resume(&mut client, &connack)?;
+        match publisher.send_all(&mut client, source).await {
+            Ok(()) => return Ok(client.finish().await?),
+            Err(error) if publisher.retries >= MAX_RETRIES => {
+                return Err(error.context(format!("a message was not acknowledged in {MAX_RETRIES} retries")));
+            }
+            Err(error) => (client, connack) = reopen(error).await?,
         }
     }
-    client.finish().await?;
-    Ok(())
+}
+
+/// The state of a run that outlives its connections.
+struct Publisher<'a> {
+    template: &'a Template,
+    outgoing: Outgoing,
+    /// The messages in flight, oldest first.
+    sent: VecDeque<(PacketId, Bytes)>,
+    /// How often they were sent again since the last acknowledgment.
+    retries: u32,
+}
+
+impl Publisher<'_> {
+    /// Adopts the limits of a connection, and repeats what the previous one has left in flight.
+    fn resume<S: AsyncRead + AsyncWrite>(
+        &mut self,
+        client: &mut Client<S>,
+        connack: &ConnAck,
+    ) -> anyhow::Result<()> {
+        self.template.check_supported(connack)?;
+        self.outgoing.window =
+            send_window(connack).min(self.template.max_inflight.map_or(u16::MAX, NonZeroU16::get));
+        ensure!(
+            self.sent.is_empty() || connack.session_present || self.template.qos != QoS::ExactlyOnce,
+            "the session has ended with {} QoS 2 messages in flight, which may not have arrived; keep it with -c and -i",
+            self.sent.len()
+        );
+        self.outgoing.has_repeated = !self.sent.is_empty();
+        self.retries += u32::from(self.outgoing.has_repeated);
+        for (id, payload) in &self.sent {
+            client.queue(&match self.outgoing.inflight.get(id) {
+                Some(ExpectedAck::Complete) => Packet::PubRel(Ack::success(*id)),
+                _ => self.template.message(payload.clone(), Some(*id), connack.session_present),
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn send_all<S, R>(&mut self, client: &mut Client<S>, source: &mut Source<R>) -> anyhow::Result<()>
+    where
+        S: AsyncRead + AsyncWrite,
+        R: AsyncRead + Unpin,
+    {
+        let Self { template, outgoing, sent, retries } = self;
+        let mut exhausted = false;
+        while !exhausted || !outgoing.is_done() {
+            let can_send = !exhausted && outgoing.has_capacity() && client.queued() < MAX_OUTPUT_BYTES;
+            tokio::select! {
+                packet = client.step() => if let Some(packet) = packet? {
+                    if let Packet::PubAck(ack) | Packet::PubComp(ack) = &packet
+                        && let Some(at) = sent.iter().position(|(id, _)| *id == ack.packet_id)
+                    {
+                        sent.remove(at);
+                    }
+                    *retries = 0;
+                    outgoing.handle_ack(packet, client)?;
+                },
+                payload = source.next(), if can_send => match payload.context("cannot read standard input")? {
+                    Some(payload) => {
+                        let id = (template.qos != QoS::AtMostOnce).then(|| outgoing.begin(template.qos));
+                        sent.extend(id.map(|id| (id, payload.clone())));
+                        client.queue(&template.message(payload, id, false))?;
+                    }
+                    None => exhausted = true,
+                },
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns how many QoS 1 and 2 messages may be in flight.
@@ -227,6 +294,8 @@ pub(super) struct Outgoing {
     window: u16,
     next: PacketId,
     inflight: BTreeMap<PacketId, ExpectedAck>,
+    /// Whether packets of an earlier connection were sent again.
+    has_repeated: bool,
 }
 
 /// The next acknowledgement expected for a message.
@@ -242,7 +311,12 @@ enum ExpectedAck {
 
 impl Outgoing {
     pub(super) fn new(connack: &ConnAck) -> Self {
-        Self { window: send_window(connack), next: NonZeroU16::MIN, inflight: BTreeMap::new() }
+        Self {
+            window: send_window(connack),
+            next: NonZeroU16::MIN,
+            inflight: BTreeMap::new(),
+            has_repeated: false,
+        }
     }
 
     /// Returns whether every message is acknowledged.
@@ -287,7 +361,9 @@ impl Outgoing {
         if self.inflight.remove(&ack.packet_id) != Some(expected) {
             return Err(ClientError::Unexpected("an unexpected acknowledgment").into());
         }
-        if ack.reason.is_error() {
+        // A repeated PUBREL finds no message if the first one has arrived.
+        if ack.reason.is_error() && !(self.has_repeated && ack.reason == ReasonCode::PacketIdentifierNotFound)
+        {
             let reason_string =
                 ack.properties.as_ref().and_then(|properties| properties.reason_string.as_deref());
             bail!("the broker rejected the message: {}", describe_reason(ack.reason, reason_string));

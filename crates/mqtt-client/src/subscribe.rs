@@ -8,12 +8,12 @@ use std::io::{self, Write};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::{Args, ValueEnum};
 use jiff::ZonedDateTime;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use zwerm_terminal::{TerminationSignals, UsageError};
+use zwerm_terminal::{TerminationSignals, UsageError, note};
 use zwerm_wire::{
     Ack, ConnAck, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, RetainHandling, SubAck, Subscribe,
     SubscribeFilter, SubscribeOptions, TopicFilter, TopicName, Unsubscribe,
@@ -22,6 +22,7 @@ use zwerm_wire::{
 use super::arguments::{ConnectArguments, qos};
 use super::client::{Client, ClientError, describe_reason};
 use super::format::Format;
+use super::reconnect::Dialer;
 use super::removal::Remover;
 use super::unsupported;
 
@@ -35,6 +36,7 @@ const EXAMPLES: &str = "\
 Examples:
   zwerm sub -t 'sensors/#' -v                       all messages under sensors/, with their topics
   zwerm sub -p 1884 -t a -t b -q 2                  two topics on node 2
+  zwerm sub -h node-1,node-2,node-3 -t 'sensors/#'  move to another node when the connection is lost
   zwerm sub -t 'sensors/#' -F '%I %t %p'            with timestamps; %j prints JSON
   zwerm sub -t sensors/1/temp -C 1 -W 5             wait up to five seconds for one message
   zwerm sub -t '$share/workers/jobs' -q 1           share the work with other subscribers
@@ -81,8 +83,11 @@ pub struct Arguments {
     #[arg(short = 'W', value_name = "SECONDS")]
     timeout: Option<u64>,
     /// Exit as soon as -t and -U are acknowledged
-    #[arg(short = 'E', conflicts_with_all = ["count", "retained_only"])]
+    #[arg(short = 'E')]
     end_when_subscribed: bool,
+    /// Has no effect, as in mosquitto_sub; use -D CONNECT receive-maximum to limit the messages in flight
+    #[arg(short = 'M', value_name = "COUNT")]
+    _max_inflight: Option<u16>,
     /// Do not print retained messages
     #[arg(short = 'R', conflicts_with = "retained_only")]
     no_retained: bool,
@@ -175,7 +180,7 @@ impl Arguments {
 /// Prints messages until the count is reached, the timeout expires or a signal arrives.
 ///
 /// # Errors
-/// Fails if the connection fails, a subscription is rejected, or the requested number of messages does not arrive in
+/// Fails if the connection fails for good, all subscriptions are rejected, or the requested number of messages does not arrive in
 /// time.
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let settings = arguments.subscriber_options()?;
@@ -183,7 +188,8 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut signals = TerminationSignals::listen()?;
-    let (client, connack) = arguments.connect.open(connect).await?;
+    let mut dialer = Dialer::new(&arguments.connect, connect);
+    let (client, connack) = dialer.open().await?;
     let print = Printer {
         out: io::stdout(),
         verbose: arguments.verbose,
@@ -194,12 +200,30 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     };
     let mut subscriber = Subscriber::new(client, &connack, settings, print)?;
     let mut is_timed_out = false;
+    let mut is_connected = true;
     // `receive` is cancel-safe.
+    let receive = async {
+        while let Err(error) = subscriber.receive().await {
+            // Another connection would begin the retained messages again.
+            if arguments.retained_only || arguments.remove_retained {
+                return Err(error);
+            }
+            is_connected = false;
+            let (client, connack) = dialer.reopen(error).await?;
+            is_connected = true;
+            subscriber.resume(client, &connack)?;
+        }
+        Ok(())
+    };
     tokio::select! {
-        done = subscriber.receive() => done?,
+        done = receive => done?,
         // An interrupted command must not go on deleting.
         _ = signals.next() => subscriber.remover = None,
         () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => is_timed_out = true,
+    }
+    if !is_connected {
+        ensure!(!is_timed_out, "timed out while reconnecting");
+        return Ok(());
     }
     let seen = subscriber.received;
     tokio::select! {
@@ -262,18 +286,20 @@ impl<W: Write> Printer<W> {
     }
 }
 
-/// Fails if a SUBACK or UNSUBACK rejects one of the filters.
-fn check_reasons<'a>(
+/// Describes the filters that a SUBACK or UNSUBACK rejects.
+fn rejections<'a>(
     request: &str,
     filters: impl Iterator<Item = &'a TopicFilter>,
     answer: &SubAck,
-) -> anyhow::Result<()> {
+) -> impl Iterator<Item = String> {
     let reason_string = answer.properties.as_ref().and_then(|properties| properties.reason_string.as_deref());
-    if let Some((filter, reason)) = filters.zip(&answer.reasons).find(|(_, reason)| reason.is_error()) {
-        let reason = describe_reason(*reason, reason_string);
-        bail!("the broker rejected the {request} {}: {reason}", filter.as_str());
-    }
-    Ok(())
+    filters.zip(&answer.reasons).filter(|(_, reason)| reason.is_error()).map(move |(filter, reason)| {
+        format!(
+            "the broker rejected the {request} {}: {}",
+            filter.as_str(),
+            describe_reason(*reason, reason_string)
+        )
+    })
 }
 
 /// A running subscriber.
@@ -299,34 +325,55 @@ pub(super) struct Subscriber<S, W> {
 impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
     /// Creates a subscriber and queues its SUBSCRIBE and UNSUBSCRIBE.
     pub(super) fn new(
-        mut client: Client<S>,
+        client: Client<S>,
         connack: &ConnAck,
         settings: SubscriberOptions,
         print: Printer<W>,
     ) -> anyhow::Result<Self> {
-        let remover = settings.remove_retained.then(|| Remover::new(connack)).transpose()?;
-        let mut pending_requests = 0;
-        if !settings.subscribe.filters.is_empty() {
-            client.queue(&Packet::Subscribe(settings.subscribe.clone()))?;
-            pending_requests += 1;
-        }
-        if !settings.unsubscribe.filters.is_empty() {
-            client.queue(&Packet::Unsubscribe(settings.unsubscribe.clone()))?;
-            pending_requests += 1;
-        }
-        Ok(Self {
+        let mut subscriber = Self {
             client,
+            remover: settings.remove_retained.then(|| Remover::new(connack)).transpose()?,
             settings,
             print,
             received: 0,
-            pending_requests,
-            remover,
+            pending_requests: 0,
             last_progress: Instant::now(),
             ends_when_idle: false,
             awaiting_pubrel: BTreeMap::new(),
             aliases: BTreeMap::new(),
             ended: false,
-        })
+        };
+        subscriber.queue_requests()?;
+        Ok(subscriber)
+    }
+
+    fn queue_requests(&mut self) -> Result<(), ClientError> {
+        self.pending_requests = 0;
+        if !self.settings.subscribe.filters.is_empty() {
+            self.client.queue(&Packet::Subscribe(self.settings.subscribe.clone()))?;
+            self.pending_requests += 1;
+        }
+        if !self.settings.unsubscribe.filters.is_empty() {
+            self.client.queue(&Packet::Unsubscribe(self.settings.unsubscribe.clone()))?;
+            self.pending_requests += 1;
+        }
+        Ok(())
+    }
+
+    /// Continues on another connection, and subscribes again unless the broker has kept the subscriptions.
+    fn resume(&mut self, client: Client<S>, connack: &ConnAck) -> anyhow::Result<()> {
+        self.client = client;
+        self.aliases.clear();
+        if !connack.session_present {
+            // Their PUBREL will never come.
+            for (topic, publish) in std::mem::take(&mut self.awaiting_pubrel).into_values() {
+                self.show(&topic, &publish)?;
+            }
+        }
+        if !connack.session_present || self.pending_requests > 0 {
+            self.queue_requests()?;
+        }
+        Ok(())
     }
 
     /// Prints messages until an exit condition is met. It is cancel-safe, because each packet is handled without
@@ -367,11 +414,23 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
         match (packet, &mut self.remover) {
             (Packet::SubAck(answer), _) => {
                 let filters = self.settings.subscribe.filters.iter().map(|request| &request.filter);
-                check_reasons("subscription to", filters, &answer)?;
+                let is_useful = !self.settings.end_when_subscribed
+                    && answer.reasons.iter().any(|reason| !reason.is_error());
+                for problem in rejections("subscription to", filters, &answer) {
+                    ensure!(is_useful, problem);
+                    if !self.print.quiet {
+                        note(&problem);
+                    }
+                }
                 self.complete_request();
             }
             (Packet::UnsubAck(answer), _) => {
-                check_reasons("unsubscription from", self.settings.unsubscribe.filters.iter(), &answer)?;
+                if let Some(problem) =
+                    rejections("unsubscription from", self.settings.unsubscribe.filters.iter(), &answer)
+                        .next()
+                {
+                    bail!(problem);
+                }
                 self.complete_request();
             }
             (Packet::Publish(publish), _) => self.handle_publish(publish)?,

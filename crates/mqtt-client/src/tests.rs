@@ -110,7 +110,8 @@ async fn publish_lines(
     lines: &'static str,
 ) -> anyhow::Result<()> {
     let (client, consent) = Client::connect(stream, connect(protocol), None).await?;
-    send(client, &consent, &template(qos), &mut Source::lines(lines.as_bytes())).await
+    send((client, consent), async |error| Err(error), &template(qos), &mut Source::lines(lines.as_bytes()))
+        .await
 }
 
 const ALL: [Protocol; 3] = [Protocol::V31, Protocol::V311, Protocol::V5];
@@ -227,6 +228,27 @@ async fn a_connection_that_ends_before_the_acknowledgement_is_a_failure() {
     };
     let (done, ()) = tokio::join!(publish_lines(stream, Protocol::V5, QoS::AtLeastOnce, "one"), script);
     assert_eq!(done.unwrap_err().to_string(), "the broker closed the connection");
+}
+
+#[tokio::test]
+async fn unacknowledged_lines_are_repeated_on_a_new_session_only_with_qos_1() {
+    for (qos, connections, expected) in
+        [(QoS::AtLeastOnce, 11, "in 10 retries"), (QoS::ExactlyOnce, 2, "1 QoS 2 messages in flight")]
+    {
+        let mut brokers = tokio::task::JoinSet::new();
+        let mut open = async || {
+            let (stream, mut broker) = connection();
+            brokers.spawn(async move {
+                broker.accept(ConnAckProperties::default()).await;
+                broker.recv().await
+            });
+            Ok(Client::connect(stream, connect(Protocol::V5), None).await?)
+        };
+        let first = open().await.unwrap();
+        let done = send(first, async |_| open().await, &template(qos), &mut Source::lines(&b"one"[..])).await;
+        assert!(done.unwrap_err().to_string().contains(expected));
+        assert_eq!(brokers.len(), connections);
+    }
 }
 
 #[tokio::test]
@@ -531,7 +553,9 @@ async fn max_inflight_lowers_the_window() {
     let work = async {
         let (client, connack) = Client::connect(stream, connect(Protocol::V311), None).await.unwrap();
         let template = Template { max_inflight: std::num::NonZeroU16::new(1), ..template(QoS::AtLeastOnce) };
-        send(client, &connack, &template, &mut Source::lines(&b"one\ntwo"[..])).await.unwrap();
+        send((client, connack), async |error| Err(error), &template, &mut Source::lines(&b"one\ntwo"[..]))
+            .await
+            .unwrap();
     };
     tokio::join!(work, script);
 }

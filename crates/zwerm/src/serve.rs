@@ -114,13 +114,19 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return Ok(io::stdout().write_all(zwerm_config::reference().as_bytes())?);
     }
     let config = arguments.load()?;
+    let misspelled = zwerm_config::misspelled_variables(&std::env::vars_os().collect::<Vec<_>>());
     if arguments.check {
-        for warning in zwerm_server::check(&config)? {
+        for warning in misspelled
+            .iter()
+            .map(|problem| format!("warning: {problem}"))
+            .chain(zwerm_server::check(&config)?)
+        {
             let _ = writeln!(io::stderr(), "zwerm: {warning}");
         }
         return Ok(io::stdout().write_all(config.to_string().as_bytes())?);
     }
     zwerm_server::start_logging(&config.log)?;
+    misspelled.iter().for_each(|problem| tracing::warn!("{problem}"));
     // The soft limit is often only 1,024. If it cannot be raised, the node runs with the current limit.
     if let Err(error) = zwerm_bench::raise_open_files() {
         tracing::warn!(%error, "failed to raise the limit of open files; continuing with the current limit");

@@ -199,3 +199,19 @@ async fn each_deprecated_name_is_documented_and_behaves_like_its_current_name() 
     single.finish().await?;
     degraded.finish().await
 }
+
+#[tokio::test]
+async fn a_variable_with_a_single_underscore_is_reported_by_the_check_and_at_startup() -> Result<()> {
+    const REMEDY: &str = "ZWERM_MQTT_ALLOW_ANONYMOUS is ignored; did you mean ZWERM_MQTT__ALLOW_ANONYMOUS?";
+    let mut check = Command::new(zwerm_binary()?);
+    let output = check.args(["serve", "--check"]).env("ZWERM_MQTT_ALLOW_ANONYMOUS", "false").output().await?;
+    ensure!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains(REMEDY),
+        "{output:?}"
+    );
+    let mut cluster = Cluster::configure(1, &["cluster.shards=1"])?;
+    cluster.node_mut(1).set_launcher(&["env", "ZWERM_MQTT_ALLOW_ANONYMOUS=false"]);
+    cluster.run().await?;
+    cluster.node(1).wait_for_log(&["WARN", REMEDY]).await?;
+    cluster.finish().await
+}

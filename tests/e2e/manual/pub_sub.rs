@@ -2,6 +2,7 @@
 //!
 //! Most tests give both clients the same flags, and compare the packets and the output. Start at [`compare`].
 
+mod reconnect;
 mod recorder;
 
 use std::collections::BTreeSet;

@@ -33,6 +33,8 @@ pub(super) fn draft(
     let name = |at: usize| if at == 0 { "users".to_owned() } else { format!("users-{}", at + 1) };
 
     let mut mqtt = limits::section(settings, ports, report)?;
+    // One topic with a control character would disconnect every subscriber that uses libmosquitto.
+    mqtt.set("strict_utf8", true);
     mqtt.set_some("ignore_unauthorized_will", policy.everyone.is_some().then_some(true));
     mqtt.set_some("grant_unauthorized_subscriptions", grants_all_subscriptions.then_some(true));
     let is_common = admissions.windows(2).all(|two| two[0].anonymous == two[1].anonymous);
