@@ -62,9 +62,9 @@ export const age = (ms) => (ms == null ? UNKNOWN : duration(now() - ms));
 /** @param {Value} ms */
 export const ago = (ms) => (ms == null ? UNKNOWN : `${age(ms)} ago`);
 
-/** @param {number | null} ms The time of an expiry, or `null` if there is none. */
+/** @param {Value} ms The time of an expiry, if there is one. */
 export function expiry(ms) {
-  if (ms === null) return "Never";
+  if (ms == null) return "Never";
   return ms > now() ? `In ${duration(ms - now())}` : "Expired";
 }
 
@@ -109,7 +109,7 @@ const LIMIT_FORMATS = {
 
 /**
  * Returns the label and the value of each limit of a role or client.
- * @param {Api.Limits} [limits]
+ * @param {Record<string, number>} [limits]
  * @returns {[string, string][]}
  */
 export const roleLimits = (limits = {}) =>

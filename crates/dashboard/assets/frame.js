@@ -24,7 +24,7 @@ const SECTIONS = /** @type {const} */ ([
 /**
  * @typedef {object} FrameState
  * @property {string} section The entry of the navigation to which the current page belongs.
- * @property {Api.Cluster | null} cluster
+ * @property {Api.ClusterReport | null} cluster
  * @property {number | null} updatedMs When the node last responded.
  * @property {boolean} unreachable
  * @property {string} error Why the last refresh failed, if the node responded with an error.

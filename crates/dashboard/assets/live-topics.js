@@ -108,7 +108,7 @@ const SAME_MESSAGE_MS = 1000;
 
 /**
  * Returns whether a retained message is more recent than the last one that was seen live.
- * @param {Api.StoredMessage} retained
+ * @param {Api.RetainedRow} retained
  * @param {LiveMessage | undefined} live
  */
 export function isNewer(retained, live) {

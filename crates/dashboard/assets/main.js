@@ -74,7 +74,7 @@ function show(loginProblem) {
 
 /** @param {Page} target */
 async function refreshCluster(target) {
-  /** @type {Api.Cluster} */
+  /** @type {Api.ClusterReport} */
   const cluster = await get("cluster");
   setClock(cluster.now_ms);
   state.cluster = cluster;

@@ -2,7 +2,7 @@
 
 import { get, hasStatus, post } from "./api.js";
 
-/** @type {Api.Role[]} */
+/** @type {Api.ApiRole[]} */
 export const ROLES = ["read", "operate", "admin"];
 
 /** @type {Api.Caller | null} */
@@ -32,7 +32,7 @@ export const servingNode = () => (isBalanced ? null : (caller?.node ?? null));
 /** Returns the caller, or `null` if the node requires a login. */
 export const currentCaller = () => caller;
 
-/** @param {Api.Role} role */
+/** @param {Api.ApiRole} role */
 export const can = (role) => caller !== null && ROLES.indexOf(caller.role) >= ROLES.indexOf(role);
 
 /** Asks the node who the caller is. */

@@ -22,7 +22,7 @@ export function bansPage({ params, signal }) {
   const search = input("prefix", { type: "search", placeholder: "Starts with…", value: params.get("prefix") });
   const filters = filterBar(field("Target", search), signal, () => list.restart());
   const reload = () => list.reload();
-  /** @type {ReturnType<typeof pagedList<Api.Ban>>} */
+  /** @type {ReturnType<typeof pagedList<Api.BanRow>>} */
   const list = pagedList({
     noun: "ban",
     read: (after) => get("access/bans", { ...filters.query(), after }),
@@ -50,13 +50,13 @@ export function bansPage({ params, signal }) {
 }
 
 /**
- * @param {Api.Ban[]} bans
+ * @param {Api.BanRow[]} bans
  * @param {number | undefined} base
  * @param {() => unknown} done
  */
 function banTable(bans, base, done) {
-  const nameOf = (/** @type {Api.Ban} */ ban) => Object.values(ban.on)[0];
-  const lift = (/** @type {Api.Ban} */ ban) =>
+  const nameOf = (/** @type {Api.BanRow} */ ban) => Object.values(ban.on)[0];
+  const lift = (/** @type {Api.BanRow} */ ban) =>
     changePolicy({
       title: "Remove ban?",
       changes: () => [{ remove_ban: ban.on }],

@@ -72,7 +72,7 @@ export function clientPage({ params, signal, refresh }) {
   }
 
   async function refreshEvents() {
-    /** @type {Api.Page<Api.ClientEvent>} */
+    /** @type {Api.PageClientEvent} */
     const { items } = await get("clients/-/events", { id });
     render(
       events,

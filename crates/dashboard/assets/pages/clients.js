@@ -16,7 +16,7 @@ const PAGE_SIZE = 50;
 
 export const PROTOCOLS = { mqtt: "MQTT", socketio: "Socket.IO", connector: "Connector" };
 
-/** @param {Api.Client} client */
+/** @param {Api.ClientRow} client */
 export const connectionState = ({ connected }) => (connected ? badge("ok", "Connected") : badge("idle", "Offline"));
 
 /**
@@ -122,7 +122,7 @@ function noClients(query) {
   );
 }
 
-/** @param {Api.Client[]} clients */
+/** @param {Api.ClientRow[]} clients */
 function clientTable(clients) {
   return table(
     "Clients",

@@ -11,12 +11,12 @@ const MARKS = {
   absent: { symbol: "×", label: "Not responding" },
 };
 
-/** @param {Api.Shard} shard */
+/** @param {Api.ShardReport} shard */
 const shortName = ({ group }) => group.replace(/^shard-/, "");
 
 /**
- * @param {Api.Shard} shard
- * @param {Api.Node} node
+ * @param {Api.ShardReport} shard
+ * @param {Api.NodeReport} node
  */
 function replica(shard, node) {
   const found = shard.replicas.find((candidate) => candidate.node === node.id);
@@ -37,9 +37,9 @@ function replica(shard, node) {
   );
 }
 
-/** @param {Api.Cluster} cluster */
+/** @param {Api.ClusterReport} cluster */
 export function shardMap({ nodes, shards }) {
-  const names = (/** @type {Api.Shard[]} */ list) => list.map((shard) => shard.group).join(", ");
+  const names = (/** @type {Api.ShardReport[]} */ list) => list.map((shard) => shard.group).join(", ");
   const moving = shards.filter((shard) => shard.moving);
   const leaderless = shards.filter((shard) => shard.leader === null);
   const hint = "Each column is a replicated group. A small number shows by how many log entries a replica is behind.";

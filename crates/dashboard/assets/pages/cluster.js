@@ -44,7 +44,7 @@ export function clusterPage({ refresh }) {
   };
 }
 
-/** @param {Api.Cluster} cluster */
+/** @param {Api.ClusterReport} cluster */
 function summary({ nodes, quorum, replicas, levels }) {
   const up = nodes.filter((node) => node.state === "up" && !node.suspended && node.status).length;
   const suspended = nodes.filter((node) => node.suspended).length;
@@ -84,7 +84,7 @@ function summary({ nodes, quorum, replicas, levels }) {
 }
 
 /**
- * @param {Api.Cluster} cluster
+ * @param {Api.ClusterReport} cluster
  * @param {() => unknown} done
  */
 function nodeCard({ nodes }, done) {
@@ -121,7 +121,7 @@ function nodeCard({ nodes }, done) {
 }
 
 /**
- * @param {Api.Node} node
+ * @param {Api.NodeReport} node
  * @param {() => unknown} done
  */
 function drainButton({ id, name, status }, done) {

@@ -14,7 +14,7 @@ import { toast } from "../widgets/toast.js";
 export const pathOf = (name) => `connectors/${encodeURIComponent(name)}`;
 
 /**
- * @param {Api.Connector} connector
+ * @param {Api.ConnectorRow} connector
  * @param {() => unknown} done
  */
 export function connectorActions(connector, done) {
@@ -50,7 +50,7 @@ export function connectorActions(connector, done) {
   ];
 }
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 function testConnector({ name, type }) {
   const result = h("div", { class: "result", role: "status" });
   openDialog({

@@ -17,13 +17,13 @@ const ACTIONS = {
 };
 
 /**
- * @param {Api.Connector} connector
+ * @param {Api.ConnectorRow} connector
  * @param {() => unknown} done
  */
-export async function deadLetterCard({ name, dead_letters: total }, done) {
+export async function deadLetterCard({ name, dead_letters: total = 0 }, done) {
   if (total === 0) return null;
   const path = `${pathOf(name)}/dead-letters`;
-  /** @type {{ items: Api.DeadLetter[] } | null} */
+  /** @type {Api.PageQueuedMessage | null} */
   const page = await find(path, { limit: MAX_SHOWN });
   const buttons = Object.entries(ACTIONS).map(([route, { label, consequence, outcome }]) =>
     button(`${label} all`, () =>
@@ -41,10 +41,10 @@ export async function deadLetterCard({ name, dead_letters: total }, done) {
     { key: "dead-letters", bounded: true, title: "Dead letters", hint, tools: can("operate") && buttons },
     table("Dead letters", page?.items ?? [], [
       ["Position", ({ position }) => String(position), "number"],
-      ["Time", (message) => muted(dateTime(message.dead_letter.at_ms))],
+      ["Time", ({ dead_letter: letter }) => letter && muted(dateTime(letter.at_ms))],
       ["Topic", ({ topic }) => code(topic), "literal"],
-      ["Reason", (message) => words(message.dead_letter.reason)],
-      ["Details", (message) => message.dead_letter.detail, "text"],
+      ["Reason", ({ dead_letter: letter }) => letter && words(letter.reason)],
+      ["Details", ({ dead_letter: letter }) => letter?.detail, "text"],
     ]),
   );
 }

@@ -11,7 +11,7 @@ const MIN_RATE_INTERVAL_MS = 2000;
 /** @param {{ state: string }} subject A connector or a worker. */
 export const stateBadge = ({ state }) => badge(TONES[state] ?? "idle", words(state));
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 export const skippedTotal = ({ workers }) => sum(workers.flatMap((worker) => Object.values(worker.skipped)));
 
 /** @typedef {{ delivered: number | null, received: number | null }} Rates Messages per second, if known. */
@@ -20,7 +20,7 @@ export const skippedTotal = ({ workers }) => sum(workers.flatMap((worker) => Obj
 export function rateMeter() {
   /** @type {Map<string, { atMs: number, workers: Api.ConnectorWorker[], rates: Rates }>} */
   const readings = new Map();
-  return (/** @type {Api.Connector} */ { name, workers }) => {
+  return (/** @type {Api.ConnectorRow} */ { name, workers }) => {
     const [atMs, last] = [performance.now(), readings.get(name)];
     if (last && atMs - last.atMs < MIN_RATE_INTERVAL_MS) return last.rates;
     const rate = (/** @type {keyof Rates} */ counter) => {

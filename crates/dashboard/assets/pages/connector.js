@@ -25,7 +25,7 @@ export function connectorPage({ params, refresh }) {
   return {
     element: stack(h("a", { class: "back", href: href("connectors") }, "← All connectors"), content),
     async refresh() {
-      /** @type {Api.Connector | null} */
+      /** @type {Api.ConnectorRow | null} */
       const connector = /^[\w-]+$/.test(name) ? await find(pathOf(name)) : null;
       if (!connector) {
         render(content, heading(name || "Connector"), card({}, empty("search", "There is no such connector")));
@@ -48,7 +48,7 @@ export function connectorPage({ params, refresh }) {
   };
 }
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 function explanation({ state, paused_reason: reason, workers }) {
   if (state === "paused") return notice("info", "It queues messages and delivers none.", [`Reason: ${reason}`]);
   if (state === "unplaced") {
@@ -60,7 +60,7 @@ function explanation({ state, paused_reason: reason, workers }) {
 }
 
 /**
- * @param {Api.Connector} connector
+ * @param {Api.ConnectorRow} connector
  * @param {import("./connector-state.js").Rates} rates
  */
 function counters(connector, rates) {
@@ -85,13 +85,13 @@ function counters(connector, rates) {
       note: [...reasons].join(", ") || "Could not be delivered",
       alert: skippedTotal(connector) > 0,
     },
-    ...(connector.not_queued > 0
+    ...(connector.not_queued
       ? [{ label: "Dropped", value: count(connector.not_queued), note: "With QoS 0, before the queue", alert: true }]
       : []),
   ]);
 }
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 const missingFiles = ({ missing_files: files }) =>
   files.length > 0 &&
   card(
@@ -102,7 +102,7 @@ const missingFiles = ({ missing_files: files }) =>
     ]),
   );
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 const workerCard = ({ workers }) =>
   workers.length > 0 &&
   card(
@@ -130,7 +130,7 @@ const newestFirst = (workers, list) =>
     .flatMap((worker) => list(worker).map((item) => ({ ...item, node: worker.node.name })))
     .sort((a, b) => b.at_ms - a.at_ms);
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 function errorCard({ workers }) {
   const errors = newestFirst(workers, (worker) => worker.recent_errors);
   return (
@@ -146,7 +146,7 @@ function errorCard({ workers }) {
   );
 }
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 function skippedCard({ workers }) {
   const messages = newestFirst(workers, (worker) => worker.recent_skipped);
   return (
@@ -163,7 +163,7 @@ function skippedCard({ workers }) {
   );
 }
 
-/** @param {Api.Connector} connector */
+/** @param {Api.ConnectorRow} connector */
 function definitionCard({ name, type, definition }) {
   const settings = Object.entries({ name, type, ...definition });
   const text = `{\n${settings.map(([key, value]) => `  ${JSON.stringify(key)}: ${JSON.stringify(value)}`).join(",\n")}\n}`;

@@ -21,7 +21,7 @@ export function connectorsPage() {
   return {
     element: stack(heading("Connectors", "Bridges, webhooks and databases that exchange messages"), card({}, list)),
     async refresh() {
-      /** @type {Api.Page<Api.Connector>} */
+      /** @type {Api.PageConnectorRow} */
       const { items } = await get("connectors");
       const rows = items.map((connector) => ({ ...connector, rates: measure(connector) }));
       render(list, rows.length > 0 ? connectorTable(rows) : noConnectors());
@@ -39,7 +39,7 @@ function noConnectors() {
   return empty("connectors", "No connectors yet", text, example);
 }
 
-/** @param {(Api.Connector & { rates: import("./connector-state.js").Rates })[]} connectors */
+/** @param {(Api.ConnectorRow & { rates: import("./connector-state.js").Rates })[]} connectors */
 function connectorTable(connectors) {
   const emphasized = (/** @type {number} */ value) => (value > 0 ? h("strong", {}, count(value)) : muted("0"));
   return table(

@@ -3,13 +3,13 @@
 import { age } from "../format.js";
 import { badge } from "../widgets/status.js";
 
-/** @param {NonNullable<Api.Node["last_suspension"]>} suspension */
+/** @param {NonNullable<Api.NodeReport["last_suspension"]>} suspension */
 function cause({ symptom, peer }) {
   const link = `no link to ${peer ?? "another node"}`;
   return { silence: "no heartbeats", disk: "disk stalled", lag: "lagging", link }[symptom];
 }
 
-/** @param {Api.Node} node */
+/** @param {Api.NodeReport} node */
 export function nodeState(node) {
   if (node.state === "down") return badge("bad", `Down for ${age(node.since_ms)}`);
   if (node.suspended && node.last_suspension) return badge("bad", `Suspended: ${cause(node.last_suspension)}`);

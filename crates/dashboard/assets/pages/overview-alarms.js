@@ -35,7 +35,7 @@ const activeAlarm = (alarm) =>
     ),
   );
 
-/** @param {Api.Cluster} cluster */
+/** @param {Api.ClusterReport} cluster */
 export function healthCard({ health, summary, alarms }) {
   const { tone, label } = HEALTH[health];
   return h(
@@ -58,7 +58,7 @@ export function recentAlarmsCard() {
   return {
     element: card({ title: "Recent alarms", hint, bounded: true }, body),
     async refresh() {
-      /** @type {Api.Page<Api.EndedAlarm>} */
+      /** @type {Api.PagePastAlarm} */
       const { items } = await get("alarms/recent");
       render(
         body,

@@ -82,7 +82,7 @@ function chartOf(title, lines) {
   };
 }
 
-/** @param {Api.Cluster} cluster */
+/** @param {Api.ClusterReport} cluster */
 function keyFigures({ totals, rates }) {
   const drops = Object.entries(totals.drops_per_s).sort(([, a], [, b]) => b - a);
   const large = (/** @type {number} */ value) => (value < 1e6 ? decimal(value) : compact(value));
@@ -108,7 +108,7 @@ function keyFigures({ totals, rates }) {
   ]);
 }
 
-/** @param {Api.Node} node */
+/** @param {Api.NodeReport} node */
 function diskSpace({ status }) {
   const space = status?.storage.space;
   if (!space?.total_bytes) return UNKNOWN;
@@ -117,13 +117,13 @@ function diskSpace({ status }) {
   return [free, " ", muted(`(${count((100 * space.free_bytes) / space.total_bytes)}%)`)];
 }
 
-/** @param {Api.Cluster} cluster */
+/** @param {Api.ClusterReport} cluster */
 function nodeTable({ nodes, shards }) {
-  /** @param {Api.Node} node */
+  /** @param {Api.NodeReport} node */
   function largestLag({ id }) {
     const lags = shards
       .flatMap((shard) => shard.replicas)
-      .flatMap(({ node, lag }) => (node === id && lag !== null ? [lag] : []));
+      .flatMap(({ node, lag }) => (node === id && lag != null ? [lag] : []));
     return lags.length ? Math.max(...lags) : null;
   }
   return table(

@@ -7,12 +7,12 @@ import { changePolicy } from "../widgets/policy-dialog.js";
 /** @import { Values } from "../widgets/form.js" */
 
 /** The keys of a rule that restrict the clients to which it applies, with their labels. */
-export const CONDITIONS = [
+export const CONDITIONS = /** @type {const} */ ([
   ["from", "Networks"],
   ["listener", "Listeners"],
   ["user", "User names"],
   ["client_id", "Client IDs"],
-];
+]);
 
 /** @param {string | string[] | undefined} value */
 export const listOf = (value) => [value ?? []].flat();
@@ -103,7 +103,7 @@ export function addRole(done) {
 
 /**
  * Returns the actions on one role. Indexes count from 0.
- * @param {Api.AclRole} role
+ * @param {Api.RoleRow} role
  * @param {number} base The policy version in which the role was read.
  * @param {() => unknown} done
  */

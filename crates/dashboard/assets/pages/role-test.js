@@ -19,7 +19,7 @@ export function testCard() {
   /** @param {import("../widgets/form.js").Values} values */
   async function test({ user, action, topic, client_id: clientId, from, listener }) {
     render(result);
-    /** @type {Api.AclTest} */
+    /** @type {Api.AclTestResponse} */
     const { verdict, reason, notes } = await post("access/test", {
       user: user || undefined,
       action: action === "retain" ? "publish" : action,

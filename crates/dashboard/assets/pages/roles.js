@@ -44,7 +44,7 @@ export function rolesPage({ refresh }) {
   const [roles, denials, audit] = [region(), region(), region()];
   /** @param {Api.Roles} response */
   function showRoles({ roles: list, version }) {
-    const rank = (/** @type {Api.AclRole} */ role) => [...BUILT_IN.keys()].indexOf(role.name);
+    const rank = (/** @type {Api.RoleRow} */ role) => [...BUILT_IN.keys()].indexOf(role.name);
     render(roles, stack(list.toSorted((a, b) => rank(a) - rank(b)).map((role) => roleCard(role, version, refresh))));
   }
   return {
@@ -106,7 +106,7 @@ const conditionsOf = (rule) =>
   );
 
 /**
- * @param {Api.AclRole} role
+ * @param {Api.RoleRow} role
  * @param {number} version
  * @param {() => unknown} done
  */
@@ -154,7 +154,7 @@ function roleCard(role, version, done) {
   );
 }
 
-/** @param {Api.Denial[]} denials */
+/** @param {Api.NodeDenial[]} denials */
 function denialTable(denials) {
   if (denials.length === 0) return empty("ok", "Nothing was denied");
   return table(
@@ -176,7 +176,7 @@ function denialTable(denials) {
   );
 }
 
-/** @param {Api.PolicyAudit} log */
+/** @param {Api.Audit} log */
 function auditTable({ changes }) {
   if (changes.length === 0) return empty("roles", "No changes yet");
   return table(

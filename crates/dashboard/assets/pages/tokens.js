@@ -35,7 +35,7 @@ export function tokensPage({ refresh }) {
 }
 
 /**
- * @param {Api.Token[]} tokens
+ * @param {Api.TokenRow[]} tokens
  * @param {() => unknown} done
  */
 function tokenTable(tokens, done) {

@@ -59,6 +59,7 @@ export function deleteByFilter(suggested, done) {
  */
 export function retainedCard(message, show, deleted) {
   const { topic, publisher, received_ms: received, expires_ms: expires, size, qos, properties } = message;
+  const pairs = properties.user_properties ?? [];
   const confirmDelete = () =>
     confirmAction({
       action: "Delete retained message",
@@ -73,17 +74,13 @@ export function retainedCard(message, show, deleted) {
     padded(
       facts([
         ["Publisher", clientLink(publisher)],
-        ["Received", received !== null && [ago(received), " ", muted(dateTime(received))]],
+        ["Received", received != null && [ago(received), " ", muted(dateTime(received))]],
         ["Size", bytes(size)],
         ["QoS", `${qos}`],
-        ["Expires", expires !== null && expiry(expires)],
+        ["Expires", expires != null && expiry(expires)],
         ["Content type", properties.content_type],
         ["Response topic", properties.response_topic && code(properties.response_topic)],
-        [
-          "User properties",
-          properties.user_properties.length > 0 &&
-            chips(properties.user_properties.map(({ name, value }) => `${name}: ${value}`)),
-        ],
+        ["User properties", pairs.length > 0 && chips(pairs.map(({ name, value }) => `${name}: ${value}`))],
       ]),
     ),
   );

@@ -27,7 +27,7 @@ function numbersIn({ text, truncated }) {
       numbers.set(path.slice(1), Number(value));
     }
   }
-  if (text === null || truncated) return numbers;
+  if (text == null || truncated) return numbers;
   try {
     visit(JSON.parse(text), "");
   } catch {

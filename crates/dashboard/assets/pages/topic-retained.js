@@ -13,7 +13,7 @@ const MAX_VALUE_BYTES = 4096;
 
 /**
  * Identifies one version of a retained message.
- * @param {Api.StoredMessage} message
+ * @param {Api.RetainedRow} message
  */
 export const versionOf = ({ topic, size, received_ms: received }) => `${received} ${size} ${topic}`;
 
@@ -30,8 +30,8 @@ export function retainedLevels(changed) {
     const before = levels.get(under);
     let level = earlier ?? { items: [], next: null, pages: 0 };
     do {
-      /** @type {Api.Page<Api.TopicLevel>} */
-      const { items, next } = await get("retained/tree", { under, after: level.next });
+      /** @type {Api.PageTopicLevel} */
+      const { items, next = null } = await get("retained/tree", { under, after: level.next });
       level = { items: [...level.items, ...items], next, pages: level.pages + 1 };
     } while (level.next !== null && level.pages < (before?.pages ?? 0));
     if (levels.get(under) !== before && !earlier) return;
@@ -68,7 +68,7 @@ export function retainedLevels(changed) {
 export function retainedValues(changed, signal) {
   /** @type {Map<string, { version: string, payload: Api.Payload | undefined }>} By topic. */
   const values = new Map();
-  /** @type {Api.StoredMessage[]} */
+  /** @type {Api.RetainedRow[]} */
   let wanted = [];
   let allowance = MAX_READ_VALUES;
   let reading = false;
@@ -96,7 +96,7 @@ export function retainedValues(changed, signal) {
     get: (/** @type {string} */ topic) => values.get(topic)?.payload,
     /**
      * Reads the values of these messages, and forgets all others.
-     * @param {Api.StoredMessage[]} messages
+     * @param {Api.RetainedRow[]} messages
      */
     want(messages) {
       wanted = messages.filter(({ size }) => size <= MAX_VALUE_BYTES);

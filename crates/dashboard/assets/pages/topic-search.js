@@ -27,7 +27,7 @@ function matcher(text) {
 }
 
 export class TopicSearch {
-  /** @type {Api.StoredMessage[] | null} The retained messages that match, once they are read. */
+  /** @type {Api.RetainedRow[] | null} The retained messages that match, once they are read. */
   retained = null;
   /** Whether all retained messages were searched. */
   isComplete = true;
@@ -52,7 +52,7 @@ export class TopicSearch {
       const found = [];
       let after = null;
       for (; filters.length > 0 && pages < MAX_PAGES && found.length < MAX_MATCHES && isWanted(); pages += 1) {
-        /** @type {Api.Page<Api.StoredMessage>} */
+        /** @type {Api.PageRetainedRow} */
         const page = await get("retained", { filter: filters[0], limit: PAGE_SIZE, after });
         found.push(...page.items.filter(({ topic }) => this.matches(topic)));
         after = page.next;
@@ -68,7 +68,7 @@ export class TopicSearch {
 
 /** Returns filters that cover every retained message. `#` alone omits the topics that start with `$`. */
 async function allFilters() {
-  /** @type {Api.Page<Api.TopicLevel>} */
+  /** @type {Api.PageTopicLevel} */
   const { items } = await get("retained/tree");
   return ["#", ...items.filter(({ name }) => name.startsWith("$")).map(({ name }) => `${name}/#`)];
 }

@@ -17,7 +17,7 @@ import { watch } from "./topic-watch.js";
 
 /** @import { Child } from "../dom.js" */
 /** @import { Parent } from "./topic-retained.js" */
-/** @typedef {{ topic: string, retained?: Api.StoredMessage }} Leaf A live topic, or a retained one from a search. */
+/** @typedef {{ topic: string, retained?: Api.RetainedRow }} Leaf A live topic, or a retained one from a search. */
 /** @typedef {Api.TopicLevel & { leaves: Leaf[], live: number }} Branch With the leaves and live topics below it. */
 
 const ROWS_PER_PAGE = 100;
@@ -87,7 +87,7 @@ export function topicTree(onSelect, signal) {
 
   const isOpen = (/** @type {string} */ topic) =>
     search ? (openInSearch.get(topic) ?? topic.split("/").length < MAX_OPENED_DEPTH) : open.has(topic);
-  const showsRetained = (/** @type {Api.StoredMessage} */ message) =>
+  const showsRetained = (/** @type {Api.RetainedRow} */ message) =>
     isNewer(message, watch.live.latest(message.topic));
 
   /** @param {string} topic */

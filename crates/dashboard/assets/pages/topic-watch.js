@@ -50,7 +50,7 @@ class Watch {
 
   /**
    * Starts again if a node has joined or returned, because a running trace does not add nodes.
-   * @param {Api.Node[]} nodes
+   * @param {Api.NodeReport[]} nodes
    */
   include(nodes) {
     if (this.#trace?.state !== "running") return;

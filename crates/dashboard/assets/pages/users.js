@@ -28,7 +28,7 @@ export function usersPage({ params, signal }) {
   const search = input("prefix", { type: "search", placeholder: "Starts with…", value: params.get("prefix") });
   const filters = filterBar(field("User name", search), signal, () => list.restart());
   const reload = () => list.reload();
-  /** @type {ReturnType<typeof pagedList<Api.User>>} */
+  /** @type {ReturnType<typeof pagedList<Api.UserRow>>} */
   const list = pagedList({
     noun: "user",
     read: (after) => get("access/users", { ...filters.query(), after }),
@@ -57,12 +57,12 @@ export function usersPage({ params, signal }) {
 }
 
 /**
- * @param {Api.User[]} users
+ * @param {Api.UserRow[]} users
  * @param {number | undefined} base
  * @param {() => unknown} done
  */
 function userTable(users, base, done) {
-  /** @param {Api.User} user */
+  /** @param {Api.UserRow} user */
   function tools(user) {
     const { name, disabled } = user;
     /** @type {(verb: string, change: object) => HTMLElement} */
@@ -121,7 +121,7 @@ async function roleList(text) {
   throw new Error(`The role "${unknown}" does not exist. ${remedy}, or add it on the Roles page first.`);
 }
 
-/** @param {Api.User} [user] */
+/** @param {Api.UserRow} [user] */
 function userFields(user) {
   const passwordHint = user
     ? "Leave it empty to keep the current password."
@@ -160,7 +160,7 @@ function addUser(done) {
 }
 
 /**
- * @param {Api.User} user
+ * @param {Api.UserRow} user
  * @param {number | undefined} base
  * @param {() => unknown} done
  */

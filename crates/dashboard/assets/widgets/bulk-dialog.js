@@ -32,7 +32,7 @@ export function confirmBulk({ verb, past, noun, target, consequence, path, query
    * @param {(total: number) => string} progress
    */
   async function walk(confirm, progress) {
-    /** @type {Api.BulkResult & { error?: string }} */
+    /** @type {Omit<Api.BulkResult, "confirmed"> & { error?: string }} */
     const sum = { count: 0, examples: [], missing: [], next: null };
     try {
       do {

@@ -18,7 +18,7 @@ import { icon } from "./icons.js";
  * @typedef {object} Page
  * @property {HTMLElement} element
  * @property {() => Promise<unknown>} [refresh] Reads and shows the current data. It is called every few seconds.
- * @property {(cluster: Api.Cluster) => void} [showCluster] Receives each new report about the cluster.
+ * @property {(cluster: Api.ClusterReport) => void} [showCluster] Receives each new report about the cluster.
  */
 
 /** @param {Children} children */
@@ -120,7 +120,7 @@ export const chips = (names) =>
     names.map((name) => h("code", { class: "chip" }, name)),
   );
 
-/** @param {string | null} id */
+/** @param {string | null | undefined} id */
 export const clientLink = (id) => (id ? h("a", { class: "name", href: href("client", { id }) }, id) : UNKNOWN);
 
 /**

@@ -8,6 +8,10 @@ import { empty, region } from "./layout.js";
 import { toast } from "./toast.js";
 
 /** @import { Child } from "../dom.js" */
+/**
+ * @template T
+ * @typedef {{ items: T[], next?: string | null, version?: number }} Page
+ */
 
 /** A longer list is not refreshed automatically, because each page costs a request. */
 const MAX_REFRESHED_PAGES = 5;
@@ -18,13 +22,13 @@ const MAX_EMPTY_PAGES = 10;
  * @template T
  * @param {object} options
  * @param {string} options.noun What one item is called.
- * @param {(after: string | null) => Promise<Api.Page<T>>} options.read
+ * @param {(after: string | null) => Promise<Page<T>>} options.read
  * @param {(items: T[], version: number | undefined) => Child} options.view
  * @param {() => Child} options.whenEmpty
  */
 export function pagedList({ noun, read, view, whenEmpty }) {
   const element = region();
-  /** @type {Api.Page<T>[]} */
+  /** @type {Page<T>[]} */
   let pages = [];
   /** Identifies the latest read, so that a slower, earlier one cannot overwrite its result. */
   let generation = 0;
@@ -32,12 +36,12 @@ export function pagedList({ noun, read, view, whenEmpty }) {
 
   /**
    * Appends at least `wanted` pages to `kept`, unless the list ends.
-   * @param {Api.Page<T>[]} kept
+   * @param {Page<T>[]} kept
    * @param {number} wanted
    */
   async function load(kept, wanted) {
     const own = ++generation;
-    /** @type {Api.Page<T>[]} */
+    /** @type {Page<T>[]} */
     const added = [];
     const searching = () => added.length < MAX_EMPTY_PAGES && added.every((page) => page.items.length === 0);
     let after = kept.at(-1)?.next ?? null;
@@ -47,7 +51,7 @@ export function pagedList({ noun, read, view, whenEmpty }) {
         const page = await read(after);
         if (own !== generation) return;
         added.push(page);
-        after = page.next;
+        after = page.next ?? null;
       } while (after !== null && (added.length < wanted || searching()));
     } finally {
       if (own === generation) reading = false;

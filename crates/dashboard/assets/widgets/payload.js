@@ -13,7 +13,7 @@ const MAX_INDENT = 20;
 
 /** @param {Api.Payload} payload */
 const bytesOf = ({ text, base64 }) =>
-  text === null ? Uint8Array.from(atob(base64 ?? ""), (byte) => byte.charCodeAt(0)) : new TextEncoder().encode(text);
+  text == null ? Uint8Array.from(atob(base64 ?? ""), (byte) => byte.charCodeAt(0)) : new TextEncoder().encode(text);
 
 /** @param {Uint8Array} bytes */
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
@@ -48,7 +48,7 @@ function indent(json) {
  * @returns {Format[]}
  */
 export function formatsOf({ text }) {
-  if (text === null) return ["Hex"];
+  if (text == null) return ["Hex"];
   try {
     if (text.length > MAX_SHOWN_BYTES) return ["Text", "Hex"];
     JSON.parse(text);
@@ -129,7 +129,7 @@ export function payloadPreview(payload) {
   return h(
     "code",
     { class: "one-line", title: text.slice(0, 1000) },
-    payload.text === null && muted("hex "),
+    payload.text == null && muted("hex "),
     text.slice(0, MAX_PREVIEW_CHARACTERS),
     isCut && "…",
   );

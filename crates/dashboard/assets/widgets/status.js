@@ -6,7 +6,7 @@ import { icon } from "./icons.js";
 /** @import { Child } from "../dom.js" */
 /** @typedef {"ok" | "warn" | "bad" | "info" | "idle"} Tone */
 
-/** @type {Record<Api.Cluster["health"], { tone: Tone, label: string }>} */
+/** @type {Record<Api.ClusterReport["health"], { tone: Tone, label: string }>} */
 export const HEALTH = {
   healthy: { tone: "ok", label: "Healthy" },
   warning: { tone: "warn", label: "Needs attention" },
