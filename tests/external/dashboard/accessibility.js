@@ -31,6 +31,19 @@ export async function checkAccessibility(tab) {
       assert.deepEqual(problems, []);
     });
   }
+  await scenario("accessibility: on a phone, the menu is small and a trace shows its topics", async () => {
+    const isInView = async (locator) => {
+      const { x, width } = await locator.boundingBox();
+      return x >= 0 && x + width <= 390;
+    };
+    await tab.page.setViewportSize({ width: 390, height: 800 });
+    await tab.go("bans");
+    assert.ok((await tab.page.getByRole("banner").boundingBox()).height <= 120, "the menu is too tall");
+    for (const link of await tab.page.locator("nav a").all()) assert.ok(await isInView(link), "a link is out of view");
+    await views(tab, subjects).trace();
+    assert.ok(await isInView(tab.rows("Trace records").getByText(subjects.topic).first()), "the topic is out of view");
+  });
+  await tab.page.setViewportSize({ width: 1280, height: 800 });
   clearInterval(timer);
 
   await scenario("accessibility: the chosen theme survives a reload", async () => {
