@@ -1,6 +1,9 @@
 // The recent messages of each topic, within fixed limits.
 
-/** @typedef {Api.TracedMessage & { payload: Api.Payload, atMs: number, key: number }} LiveMessage */
+/**
+ * `source` describes a message that a node has published itself, such as a will.
+ * @typedef {Api.TracedMessage & { payload: Api.Payload, atMs: number, key: number, source?: string }} LiveMessage
+ */
 /** @typedef {{ count: number, messages: LiveMessage[] }} LiveTopic The messages are in time order, and never empty. */
 
 const MAX_TOPICS = 10_000;
@@ -31,10 +34,11 @@ export class LiveTopics {
   }
 
   /** @param {Api.TraceRecord} record */
-  add({ step, message: traced, at_us: atUs }) {
+  add({ step, node, client, detail, message: traced, at_us: atUs }) {
     if (!traced?.payload) return;
     if (step === "rejected") return this.#retract(traced);
-    const message = { ...traced, payload: traced.payload, atMs: atUs / 1000, key: ++this.received };
+    const source = client == null && detail ? `${detail}, on ${node}` : undefined;
+    const message = { ...traced, payload: traced.payload, atMs: atUs / 1000, key: ++this.received, source };
     const { topic } = message;
     // An empty retained message clears its topic.
     if (message.retain && message.size === 0) return this.#forget(topic);
@@ -107,12 +111,14 @@ export class LiveTopics {
 const SAME_MESSAGE_MS = 1000;
 
 /**
- * Returns whether a retained message is more recent than the last one that was seen live.
+ * Returns whether to show a retained message instead of the last one that was seen live: if it is more recent, or if it
+ * can be the whole of one that the trace has truncated.
  * @param {Api.RetainedRow} retained
  * @param {LiveMessage | undefined} live
  */
-export function isNewer(retained, live) {
+export function supersedes(retained, live) {
   if (!live) return true;
   const mayBeSame = live.retain && live.size === retained.size && live.publisher === retained.publisher;
-  return (retained.received_ms ?? 0) > live.atMs + (mayBeSame ? SAME_MESSAGE_MS : 0);
+  const margin = live.payload.truncated ? -SAME_MESSAGE_MS : SAME_MESSAGE_MS;
+  return (retained.received_ms ?? 0) > live.atMs + (mayBeSame ? margin : 0);
 }

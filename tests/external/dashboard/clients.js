@@ -19,6 +19,7 @@ export async function checkClients(tab) {
     fallingBehind(tab),
   );
   await scenario("clients: a client can be disconnected, and its session deleted", () => actions(tab));
+  await scenario("clients: one subscription can be removed", () => unsubscribing(tab));
   await scenario("clients: long IDs leave all columns in view, and a queue can be purged", () => purging(tab));
   await scenario("clients: matching clients are counted, and then disconnected or deleted", () => bulk(tab));
   await scenario("clients: a bulk action that is incomplete says so", () => incompleteBulk(tab));
@@ -154,6 +155,17 @@ async function actions(tab) {
   await tab.sees(/^No session$/);
   await tab.rows("Events", "Disconnected").first().waitFor();
   assert.equal((await connect(1, "agv-7", PERSISTENT)).connackPacket.sessionPresent, false);
+}
+
+async function unsubscribing(tab) {
+  const client = await connect(2, "display/1");
+  await client.subscribeAsync(["news/#", "alerts/+"]);
+  await tab.go("client?id=display/1");
+  await tab.button("Remove the subscription news/#").click();
+  await tab.confirm("Remove subscription", "news/#");
+  await tab.rows("Subscriptions", "news/#").waitFor({ state: "detached" });
+  await tab.rows("Subscriptions", "alerts/+").waitFor();
+  await client.endAsync();
 }
 
 async function purging(tab) {

@@ -1,5 +1,6 @@
 // The cluster under test: its addresses, its HTTP API, and third-party clients that connect to it.
 
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { parseArgs } from "node:util";
 import mqtt from "mqtt";
@@ -63,6 +64,20 @@ export async function connect(node, clientId, more = {}) {
   const client = await mqtt.connectAsync(`mqtt://${address(options.endpoints, node)}`, settings, false);
   client.on("error", () => {}); // The tests disconnect clients and kill nodes.
   return client;
+}
+
+/** Starts `mosquitto_pub` or `mosquitto_sub` for a node. */
+export function mosquitto(tool, node, ...more) {
+  const [host, port] = address(options.endpoints, node).split(":");
+  return spawn(`mosquitto_${tool}`, ["-h", host, "-p", port, ...more], { stdio: ["pipe", "pipe", "inherit"] });
+}
+
+/** Publishes a payload with `mosquitto_pub` on node 2, and waits for its acknowledgment. */
+export async function mosquittoPub(topic, payload, ...more) {
+  const child = mosquitto("pub", 2, "-q", "1", "-t", topic, "-s", ...more);
+  child.stdin.end(payload);
+  const [status] = await within(once(child, "exit"), "the exit of mosquitto_pub");
+  if (status !== 0) throw new Error(`mosquitto_pub to ${topic} exited with ${status}`);
 }
 
 /** Connects a stock Socket.IO client to a node, and joins rooms. */

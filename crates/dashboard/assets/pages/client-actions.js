@@ -1,4 +1,5 @@
-// The buttons that disconnect, delete and ban a client and purge its queue, and those that act on many clients.
+// The buttons that disconnect, delete and ban a client, purge its queue and remove its subscriptions, and those that
+// act on many clients.
 
 import { remove } from "../api.js";
 import { h } from "../dom.js";
@@ -55,6 +56,22 @@ export function clientActions(id, client, done) {
     client?.persistent && client.queued_messages > 0 && button("Purge queue", purge, { kind: "danger" }),
     client && button("Delete session", deleteSession, { kind: "danger" }),
   ];
+}
+
+/**
+ * @param {Api.Subscription} subscription
+ * @param {() => unknown} done
+ */
+export function removeSubscriptionButton({ client_id: id, filter }, done) {
+  const confirm = () =>
+    confirmAction({
+      action: "Remove subscription",
+      target: filter,
+      consequence: "The client is not notified, and can subscribe again.",
+      run: () => remove("clients/-/subscriptions", { id, filter }).then(() => "The subscription was removed."),
+      done,
+    });
+  return button("Remove", confirm, { name: `Remove the subscription ${filter}` });
 }
 
 /**

@@ -4,6 +4,7 @@ import { find, get } from "../api.js";
 import { h, render } from "../dom.js";
 import { age, bytes, count, dateTime, decimal, duration, expiry, plural, roleLimits, sum, words } from "../format.js";
 import { href } from "../route.js";
+import { can } from "../session.js";
 import { button } from "../widgets/form.js";
 import {
   card,
@@ -25,7 +26,7 @@ import { payloadPreview } from "../widgets/payload.js";
 import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
 import { latestTraceQuery, traceView } from "../widgets/trace-view.js";
-import { clientActions } from "./client-actions.js";
+import { clientActions, removeSubscriptionButton } from "./client-actions.js";
 import { whyCard } from "./client-why.js";
 import { PROTOCOLS, connectionState } from "./clients.js";
 
@@ -66,7 +67,7 @@ export function clientPage({ params, signal, refresh }) {
     /** @type {Api.ClientDetail | null} */
     const client = await find("clients/-", { id });
     render(top, heading(id, subtitle(client), clientActions(id, client, refresh)), client && counters(client));
-    render(details, client && columns(sessionCard(client), subscriptionCard(client)));
+    render(details, client && columns(sessionCard(client), subscriptionCard(client, refresh)));
     queueCard.hidden = details.hidden = !client;
     if (client) await queue.refresh();
   }
@@ -196,8 +197,11 @@ function sessionCard(client) {
   );
 }
 
-/** @param {Api.ClientDetail} client */
-function subscriptionCard({ connection, subscriptions, subscription_count: total }) {
+/**
+ * @param {Api.ClientDetail} client
+ * @param {() => unknown} removed
+ */
+function subscriptionCard({ protocol, connection, subscriptions, subscription_count: total }, removed) {
   if (connection?.socket) {
     const { rooms } = connection.socket;
     return card(
@@ -210,6 +214,7 @@ function subscriptionCard({ connection, subscriptions, subscription_count: total
     [noLocal && "No Local", asPublished && "Retain As Published", identifier && `ID ${identifier}`]
       .filter(Boolean)
       .join(", ");
+  const canRemove = protocol === "mqtt" && can("operate");
   return card(
     { bounded: true, title: "Subscriptions" },
     subscriptions.length === 0
@@ -221,6 +226,7 @@ function subscriptionCard({ connection, subscriptions, subscription_count: total
             ["Filter", ({ filter }) => code(filter), "literal"],
             subscriptions.some(options) && ["Options", options, "text"],
             ["QoS", ({ qos }) => `${qos}`, "number"],
+            canRemove && ["Actions", (row) => removeSubscriptionButton(row, removed), "tools"],
           ],
           ({ filter }) => filter,
         ),

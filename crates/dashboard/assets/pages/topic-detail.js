@@ -3,20 +3,20 @@
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
 import { ago, bytes, count, plural, preciseTime } from "../format.js";
-import { isNewer } from "../live-topics.js";
+import { supersedes } from "../live-topics.js";
 import { href } from "../route.js";
 import { button, segments } from "../widgets/form.js";
 import { actions, card, clientLink, code, empty, muted, padded, stack } from "../widgets/layout.js";
 import { pagedList } from "../widgets/paged-list.js";
 import { changesView, formatsOf, payloadPreview, payloadView } from "../widgets/payload.js";
 import { table } from "../widgets/table.js";
-import { readRetained, retainedCard } from "./topic-message.js";
+import { payloadActions, readRetained, retainedCard } from "./topic-message.js";
 import { topicPlot } from "./topic-plot.js";
 import { watch } from "./topic-watch.js";
 
 /** @import { LiveMessage } from "../live-topics.js" */
 /** @import { Format } from "../widgets/payload.js" */
-/** @typedef {LiveMessage | Api.RetainedMessage} Message */
+/** @import { Message } from "./topic-message.js" */
 
 const MAX_HISTORY_ROWS = 100;
 
@@ -66,8 +66,10 @@ export function topicDetail(topic, { watchOnly, deleted }) {
       choices,
       segments("Format", formats, format, choose),
       pinned && button("Follow the latest", () => pin(null)),
+      payloadActions(message),
     );
-    render(origin, muted(`${when} · QoS ${qos} · ${bytes(size)} ·`), clientLink(publisher));
+    const summary = [when, `QoS ${qos}`, bytes(size), isLive && message.source].filter(Boolean).join(" · ");
+    render(origin, muted(`${summary} ·`), clientLink(publisher));
     if (drawn?.message === message && drawn.format === format) return;
     drawn = { message, format };
     render(
@@ -113,7 +115,7 @@ export function topicDetail(topic, { watchOnly, deleted }) {
 
   function draw() {
     const latest = history().at(-1);
-    const shown = pinned?.message ?? (retained && isNewer(retained, latest) ? retained : latest);
+    const shown = pinned?.message ?? (retained && supersedes(retained, latest) ? retained : latest);
     const absent = retained === undefined ? "Loading…" : "No message was seen or retained on this exact topic.";
     choices.hidden = content.hidden = !shown;
     if (shown) drawValue(shown);

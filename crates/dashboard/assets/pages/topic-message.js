@@ -1,13 +1,20 @@
-// Reads, describes and deletes retained messages for the selected topic.
+// Reads, describes and deletes the retained message of the selected topic, and copies or downloads a payload.
 
-import { find, get, remove } from "../api.js";
+import { find, get, messageOf, remove } from "../api.js";
+import { download } from "../download.js";
 import { ago, bytes, dateTime, expiry } from "../format.js";
 import { can } from "../session.js";
 import { confirmBulk } from "../widgets/bulk-dialog.js";
 import { confirmAction, openDialog } from "../widgets/dialog.js";
 import { button, field, input } from "../widgets/form.js";
-import { card, chips, clientLink, code, facts, muted, padded } from "../widgets/layout.js";
+import { actions, card, chips, clientLink, code, facts, muted, padded } from "../widgets/layout.js";
+import { bytesOf, formatsOf } from "../widgets/payload.js";
+import { toast } from "../widgets/toast.js";
 import { versionOf } from "./topic-retained.js";
+
+/** @typedef {import("../live-topics.js").LiveMessage | Api.RetainedMessage} Message */
+
+const EXTENSIONS = { JSON: "json", Text: "txt", Hex: "bin" };
 
 /**
  * Returns the retained message of a topic. Its payload is read only if it is not the known message.
@@ -19,6 +26,60 @@ export async function readRetained(topic, known) {
   const [current] = (await get("retained", { filter: topic, limit: 1 })).items;
   if (!current) return null;
   return known && versionOf(known) === versionOf(current) ? known : find("retained/message", { topic });
+}
+
+/**
+ * Returns a whole payload, and reads the remaining parts of a retained one for that.
+ * @param {Message} message
+ */
+async function wholePayload(message) {
+  const parts = [bytesOf(message.payload)];
+  for (let offset = parts[0].length, { payload } = message; payload.truncated; ) {
+    /** @type {Api.RetainedMessage | null} */
+    const part = await find("retained/message", { topic: message.topic, offset });
+    if (!part || versionOf(part) !== versionOf(message)) throw new Error("The message was replaced or deleted.");
+    payload = part.payload;
+    const content = bytesOf(payload);
+    parts.push(content);
+    offset += content.length;
+    // A node of an older version ignores the offset.
+    if (offset > message.size) throw new Error("The node cannot send the rest of the payload.");
+  }
+  return new Blob(parts, { type: "application/octet-stream" });
+}
+
+/** @param {Blob} payload */
+async function copy(payload) {
+  const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(await payload.arrayBuffer());
+  if (navigator.clipboard) return navigator.clipboard.writeText(text);
+  // Over plain HTTP, only the older command exists. Its event sets the text, because a field would change line endings.
+  document.oncopy = (event) => {
+    event.clipboardData?.setData("text/plain", text);
+    event.preventDefault();
+  };
+  const isCopied = document.execCommand("copy");
+  document.oncopy = null;
+  if (!isCopied) throw new Error("The browser denied access to the clipboard.");
+}
+
+/**
+ * The buttons that copy and download a whole payload. The rest of a truncated live message is not available.
+ * @param {Message} message
+ */
+export function payloadActions(message) {
+  if ("atMs" in message && message.payload.truncated) return muted("Truncated, so it cannot be copied or downloaded");
+  /** @type {(verb: string, use: (payload: Blob) => unknown) => () => unknown} */
+  const withPayload = (verb, use) => () =>
+    wholePayload(message)
+      .then(use)
+      .catch((error) => toast(`Failed to ${verb} the payload. ${messageOf(error)}`, "bad"));
+  const toClipboard = withPayload("copy", (payload) =>
+    copy(payload).then(() => toast(`Copied ${bytes(payload.size)}.`)),
+  );
+  const toFile = withPayload("download", (payload) =>
+    download(payload, "payload", EXTENSIONS[formatsOf(message.payload)[0]]),
+  );
+  return actions(message.payload.text != null && button("Copy", toClipboard), button("Download", toFile));
 }
 
 /**

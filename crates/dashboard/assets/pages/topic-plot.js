@@ -1,4 +1,4 @@
-// Plots the history of a topic whose payload is a number, or JSON with numbers in it.
+// Plots the history of a topic whose payload is a number or a state such as `ON`, or JSON with those in it.
 
 import { h, render } from "../dom.js";
 import { lineChart } from "../widgets/chart.js";
@@ -12,7 +12,8 @@ const MAX_PATH_LENGTH = 100;
 const MAX_MAGNITUDE = 1e100;
 
 /**
- * Returns the numbers in a payload by their path, such as `motor.rpm`. Booleans count as 0 and 1.
+ * Returns the numbers in a payload by their path, such as `motor.rpm`. `ON` and `true` count as 1, and `OFF` and
+ * `false` as 0.
  * @param {Api.Payload} payload
  */
 function numbersIn({ text, truncated }) {
@@ -23,7 +24,9 @@ function numbersIn({ text, truncated }) {
     if (value === null || numbers.size >= MAX_FIELDS || path.length > MAX_PATH_LENGTH) return;
     if (typeof value === "object") {
       for (const [key, child] of Object.entries(value)) visit(child, `${path}.${key}`);
-    } else if (/^(true|false|[-+.\de]+)$/i.test(`${value}`) && Math.abs(Number(value)) < MAX_MAGNITUDE) {
+    } else if (/^(on|off|true|false)$/i.test(`${value}`)) {
+      numbers.set(path.slice(1), Number(/on|true/i.test(`${value}`)));
+    } else if (/^[-+.\de]+$/i.test(`${value}`) && Math.abs(Number(value)) < MAX_MAGNITUDE) {
       numbers.set(path.slice(1), Number(value));
     }
   }
@@ -31,7 +34,7 @@ function numbersIn({ text, truncated }) {
   try {
     visit(JSON.parse(text), "");
   } catch {
-    // Devices also send numbers that JSON does not allow, such as `+05.0`.
+    // Devices also send numbers that JSON does not allow, such as `+05.0`, and states without quotes.
     visit(text.trim(), "");
   }
   return numbers;

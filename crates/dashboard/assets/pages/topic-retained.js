@@ -17,8 +17,25 @@ const MAX_VALUE_BYTES = 4096;
  */
 export const versionOf = ({ topic, size, received_ms: received }) => `${received} ${size} ${topic}`;
 
-/** @param {() => void} changed */
-export function retainedLevels(changed) {
+/**
+ * Reads one item of a level, without the pages before it.
+ * @param {string} topic
+ * @returns {Promise<Api.TopicLevel | undefined>}
+ */
+async function readItem(topic) {
+  /** @type {Api.PageRetainedRow} */
+  const { items, next } = await get("retained", { filter: `${topic}/#` });
+  if (items.length === 0) return;
+  const message = items.find((item) => item.topic === topic);
+  const name = topic.slice(topic.lastIndexOf("/") + 1);
+  return { name, topic, message, descendants: items.length - (message ? 1 : 0), descendants_exact: !next };
+}
+
+/**
+ * @param {() => void} changed
+ * @param {(under: Parent) => string | undefined} required The child that a level must list, whichever page it is on.
+ */
+export function retainedLevels(changed, required) {
   /** @type {Map<Parent, Level>} The level that was read first comes first. */
   const levels = new Map();
 
@@ -34,6 +51,10 @@ export function retainedLevels(changed) {
       const { items, next = null } = await get("retained/tree", { under, after: level.next });
       level = { items: [...level.items, ...items], next, pages: level.pages + 1 };
     } while (level.next !== null && level.pages < (before?.pages ?? 0));
+    const child = required(under);
+    const isBeyond = child && level.next !== null && !level.items.some(({ topic }) => topic === child);
+    const item = isBeyond && (await readItem(child));
+    if (item) level.items.push(item);
     if (levels.get(under) !== before && !earlier) return;
     levels.delete(under);
     levels.set(under, level);

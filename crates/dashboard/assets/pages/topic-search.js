@@ -2,9 +2,7 @@
 
 import { get } from "../api.js";
 
-const PAGE_SIZE = 1000;
-const MAX_PAGES = 20;
-const MAX_MATCHES = 1000;
+export const MAX_MATCHES = 1000;
 /** A search is repeated after this time for each page that it has read. */
 const REPEAT_MS_PER_PAGE = 4000;
 
@@ -12,6 +10,7 @@ const REPEAT_MS_PER_PAGE = 4000;
 const isFilter = (text) => /[+#]/.test(text) && /^((\+|[^+#/]*)\/)*(\+|#|[^+#/]*)$/.test(text);
 
 /**
+ * Selects the live topics, which only the browser knows.
  * @param {string} text
  * @returns {(topic: string) => boolean}
  */
@@ -27,10 +26,10 @@ function matcher(text) {
 }
 
 export class TopicSearch {
-  /** @type {Api.RetainedRow[] | null} The retained messages that match, once they are read. */
-  retained = null;
-  /** Whether all retained messages were searched. */
-  isComplete = true;
+  /** @type {Api.RetainedRow[]} The retained messages that match. */
+  retained = [];
+  /** @type {"searching" | "complete" | "limited"} A search is limited if it has stopped at `MAX_MATCHES`. */
+  state = "searching";
   #repeatAt = 0;
 
   /** @param {string} text */
@@ -40,26 +39,30 @@ export class TopicSearch {
   }
 
   /**
-   * Searches the retained messages, unless it has done so recently.
+   * Has the cluster search the retained messages, unless it has done so recently.
    * @param {() => boolean} isWanted Whether to continue.
+   * @param {() => void} progressed Shows what the first search has found so far.
    */
-  async refresh(isWanted) {
+  async refresh(isWanted, progressed) {
     if (performance.now() < this.#repeatAt) return;
     this.#repeatAt = Infinity;
     let pages = 0;
     try {
-      const filters = isFilter(this.text) ? [this.text] : await allFilters();
+      const [filters, contains] = isFilter(this.text) ? [[this.text]] : [await allFilters(), this.text];
+      /** @type {Api.RetainedRow[]} */
       const found = [];
-      let after = null;
-      for (; filters.length > 0 && pages < MAX_PAGES && found.length < MAX_MATCHES && isWanted(); pages += 1) {
+      if (this.state === "searching") this.retained = found;
+      // A request scans a limited number of topics, so even an empty page can have a successor.
+      for (let after = null; filters.length > 0 && found.length < MAX_MATCHES && isWanted(); pages += 1) {
         /** @type {Api.PageRetainedRow} */
-        const page = await get("retained", { filter: filters[0], limit: PAGE_SIZE, after });
-        found.push(...page.items.filter(({ topic }) => this.matches(topic)));
+        const page = await get("retained", { filter: filters[0], contains, limit: MAX_MATCHES - found.length, after });
+        found.push(...page.items);
         after = page.next;
-        if (after === null) filters.shift();
+        if (!after) filters.shift();
+        progressed();
       }
       this.retained = found;
-      this.isComplete = filters.length === 0;
+      this.state = filters.length === 0 ? "complete" : "limited";
     } finally {
       this.#repeatAt = performance.now() + pages * REPEAT_MS_PER_PAGE;
     }

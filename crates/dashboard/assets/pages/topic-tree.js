@@ -3,7 +3,7 @@
 import { messageOf } from "../api.js";
 import { h, render } from "../dom.js";
 import { bytes, count } from "../format.js";
-import { isNewer } from "../live-topics.js";
+import { supersedes } from "../live-topics.js";
 import { throttle } from "../throttle.js";
 import { button } from "../widgets/form.js";
 import { icon } from "../widgets/icons.js";
@@ -12,7 +12,7 @@ import { payloadPreview } from "../widgets/payload.js";
 import { notice } from "../widgets/status.js";
 import { toast } from "../widgets/toast.js";
 import { retainedLevels, retainedValues } from "./topic-retained.js";
-import { TopicSearch } from "./topic-search.js";
+import { MAX_MATCHES, TopicSearch } from "./topic-search.js";
 import { watch } from "./topic-watch.js";
 
 /** @import { Child } from "../dom.js" */
@@ -22,15 +22,16 @@ import { watch } from "./topic-watch.js";
 
 const ROWS_PER_PAGE = 100;
 const MAX_ROWS = 1000;
-/** Deeper branches open only with a click. */
+/** Deeper branches open only with a click or a link. */
 const MAX_OPENED_DEPTH = 16;
+const MAX_REVEALED_DEPTH = 64;
 
 const collator = new Intl.Collator("en", { numeric: true });
 const report = (/** @type {unknown} */ error) => toast(messageOf(error), "bad");
 
 /** @param {string} topic */
 function ancestorsOf(topic) {
-  const names = topic.split("/", MAX_OPENED_DEPTH);
+  const names = topic.split("/", MAX_REVEALED_DEPTH);
   return names.slice(1).map((_, index) => names.slice(0, index + 1).join("/"));
 }
 
@@ -73,9 +74,14 @@ const totals = ({ live, descendants, descendants_exact: isExact }) =>
 export function topicTree(onSelect, signal) {
   const element = region();
   element.classList.add("tree");
-  const retained = retainedLevels(draw);
+  const retained = retainedLevels(draw, (under) => revealed.get(under));
   const values = retainedValues(throttle(draw, signal), signal);
-  const open = new Set(ancestorsOf(watch.live.selected ?? ""));
+  /** @type {Set<string>} */
+  const open = new Set();
+  /** @type {Map<Parent, string>} Each step of the path to a linked topic. Its rows are exempt from the limits. */
+  let revealed = new Map();
+  /** Whether the tree has yet to scroll to the selected topic. */
+  let mustScroll = false;
   /** @type {Map<string, boolean>} The branches that the user has opened or closed during a search. */
   const openInSearch = new Map();
   /** @type {Map<Parent, number>} */
@@ -88,7 +94,27 @@ export function topicTree(onSelect, signal) {
   const isOpen = (/** @type {string} */ topic) =>
     search ? (openInSearch.get(topic) ?? topic.split("/").length < MAX_OPENED_DEPTH) : open.has(topic);
   const showsRetained = (/** @type {Api.RetainedRow} */ message) =>
-    isNewer(message, watch.live.latest(message.topic));
+    supersedes(message, watch.live.latest(message.topic));
+
+  /** Opens the branches above the selected topic. */
+  function reveal() {
+    const topic = watch.live.selected;
+    if (!topic || /[+#]/.test(topic)) return;
+    const ancestors = ancestorsOf(topic);
+    for (const ancestor of ancestors) open.add(ancestor);
+    revealed = new Map([...ancestors, topic].map((child, depth) => [ancestors[depth - 1] ?? null, child]));
+    retained.levels.clear();
+    mustScroll = true;
+  }
+
+  /** Scrolls only the tree, and not the page, once the rows above the selected one are there. */
+  function scrollToSelected() {
+    const selected = element.querySelector("[aria-current]");
+    if (!selected || ![...revealed.keys()].every((under) => retained.levels.has(under))) return;
+    mustScroll = false;
+    const offset = selected.getBoundingClientRect().top - element.getBoundingClientRect().top;
+    element.scrollTop += offset - element.clientHeight / 2;
+  }
 
   /** @param {string} topic */
   function toggle(topic) {
@@ -111,13 +137,12 @@ export function topicTree(onSelect, signal) {
 
   /** @param {Branch} branch */
   function row(branch) {
-    if (drawn.length >= MAX_ROWS) return null;
     drawn.push(branch);
     const { name, topic, message } = branch;
     const below = totals(branch);
     const isSelected = topic === watch.live.selected;
     function choose() {
-      for (const ancestor of ancestorsOf(topic)) open.add(ancestor);
+      mustScroll = false;
       onSelect(topic).catch(report);
       if (below && (isSelected || !isOpen(topic))) toggle(topic);
       else draw();
@@ -165,7 +190,10 @@ export function topicTree(onSelect, signal) {
     return h(
       "ul",
       {},
-      branches.slice(0, limit).map(row),
+      branches.map(
+        (branch, index) =>
+          ((index < limit && drawn.length < MAX_ROWS) || branch.topic === revealed.get(under)) && row(branch),
+      ),
       !search && !level && h("li", {}, muted("Loading…")),
       (branches.length > limit || level?.next) && drawn.length < MAX_ROWS && h("li", {}, button("Load more", extend)),
     );
@@ -173,42 +201,41 @@ export function topicTree(onSelect, signal) {
 
   function draw() {
     const live = [...watch.live.topics.keys()].filter((topic) => search?.matches(topic) ?? true);
-    const found = search?.retained?.map((message) => ({ topic: message.topic, retained: message })) ?? [];
+    const found = search?.retained.map((message) => ({ topic: message.topic, retained: message })) ?? [];
     drawn = [];
     const rows = list(null, [...live.map((topic) => ({ topic })), ...found]);
-    const isLoaded = search ? search.retained !== null : retained.levels.has(null);
+    const isLoaded = search ? search.state !== "searching" : retained.levels.has(null);
     const nothing = search
       ? empty("search", "No topic matches")
       : empty("topics", "No topics yet", "A topic appears here when a message is published or retained.");
     render(
       element,
-      search?.isComplete === false &&
-        notice(
-          "info",
-          "Not all retained topics were searched.",
-          "Enter a filter such as `plant/+/oven/#` to narrow the search.",
-        ),
+      search?.state === "limited" &&
+        notice("info", `The search stopped at ${count(MAX_MATCHES)} retained topics.`, "Narrow it to see others."),
       drawn.length === 0 && isLoaded ? nothing : h("div", { "data-key": "rows" }, rows),
       search && !isLoaded && muted("Loading…"),
       drawn.length >= MAX_ROWS &&
         notice("info", `Only ${count(MAX_ROWS)} rows are shown.`, "Close a branch, or narrow the search."),
     );
+    if (mustScroll && !search) scrollToSelected();
     values.want(drawn.flatMap(({ message }) => (message && showsRetained(message) ? [message] : [])));
   }
 
   async function refresh() {
     values.renewAllowance();
     const current = search;
-    await (current ? current.refresh(() => search === current && !signal.aborted) : retained.refresh(open));
+    await (current ? current.refresh(() => search === current && !signal.aborted, draw) : retained.refresh(open));
     draw();
   }
 
+  reveal();
   return {
     element,
     draw,
     refresh,
     /** @param {string} text The new search, which the next refresh performs. An empty one shows all topics. */
     setSearch(text) {
+      if (search && !text) reveal();
       search = text ? new TopicSearch(text) : null;
       openInSearch.clear();
     },

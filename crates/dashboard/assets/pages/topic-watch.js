@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { count, now, plural, time } from "../format.js";
 import { LiveTopics } from "../live-topics.js";
 import { isReportedMissing } from "../missing.js";
-import { onCallerChange } from "../session.js";
+import { onCallerChange, servingNode } from "../session.js";
 import { TraceStream } from "../trace-stream.js";
 import { button } from "../widgets/form.js";
 import { actions, code, muted, padded } from "../widgets/layout.js";
@@ -15,6 +15,8 @@ const MESSAGES_PER_SECOND = 1000;
 const TRACE_SECONDS = 3600;
 /** A node runs few traces at once, so one that nobody looks at is stopped after this time. */
 const UNATTENDED_MS = 120_000;
+/** Every node publishes its own values on these topics, and a subscriber receives those of one node. */
+const NODE_TOPICS = /^\$SYS\/broker\/(?!connection\/)/;
 
 class Watch {
   filter = "#";
@@ -27,6 +29,8 @@ class Watch {
   /** The messages that earlier traces of this filter have skipped. */
   #skipped = 0;
   #timer = 0;
+  /** The node whose `NODE_TOPICS` are shown. */
+  #sysNode = "";
 
   /**
    * Stops, and discards all messages.
@@ -64,10 +68,18 @@ class Watch {
     this.#trace?.stop();
     this.#skipped += this.#trace?.skipped ?? 0;
     this.#sinceMs = now();
-    this.#trace = new TraceStream((record) => live.add(record));
+    this.#trace = new TraceStream((record) => this.#isShown(record) && live.add(record));
     const limits = { long_payloads: true, max_rate: MESSAGES_PER_SECOND, seconds: TRACE_SECONDS };
     this.#trace.run({ topic, published_only: true, with_rejected: true, ...limits }, () => this.changed());
     this.changed();
+  }
+
+  /** @param {Api.TraceRecord} record */
+  #isShown({ step, node, message }) {
+    if (step !== "published" || !NODE_TOPICS.test(message?.topic ?? "")) return true;
+    const nodes = this.#trace?.nodes ?? [];
+    if (!nodes.includes(this.#sysNode)) this.#sysNode = nodes.find((name) => name === servingNode()) ?? nodes[0];
+    return node === this.#sysNode;
   }
 
   #togglePause() {

@@ -91,7 +91,7 @@ export function topicsPage({ params, signal, refresh }) {
     element: stack(
       heading(
         "Topics",
-        "Retained messages, and what is being published on all nodes",
+        "Retained messages, and the live messages that a subscriber would receive",
         can("operate") && button("Delete retained…", clear, { kind: "danger" }),
       ),
       h(

@@ -132,14 +132,17 @@ export function lineChart(title, lines, { readings } = {}) {
   /** @param {Point | undefined} cursor */
   function picture(cursor) {
     const all = points.flatMap((point) => point.values);
-    const ticks = readings ? readingTicks(all) : valueTicks(0, Math.max(...all), 1);
+    // A switch keeps its state until the next reading.
+    const isSwitch = readings && all.every((value) => value === 0 || value === 1);
+    const ticks = readings && !isSwitch ? readingTicks(all) : valueTicks(0, Math.max(...all), 1);
     const range = Math.max(...ticks) - ticks[0];
     left = Math.max(MARGIN.left, ...ticks.map((value) => (tickLabel(value).length + 2) * CHARACTER_WIDTH));
     const bottom = HEIGHT - MARGIN.bottom;
     const y = (/** @type {number} */ value) => bottom - ((value - ticks[0]) / range) * (bottom - MARGIN.top);
     const times = timeTicks(endMs() - spanMs(), endMs(), right() - left).filter(({ atMs }) => x(atMs) < right() - 16);
     const series = lines.map(({ style }, index) => {
-      const path = `M${points.map(({ atMs, values }) => `${x(atMs).toFixed(1)} ${y(values[index]).toFixed(1)}`).join("L")}`;
+      const [first, ...rest] = points.map(({ atMs, values }) => [x(atMs).toFixed(1), y(values[index]).toFixed(1)]);
+      const path = `M${first}${rest.map((to) => (isSwitch ? `H${to[0]}V${to[1]}` : `L${to}`)).join("")}`;
       return svg(
         "g",
         { class: style },

@@ -1,18 +1,18 @@
 // Shows a payload as text, JSON or hexadecimal, or how it differs from another one.
 
-import { h } from "../dom.js";
-import { muted } from "./layout.js";
+import { h, render } from "../dom.js";
+import { actions, muted } from "./layout.js";
 
 /** @typedef {"Text" | "JSON" | "Hex"} Format */
 
 const MAX_PREVIEW_CHARACTERS = 120;
-/** A larger payload is cut off, because the browser would take seconds to lay it out. */
+/** A larger payload is cut off until the user asks for more, because the browser can take seconds to lay it out. */
 const MAX_SHOWN_BYTES = 64 * 1024;
 const BYTES_PER_LINE = 16;
 const MAX_INDENT = 20;
 
 /** @param {Api.Payload} payload */
-const bytesOf = ({ text, base64 }) =>
+export const bytesOf = ({ text, base64 }) =>
   text == null ? Uint8Array.from(atob(base64 ?? ""), (byte) => byte.charCodeAt(0)) : new TextEncoder().encode(text);
 
 /** @param {Uint8Array} bytes */
@@ -27,13 +27,14 @@ function hexDump(bytes) {
 }
 
 /**
- * Indents valid JSON. It works on the tokens, because parsing would round large numbers and drop duplicate keys.
+ * Indents JSON, or its beginning. It works on the tokens, because parsing would round large numbers and drop duplicate
+ * keys.
  * @param {string} json
  */
 function indent(json) {
   let depth = 0;
   const newLine = () => `\n${"  ".repeat(Math.min(depth, MAX_INDENT))}`;
-  return json.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+  return json.replace(/"(?:[^"\\]|\\.)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
     if (token === "{" || token === "[") depth += 1;
     if (token === "}" || token === "]") depth -= 1;
     if (token === "{" || token === "[" || token === ",") return token + newLine();
@@ -47,11 +48,11 @@ function indent(json) {
  * @param {Api.Payload} payload
  * @returns {Format[]}
  */
-export function formatsOf({ text }) {
+export function formatsOf({ text, truncated }) {
   if (text == null) return ["Hex"];
   try {
-    if (text.length > MAX_SHOWN_BYTES) return ["Text", "Hex"];
-    JSON.parse(text);
+    // A truncated payload cannot be parsed, so its beginning decides.
+    if (!truncated || !/^\s*(\{\s*"|\[\s*[-\d"[{])/.test(text)) JSON.parse(text);
     return ["JSON", "Text", "Hex"];
   } catch {
     return ["Text", "Hex"];
@@ -62,11 +63,12 @@ export function formatsOf({ text }) {
  * @param {Api.Payload} payload
  * @param {Format} format
  */
-function formatted(payload, format) {
+function formatted(payload, format, limit = MAX_SHOWN_BYTES) {
   const content = format === "Hex" ? bytesOf(payload) : (payload.text ?? "");
-  const part = content.slice(0, MAX_SHOWN_BYTES);
+  const part = content.slice(0, limit);
   const text = typeof part !== "string" ? hexDump(part) : format === "JSON" ? indent(part) : part;
-  return { text, isCut: payload.truncated || part.length < content.length };
+  const hasMore = part.length < content.length;
+  return { text, hasMore, isCut: payload.truncated || hasMore };
 }
 
 /**
@@ -81,13 +83,21 @@ const box = (label, content) =>
   h("pre", { class: "payload", tabindex: 0, role: "group", "aria-label": label }, content);
 
 /**
+ * Returns the only content of an element, which it replaces when the user asks for more.
  * @param {Api.Payload} payload
  * @param {Format} format
  * @param {string} [label] The name for screen readers.
+ * @returns {import("../dom.js").Child}
  */
-export function payloadView(payload, format, label = "Payload") {
-  const { text, isCut } = formatted(payload, format);
-  return [box(label, multiline(text)), isCut && muted("Only the beginning of the payload is shown.")];
+export function payloadView(payload, format, label = "Payload", limit = MAX_SHOWN_BYTES) {
+  const { text, hasMore, isCut } = formatted(payload, format, limit);
+  /** @param {Event} event */
+  function showMore({ currentTarget }) {
+    const parent = currentTarget instanceof Element && currentTarget.closest(".actions")?.parentElement;
+    if (parent) render(parent, payloadView(payload, format, label, 4 * limit));
+  }
+  const more = hasMore && h("button", { type: "button", class: "link", onclick: showMore }, "Show more");
+  return [box(label, multiline(text)), isCut && actions(muted("Only the beginning of the payload is shown."), more)];
 }
 
 /**

@@ -56,7 +56,7 @@ const MESSAGE_COLUMNS = [
   ["Time", (record) => muted(preciseTime(record.at_us))],
   ["Topic", ({ message }) => message && code(message.topic), "literal"],
   ["Payload", ({ message }) => payloadPreview(message?.payload)],
-  ["Publisher", (record) => clientLink(record.client), "literal"],
+  ["Publisher", ({ client, detail }) => (client == null ? muted(detail) : clientLink(client)), "literal"],
   ["QoS", ({ message }) => count(message?.qos), "number"],
   ["Size", ({ message }) => bytes(message?.size), "number"],
 ];
