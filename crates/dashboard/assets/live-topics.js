@@ -1,9 +1,6 @@
 // The recent messages of each topic, within fixed limits.
 
-/**
- * `source` describes a message that a node has published itself, such as a will.
- * @typedef {Api.TracedMessage & { payload: Api.Payload, atMs: number, key: number, source?: string }} LiveMessage
- */
+/** @typedef {Api.TracedMessage & { payload: Api.Payload, node: string, atMs: number, key: number }} LiveMessage */
 /** @typedef {{ count: number, messages: LiveMessage[] }} LiveTopic The messages are in time order, and never empty. */
 
 const MAX_TOPICS = 10_000;
@@ -34,11 +31,10 @@ export class LiveTopics {
   }
 
   /** @param {Api.TraceRecord} record */
-  add({ step, node, client, detail, message: traced, at_us: atUs }) {
+  add({ step, node, message: traced, at_us: atUs }) {
     if (!traced?.payload) return;
     if (step === "rejected") return this.#retract(traced);
-    const source = client == null && detail ? `${detail}, on ${node}` : undefined;
-    const message = { ...traced, payload: traced.payload, atMs: atUs / 1000, key: ++this.received, source };
+    const message = { ...traced, payload: traced.payload, node, atMs: atUs / 1000, key: ++this.received };
     const { topic } = message;
     // An empty retained message clears its topic.
     if (message.retain && message.size === 0) return this.#forget(topic);

@@ -219,7 +219,7 @@ async function willsAndDelays(tab) {
   }
   await tab.sees("offline", branch(tab, "pump/status"));
   await tab.sees("offline", payloadOf(tab));
-  await tab.sees(/will/i, tab.page.locator(".origin"));
+  await tab.sees(/^pump$/, tab.page.locator(".origin"));
 
   await mosquittoPub("$delayed/3600/pump/later", "not due");
   await mosquittoPub("$delayed/1/pump/job", "due");
@@ -230,7 +230,7 @@ async function willsAndDelays(tab) {
 async function sysValues(tab) {
   const topic = "$SYS/broker/uptime";
   await watch(tab, topic, { topic });
-  await tab.sees(/on node-\d/, tab.page.locator(".origin"));
+  await tab.sees(/^node-\d$/, tab.page.locator(".origin"));
 
   // The stream is simulated, so that the number of records is known.
   const nodes = ["node-1", "node-2"];

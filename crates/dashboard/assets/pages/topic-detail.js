@@ -6,7 +6,7 @@ import { ago, bytes, count, plural, preciseTime } from "../format.js";
 import { supersedes } from "../live-topics.js";
 import { href } from "../route.js";
 import { button, segments } from "../widgets/form.js";
-import { actions, card, clientLink, code, empty, muted, padded, stack } from "../widgets/layout.js";
+import { actions, card, clientLink, code, empty, muted, padded, publisherLink, stack } from "../widgets/layout.js";
 import { pagedList } from "../widgets/paged-list.js";
 import { changesView, formatsOf, payloadPreview, payloadView } from "../widgets/payload.js";
 import { table } from "../widgets/table.js";
@@ -68,8 +68,8 @@ export function topicDetail(topic, { watchOnly, deleted }) {
       pinned && button("Follow the latest", () => pin(null)),
       payloadActions(message),
     );
-    const summary = [when, `QoS ${qos}`, bytes(size), isLive && message.source].filter(Boolean).join(" · ");
-    render(origin, muted(`${summary} ·`), clientLink(publisher));
+    const source = isLive ? publisherLink(publisher, message.node) : clientLink(publisher);
+    render(origin, muted(`${when} · QoS ${qos} · ${bytes(size)} ·`), source);
     if (drawn?.message === message && drawn.format === format) return;
     drawn = { message, format };
     render(

@@ -124,6 +124,13 @@ export const chips = (names) =>
 export const clientLink = (id) => (id ? h("a", { class: "name", href: href("client", { id }) }, id) : UNKNOWN);
 
 /**
+ * Links to the publisher of a traced message, or names the node if it is one of its `$SYS` values.
+ * @param {string | undefined} publisher
+ * @param {string} node
+ */
+export const publisherLink = (publisher, node) => (publisher === "$SYS" ? muted(node) : clientLink(publisher));
+
+/**
  * @param {string} current
  * @param {[page: string, label: string][]} pages
  */

@@ -9,7 +9,7 @@ import { jsonLine } from "../text.js";
 import { throttle } from "../throttle.js";
 import { TraceStream } from "../trace-stream.js";
 import { button } from "./form.js";
-import { actions, clientLink, code, empty, muted, padded } from "./layout.js";
+import { actions, clientLink, code, empty, muted, padded, publisherLink } from "./layout.js";
 import { payloadPreview } from "./payload.js";
 import { badge, missingNotice, notice } from "./status.js";
 import { table } from "./table.js";
@@ -56,7 +56,7 @@ const MESSAGE_COLUMNS = [
   ["Time", (record) => muted(preciseTime(record.at_us))],
   ["Topic", ({ message }) => message && code(message.topic), "literal"],
   ["Payload", ({ message }) => payloadPreview(message?.payload)],
-  ["Publisher", ({ client, detail }) => (client == null ? muted(detail) : clientLink(client)), "literal"],
+  ["Publisher", ({ message, node }) => publisherLink(message?.publisher, node), "literal"],
   ["QoS", ({ message }) => count(message?.qos), "number"],
   ["Size", ({ message }) => bytes(message?.size), "number"],
 ];
