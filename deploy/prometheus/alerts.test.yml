@@ -618,6 +618,21 @@ tests:
               description: 'It may admit revoked certificates. `zwerm ctl alarms` names the file.'
               manual: docs/operations/monitoring.md#crl_outdated
 
+  - name: ZwermDuplicateClientId
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="duplicate_client_id", job="zwerm", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {alertname: ZwermDuplicateClientId, eval_time: 14m, exp_alerts: []}
+      - alertname: ZwermDuplicateClientId
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: a, name: duplicate_client_id, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'Connections to a keep taking over one client ID.'
+              description: 'Two devices may share it. `zwerm ctl alarms` names the ID.'
+              manual: docs/operations/monitoring.md#duplicate_client_id
+
   - name: ZwermRoleLimitReached
     interval: 1m
     input_series:

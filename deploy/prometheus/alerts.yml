@@ -352,6 +352,15 @@ groups:
           description: 'It may admit revoked certificates. `zwerm ctl alarms` names the file.'
           manual: docs/operations/monitoring.md#crl_outdated
 
+      - alert: ZwermDuplicateClientId
+        expr: zwerm_alarm{name="duplicate_client_id"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Connections to {{ $labels.instance }} keep taking over one client ID.'
+          description: 'Two devices may share it. `zwerm ctl alarms` names the ID.'
+          manual: docs/operations/monitoring.md#duplicate_client_id
+
       - alert: ZwermRoleLimitReached
         expr: rate(zwerm_role_limit_rejections_total[5m]) > 0
         for: 15m

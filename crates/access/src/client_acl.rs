@@ -82,9 +82,9 @@ impl ClientAcl {
         self.compiled.publishes == Some(true)
     }
 
-    /// Returns whether the client may set this will, which requires permission to publish it.
+    /// Returns whether the client may publish to `topic`, or set a will on it, by evaluating the rules for this operation's QoS.
     #[must_use]
-    pub fn may_have_will(&self, topic: &TopicName, retain: bool) -> bool {
+    pub fn may_publish_uncached(&self, topic: &TopicName, retain: bool) -> bool {
         allows(self.publish_rule(topic, retain))
     }
 

@@ -11,6 +11,20 @@ use crate::compiler::SourceKind;
 use crate::coverage::Denial;
 use crate::rule::Effect;
 
+/// Where a decision comes from, and so where it can be changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum RuleSource {
+    /// The access policy, also if no single rule decided.
+    #[default]
+    Policy,
+    /// The client's JWT, or the response of the HTTP authentication backend.
+    Login,
+    /// The ACL rows in a database.
+    Database,
+    /// The authorization service.
+    Service,
+}
+
 /// An authorization decision and its reason. It is displayed as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
@@ -20,6 +34,8 @@ pub struct Explanation {
     pub role: Option<String>,
     /// The 1-based position of the deciding rule, or `None` if no single rule decided.
     pub rule: Option<usize>,
+    /// Where the deciding rule comes from.
+    pub source: RuleSource,
     /// A human-readable reason.
     pub reason: String,
 }
@@ -45,8 +61,19 @@ impl Explanation {
                 _ => None,
             }),
             rule: source.map(|source| source.number),
+            source: match source.map(|source| &source.kind) {
+                None | Some(SourceKind::Role(_)) => RuleSource::Policy,
+                Some(SourceKind::Login) => RuleSource::Login,
+                Some(SourceKind::Row | SourceKind::NoRow) => RuleSource::Database,
+                Some(SourceKind::Service) => RuleSource::Service,
+            },
             reason,
         }
+    }
+
+    /// Explains a decision of the ACL rows that no single row has made.
+    fn of_rows(verdict: Verdict, reason: String) -> Self {
+        Self { source: RuleSource::Database, ..Self::new(verdict, None, reason) }
     }
 }
 
@@ -68,7 +95,7 @@ impl ClientAcl {
     /// `access` names the kind of row that mosquitto-go-auth's format needs.
     fn explain_missing_row(&self, verdict: Verdict, access: &str) -> Explanation {
         let kind = self.reading().map(|_| format!(" with {access}")).unwrap_or_default();
-        Explanation::new(verdict, None, format!("no ACL row{kind} in the database allows it"))
+        Explanation::of_rows(verdict, format!("no ACL row{kind} in the database allows it"))
     }
 
     /// Explains whether the client may subscribe to `filter`.
@@ -81,7 +108,7 @@ impl ClientAcl {
         match extent.denied {
             None if verdict != Verdict::Allowed => {
                 let reason = "the ACL rows allow subscribing, but those with acc 1 (read) do not allow receiving all of it";
-                Explanation::new(verdict, None, reason.to_owned())
+                Explanation::of_rows(verdict, reason.to_owned())
             }
             None => {
                 let mut rules = extent.allowed.iter().filter_map(|at| rule_at(*at));

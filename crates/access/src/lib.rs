@@ -53,7 +53,7 @@ pub use certificate_names::CertificateNames;
 pub use change::{Change, ChangeError, Origin};
 pub use client_acl::{ClientAcl, Verdict, strip_delay_prefix};
 pub use compiler::{AclCompiler, Certificate, Client, Token};
-pub use explain::Explanation;
+pub use explain::{Explanation, RuleSource};
 pub use external::{AclRows, ExternalRules};
 pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
 pub use imported::{ImportedTopic, Subject};

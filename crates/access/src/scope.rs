@@ -57,7 +57,7 @@ impl Rule {
     /// # Errors
     /// The name of the group is not valid in a rule.
     pub fn shared_like(self, filter: &TopicFilter) -> Result<Self, RuleError> {
-        let group = group_of(filter).map(|group| pattern(&group.replace('%', "%%"))).transpose()?;
+        let group = filter.parts().share.map(|group| pattern(&group.replace('%', "%%"))).transpose()?;
         Ok(Self { sharing: group.map_or(Sharing::Unshared, |group| Sharing::Group(Box::new(group))), ..self })
     }
 
@@ -94,7 +94,7 @@ impl Rule {
         levels: &[Level<'_>],
         values: &Values,
     ) -> bool {
-        let is_shared_alike = match (&self.sharing, group_of(filter)) {
+        let is_shared_alike = match (&self.sharing, filter.parts().share) {
             (Sharing::Any, _) | (Sharing::Unshared, None) => true,
             (Sharing::Group(own), Some(group)) => own.permits(values) && own.matches(&[group], values, true),
             _ => false,
@@ -131,8 +131,4 @@ impl Rule {
         ];
         parts.into_iter().flatten().collect()
     }
-}
-
-fn group_of(filter: &TopicFilter) -> Option<&str> {
-    filter.as_str().strip_prefix("$share/")?.split('/').next()
 }

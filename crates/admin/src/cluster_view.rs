@@ -6,8 +6,9 @@ use futures::stream::BoxStream;
 use serde_json::Value;
 use zwerm_api_types::{
     Action, Alarm, ClearedCaches, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport,
-    DeletedRetained, Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page,
-    PastAlarm, Published, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow,
+    DelayedMessage, DelayedQuery, DeletedRetained, Disconnected, Explanation, History, HistoryQuery,
+    LogLevelChange, NewMessage, NodeDenial, NodeId, NodeLogLevel, Page, PastAlarm, Published, QueueQuery,
+    QueuedMessage, RemovedSubscription, RetainedMessage, RetainedMessageQuery, RetainedQuery, RetainedRow,
     RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceItem,
     TraceQuery, WhyQuery,
 };
@@ -60,7 +61,22 @@ pub trait ClusterView: Send + Sync + 'static {
     fn retained_tree(&self, query: RetainedTreeQuery) -> ControlFuture<'_, Page<TopicLevel>>;
 
     /// Returns one retained message.
-    fn retained_message(&self, topic: String) -> ControlFuture<'_, RetainedMessage>;
+    fn retained_message(&self, query: RetainedMessageQuery) -> ControlFuture<'_, RetainedMessage>;
+
+    /// Lists retained messages with their properties and payloads, in the order of their topics.
+    fn retained_messages(&self, query: RetainedQuery) -> ControlFuture<'_, Page<RetainedMessage>>;
+
+    /// Lists delayed messages in the order in which they are due.
+    fn delayed(&self, query: DelayedQuery) -> ControlFuture<'_, Page<DelayedMessage>>;
+
+    /// Cancels the delayed messages with these IDs, and returns the number of those that were not published yet.
+    fn cancel_delayed(&self, ids: Vec<String>) -> ControlFuture<'_, u64>;
+
+    /// Removes one subscription of a client.
+    fn remove_subscription(&self, id: String, filter: String) -> ControlFuture<'_, RemovedSubscription>;
+
+    /// Returns the log levels of the nodes, after applying any change.
+    fn log_levels(&self, change: Option<LogLevelChange>) -> ControlFuture<'_, Page<NodeLogLevel>>;
 
     /// Deletes a retained message. `by` names the caller.
     fn delete_retained(&self, topic: String, by: String) -> ControlFuture<'_, DeletedRetained>;

@@ -46,6 +46,12 @@ pub trait NodeControl: Send + Sync + 'static {
 
     /// Deletes the session of a client with its queue, and disconnects the client.
     fn delete_client(&self, request: DeleteClientRequest) -> ControlFuture<'_, DeletedClient>;
+
+    /// Returns the log level of this node, after changing it to `level` if that is given.
+    ///
+    /// # Errors
+    /// Fails if the level is invalid.
+    fn log_level(&self, level: Option<&str>) -> Result<String, ControlError>;
 }
 
 /// An operation that a node performs on itself, and that other nodes forward to it.

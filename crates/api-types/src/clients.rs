@@ -34,6 +34,8 @@ pub struct ClientsQuery {
     pub node: Option<String>,
     /// Whether the client is connected.
     pub connected: Option<bool>,
+    /// The minimum time for which the client has been offline, in seconds.
+    pub min_offline_s: Option<u64>,
     /// Whether the client has a persistent session.
     pub persistent: Option<bool>,
     /// The protocol.
@@ -113,6 +115,8 @@ pub struct Connection {
     pub messages_in: u64,
     /// The messages that were sent to the client on this connection.
     pub messages_out: u64,
+    /// The QoS 1 and 2 messages that the client has acknowledged on this connection, or `null` if its node is older than 0.5.0.
+    pub messages_acknowledged: Option<u64>,
     /// The recent rate of `messages_in`.
     pub in_per_s: f64,
     /// The recent rate of `messages_out`.
@@ -206,6 +210,25 @@ pub struct SubscriptionsQuery {
     pub after: Option<String>,
 }
 
+/// The parameter of `DELETE /clients/{id}/subscriptions`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct FilterQuery {
+    /// The topic filter as the API lists it, with any `$share/` prefix and mount point.
+    #[param(min_length = 1)]
+    pub filter: String,
+}
+
+/// The response of `DELETE /clients/{id}/subscriptions`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RemovedSubscription {
+    /// The client.
+    pub client_id: String,
+    /// The filter of the subscription that was removed.
+    pub filter: String,
+}
+
 /// The response of `DELETE /clients/{id}/connection`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Disconnected {
@@ -224,6 +247,8 @@ pub struct ClientEvent {
     pub node: String,
     /// What happened.
     pub kind: ClientEventKind,
+    /// Why it happened. It is `null` only in the responses of nodes before 0.5.0.
+    pub cause: Option<EventCause>,
     /// The reason or the circumstances, in words.
     pub detail: String,
     /// The remote address of the client.
@@ -250,4 +275,45 @@ pub enum ClientEventKind {
     Dropped,
     /// The ACL denied an operation.
     Denied,
+}
+
+/// Why something happened to a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EventCause {
+    /// The connection resumed a session.
+    SessionResumed,
+    /// The client sent DISCONNECT.
+    ClientDisconnect,
+    /// The client sent an invalid packet.
+    ProtocolError,
+    /// The client sent a packet above the size limit of the node or of its role.
+    PacketTooLarge,
+    /// The user has as many connections as its role allows.
+    ConnectionLimit,
+    /// The tenant has as many connections as its role allows.
+    TenantLimit,
+    /// A database or an HTTP service gave no decision.
+    BackendUnavailable,
+    /// The client's certificate was revoked.
+    CertificateRevoked,
+    /// A connection with Clean Session or Clean Start discarded the persistent session.
+    SessionDiscarded,
+    /// An operator deleted the session.
+    SessionDeleted,
+    /// An operator purged the persistent queue.
+    QueuePurged,
+    /// The mailbox was full.
+    MailboxFull,
+    /// The message expired before it could be sent.
+    MessageExpired,
+    /// The message exceeds the maximum packet size of the client.
+    MessageTooLarge,
+    /// The message cannot be encoded as a packet.
+    MessageUnencodable,
+    /// The ACL denied the operation.
+    AclDenied,
+    /// Only `detail` describes it.
+    #[serde(other)]
+    Other,
 }

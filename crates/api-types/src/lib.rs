@@ -14,6 +14,7 @@ mod control;
 mod credentials;
 mod cursor;
 mod groups;
+mod log_level;
 mod messages;
 mod monitoring;
 mod page;
@@ -34,7 +35,8 @@ pub use ban::{BanRow, BanSubject, NewBan};
 pub use bulk::BulkResult;
 pub use clients::{
     ClientDetail, ClientEvent, ClientEventKind, ClientProtocol, ClientRow, ClientsQuery, Connection,
-    Disconnected, Drops, Socket, Subscription, SubscriptionsQuery,
+    Disconnected, Drops, EventCause, FilterQuery, RemovedSubscription, Socket, Subscription,
+    SubscriptionsQuery,
 };
 pub use connectors::{
     AffectedMessages, ConnectorChange, ConnectorDefinition, ConnectorError, ConnectorOutcome, ConnectorRow,
@@ -47,10 +49,11 @@ pub use control::{
 };
 pub use credentials::{Action, ApiRole, Caller, CreatedToken, LoginCode, LoginRequest, NewToken, TokenRow};
 pub use cursor::{InvalidCursor, decode_cursor, encode_cursor};
+pub use log_level::{LogLevelChange, NodeLogLevel};
 pub use messages::{
-    DeletedRetained, NewMessage, Payload, Properties, PublishRequest, PublishResult, Published, QueueQuery,
-    QueuedMessage, RetainedMessage, RetainedQuery, RetainedRow, RetainedTreeQuery, TopicLevel, TopicQuery,
-    UserProperty,
+    DelayedMessage, DelayedQuery, DeletedRetained, NewMessage, Payload, Properties, PublishRequest,
+    PublishResult, Published, QueueQuery, QueuedMessage, RetainedMessage, RetainedMessageQuery,
+    RetainedQuery, RetainedRow, RetainedTreeQuery, TopicLevel, TopicQuery, UserProperty,
 };
 pub use monitoring::{
     ClusterReport, ClusterTotals, Health, History, HistoryQuery, NodeHistory, NodeReport, ReplicaReport,

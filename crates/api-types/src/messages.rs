@@ -84,13 +84,15 @@ pub struct QueuedMessage {
     pub dead_letter: Option<DeadLetter>,
 }
 
-/// The parameters of `GET /retained`.
+/// The parameters of `GET /retained` and `GET /retained/messages`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedQuery {
     /// A topic filter. The default is `#`, which does not match topics that start with `$`.
     pub filter: Option<String>,
+    /// A part of the topic. Case is ignored.
+    pub contains: Option<String>,
     /// The maximum number of items, from 1 to 1,000. The default is 100.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<u32>,
@@ -154,6 +156,18 @@ pub struct TopicQuery {
     pub topic: String,
 }
 
+/// The parameters of `GET /retained/message`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct RetainedMessageQuery {
+    /// A topic name, without wildcards.
+    pub topic: String,
+    /// The number of bytes of the payload to skip, for reading a large one in parts. If `size` or `received_ms` differs
+    /// between two parts, the message was replaced.
+    pub offset: Option<u32>,
+}
+
 /// A retained message with its payload.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RetainedMessage {
@@ -162,6 +176,9 @@ pub struct RetainedMessage {
     pub summary: RetainedRow,
     /// Its MQTT 5.0 properties.
     pub properties: Properties,
+    /// Whether user properties were omitted because of their size.
+    #[serde(default)]
+    pub properties_truncated: bool,
     /// Its payload.
     pub payload: Payload,
 }
@@ -171,6 +188,43 @@ pub struct RetainedMessage {
 pub struct DeletedRetained {
     /// The topic whose retained message was deleted.
     pub topic: String,
+}
+
+/// The parameters of `GET /delayed`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DelayedQuery {
+    /// A filter for the topics without their `$delayed/SECONDS/` prefix. By default, all messages are selected.
+    pub filter: Option<String>,
+    /// The ID of one message.
+    pub id: Option<String>,
+    /// The maximum number of items, from 1 to 1,000. The default is 100.
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<u32>,
+    /// The `next` cursor of the previous page.
+    pub after: Option<String>,
+}
+
+/// A delayed message that is not published yet.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct DelayedMessage {
+    /// Identifies the message for cancelling it.
+    pub id: String,
+    /// When it is published.
+    pub due_ms: u64,
+    /// The topic to which it is published.
+    pub topic: String,
+    /// The QoS.
+    pub qos: u8,
+    /// Whether it will be retained.
+    pub retain: bool,
+    /// The client ID of the publisher.
+    pub publisher: String,
+    /// The size of the payload in bytes.
+    pub size: u64,
+    /// The first 256 bytes of the payload.
+    pub payload: Payload,
 }
 
 /// A message to publish.

@@ -133,6 +133,8 @@ pub enum Cause {
     RoleLimit,
     /// The certificate of the client or of the publisher was revoked.
     CertificateRevoked,
+    /// A topic contains a control character, which makes some clients disconnect or is not the topic that was meant.
+    ControlCharacter,
     /// A cause that a later version has added. The answer describes it.
     #[serde(other)]
     Other,

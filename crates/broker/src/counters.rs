@@ -98,6 +98,8 @@ pub struct Counters {
     pub replayed: Counter,
     /// Retained replays abandoned because a shard had no leader.
     pub replays_failed: Counter,
+    /// Retained replays that live messages overtook, because too many were waiting.
+    pub replays_overtaken: Counter,
     /// Messages published here from shard outboxes, such as wills and QoS 2 messages of persistent sessions.
     pub outbox: Counter,
     /// Messages of a shared subscription that were redispatched to another member.

@@ -8,6 +8,8 @@ use tokio::time::Instant;
 use zwerm_routing::stable_id;
 
 use crate::access::AclDenial;
+use crate::delivery::DropReason;
+use crate::error::AttachError;
 
 /// The number of events that a node keeps. The oldest is dropped for a new one.
 const MAX_EVENTS: usize = 65_536;
@@ -27,6 +29,44 @@ pub enum ClientEventKind {
     Dropped,
 }
 
+/// Why something happened to a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventCause {
+    /// The connection resumed a session.
+    SessionResumed,
+    /// The client sent DISCONNECT.
+    ClientDisconnect,
+    /// The client sent an invalid packet.
+    ProtocolError,
+    /// The client sent a packet above the size limit.
+    PacketTooLarge,
+    /// The user has as many connections as its role allows.
+    ConnectionLimit,
+    /// The tenant has as many connections as its role allows.
+    TenantLimit,
+    /// A database or an HTTP service gave no decision.
+    BackendUnavailable,
+    /// The client's certificate was revoked.
+    CertificateRevoked,
+    /// The client lost its whole queue.
+    QueueLost(QueueLoss),
+    /// A message for the client was dropped.
+    Dropped(DropReason),
+    /// Only the detail of the event describes it.
+    Other,
+}
+
+impl From<AttachError> for EventCause {
+    fn from(error: AttachError) -> Self {
+        match error {
+            AttachError::ConnectionLimit => Self::ConnectionLimit,
+            AttachError::TenantLimit => Self::TenantLimit,
+            AttachError::Undecided => Self::BackendUnavailable,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// Why a client lost its whole queue. Its event has the kind `Dropped`, because older nodes cannot decode a new kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueLoss {
@@ -39,7 +79,7 @@ pub enum QueueLoss {
 }
 
 impl QueueLoss {
-    /// Returns the text with which the detail of its event starts.
+    /// Returns the text with which the detail of its event starts. Nodes before 0.5.0 compare it.
     #[must_use]
     pub fn prefix(self) -> &'static str {
         match self {
@@ -66,6 +106,8 @@ pub struct ClientEvent {
     pub at: Instant,
     /// What happened.
     pub kind: ClientEventKind,
+    /// Why it happened.
+    pub cause: EventCause,
     /// The reason or the circumstances, truncated if they are long.
     pub detail: Box<str>,
     /// The client's address.
@@ -79,14 +121,28 @@ pub struct ClientEvent {
 }
 
 impl ClientEvent {
-    /// The detail of an MQTT connection that the client ended normally. Other nodes compare it, so it must not change.
+    /// The detail of an MQTT connection that the client ended normally. Nodes before 0.5.0 compare it, so it must not change.
     pub const ORDERLY_END: &str = "the client sent DISCONNECT";
     /// The end of the detail of a connection that resumed a session. It must not change either.
     pub const RESUMED: &str = "resumed its session";
 
-    pub(crate) fn new(kind: ClientEventKind, address: Option<IpAddr>, detail: &str) -> Self {
+    pub(crate) fn new(
+        kind: ClientEventKind,
+        cause: EventCause,
+        address: Option<IpAddr>,
+        detail: &str,
+    ) -> Self {
         let detail = AclDenial::truncate(detail).into();
-        Self { at: Instant::now(), kind, detail, address, topic: None, session_expiry: None, user: None }
+        Self {
+            at: Instant::now(),
+            kind,
+            cause,
+            detail,
+            address,
+            topic: None,
+            session_expiry: None,
+            user: None,
+        }
     }
 }
 
@@ -106,7 +162,10 @@ impl ClientHistory {
 
     pub(crate) fn record_loss(&self, client_id: &str, loss: QueueLoss, description: &str) {
         let detail = [loss.prefix(), description].concat();
-        self.record(client_id, ClientEvent::new(ClientEventKind::Dropped, None, &detail));
+        self.record(
+            client_id,
+            ClientEvent::new(ClientEventKind::Dropped, EventCause::QueueLost(loss), None, &detail),
+        );
     }
 
     /// Returns the latest `max` events of a client, oldest first.
@@ -127,7 +186,9 @@ mod tests {
     #[test]
     fn the_ring_keeps_the_latest_events_of_each_client_in_order() {
         let history = ClientHistory::default();
-        let event = |number: usize| ClientEvent::new(ClientEventKind::Connected, None, &number.to_string());
+        let event = |number: usize| {
+            ClientEvent::new(ClientEventKind::Connected, EventCause::Other, None, &number.to_string())
+        };
         history.record("forgotten", event(0));
         for number in 0..MAX_EVENTS {
             history.record(if number % 2 == 0 { "even" } else { "odd" }, event(number));

@@ -13,10 +13,10 @@ use zwerm_wire::{Protocol, SubscribeOptions, TopicFilter, TopicName};
 use crate::access::Identity;
 use crate::broker::Broker;
 use crate::delivery::{
-    ClientProtocol, ConnectionInfo, Delivery, Drops, FilterNote, Mailbox, MessageRates, Subscriber,
-    Subscriptions, Turn,
+    ClientProtocol, ConnectionInfo, ControlTopic, Delivery, Drops, FilterNote, Mailbox, MessageRates,
+    Subscriber, Subscriptions, Turn,
 };
-use crate::history::{ClientEvent, ClientEventKind, QueueLoss};
+use crate::history::{ClientEvent, ClientEventKind, EventCause, QueueLoss};
 use crate::rejections::RejectedPublish;
 use crate::trace::{Observation, Step, Tracer};
 
@@ -202,9 +202,15 @@ impl Broker {
     }
 
     /// Records that a connection was rejected. `client_id` is empty if it is unknown.
-    pub fn record_rejection(&self, client_id: &ByteString, address: Option<IpAddr>, reason: &str) {
+    pub fn record_rejection(
+        &self,
+        client_id: &ByteString,
+        address: Option<IpAddr>,
+        cause: EventCause,
+        reason: &str,
+    ) {
         let local = &self.context.local;
-        let event = ClientEvent::new(ClientEventKind::Rejected, address, reason);
+        let event = ClientEvent::new(ClientEventKind::Rejected, cause, address, reason);
         if local.tracer.is_active() {
             let detail = format!("rejected: {}", event.detail);
             local
@@ -239,6 +245,12 @@ impl Broker {
     #[must_use]
     pub fn has_routed_qos0(&self, topic: &str) -> bool {
         self.context.local.subscriptions.qos0_topics.contains(topic)
+    }
+
+    /// Returns the latest topics with control characters that this node has routed or replayed, oldest first.
+    #[must_use]
+    pub fn control_topics(&self) -> Vec<ControlTopic> {
+        self.context.local.subscriptions.control_topics.all()
     }
 
     /// Returns the tracer of this node.

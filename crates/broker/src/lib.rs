@@ -38,12 +38,12 @@ pub use config::{Config, Overlapping, QueueFull, QueueLimits, SessionQueue, Shar
 pub use connector_drops::{ConnectorDrops, QueuedFilters};
 pub use counters::{Counter, Counters};
 pub use delivery::{
-    ClientProtocol, ConnectionInfo, ConnectionMonitor, Delivery, DropReason, Drops, FilterNote,
+    ClientProtocol, ConnectionInfo, ConnectionMonitor, ControlTopic, Delivery, DropReason, Drops, FilterNote,
     FilterOutcome, MessageRates, Transport, Turn,
 };
 pub use durable::{SendWindow, Stage};
 pub use error::AttachError;
-pub use history::{ClientEvent, ClientEventKind, LoginUser, QueueLoss};
+pub use history::{ClientEvent, ClientEventKind, EventCause, LoginUser, QueueLoss};
 pub use inspection::{Backlog, LiveConnection, LiveSubscription};
 pub use lease_seen::LeaseSeen;
 pub use message::{

@@ -77,6 +77,7 @@ impl SysPublisher {
         // The values are stored first. Otherwise a client that subscribes in between would keep an old one until it changes again.
         self.retained.sys.replace(current);
         for (scope, message) in changed {
+            self.local.trace_own(&message, "by the node");
             match scope {
                 SysScope::Node => self.deliver(&message),
                 // The values wait while this node has no lease, which can take any time.

@@ -11,7 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
-use zwerm_broker::{AclDenial, ClientEvent};
+use zwerm_authn::Denial;
+use zwerm_broker::{AclDenial, ClientEvent, EventCause};
 use zwerm_session::{Cause, Deadline};
 use zwerm_transport::Peer;
 use zwerm_wire::ReasonCode;
@@ -139,13 +140,23 @@ pub(crate) fn describe_close(cause: Cause) -> Option<(&'static str, String)> {
 }
 
 /// Returns the reason for a close for which [`describe_close`] returns `None`.
-pub(crate) fn describe_orderly_close(cause: Cause) -> &'static str {
+pub(crate) fn describe_orderly_close(cause: Cause) -> (EventCause, &'static str) {
     match cause {
-        Cause::Kicked(ReasonCode::ServerShuttingDown) => "the node shut down",
-        Cause::Kicked(_) => {
-            "the node was draining or cut off from the cluster, and sent the client to another node"
-        }
-        _ => ClientEvent::ORDERLY_END,
+        Cause::Kicked(ReasonCode::ServerShuttingDown) => (EventCause::Other, "the node shut down"),
+        Cause::Kicked(_) => (
+            EventCause::Other,
+            "the node was draining or cut off from the cluster, and sent the client to another node",
+        ),
+        _ => (EventCause::ClientDisconnect, ClientEvent::ORDERLY_END),
+    }
+}
+
+/// Returns the cause that the event of a failed login gets.
+#[must_use]
+pub fn cause_of_denial(denial: Denial) -> EventCause {
+    match denial {
+        Denial::BackendUnavailable | Denial::DatabaseUnavailable => EventCause::BackendUnavailable,
+        _ => EventCause::Other,
     }
 }
 

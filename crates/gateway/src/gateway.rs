@@ -18,6 +18,7 @@ use zwerm_transport::{
     Accept, Bind, CertificateError, Certificates, Link, ReloadHandle, UnixSocket, watch, watch_and_count,
 };
 
+use crate::FlappingDetector;
 use crate::connections::Connections;
 use crate::extension::Extension;
 use crate::limits::adaptation::adapt_rate;
@@ -60,6 +61,7 @@ pub struct Gateway {
     counters: Arc<Counters>,
     accept_gate: AcceptGate,
     memory_pressure: Arc<MemoryPressure>,
+    flapping: Arc<FlappingDetector>,
     files: ReloadHandle,
     logins: Logins,
     revocation: RevocationLists,
@@ -103,6 +105,7 @@ impl Gateway {
         let accept_gate = connections.accept_gate();
         let files = connections.0.files.clone();
         let memory_pressure = connections.memory_pressure();
+        let flapping = Arc::clone(&connections.0.flapping);
         let tasks = Tasks::until(shutdown.clone(), connections.0.broker.cluster().watchdog.clone());
         let logins = Logins::new(connections.0.logins.clone(), connections.0.config.backends.clone());
         let revocation = RevocationLists::default();
@@ -111,6 +114,7 @@ impl Gateway {
             counters,
             accept_gate,
             memory_pressure,
+            flapping,
             files,
             logins,
             revocation,
@@ -294,6 +298,12 @@ impl Gateway {
     #[must_use]
     pub fn memory_pressure(&self) -> Arc<MemoryPressure> {
         Arc::clone(&self.memory_pressure)
+    }
+
+    /// Returns the detector of clients that share a client ID.
+    #[must_use]
+    pub fn flapping(&self) -> Arc<FlappingDetector> {
+        Arc::clone(&self.flapping)
     }
 
     /// Returns the gateway's counters.

@@ -47,7 +47,7 @@ pub(crate) async fn clients(
 ) -> Result<Page<ClientRow>, ControlError> {
     let size = page_size(query.limit);
     let control = local.cluster().control.state();
-    let mut scan = first_scan(&control, &query)?;
+    let mut scan = first_scan(&control, &query, local.cluster().now_ms())?;
     let network = query.address.as_deref().map(parse_network).transpose()?;
     let is_stale = lost_quorum(local).is_some();
     if is_stale {
@@ -65,7 +65,9 @@ pub(crate) async fn clients(
         candidates.truncate(scan.limits.items);
         scan.after = candidates.horizon();
         rows.end = scan.after.clone().map_or(End::Complete, End::Scanned);
-        candidates.items.retain(|client| scan.matches_id(&client.id));
+        candidates
+            .items
+            .retain(|client| scan.matches_id(&client.id) && scan.matches_absence(client.disconnected_ms));
         let mut connections = connections(local, &candidates.items, &mut coverage).await;
         rows.items.extend(candidates.items.into_iter().filter_map(|client| {
             let live = connections.remove(&client.id);
@@ -103,12 +105,15 @@ fn without_connection(client: Registered, missing: &[Missing]) -> Option<Registe
     client.persistent.then_some(Registered { connected: false, ..client })
 }
 
-fn first_scan(control: &Control, query: &ClientsQuery) -> Result<ScanClients, ControlError> {
+fn first_scan(control: &Control, query: &ClientsQuery, now_ms: u64) -> Result<ScanClients, ControlError> {
     Ok(ScanClients {
         prefix: query.prefix.clone().unwrap_or_default(),
         contains: query.contains.as_deref().map(str::to_lowercase),
         node: query.node.as_deref().map(|node| find_node(control, node)).transpose()?,
         connected: query.connected,
+        offline_by_ms: query
+            .min_offline_s
+            .map(|seconds| now_ms.saturating_sub(seconds.saturating_mul(1_000))),
         persistent: query.persistent,
         protocol: query.protocol,
         user_hash: query.user.as_deref().map(user_hash),

@@ -208,6 +208,7 @@ async fn queue_lengths(local: &Arc<Local>, prefix: &str, coverage: &mut Coverage
         prefix: format!("{CONNECTOR_PREFIX}{prefix}"),
         node: None,
         connected: None,
+        offline_by_ms: None,
         persistent: None,
         protocol: None,
         user_hash: None,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{ClientEvent, ClientEventKind, Page};
-use zwerm_broker::AclDenial;
+use zwerm_api_types::{ClientEvent, ClientEventKind, EventCause, Page};
+use zwerm_broker::{AclDenial, DropReason, QueueLoss};
 
 use crate::local::Local;
 use crate::query::{Query, ask_all};
+use crate::released_causes::cause_of;
 
 /// The number of events that are returned, by each node and in all.
 pub(crate) const MAX_EVENTS: usize = 200;
@@ -16,7 +17,8 @@ pub(crate) const MAX_EVENTS: usize = 200;
 /// Returns the recent events of a client from all nodes, oldest first.
 pub(crate) async fn events(local: &Arc<Local>, id: String) -> Result<Page<ClientEvent>, ControlError> {
     let gathered = ask_all(local, ClientEvents { client_id: id }).await;
-    let all = gathered.replies.into_iter().flat_map(|(_, events)| events).collect();
+    let all = gathered.replies.into_iter().flat_map(|(_, events)| events);
+    let all = all.map(|event| ClientEvent { cause: Some(cause_of(&event)), ..event }).collect();
     Ok(Page::whole(latest(all), gathered.missing))
 }
 
@@ -47,6 +49,7 @@ impl Query for ClientEvents {
                 at_ms: origin.map_or(0, offset),
                 node: local.name().to_owned(),
                 kind: kind(event.kind),
+                cause: Some(cause(event.cause)),
                 detail: event.detail.into(),
                 address: event.address.map(|address| address.to_canonical().to_string()),
                 topic: event.topic.map(Into::into),
@@ -69,6 +72,28 @@ fn kind(kind: zwerm_broker::ClientEventKind) -> ClientEventKind {
     }
 }
 
+fn cause(cause: zwerm_broker::EventCause) -> EventCause {
+    use zwerm_broker::EventCause as Recorded;
+    match cause {
+        Recorded::SessionResumed => EventCause::SessionResumed,
+        Recorded::ClientDisconnect => EventCause::ClientDisconnect,
+        Recorded::ProtocolError => EventCause::ProtocolError,
+        Recorded::PacketTooLarge => EventCause::PacketTooLarge,
+        Recorded::ConnectionLimit => EventCause::ConnectionLimit,
+        Recorded::TenantLimit => EventCause::TenantLimit,
+        Recorded::BackendUnavailable => EventCause::BackendUnavailable,
+        Recorded::CertificateRevoked => EventCause::CertificateRevoked,
+        Recorded::QueueLost(QueueLoss::Discarded) => EventCause::SessionDiscarded,
+        Recorded::QueueLost(QueueLoss::Deleted) => EventCause::SessionDeleted,
+        Recorded::QueueLost(QueueLoss::Purged) => EventCause::QueuePurged,
+        Recorded::Dropped(DropReason::QueueFull) => EventCause::MailboxFull,
+        Recorded::Dropped(DropReason::Expired) => EventCause::MessageExpired,
+        Recorded::Dropped(DropReason::TooLarge) => EventCause::MessageTooLarge,
+        Recorded::Dropped(DropReason::Unencodable) => EventCause::MessageUnencodable,
+        Recorded::Other => EventCause::Other,
+    }
+}
+
 fn denied(local: &Local, denial: AclDenial) -> ClientEvent {
     let AclDenial { at_ms, count, operation, address, topic, reason, .. } = denial;
     let times = if count > 1 { format!(" {count} times") } else { String::new() };
@@ -76,6 +101,7 @@ fn denied(local: &Local, denial: AclDenial) -> ClientEvent {
         at_ms,
         node: local.name().to_owned(),
         kind: ClientEventKind::Denied,
+        cause: Some(EventCause::AclDenied),
         detail: format!("{} denied{times}: {reason}", operation.name()),
         address: address.map(|address| address.to_canonical().to_string()),
         topic: Some(topic),

@@ -10,8 +10,9 @@ use zwerm_admin::{
 use zwerm_api_types::{
     Action, Alarm, ClearedCaches, ClientDetail, ClientEvent, ClientRow, ClientsQuery, ClusterReport,
     ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeadLetterQuery,
-    DeletedRetained, Disconnected, Explanation, History, HistoryQuery, NewMessage, NodeDenial, NodeId, Page,
-    PastAlarm, Published, QueueAction, QueueQuery, QueuedMessage, RetainedMessage, RetainedQuery,
+    DelayedMessage, DelayedQuery, DeletedRetained, Disconnected, Explanation, History, HistoryQuery,
+    LogLevelChange, NewMessage, NodeDenial, NodeId, NodeLogLevel, Page, PastAlarm, Published, QueueAction,
+    QueueQuery, QueuedMessage, RemovedSubscription, RetainedMessage, RetainedMessageQuery, RetainedQuery,
     RetainedRow, RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel,
     TraceQuery, WhyQuery,
 };
@@ -19,8 +20,9 @@ use zwerm_api_types::{
 use crate::connectors::changes::{self, control_error};
 use crate::local::Local;
 use crate::{
-    access_caches, actions, clients, connection_counts, connectors, crl_versions, denials, events,
-    forwarding, nodes, publish, purge, queue, retained, retained_tree, serve, subscriptions, top, trace, why,
+    access_caches, actions, clients, connection_counts, connectors, crl_versions, delayed, denials, events,
+    forwarding, log_level, nodes, publish, purge, queue, retained, retained_message, retained_tree, serve,
+    subscriptions, top, trace, unsubscribe, why,
 };
 
 /// Inspects the whole cluster from this node, and answers the queries of the other nodes.
@@ -91,8 +93,28 @@ impl ClusterView for Inspector {
         Box::pin(retained_tree::retained_tree(&self.0, query))
     }
 
-    fn retained_message(&self, topic: String) -> ControlFuture<'_, RetainedMessage> {
-        Box::pin(retained::retained_message(&self.0, topic))
+    fn retained_message(&self, query: RetainedMessageQuery) -> ControlFuture<'_, RetainedMessage> {
+        Box::pin(retained_message::retained_message(&self.0, query))
+    }
+
+    fn retained_messages(&self, query: RetainedQuery) -> ControlFuture<'_, Page<RetainedMessage>> {
+        Box::pin(retained_message::retained_messages(&self.0, query))
+    }
+
+    fn delayed(&self, query: DelayedQuery) -> ControlFuture<'_, Page<DelayedMessage>> {
+        Box::pin(delayed::delayed(&self.0, query))
+    }
+
+    fn cancel_delayed(&self, ids: Vec<String>) -> ControlFuture<'_, u64> {
+        Box::pin(delayed::cancel(&self.0, ids))
+    }
+
+    fn remove_subscription(&self, id: String, filter: String) -> ControlFuture<'_, RemovedSubscription> {
+        Box::pin(unsubscribe::remove_subscription(&self.0, id, filter))
+    }
+
+    fn log_levels(&self, change: Option<LogLevelChange>) -> ControlFuture<'_, Page<NodeLogLevel>> {
+        Box::pin(log_level::log_levels(&self.0, change))
     }
 
     fn delete_retained(&self, topic: String, by: String) -> ControlFuture<'_, DeletedRetained> {

@@ -15,7 +15,7 @@ use zwerm_wire::{
 };
 
 use crate::local::{Local, PacketRules};
-use crate::retained::require_retained;
+use crate::retained_message::require_retained;
 
 /// How long a request waits for its messages to be accepted.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -93,6 +93,8 @@ fn validate(message: NewMessage, rules: PacketRules) -> Result<Publish, String> 
     if properties.violates_payload_format(&payload) {
         return Err("payload_is_utf8 is set, but the payload is not valid UTF-8".to_owned());
     }
+    // A message that was retained before `strict_utf8` was set must remain deletable.
+    let is_strict = rules.strict_utf8 && !(retain && payload.is_empty());
     let packet = Packet::Publish(Publish {
         dup: false,
         qos,
@@ -106,7 +108,7 @@ fn validate(message: NewMessage, rules: PacketRules) -> Result<Publish, String> 
     });
     let mut bytes = BytesMut::new();
     encode(&packet, Protocol::V5, &mut bytes).map_err(|error| format!("invalid message: {error}"))?;
-    let mut decoder = Decoder::new(Role::Server, rules.max_packet_size).strict_utf8(rules.strict_utf8);
+    let mut decoder = Decoder::new(Role::Server, rules.max_packet_size).strict_utf8(is_strict);
     decoder.set_protocol(Protocol::V5);
     match decoder.decode(&mut bytes) {
         Ok(Some(Packet::Publish(publish))) => Ok(publish),
@@ -165,6 +167,12 @@ mod tests {
         assert_eq!((publish.qos, &publish.payload[..]), (QoS::ExactlyOnce, &[0, 255][..]));
         let MessageProperties { message_expiry, content_type, user, .. } = *publish.properties.unwrap();
         assert_eq!((message_expiry, content_type.as_deref(), user.len()), (Some(9), Some("text/plain"), 1));
+    }
+
+    #[test]
+    fn a_retained_message_with_a_control_character_can_always_be_deleted() {
+        assert!(validated(json!({"topic": "a\r", "retain": true})).is_ok());
+        assert!(validated(json!({"topic": "a\r", "retain": true, "payload": "1"})).is_err());
     }
 
     #[test]

@@ -92,6 +92,8 @@ pub(crate) struct ScanClients {
     pub(crate) contains: Option<String>,
     pub(crate) node: Option<NodeId>,
     pub(crate) connected: Option<bool>,
+    /// The latest time at which the client may have disconnected. Nodes before 0.5.0 ignore it.
+    pub(crate) offline_by_ms: Option<u64>,
     pub(crate) persistent: Option<bool>,
     pub(crate) protocol: Option<ClientProtocol>,
     pub(crate) user_hash: Option<u64>,
@@ -105,11 +107,18 @@ impl ScanClients {
         self.contains.as_ref().is_none_or(|part| id.to_lowercase().contains(part))
     }
 
+    /// A time of 0 is unknown, and must not make a session look old.
+    pub(crate) fn matches_absence(&self, disconnected_ms: Option<u64>) -> bool {
+        self.offline_by_ms
+            .is_none_or(|latest| disconnected_ms.is_some_and(|at_ms| (1..=latest).contains(&at_ms)))
+    }
+
     fn may_match(&self, id: &str, entry: &Entry, state: &Shard) -> bool {
         let connected = entry.owner.connected;
         let queued = || state.session_of(entry).map_or(0, Session::queued_messages);
         self.node.is_none_or(|node| node.0 == entry.owner.node)
             && self.matches_id(id)
+            && self.matches_absence((!connected).then_some(entry.disconnected_at_ms))
             && self.connected.is_none_or(|wanted| wanted == connected)
             && self.persistent.is_none_or(|wanted| wanted == entry.is_durable())
             && self.protocol.is_none_or(|wanted| wanted == protocol_of(id))

@@ -57,7 +57,10 @@ pub(crate) fn page_catch_up(after: Option<&Key>) -> Duration {
 }
 
 /// A local replica, and its state when the read began.
+#[derive(Clone)]
 pub(crate) struct Snapshot {
+    /// The number of the shard.
+    pub(crate) number: u32,
     pub(crate) view: Arc<ShardView>,
     pub(crate) state: Arc<Shard>,
 }
@@ -128,7 +131,7 @@ impl<R: ShardRead> Query for ReadShards<R> {
         for shard in self.shards {
             if let Some(view) = cluster.replicas.readable(shard) {
                 applied.push((shard, *view.applied().borrow()));
-                shards.push(Snapshot { state: view.state(), view });
+                shards.push(Snapshot { number: shard, state: view.state(), view });
             }
         }
         let total = cluster.control.state().placement().len();

@@ -1,33 +1,27 @@
-//! Lists retained messages in the order of their topics, and returns single ones. Topics are ordered level by level.
+//! Lists retained messages in the order of their topics. Topics are ordered level by level.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
-use zwerm_api_types::{Page, Properties, RetainedMessage, RetainedQuery, RetainedRow, UserProperty};
+use zwerm_api_types::{Page, RetainedQuery, RetainedRow};
 use zwerm_cluster::ShardView;
 use zwerm_state_machine::RetainedEntry;
-use zwerm_state_machine::records::{self, Message};
-use zwerm_wire::{TopicFilter, TopicName};
+use zwerm_state_machine::records::Message;
+use zwerm_wire::TopicFilter;
 
 use crate::key::Key;
 use crate::local::Local;
-use crate::payload::describe;
-use crate::replicas::{
-    Coverage, MAX_LOADED_BYTES, ShardRead, Snapshot, Snapshots, page_catch_up, read_one, read_run,
-};
-use crate::run::{Keyed, Limits, Run, merge_sorted, page_size};
-use crate::topics::{parse_filter, parse_topic};
+use crate::replicas::{Coverage, MAX_LOADED_BYTES, ShardRead, Snapshot, Snapshots, page_catch_up, read_run};
+use crate::run::{Keyed, Limits, MAX_SCANNED, Run, merge_sorted, page_size};
+use crate::topics::parse_filter;
 
-const LIST: &str = "retained";
+pub(crate) const LIST: &str = "retained";
 
-/// The size of the record that is sent for one message, such that its Base64 form fits into a reply.
-const MAX_RECORD_BYTES: usize = 760 * 1024;
+/// The number of topics that are examined for one page of a search, in which few match.
+const MAX_SEARCHED: usize = 100_000;
 
 impl Keyed for RetainedRow {
     fn key(&self) -> Key {
@@ -113,13 +107,31 @@ impl Unsized {
 /// Lists the retained messages that match a filter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ScanRetained {
-    filter: String,
+    pub(crate) filter: String,
+    /// A part of the topic, in lower case. Nodes before 0.5.0 ignore it.
+    contains: Option<String>,
     after: Option<Key>,
     limits: Limits,
 }
 
 impl ScanRetained {
-    fn run(&self, snapshots: &Snapshots, filter: &TopicFilter) -> (Run<RetainedRow>, Unsized) {
+    pub(crate) fn new(query: RetainedQuery) -> Result<Self, ControlError> {
+        let filter = query.filter.unwrap_or_else(|| "#".to_owned());
+        parse_filter(&filter)?;
+        let scanned = if query.contains.is_some() { MAX_SEARCHED } else { MAX_SCANNED };
+        Ok(Self {
+            filter,
+            contains: query.contains.as_deref().map(str::to_lowercase),
+            after: Key::from_cursor(LIST, query.after.as_deref())?,
+            limits: Limits { scanned, ..Limits::for_page(page_size(query.limit)) },
+        })
+    }
+
+    fn is_found_in(&self, topic: &str) -> bool {
+        self.contains.as_ref().is_none_or(|part| topic.to_lowercase().contains(part))
+    }
+
+    pub(crate) fn run(&self, snapshots: &Snapshots, filter: &TopicFilter) -> (Run<RetainedRow>, Unsized) {
         // Only the subtree of the levels before the first wildcard can match.
         let literal: Vec<&str> = filter.levels().take_while(|level| !matches!(*level, "+" | "#")).collect();
         let root = (!literal.is_empty()).then(|| literal.join("/"));
@@ -142,7 +154,7 @@ impl ScanRetained {
             snapshots.limits(self.limits),
             |(topic, _)| Key::new(topic.0.split('/')),
             |(_, (topic, entry, shard))| {
-                filter.matches(topic).then(|| {
+                (filter.matches(topic) && self.is_found_in(topic)).then(|| {
                     pending.note(shard, topic, entry);
                     summary(&entry.message(topic))
                 })
@@ -174,137 +186,24 @@ pub(crate) async fn retained(
     query: RetainedQuery,
 ) -> Result<Page<RetainedRow>, ControlError> {
     let size = page_size(query.limit);
-    let filter = query.filter.unwrap_or_else(|| "#".to_owned());
-    parse_filter(&filter)?;
-    let after = Key::from_cursor(LIST, query.after.as_deref())?;
-    let scan = ScanRetained { filter, after, limits: Limits::for_page(size) };
+    let scan = ScanRetained::new(query)?;
     let mut coverage = Coverage::default();
-    let (items, next) = read_run(local, scan, &mut coverage).await.into_page(size);
+    let mut run = read_run(local, scan.clone(), &mut coverage).await;
+    if scan.contains.is_some() {
+        run.retain(|row| scan.is_found_in(&row.topic));
+    }
+    let (items, next) = run.into_page(size);
     Ok(coverage.page(LIST, items, next))
-}
-
-/// Reads one retained message.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ReadRetained {
-    topic: String,
-    /// Whether only a replica that has caught up may answer. Nodes before 0.4.0 ignore it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_linearizable: bool,
-}
-
-/// The answer to [`ReadRetained`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct EncodedMessage {
-    /// The record in Base64, whose size does not depend on the characters as that of JSON text does. Its topic is
-    /// omitted, and its payload may be truncated.
-    record: String,
-    /// The size of the whole payload.
-    size: usize,
-}
-
-impl EncodedMessage {
-    fn new(message: &Message) -> Self {
-        let mut record = Message { topic: String::new(), payload: bytes::Bytes::new(), ..message.clone() };
-        while record.encoded_len() > MAX_RECORD_BYTES
-            && let Some(properties) =
-                record.properties.as_mut().filter(|properties| !properties.user.is_empty())
-        {
-            properties.user.truncate(properties.user.len() / 2);
-        }
-        let size = message.payload.len();
-        record.payload =
-            message.payload.slice(..size.min(MAX_RECORD_BYTES.saturating_sub(record.encoded_len())));
-        Self { record: STANDARD.encode(record.encode_to_vec()), size }
-    }
-
-    fn decode(self, topic: String) -> Option<RetainedMessage> {
-        let record = Message::decode(&*STANDARD.decode(self.record).ok()?).ok()?;
-        Some(RetainedMessage {
-            summary: RetainedRow { topic, size: self.size as u64, ..summary(&record) },
-            payload: describe(&record.payload, self.size, usize::MAX),
-            properties: record.properties.map(properties).unwrap_or_default(),
-        })
-    }
-}
-
-fn properties(stored: records::Properties) -> Properties {
-    let user = stored.user.into_iter().map(|pair| UserProperty { name: pair.name, value: pair.value });
-    Properties {
-        content_type: stored.content_type,
-        payload_is_utf8: stored.payload_format == Some(true),
-        response_topic: stored.response_topic,
-        correlation_data_base64: stored.correlation_data.map(|data| STANDARD.encode(data)),
-        user_properties: user.collect(),
-    }
-}
-
-impl ShardRead for ReadRetained {
-    const NAME: &'static str = "read_retained";
-    type Reply = Option<EncodedMessage>;
-
-    fn accepts_stale(&self) -> bool {
-        !self.is_linearizable
-    }
-
-    async fn read(self, snapshots: Snapshots) -> Result<Self::Reply, String> {
-        let topic = TopicName::new(self.topic).map_err(|error| error.to_string())?;
-        let Some(shard) = snapshots.shards.first() else { return Ok(None) };
-        let message = shard.view.retained_message(&topic, snapshots.now_ms).await?;
-        Ok(message.map(|message| EncodedMessage::new(&message)))
-    }
-}
-
-/// Returns one retained message.
-pub(crate) async fn retained_message(
-    local: &Arc<Local>,
-    topic: String,
-) -> Result<RetainedMessage, ControlError> {
-    let found = find(local, ReadRetained { topic: topic.clone(), is_linearizable: false }).await?;
-    let invalid = || ControlError::Unavailable("another node sent an invalid record; retry".to_owned());
-    found.decode(topic).ok_or_else(invalid)
-}
-
-/// Fails unless the topic has a retained message. It never reports one as absent because a replica lags.
-pub(crate) async fn require_retained(local: &Arc<Local>, topic: String) -> Result<(), ControlError> {
-    match find(local, ReadRetained { topic: topic.clone(), is_linearizable: false }).await {
-        Err(ControlError::NotFound(_)) => {
-            find(local, ReadRetained { topic, is_linearizable: true }).await.map(drop)
-        }
-        found => found.map(drop),
-    }
-}
-
-async fn find(local: &Arc<Local>, read: ReadRetained) -> Result<EncodedMessage, ControlError> {
-    let topic = read.topic.clone();
-    parse_topic(&topic)?;
-    let found = read_one(local, &topic, read, &mut Coverage::default()).await?;
-    found.ok_or_else(|| ControlError::NotFound(format!("the topic {topic:?} has no retained message")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::query::MAX_REPLY_BYTES;
-    use crate::run::json_len;
 
     #[test]
     fn topics_and_their_keys_have_the_same_order() {
         let topics = ["/", "//", "/a", "$SYS", "a", "a/", "a/b", "a/b/c", "a/b!", "a\u{1}", "a!", "é"];
         assert!(topics.map(ByLevel).is_sorted());
         assert!(topics.map(|topic| Key::new(topic.split('/'))).is_sorted());
-    }
-
-    #[test]
-    fn any_message_fits_into_a_reply_and_half_a_mebibyte_is_not_truncated() {
-        let pair = records::UserProperty { name: "\u{1}".repeat(60_000), value: String::new() };
-        for (size, pairs, truncated) in [(512 * 1024, 3, false), (4 << 20, 0, true), (1, 100, false)] {
-            let properties =
-                Some(records::Properties { user: vec![pair.clone(); pairs], ..Default::default() });
-            let message = Message { payload: vec![1; size].into(), properties, ..Message::default() };
-            let encoded = EncodedMessage::new(&message);
-            assert!(json_len(&encoded) < MAX_REPLY_BYTES - 1024);
-            let decoded = encoded.decode("t".to_owned()).unwrap();
-            assert_eq!((decoded.summary.size, decoded.payload.truncated), (size as u64, truncated));
-        }
     }
 }

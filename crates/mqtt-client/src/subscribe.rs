@@ -27,7 +27,7 @@ use super::removal::Remover;
 use super::unsupported;
 
 /// A live message ends `--remove-retained --retained-only` only after this long without progress. The deletions come back as
-/// live messages, which can overtake the rest of a large retained tree.
+/// live messages, which on some brokers, or in large numbers, overtake the rest of a retained tree.
 const REMOVAL_IDLE_TIME: Duration = Duration::from_secs(2);
 /// How long an exiting subscriber waits for the next acknowledgment of a deletion.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -357,8 +357,10 @@ fn spawn_reloader(
 async fn reload_on_sighup(files: ReloadHandle, mut hangups: Hangups, stop: CancellationToken) {
     while stop.run_until_cancelled(hangups.next()).await.is_some() {
         tracing::info!(
-            "SIGHUP: reloading users and certificates; other configuration changes require a restart"
+            "SIGHUP: reloading users, certificates and log.level; other configuration changes require a restart"
         );
         files.reload();
+        // Reading the configuration may block, and a panic has been logged.
+        drop(stop.run_until_cancelled(tokio::task::spawn_blocking(crate::telemetry::reload_log_level)).await);
     }
 }

@@ -238,6 +238,10 @@ fn per_tick(rate: NonZeroU32) -> NonZeroU32 {
 }
 
 impl NodeControl for Drainer {
+    fn log_level(&self, level: Option<&str>) -> Result<String, ControlError> {
+        crate::telemetry::log_level(level)
+    }
+
     fn drain(&self, request: DrainRequest) -> ControlFuture<'_, Drain> {
         Box::pin(async move {
             if !request.force && self.broker.redirect_addresses().is_empty() {

@@ -3,15 +3,18 @@
 //! The text format escapes control characters, so that client-chosen names cannot inject log lines. Start at [`start_logging`].
 
 use std::fmt;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use anyhow::Context as _;
 use tracing::{Event, Subscriber};
-use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::filter::{EnvFilter, filter_fn};
 use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer as _, Registry, reload};
+use zwerm_admin::ControlError;
 use zwerm_config::{LogConfig, LogFormat, log_filter, log_level_warning};
 use zwerm_terminal::one_line;
 
@@ -22,25 +25,77 @@ use crate::panics;
 const SILENCED: [&str; 7] =
     ["hyper_util", "krafka", "reqwest", "rustls", "tokio_postgres", "tokio_tungstenite", "tungstenite"];
 
-/// Installs the global logger and the panic hook. Call it once.
+/// The maximum length of a level that is set while the node runs.
+const MAX_LEVEL_BYTES: usize = 1_024;
+
+/// The level of the logger, which like it belongs to the process.
+static LEVEL: OnceLock<Level> = OnceLock::new();
+
+struct Level {
+    filter: reload::Handle<EnvFilter, Registry>,
+    current: Mutex<String>,
+    read_configured: Box<dyn Fn() -> anyhow::Result<String> + Send + Sync>,
+}
+
+impl Level {
+    fn set(&self, level: &str, directives: &str) -> anyhow::Result<()> {
+        let invalid = "invalid log level: expected error, warn, info, debug or trace, or a filter such as info,zwerm_gateway=debug";
+        // An empty directive or a mistyped level is a valid filter that hides nearly everything.
+        let is_mistyped =
+            level.split(',').any(|part| part.trim().is_empty()) || log_level_warning(level).is_some();
+        anyhow::ensure!(level.len() <= MAX_LEVEL_BYTES && !is_mistyped, invalid);
+        let filter = log_filter(directives).context(invalid)?;
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if *current != level {
+            tracing::warn!(from = *current, to = level, "changing the log level");
+        }
+        self.filter.reload(filter)?;
+        level.clone_into(&mut current);
+        Ok(())
+    }
+}
+
+/// See [`NodeControl::log_level`](zwerm_admin::NodeControl::log_level).
+pub(crate) fn log_level(new: Option<&str>) -> Result<String, ControlError> {
+    let level = LEVEL.get().ok_or_else(|| ControlError::Refused("this node has no logger".to_owned()))?;
+    if let Some(new) = new {
+        // The API cannot silence its own audit trail.
+        let changed = level.set(new, &format!("{new},audit=info"));
+        changed.map_err(|error| ControlError::Invalid(format!("{error:#}")))?;
+    }
+    Ok(level.current.lock().unwrap_or_else(PoisonError::into_inner).clone())
+}
+
+/// Reads the configuration again, and applies its `log.level`.
+pub(crate) fn reload_log_level() {
+    let Some(level) = LEVEL.get() else { return };
+    if let Err(error) = (level.read_configured)().and_then(|configured| level.set(&configured, &configured)) {
+        tracing::error!(error = format!("{error:#}"), "failed to reload log.level; the level is unchanged");
+    }
+}
+
+/// Installs the global logger and the panic hook. Call it once. `read_configured` returns the current `log.level` on SIGHUP.
 ///
 /// # Errors
 /// Fails if the level is not a valid filter, or a logger is already installed.
-pub fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
-    let filter = log_filter(&config.level).context("invalid log.level")?;
+pub fn start_logging(
+    config: &LogConfig,
+    read_configured: impl Fn() -> anyhow::Result<String> + Send + Sync + 'static,
+) -> anyhow::Result<()> {
+    let (level, filter) = reload::Layer::new(log_filter(&config.level).context("invalid log.level")?);
     // A closed or full standard error must not make the logging task panic, so internal errors are not reported.
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .log_internal_errors(false);
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let log = match config.format {
+        LogFormat::Text => log.with_ansi(false).map_event_format(OneLine).boxed(),
+        LogFormat::Json => log.json().flatten_event(true).boxed(),
+    };
     let allowed =
         filter_fn(|metadata| !SILENCED.iter().any(|library| metadata.target().starts_with(library)));
-    let installed = match config.format {
-        LogFormat::Text => log.with_ansi(false).map_event_format(OneLine).finish().with(allowed).try_init(),
-        LogFormat::Json => log.json().flatten_event(true).finish().with(allowed).try_init(),
-    };
+    let installed = Registry::default().with(level).with(log).with(allowed).try_init();
     installed.map_err(|error| anyhow::anyhow!("failed to initialize logging: {error}"))?;
     panics::install_hook();
+    let current = Mutex::new(config.level.clone());
+    LEVEL.get_or_init(|| Level { filter, current, read_configured: Box::new(read_configured) });
     if let Some(warning) = log_level_warning(&config.level) {
         // This filter would hide a warning.
         tracing::error!("{warning}");

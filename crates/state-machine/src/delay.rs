@@ -10,7 +10,8 @@ use crate::messages::Messages;
 use crate::outbox::{Outbox, OutboxEntry, Target};
 use crate::outbox_dedup::{self, Destination, OutboxDedup};
 use crate::outcome::{APPLIED, Outcome};
-use crate::records::{Delay, DelayedRecord, Refusal};
+use crate::records::shard_reply::Reply;
+use crate::records::{CancelDelayed, Delay, DelayedRecord, Refusal, Trimmed};
 
 /// Message sizes, keyed by due time and message number. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
@@ -23,6 +24,22 @@ impl Delayed {
 
     pub(crate) fn records(&self) -> impl Iterator<Item = DelayedRecord> {
         self.0.iter().map(|(&(due_ms, number), &bytes)| DelayedRecord { number, due_ms, bytes })
+    }
+
+    pub(crate) fn schedule(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
+        self.0.range(from..).map(|(key, _)| *key)
+    }
+
+    /// Deletes those of the messages that have not moved to the outbox.
+    pub(crate) fn cancel(&mut self, cancel: &CancelDelayed, messages: &mut Messages) -> Reply {
+        let mut cancelled = 0;
+        for record in &cancel.messages {
+            if self.0.remove(&(record.due_ms, record.number)).is_some() {
+                messages.release(record.number);
+                cancelled += 1;
+            }
+        }
+        Reply::Trimmed(Trimmed { messages: cancelled })
     }
 
     /// Restores a message, or returns `None` if it is already present.

@@ -78,7 +78,8 @@ pub const FEATURES: &[(Level, &str)] = &[
          fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
          `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`; what a bridge \
          remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`; properties in the size of queued \
-         messages: `Properties.is_counted`; the limit `max_tenant_connections` in `AccessRole.limits`",
+         messages: `Properties.is_counted`; the limit `max_tenant_connections` in `AccessRole.limits`; changes by an \
+         administrator: `ShardCommand.unsubscribe_offline`, `CancelDelayed`",
     ),
 ];
 
@@ -196,6 +197,8 @@ pub const CHECKPOINTS: Level = 6;
 pub const COUNTED_PROPERTIES: Level = 6;
 /// The level at which a role can limit the connections of a mount point.
 pub const TENANT_LIMIT: Level = 6;
+/// The level at which an administrator can remove a subscription of an offline session, and cancel delayed messages.
+pub const ADMIN_REMOVALS: Level = 6;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -339,6 +342,9 @@ impl ShardBatch {
             }
             shard_command::Command::Claim(claim) if claim.arrived_ms > 0 || claim.qos2_window > 0 => {
                 Some(DATED_CLAIMS)
+            }
+            shard_command::Command::UnsubscribeOffline(_) | shard_command::Command::CancelDelayed(_) => {
+                Some(ADMIN_REMOVALS)
             }
             shard_command::Command::CheckOutbox(_) => Some(DATED_CLAIMS),
             shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })

@@ -165,7 +165,20 @@ impl Shard {
 
     pub(crate) fn unsubscribe(&mut self, unsubscribe: &Unsubscribe) -> Outcome {
         let number = self.owned_session(&unsubscribe.client_id, unsubscribe.epoch)?;
-        let filters = unsubscribe.filters.iter().map(|filter| TopicFilter::new(filter.as_str()));
+        self.remove_subscriptions(number, &unsubscribe.filters)
+    }
+
+    /// The node of a connected client has a copy of its subscriptions, so only that node may remove them.
+    pub(crate) fn unsubscribe_offline(&mut self, unsubscribe: &Unsubscribe) -> Outcome {
+        let entry = self.clients.get(unsubscribe.client_id.as_str()).ok_or(Refusal::UnknownClient)?;
+        if entry.owner.connected {
+            return Err(Refusal::StaleEpoch);
+        }
+        self.remove_subscriptions(entry.session.ok_or(Refusal::NoSession)?, &unsubscribe.filters)
+    }
+
+    fn remove_subscriptions(&mut self, number: u64, filters: &[String]) -> Outcome {
+        let filters = filters.iter().map(|filter| TopicFilter::new(filter.as_str()));
         let filters: Vec<_> = filters.collect::<Result<_, _>>().map_err(|_| Refusal::Invalid)?;
         let mut existed = Vec::with_capacity(filters.len());
         for filter in filters {

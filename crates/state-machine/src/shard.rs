@@ -118,6 +118,7 @@ impl Shard {
             Some(Command::CheckOutbox(check)) => self.check_outbox(check),
             Some(Command::Subscribe(subscribe)) => self.subscribe(subscribe),
             Some(Command::Unsubscribe(unsubscribe)) => self.unsubscribe(unsubscribe),
+            Some(Command::UnsubscribeOffline(unsubscribe)) => self.unsubscribe_offline(unsubscribe),
             Some(Command::Enqueue(enqueue)) => self.enqueue(enqueue, now_ms),
             Some(Command::Deliver(deliver)) => self.deliver(deliver, now_ms),
             Some(Command::Receive(receive)) => self.receive(receive),
@@ -127,6 +128,7 @@ impl Shard {
             Some(Command::Delay(delay)) => {
                 self.delayed.delay(delay, now_ms, &mut self.outbox_dedup, &mut self.messages)
             }
+            Some(Command::CancelDelayed(cancel)) => Ok(self.delayed.cancel(cancel, &mut self.messages)),
             Some(Command::AcquireExclusive(request)) => self.exclusives.acquire(request),
             Some(Command::ReleaseExclusive(request)) => self.exclusives.release(request),
             Some(Command::CheckExclusive(holds)) => self.check_exclusive(holds),
@@ -308,9 +310,9 @@ impl Shard {
         self.delayed.len()
     }
 
-    /// Returns the due time and the message number of each delayed message, the earliest first.
-    pub fn delayed_schedule(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.delayed.records().map(|record| (record.due_ms, record.number))
+    /// Returns the due time and the message number of each delayed message from these on, the earliest first.
+    pub fn delayed_schedule(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
+        self.delayed.schedule(from)
     }
 
     /// Returns the exclusive filters that sort after `after`, in order, with their holders. Some holders may be gone.

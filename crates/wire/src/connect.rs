@@ -70,6 +70,15 @@ pub(crate) fn read(
     Ok(Connect { protocol, bridge, clean_start, keep_alive, client_id, will, username, password, properties })
 }
 
+/// Finds the client ID of an invalid CONNECT, from the same position as [`read`].
+pub(crate) fn find_client_id(mut reader: Reader, protocol: Protocol) -> Option<String> {
+    reader.slice(3, "connect flags and keep alive").ok()?;
+    if protocol == Protocol::V5 {
+        reader.properties().ok()?;
+    }
+    String::from_utf8(reader.binary("client identifier").ok()?.into()).ok()
+}
+
 /// Returns whether the user name or password field follows. In 3.1 the remaining length takes precedence over the
 /// flags.
 fn has_field(reader: &Reader, flags: u8, flag: u8) -> bool {

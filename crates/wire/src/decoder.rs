@@ -85,9 +85,9 @@ impl Decoder {
     /// next packet boundary is unknown.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
         if let Some(error) = &self.failed {
-            return Err(**error);
+            return Err(DecodeError::clone(error));
         }
-        self.take_packet(buf).inspect_err(|error| self.failed = Some(Box::new(*error)))
+        self.take_packet(buf).inspect_err(|error| self.failed = Some(Box::new(error.clone())))
     }
 
     fn take_packet(&mut self, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
@@ -196,11 +196,13 @@ impl Decoder {
         self.protocol = self.protocol.or(response_protocol);
         let (protocol, bridge) = level?;
         let mut limit = MIN_CONNACK_SIZE;
-        let connect = connect::read(reader, protocol, bridge, &mut limit);
+        let connect = connect::read(reader.clone(), protocol, bridge, &mut limit);
         if is_first {
             self.response_limit = limit;
         }
-        connect.map(|connect| Packet::Connect(Box::new(connect)))
+        let connect =
+            connect.map_err(|error| error.with_client_id(connect::find_client_id(reader, protocol)))?;
+        Ok(Packet::Connect(Box::new(connect)))
     }
 }
 

@@ -34,11 +34,11 @@ mod write;
 
 pub use decoder::{CONNECT_LIMIT, Decoder};
 pub use encode::{encode, encode_within, encoded_len};
-pub use error::{DecodeError, EncodeError};
+pub use error::{Culprit, DecodeError, EncodeError};
 pub use packet::*;
 pub use packet_type::PacketType;
 pub use publish_frame::{LARGE_PAYLOAD, PublishFrame, SinglePublish};
 pub use reason::ReasonCode;
 pub use role::Role;
-pub use topic::{FilterParts, ShareName, TopicError, TopicFilter, TopicName};
+pub use topic::{FilterParts, ShareName, TopicError, TopicFilter, TopicName, is_discouraged};
 pub use varint::MAX as MAX_REMAINING_LENGTH;

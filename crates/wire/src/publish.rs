@@ -43,7 +43,7 @@ pub(crate) fn first_byte(dup: bool, qos: QoS, retain: bool) -> u8 {
 
 pub(crate) fn read(mut reader: Reader, flags: u8) -> Result<Publish, DecodeError> {
     let qos = QoS::from_bits(flags >> QOS_SHIFT).unwrap_or_default();
-    let topic = reader.utf8("topic name")?;
+    let topic = reader.topic_text("topic name")?;
     let mut publish = Publish {
         dup: flags & DUP != 0,
         qos,
@@ -116,7 +116,9 @@ impl Properties {
 
     fn response_topic(&mut self) -> Result<TopicName, DecodeError> {
         let text = self.string()?;
-        TopicName::new(text).map_err(|_| self.protocol_error("is not a valid topic name")) // MQTT-3.3.2-14
+        // MQTT-3.3.2-14
+        TopicName::try_new(text)
+            .map_err(|(_, text)| self.protocol_error("is not a valid topic name").with_topic(text.as_bytes()))
     }
 }
 

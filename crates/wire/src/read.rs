@@ -4,7 +4,8 @@ use bytes::{Buf, Bytes};
 use bytestring::ByteString;
 
 use crate::{
-    DecodeError, PacketId, PacketType, Protocol, ReasonCode, Role, TopicError, TopicFilter, TopicName, varint,
+    DecodeError, PacketId, PacketType, Protocol, ReasonCode, Role, TopicError, TopicFilter, TopicName,
+    is_discouraged, varint,
 };
 
 /// The parameters that affect how a body is decoded.
@@ -17,7 +18,7 @@ pub(crate) struct Context {
 }
 
 /// A cursor over the unread part of a packet body.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Reader {
     rest: Bytes,
     context: Context,
@@ -71,21 +72,36 @@ impl Reader {
 
     /// Reads a UTF-8 string (section 1.5.4).
     pub(crate) fn string(&mut self, field: &'static str) -> Result<ByteString, DecodeError> {
-        let text = self.utf8(field)?;
+        let text = self.utf8(field, false)?;
         if text.as_bytes().contains(&0) {
             return Err(self.malformed(field, "contains U+0000"));
         }
         Ok(text)
     }
 
-    /// Reads a string without checking for U+0000. The caller checks, so that topics are scanned only once.
-    pub(crate) fn utf8(&mut self, field: &'static str) -> Result<ByteString, DecodeError> {
-        let bytes = self.binary(field)?;
-        let text = ByteString::try_from(bytes).map_err(|_| self.malformed(field, "is not valid UTF-8"))?;
-        if self.context.strict_utf8 && text.chars().any(is_discouraged) {
-            return Err(self.malformed(field, "contains a control character or a non-character"));
+    /// Reads a topic without checking for U+0000. The caller checks, so that topics are scanned only once.
+    pub(crate) fn topic_text(&mut self, field: &'static str) -> Result<ByteString, DecodeError> {
+        self.utf8(field, true)
+    }
+
+    /// An error quotes only a topic, because other strings may be secret.
+    fn utf8(&mut self, field: &'static str, is_topic: bool) -> Result<ByteString, DecodeError> {
+        let len = usize::from(self.u16(field)?);
+        if len > self.rest.len() {
+            return Err(self.truncated(field));
         }
-        Ok(text)
+        let fault = match ByteString::try_from(self.rest.slice(..len)) {
+            Err(_) => "is not valid UTF-8",
+            Ok(text) if self.context.strict_utf8 && text.chars().any(is_discouraged) => {
+                "contains a control character or a non-character"
+            }
+            Ok(text) => {
+                self.rest.advance(len);
+                return Ok(text);
+            }
+        };
+        let error = self.malformed(field, fault);
+        Err(if is_topic { error.with_topic(&self.rest.slice(..len)) } else { error })
     }
 
     /// Reads a packet ID (section 2.2.1).
@@ -96,7 +112,7 @@ impl Reader {
 
     /// Reads a non-empty topic name.
     pub(crate) fn topic_name(&mut self, field: &'static str) -> Result<TopicName, DecodeError> {
-        let text = self.utf8(field)?;
+        let text = self.topic_text(field)?;
         self.validate_topic_name(text, field)
     }
 
@@ -106,14 +122,18 @@ impl Reader {
         text: ByteString,
         field: &'static str,
     ) -> Result<TopicName, DecodeError> {
-        TopicName::new(text).map_err(|error| self.bad_topic(ReasonCode::TopicNameInvalid, field, error))
+        TopicName::try_new(text).map_err(|(error, text)| {
+            self.bad_topic(ReasonCode::TopicNameInvalid, field, error).with_topic(text.as_bytes())
+        })
     }
 
     /// Reads a topic filter.
     pub(crate) fn topic_filter(&mut self) -> Result<TopicFilter, DecodeError> {
         let field = "topic filter";
-        let text = self.utf8(field)?;
-        TopicFilter::new(text).map_err(|error| self.bad_topic(ReasonCode::TopicFilterInvalid, field, error))
+        let text = self.topic_text(field)?;
+        TopicFilter::new(text.clone()).map_err(|error| {
+            self.bad_topic(ReasonCode::TopicFilterInvalid, field, error).with_topic(text.as_bytes())
+        })
     }
 
     /// Reads the next `len` bytes.
@@ -149,7 +169,7 @@ impl Reader {
     }
 
     pub(crate) fn error(&self, reason: ReasonCode, field: &'static str, fault: &'static str) -> DecodeError {
-        DecodeError::Body { reason, packet: self.context.packet, field, fault }
+        DecodeError::Body { reason, packet: self.context.packet, field, fault, culprit: None }
     }
 
     fn truncated(&self, field: &'static str) -> DecodeError {
@@ -171,10 +191,4 @@ impl Reader {
         };
         self.error(reason, field, fault)
     }
-}
-
-/// Returns whether `char` is a control character or non-character, which section 1.5.4 discourages.
-fn is_discouraged(char: char) -> bool {
-    let code = u32::from(char);
-    matches!(code, 0x01..=0x1f | 0x7f..=0x9f | 0xfdd0..=0xfdef) || code & 0xfffe == 0xfffe
 }

@@ -49,13 +49,33 @@ impl TopicName {
     /// Returns a [`TopicError`] if `text` is empty, is too long, or contains a wildcard or U+0000.
     pub fn new(text: impl Into<ByteString>) -> Result<Self, TopicError> {
         let text = text.into();
-        check_length(&text)?;
+        Self::validate(&text)?;
+        Ok(Self(text))
+    }
+
+    /// Like [`new`](Self::new), but returns the text with the error.
+    pub(crate) fn try_new(text: ByteString) -> Result<Self, (TopicError, ByteString)> {
+        match Self::validate(&text) {
+            Ok(()) => Ok(Self(text)),
+            Err(error) => Err((error, text)),
+        }
+    }
+
+    #[inline(always)]
+    fn validate(text: &str) -> Result<(), TopicError> {
+        check_length(text)?;
         // Every PUBLISH passes through this loop. It has no early exit so that the compiler can vectorize it.
         let bad = |byte: u8| byte == 0 || byte == b'+' || byte == b'#';
         if text.bytes().fold(false, |found, byte| found | bad(byte)) {
-            return Err(if has_nul(&text) { TopicError::Nul } else { TopicError::WildcardInName });
+            return Err(if has_nul(text) { TopicError::Nul } else { TopicError::WildcardInName });
         }
-        Ok(Self(text))
+        Ok(())
+    }
+
+    /// Returns whether it contains a control character or a non-character, which section 1.5.4 discourages.
+    #[must_use]
+    pub fn has_discouraged_characters(&self) -> bool {
+        self.0.bytes().any(|byte| !(b' '..=b'~').contains(&byte)) && self.0.chars().any(is_discouraged)
     }
 
     /// Returns the topic levels. There is at least one, and a level may be empty.
@@ -226,6 +246,13 @@ fn check_length(text: &str) -> Result<(), TopicError> {
         return Err(TopicError::TooLong);
     }
     Ok(())
+}
+
+/// Returns whether `char` is a control character or non-character, which section 1.5.4 discourages.
+#[must_use]
+pub fn is_discouraged(char: char) -> bool {
+    let code = u32::from(char);
+    matches!(code, 0x01..=0x1f | 0x7f..=0x9f | 0xfdd0..=0xfdef) || code & 0xfffe == 0xfffe
 }
 
 fn has_nul(text: &str) -> bool {

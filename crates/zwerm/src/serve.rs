@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use zwerm_config::{Config, ConfigError, LogFormat, Override, Sources};
+use zwerm_config::{Config, LogFormat, Override, Sources};
 
 use crate::cli::format_error_chain;
 
@@ -96,12 +96,12 @@ impl Arguments {
         short.chain(set).collect()
     }
 
-    fn load(&self) -> Result<Config, ConfigError> {
-        Config::load(&Sources {
+    fn sources(&self) -> Sources {
+        Sources {
             file: self.config.clone(),
             environment: std::env::vars_os().collect(),
             flags: self.overrides(),
-        })
+        }
     }
 }
 
@@ -113,7 +113,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.print_config_docs {
         return Ok(io::stdout().write_all(zwerm_config::reference().as_bytes())?);
     }
-    let config = arguments.load()?;
+    let sources = arguments.sources();
+    let config = Config::load(&sources)?;
     let misspelled = zwerm_config::misspelled_variables(&std::env::vars_os().collect::<Vec<_>>());
     if arguments.check {
         for warning in misspelled
@@ -125,7 +126,13 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
         return Ok(io::stdout().write_all(config.to_string().as_bytes())?);
     }
-    zwerm_server::start_logging(&config.log)?;
+    zwerm_server::start_logging(&config.log, move || {
+        // A pipe would block, or seem to be an empty configuration.
+        if let Some(file) = sources.file.as_ref().filter(|file| !file.is_file()) {
+            anyhow::bail!("{} is missing or is not a regular file", file.display());
+        }
+        Ok(Config::load(&sources)?.log.level)
+    })?;
     misspelled.iter().for_each(|problem| tracing::warn!("{problem}"));
     // The soft limit is often only 1,024. If it cannot be raised, the node runs with the current limit.
     if let Err(error) = zwerm_bench::raise_open_files() {

@@ -212,3 +212,40 @@ async fn history_rankings_and_publishing_cover_the_whole_cluster() -> Result<()>
     drop((stuck, talker));
     cluster.finish().await
 }
+
+#[tokio::test]
+async fn the_live_view_has_each_message_that_a_subscriber_gets_once() -> Result<()> {
+    let cluster = Cluster::start_with(1, &["mqtt.sys_interval=1"]).await?;
+    let mut live = Trace::start(&cluster, 1, "topic=%23&published_only=true").await?;
+    let mut topics = async |count| {
+        let (_, records) = live.records(count).await?;
+        anyhow::Ok(records.iter().map(|record| record["message"]["topic"].clone()).collect::<Vec<_>>())
+    };
+    let publish = async |line| super::retained_dumps::mosquitto("mosquitto_pub", cluster.mqtt(1), line).await;
+    publish("-c -i kept -q 2 -t exactly/once -m 1").await?;
+    ensure!(topics(1).await? == ["exactly/once"]);
+    publish("-q 2 -t $delayed/1/job -m due").await?;
+    ensure!(topics(1).await? == ["job"]);
+
+    let address = cluster.mqtt(1);
+    let mut device = Command::new("mosquitto_sub");
+    device.args([
+        "-h",
+        &address.ip().to_string(),
+        "-p",
+        &address.port().to_string(),
+        "-i",
+        "device",
+        "-t",
+        "x",
+    ]);
+    let mut device =
+        device.args(["--will-topic", "status", "--will-payload", "offline"]).kill_on_drop(true).spawn()?;
+    super::ctl_inspect::shows(&cluster, "client list --connected", &["device"]).await?;
+    device.kill().await?;
+    ensure!(topics(1).await? == ["status"]);
+
+    let mut sys = Trace::start(&cluster, 1, "topic=$SYS/broker/uptime&published_only=true").await?;
+    ensure!(sys.records(1).await?.0 == ["node-1 published -"]);
+    cluster.finish().await
+}

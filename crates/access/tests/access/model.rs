@@ -144,7 +144,7 @@ fn verdicts_match_an_exhaustive_model() {
                 prop_assert_eq!(refusing.may_receive(topic), reads[at]);
                 for (retain, allowed) in [(false, writes[at]), (true, retains[at])] {
                     prop_assert_eq!(refusing.may_publish(topic, retain), allowed);
-                    prop_assert_eq!(refusing.may_have_will(topic, retain), allowed);
+                    prop_assert_eq!(refusing.may_publish_uncached(topic, retain), allowed);
                     let verdict = if allowed { Verdict::Allowed } else { Verdict::Denied };
                     prop_assert_eq!(refusing.explain_publish(topic, retain).verdict, verdict);
                 }

@@ -6,7 +6,8 @@ use axum::Json;
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use zwerm_api_types::{
-    BulkResult, ClientProtocol, ClientsQuery, DeleteClientRequest, NewMessage, Page, RetainedQuery,
+    BulkResult, ClientProtocol, ClientsQuery, DelayedQuery, DeleteClientRequest, NewMessage, Page,
+    RetainedQuery,
 };
 
 use super::call::{Call, Reply};
@@ -148,6 +149,49 @@ pub(super) async fn delete_clients(call: &mut Call) -> Reply<BulkResult> {
     change_clients(call, ClientAction::Delete).await
 }
 
+/// A list ignores these prefixes, so `$share/group/#` would select everything.
+fn reject_subscription_prefix(filter: &str) -> Result<(), ApiError> {
+    if ["$share/", "$exclusive/"].iter().any(|prefix| filter.starts_with(prefix)) {
+        return Err(ApiError::bad_request(
+            "invalid filter: remove the prefix of the shared or exclusive subscription",
+        ));
+    }
+    Ok(())
+}
+
+/// Cancels one page of the delayed messages that match a filter, or the one with an ID. One of the two is required.
+#[utoipa::path(post, path = "/api/v1/bulk/delayed/cancel", params(DelayedQuery, Confirm), responses(
+    (status = 200, description = "The messages that were, or would be, cancelled.", body = BulkResult),
+    (status = 404, description = "No delayed message has this ID."),
+    (status = 409, description = "The cluster is being upgraded."),
+))]
+pub(super) async fn cancel_delayed(call: &mut Call) -> Reply<BulkResult> {
+    let mut query = call.query_string()?;
+    let is_confirmed = take_confirmation(call, &mut query)?;
+    let query: DelayedQuery = query.parse()?;
+    let Some(selection) = query.filter.as_ref().or(query.id.as_ref()) else {
+        return Err(ApiError::bad_request("no delayed messages are selected; set `filter` or `id`"));
+    };
+    call.object = Some(selection.clone());
+    reject_subscription_prefix(selection)?;
+    let cluster = &call.node().cluster;
+    let id = query.id.clone();
+    let mut page = cluster.delayed(DelayedQuery { limit: query.limit.or(Some(PAGE_SIZE)), ..query }).await?;
+    if let Some(id) = id.filter(|_| page.items.is_empty() && page.missing.is_empty()) {
+        return Err(ControlError::NotFound(format!(
+            "no delayed message has the ID {id:?}; it may have been published"
+        ))
+        .into());
+    }
+    let (ids, topics): (Vec<_>, Vec<_>) =
+        page.items.drain(..).map(|message| (message.id, message.topic)).unzip();
+    let mut result = result(page, topics, is_confirmed);
+    if is_confirmed {
+        result.count = cluster.cancel_delayed(ids).await?;
+    }
+    Ok(result)
+}
+
 /// Deletes one page of the retained messages that match a filter, by publishing empty ones.
 #[utoipa::path(post, path = "/api/v1/bulk/retained/delete", params(RetainedSelection, Confirm), responses(
     (status = 200, description = "The messages that were, or would be, deleted.", body = BulkResult),
@@ -158,15 +202,11 @@ pub(super) async fn delete_matching_retained(call: &mut Call) -> Reply<BulkResul
     let is_confirmed = take_confirmation(call, &mut query)?;
     let RetainedSelection { filter, after } = query.parse()?;
     call.object = Some(filter.clone());
-    // A list ignores these prefixes, so `$share/group/#` would delete everything.
-    if ["$share/", "$exclusive/"].iter().any(|prefix| filter.starts_with(prefix)) {
-        return Err(ApiError::bad_request(
-            "invalid filter: remove the prefix of the shared or exclusive subscription",
-        ));
-    }
+    reject_subscription_prefix(&filter)?;
     let cluster = &call.node().cluster;
-    let mut page =
-        cluster.retained(RetainedQuery { filter: Some(filter), limit: Some(PAGE_SIZE), after }).await?;
+    let mut page = cluster
+        .retained(RetainedQuery { filter: Some(filter), contains: None, limit: Some(PAGE_SIZE), after })
+        .await?;
     let topics: Vec<String> = page.items.drain(..).map(|message| message.topic).collect();
     if is_confirmed && !topics.is_empty() {
         let empty = |topic: &String| NewMessage {

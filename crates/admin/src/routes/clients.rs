@@ -3,7 +3,8 @@
 use axum::Json;
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientRow, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected,
-    Explanation, Page, QueueQuery, QueuedMessage, Subscription, SubscriptionsQuery, WhyQuery, connector_of,
+    Explanation, FilterQuery, Page, QueueQuery, QueuedMessage, RemovedSubscription, Subscription,
+    SubscriptionsQuery, WhyQuery, connector_of,
 };
 
 use super::call::{Call, Reply};
@@ -126,6 +127,20 @@ pub(super) async fn disconnect_client(call: &mut Call) -> Reply<Disconnected> {
     let id = only_client_id(call)?;
     reject_connector_id(&id, "disconnected")?;
     Ok(Json(call.node().cluster.disconnect(id).await?))
+}
+
+/// Removes one subscription of a client, which is not told. Messages that are already queued stay.
+#[utoipa::path(delete, path = "/api/v1/clients/{id}/subscriptions", params(IdInPath, IdInQuery, FilterQuery), responses(
+    (status = 200, description = "The subscription was removed.", body = RemovedSubscription),
+    (status = 404, description = "The client or the subscription does not exist."),
+    (status = 409, description = "The client is a connector or a Socket.IO socket, or the cluster is being upgraded."),
+))]
+pub(super) async fn remove_subscription(call: &mut Call) -> Reply<RemovedSubscription> {
+    let (id, query) = client_id(call)?;
+    let FilterQuery { filter } = query.parse()?;
+    call.object = Some(format!("{filter} of {id}"));
+    reject_connector_id(&id, "unsubscribed")?;
+    Ok(Json(call.node().cluster.remove_subscription(id, filter).await?))
 }
 
 /// Lists the messages that wait for a client, oldest first.

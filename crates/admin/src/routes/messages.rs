@@ -1,10 +1,11 @@
-//! The routes that read and delete retained messages, and publish messages.
+//! The routes that read and delete retained messages, list delayed ones, and publish messages.
 
 use axum::Json;
 use serde::de::IgnoredAny;
 use zwerm_api_types::{
-    DeletedRetained, NewMessage, Page, PublishRequest, Published, RetainedMessage, RetainedQuery,
-    RetainedRow, RetainedTreeQuery, TopicLevel, TopicQuery,
+    DelayedMessage, DelayedQuery, DeletedRetained, NewMessage, Page, PublishRequest, Published,
+    RetainedMessage, RetainedMessageQuery, RetainedQuery, RetainedRow, RetainedTreeQuery, TopicLevel,
+    TopicQuery,
 };
 
 use super::call::{Call, Reply};
@@ -22,6 +23,22 @@ pub(super) async fn list_retained(call: &Call) -> Reply<Page<RetainedRow>> {
     Ok(Json(call.node().cluster.retained(call.query()?).await?))
 }
 
+/// Lists retained messages with their properties and the first 256 KiB of their payloads, in the order of their topics.
+#[utoipa::path(get, path = "/api/v1/retained/messages", params(RetainedQuery), responses(
+    (status = 200, description = "One page of retained messages.", body = Page<RetainedMessage>),
+))]
+pub(super) async fn export_retained(call: &Call) -> Reply<Page<RetainedMessage>> {
+    Ok(Json(call.node().cluster.retained_messages(call.query()?).await?))
+}
+
+/// Lists the delayed messages that are not published yet, in the order in which they are due.
+#[utoipa::path(get, path = "/api/v1/delayed", params(DelayedQuery), responses(
+    (status = 200, description = "One page of delayed messages.", body = Page<DelayedMessage>),
+))]
+pub(super) async fn list_delayed(call: &Call) -> Reply<Page<DelayedMessage>> {
+    Ok(Json(call.node().cluster.delayed(call.query()?).await?))
+}
+
 /// Lists one level of the tree of retained messages, with counts.
 #[utoipa::path(get, path = "/api/v1/retained/tree", params(RetainedTreeQuery), responses(
     (status = 200, description = "One page of topic levels.", body = Page<TopicLevel>),
@@ -31,13 +48,12 @@ pub(super) async fn retained_tree(call: &Call) -> Reply<Page<TopicLevel>> {
 }
 
 /// Returns one retained message with its payload.
-#[utoipa::path(get, path = "/api/v1/retained/message", params(TopicQuery), responses(
+#[utoipa::path(get, path = "/api/v1/retained/message", params(RetainedMessageQuery), responses(
     (status = 200, description = "The message.", body = RetainedMessage),
     (status = 404, description = "The topic has no retained message."),
 ))]
 pub(super) async fn show_retained(call: &Call) -> Reply<RetainedMessage> {
-    let TopicQuery { topic } = call.query()?;
-    Ok(Json(call.node().cluster.retained_message(topic).await?))
+    Ok(Json(call.node().cluster.retained_message(call.query()?).await?))
 }
 
 /// Deletes a retained message by publishing an empty one, which current subscribers receive.

@@ -1,4 +1,4 @@
-//! The routes that drain, verify and remove nodes, change the replication factor, and take backups.
+//! The routes that drain, verify and remove nodes, change the log level and the replication factor, and take backups.
 
 use std::convert::Infallible;
 
@@ -8,7 +8,9 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use utoipa::ToSchema;
-use zwerm_api_types::{Drain, DrainRequest, Leaving, RemoveRequest, Replicas, Verifying};
+use zwerm_api_types::{
+    Drain, DrainRequest, Leaving, LogLevelChange, NodeLogLevel, Page, RemoveRequest, Replicas, Verifying,
+};
 
 use super::call::{Call, Reply};
 use crate::error::ApiError;
@@ -81,6 +83,27 @@ pub(super) async fn remove(call: &mut Call) -> Reply<Leaving> {
     let request: RemoveRequest = call.json()?;
     call.object = Some(request.node.to_string());
     Ok(Json(call.node().control.remove(request).await?))
+}
+
+/// Lists the log level of each node.
+#[utoipa::path(get, path = "/api/v1/log-level", responses(
+    (status = 200, description = "The levels.", body = Page<NodeLogLevel>),
+))]
+pub(super) async fn log_levels(call: &Call) -> Reply<Page<NodeLogLevel>> {
+    call.no_query()?;
+    Ok(Json(call.node().cluster.log_levels(None).await?))
+}
+
+/// Changes the log level of one node or of all, until it restarts or receives SIGHUP.
+#[utoipa::path(post, path = "/api/v1/log-level", request_body = LogLevelChange, responses(
+    (status = 200, description = "The nodes that were changed.", body = Page<NodeLogLevel>),
+    (status = 404, description = "No member of the cluster has this name or ID."),
+))]
+pub(super) async fn set_log_level(call: &mut Call) -> Reply<Page<NodeLogLevel>> {
+    call.no_query()?;
+    let change: LogLevelChange = call.json()?;
+    call.object = Some(format!("{} on {}", change.level, change.node.as_deref().unwrap_or("all nodes")));
+    Ok(Json(call.node().cluster.log_levels(Some(change)).await?))
 }
 
 /// Changes the replication factor.

@@ -119,6 +119,8 @@ routes! {
     POST   "/api/v1/node/verify"              Operate CHANGE  nodes::verify;
     POST   "/api/v1/node/leave"               Admin   CHANGE  nodes::leave;
     POST   "/api/v1/node/remove"              Admin   CHANGE  nodes::remove;
+    GET    "/api/v1/log-level"                View    NONE    nodes::log_levels;
+    POST   "/api/v1/log-level"                Admin   CHANGE  nodes::set_log_level;
     POST   "/api/v1/cluster/replicas"         Admin   CHANGE  nodes::set_replicas;
     POST   "/api/v1/cluster/backup"           Admin   CHANGE  nodes::backup;
 
@@ -126,6 +128,7 @@ routes! {
     GET    "/api/v1/clients/{id}"             View    NONE    clients::show_client;
     DELETE "/api/v1/clients/{id}"             Operate CHANGE  clients::delete_client;
     DELETE "/api/v1/clients/{id}/connection"  Operate CHANGE  clients::disconnect_client;
+    DELETE "/api/v1/clients/{id}/subscriptions" Operate CHANGE clients::remove_subscription;
     GET    "/api/v1/clients/{id}/queue"       View    NONE    clients::list_queue;
     GET    "/api/v1/clients/{id}/events"      View    NONE    clients::list_events;
     GET    "/api/v1/clients/{id}/why"         View    NONE    clients::why;
@@ -133,13 +136,16 @@ routes! {
     GET    "/api/v1/subscriptions"            View    NONE    clients::list_subscriptions;
 
     GET    "/api/v1/retained"                 View    NONE    messages::list_retained;
+    GET    "/api/v1/retained/messages"        View    NONE    messages::export_retained;
     GET    "/api/v1/retained/tree"            View    NONE    messages::retained_tree;
     GET    "/api/v1/retained/message"         View    NONE    messages::show_retained;
     DELETE "/api/v1/retained/message"         Operate CHANGE  messages::delete_retained;
+    GET    "/api/v1/delayed"                  View    NONE    messages::list_delayed;
     POST   "/api/v1/clients/{id}/queue/purge" Operate CHANGE  bulk::purge_queue;
     POST   "/api/v1/bulk/clients/disconnect"  Operate CHANGE  bulk::disconnect_clients;
     POST   "/api/v1/bulk/clients/delete"      Operate CHANGE  bulk::delete_clients;
     POST   "/api/v1/bulk/retained/delete"     Operate CHANGE  bulk::delete_matching_retained;
+    POST   "/api/v1/bulk/delayed/cancel"      Operate CHANGE  bulk::cancel_delayed;
     POST   "/api/v1/publish"                  Operate ROUTINE messages::publish;
     POST   "/api/v1/socketio/do"              Operate ROUTINE socketio::socketio_command;
 

@@ -57,6 +57,10 @@ fn message() -> Value {
     json!({ "topic": "a/b", "qos": 1, "size": 2, "publisher": "valve", "received_ms": 1 })
 }
 
+fn whole_message() -> Value {
+    with(message(), json!({ "properties": {}, "payload": { "text": "on", "truncated": false } }))
+}
+
 fn alarm() -> Value {
     json!({ "name": "node_down", "severity": "warning", "since_ms": 1, "message": "m", "remedy": "r", "docs": "d" })
 }
@@ -134,9 +138,31 @@ impl ClusterView for FakeCluster {
         self.reply(query, page(&level))
     }
 
-    fn retained_message(&self, topic: String) -> ControlFuture<'_, RetainedMessage> {
-        let rest = json!({ "properties": {}, "payload": { "text": "on", "truncated": false } });
-        self.reply(topic, with(message(), rest))
+    fn retained_message(&self, query: RetainedMessageQuery) -> ControlFuture<'_, RetainedMessage> {
+        self.reply(query.topic, whole_message())
+    }
+
+    fn retained_messages(&self, query: RetainedQuery) -> ControlFuture<'_, Page<RetainedMessage>> {
+        self.reply(query, page(&whole_message()))
+    }
+
+    fn delayed(&self, query: DelayedQuery) -> ControlFuture<'_, Page<DelayedMessage>> {
+        self.reply(
+            query,
+            page(&with(whole_message(), json!({ "id": "5-0-1", "due_ms": 5, "retain": false }))),
+        )
+    }
+
+    fn cancel_delayed(&self, ids: Vec<String>) -> ControlFuture<'_, u64> {
+        self.reply(&ids, json!(ids.len()))
+    }
+
+    fn remove_subscription(&self, id: String, filter: String) -> ControlFuture<'_, RemovedSubscription> {
+        self.reply((&id, &filter), json!({ "client_id": id, "filter": filter }))
+    }
+
+    fn log_levels(&self, change: Option<LogLevelChange>) -> ControlFuture<'_, Page<NodeLogLevel>> {
+        self.reply(change, page(&json!({ "node": "node-1", "level": "info" })))
     }
 
     fn delete_retained(&self, topic: String, by: String) -> ControlFuture<'_, DeletedRetained> {

@@ -150,6 +150,10 @@ impl NodeControl for FakeNode {
         Box::pin(async { Ok(DeletedClient { client_id: request.client_id, was_connected: false }) })
     }
 
+    fn log_level(&self, level: Option<&str>) -> Result<String, ControlError> {
+        Ok(level.unwrap_or("info").to_owned())
+    }
+
     fn undrain(&self) -> ControlFuture<'_, Drain> {
         Box::pin(async { Err(ControlError::Unavailable("not now".into())) })
     }

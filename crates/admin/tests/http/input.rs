@@ -35,7 +35,7 @@ async fn an_invalid_parameter_is_named_with_the_cause() {
     node.get("/api/v1/clients?prefix=a+b%2B%26&connected=1&persistent=false&detail=0&user=1&limit=1000", &[])
         .await;
     let expected = "ClientsQuery { prefix: Some(\"a b+&\"), contains: None, address: None, node: None, \
-        connected: Some(true), persistent: Some(false), protocol: None, user: Some(\"1\"), min_queued: None, \
+        connected: Some(true), min_offline_s: None, persistent: Some(false), protocol: None, user: Some(\"1\"), min_queued: None, \
         detail: Some(false), limit: Some(1000), after: None }";
     assert_eq!(*node.cluster.asked.lock(), expected);
     node.stop().await;

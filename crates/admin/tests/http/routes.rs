@@ -26,6 +26,9 @@ GET    /api/v1/clients/{id}/events              read
 GET    /api/v1/clients/{id}/why?topic=a         read
 GET    /api/v1/subscriptions                    read
 GET    /api/v1/retained                         read
+GET    /api/v1/retained/messages                read
+GET    /api/v1/delayed                          read
+GET    /api/v1/log-level                        read
 GET    /api/v1/retained/tree                    read
 GET    /api/v1/retained/message?topic=a         read
 GET    /api/v1/connectors                       read
@@ -46,6 +49,9 @@ POST   /api/v1/node/verify                      operate
 POST   /api/v1/client/delete                    operate  {"client_id":"pump"}
 DELETE /api/v1/clients/{id}                     operate
 DELETE /api/v1/clients/{id}/connection          operate
+DELETE /api/v1/clients/{id}/subscriptions?filter=a operate
+POST   /api/v1/bulk/delayed/cancel?filter=a&confirm=1 operate
+POST   /api/v1/log-level                        admin    {"level":"debug"}
 DELETE /api/v1/retained/message?topic=a         operate
 POST   /api/v1/publish                          operate  [{"topic":"a","payload":"on"}]
 POST   /api/v1/socketio/do                      operate  {"emit":"hello"}

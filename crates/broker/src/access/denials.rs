@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tracing::info;
+use zwerm_access::RuleSource;
 
 use super::identity::Identity;
 
@@ -69,6 +70,8 @@ pub struct AclDenial {
     pub topic: String,
     /// The deciding rule, such as `role plant, rule 1: deny all home/safe/#`, or a note that no rule matched.
     pub reason: String,
+    /// Where that rule comes from.
+    pub source: RuleSource,
 }
 
 impl AclDenial {
@@ -104,13 +107,14 @@ impl DenialHistory {
         identity: &Identity,
         operation: DeniedOperation,
         topic: &str,
-        reason: impl FnOnce() -> String,
+        reason: impl FnOnce() -> (RuleSource, String),
     ) {
         let client_id = AclDenial::truncate(client);
         let topic = AclDenial::truncate(topic);
         if merge_repeat(&mut self.entries.lock(), now_ms, version, client_id, operation, topic) {
             return;
         }
+        let (source, reason) = reason();
         let denial = AclDenial {
             at_ms: now_ms,
             count: 1,
@@ -120,7 +124,8 @@ impl DenialHistory {
             user: identity.user.as_deref().map(|user| AclDenial::truncate(user).to_owned()),
             address: identity.address,
             topic: topic.to_owned(),
-            reason: reason(),
+            reason,
+            source,
         };
         if self.log_throttle.lock().should_log(client, now_ms) {
             let AclDenial { client_id, user, reason, .. } = &denial;
@@ -180,7 +185,9 @@ mod tests {
         let refusals = DenialHistory::default();
         let identity = Identity { user: Some("anna".into()), ..Identity::default() };
         let note = |now_ms, id: &str, topic: &str, reason: &str| {
-            refusals.record(now_ms, 1, id, &identity, DeniedOperation::Publish, topic, || reason.to_owned());
+            refusals.record(now_ms, 1, id, &identity, DeniedOperation::Publish, topic, || {
+                (RuleSource::Policy, reason.to_owned())
+            });
         };
         for now_ms in 0..5 {
             note(now_ms, "loud", "a", "no rule allows it");

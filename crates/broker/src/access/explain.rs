@@ -5,7 +5,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use zwerm_access::{AclCompiler, Client, ClientAcl, ClientIds, Mount, Verdict, strip_delay_prefix};
+use zwerm_access::{
+    AclCompiler, Client, ClientAcl, ClientIds, Mount, RuleSource, Verdict, strip_delay_prefix,
+};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use super::external::{Decision, Operation};
@@ -25,6 +27,8 @@ pub struct AclDecision {
     pub is_undecided: bool,
     /// The deciding rule, such as `role plant, rule 1: deny all home/safe/#`, or a note that no rule matched.
     pub reason: String,
+    /// Where that rule comes from.
+    pub source: RuleSource,
 }
 
 impl Broker {
@@ -62,9 +66,9 @@ impl Broker {
         };
         let (_, client_id) = Mount::split_client_id(client_id);
         let client = Client { user, client_id, address, ..Client::default() };
-        let (is_allowed, reason) =
+        let (is_allowed, (source, reason)) =
             decide_receive(&AclCompiler::new(Arc::clone(&policy)).compile(&client), topic);
-        Some(AclDecision { user: user.map(str::to_owned), is_allowed, is_undecided: false, reason })
+        Some(AclDecision { user: user.map(str::to_owned), is_allowed, is_undecided: false, reason, source })
     }
 
     async fn explain(&self, client_id: &str, operation: Operation, topic: &TopicName) -> Option<AclDecision> {
@@ -79,12 +83,12 @@ impl Broker {
             let is_open = is_allowed && !acl.decides_receive(topic);
             (is_allowed, reason, service.filter(|service| is_open && service.settings.checks_deliveries))
         } else if let Some(reason) = reserved(client_id, topic) {
-            (false, reason.to_owned(), None)
+            (false, (RuleSource::Policy, reason.to_owned()), None)
         } else {
             let acl = acl.at(QoS::AtLeastOnce);
             let explanation = acl.explain_publish(topic, false);
             let service = service.filter(|_| !acl.decides_publish(topic, false));
-            (explanation.verdict == Verdict::Allowed, explanation.reason, service)
+            (explanation.verdict == Verdict::Allowed, (explanation.source, explanation.reason), service)
         };
         let topic = strip_delay_prefix(topic);
         let decision = match service.map(|service| (service, service.cached(rules, operation, topic))) {
@@ -95,24 +99,30 @@ impl Broker {
             }
         };
         let is_undecided = decision.is_err();
-        let (is_allowed, reason) = match decision {
+        let by_service = |reason: &str| (RuleSource::Service, reason.to_owned());
+        let (is_allowed, (source, reason)) = match decision {
             Ok(Decision::Ignore) => (is_allowed, reason),
-            Ok(Decision::Allow) => (true, "the authorization service allows it".to_owned()),
-            Ok(Decision::Deny) => (false, SERVICE_DENIES.to_owned()),
-            Err(problem) => (false, format!("the authorization service gave no decision: {problem}")),
+            Ok(Decision::Allow) => (true, by_service("the authorization service allows it")),
+            Ok(Decision::Deny) => (false, by_service(SERVICE_DENIES)),
+            Err(problem) => {
+                (false, by_service(&format!("the authorization service gave no decision: {problem}")))
+            }
         };
         let user = permissions.identity().user.as_deref().map(str::to_owned);
-        Some(AclDecision { user, is_allowed, is_undecided, reason })
+        Some(AclDecision { user, is_allowed, is_undecided, reason, source })
     }
 }
 
 /// Decides as a delivery does. The reason is that of a subscription to exactly this topic, unless that is decided
 /// differently, which a `filter` rule can cause.
-fn decide_receive(acl: &ClientAcl, topic: &TopicName) -> (bool, String) {
+fn decide_receive(acl: &ClientAcl, topic: &TopicName) -> (bool, (RuleSource, String)) {
     let is_allowed = acl.may_receive(topic);
     let filter = TopicFilter::new(topic.as_byte_string().clone()).ok();
     let explanation = filter.map(|filter| acl.at(QoS::AtLeastOnce).explain_subscription(&filter));
     let agreeing = explanation.filter(|explanation| (explanation.verdict == Verdict::Allowed) == is_allowed);
     let fallback = if is_allowed { "a rule allows the topic" } else { "no rule allows it" };
-    (is_allowed, agreeing.map_or_else(|| fallback.to_owned(), |explanation| explanation.reason))
+    (
+        is_allowed,
+        agreeing.map_or_else(|| (RuleSource::Policy, fallback.to_owned()), |why| (why.source, why.reason)),
+    )
 }

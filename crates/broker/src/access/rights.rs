@@ -4,7 +4,7 @@
 
 use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
-use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, Verdict};
+use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, RuleSource, Verdict};
 #[cfg(feature = "sabotage")]
 use zwerm_sabotage::Rule;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter, TopicName};
@@ -133,7 +133,10 @@ impl ClientPermissions {
 
     /// Counts and records a denied or revoked subscription.
     pub(crate) fn record_denied_filter(&self, rules: &Rules, now_ms: u64, filter: &TopicFilter, qos: QoS) {
-        let explain = || self.query(rules, |acl| acl.at(qos).explain_subscription(filter).reason);
+        let explain = || {
+            self.query(rules, |acl| acl.at(qos).explain_subscription(filter))
+                .map(|why| (why.source, why.reason))
+        };
         self.record_denial(rules, now_ms, DeniedOperation::Subscribe, filter.as_str(), explain);
     }
 
@@ -148,8 +151,10 @@ impl ClientPermissions {
         retain: bool,
     ) {
         let explain = || match reserved(&self.client_id, topic) {
-            Some(reason) => Some(reason.to_owned()),
-            None => self.query(rules, |acl| acl.at(qos).explain_publish(topic, retain).reason),
+            Some(reason) => Some((RuleSource::Policy, reason.to_owned())),
+            None => self
+                .query(rules, |acl| acl.at(qos).explain_publish(topic, retain))
+                .map(|why| (why.source, why.reason)),
         };
         self.record_denial(rules, now_ms, what, topic, explain);
     }
@@ -161,7 +166,7 @@ impl ClientPermissions {
         now_ms: u64,
         operation: DeniedOperation,
         topic: &str,
-        explain: impl FnOnce() -> Option<String>,
+        explain: impl FnOnce() -> Option<(RuleSource, String)>,
     ) {
         match operation {
             DeniedOperation::Publish => rules.counters.denied_publish.add(1),

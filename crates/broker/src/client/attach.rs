@@ -39,6 +39,7 @@ use crate::history::QueueLoss;
 use crate::message::{Stamp, is_socket, is_socket_event_topic, reserved};
 use crate::presence::add_claim_details;
 use crate::publish::WhenFull;
+use zwerm_access::RuleSource;
 
 /// The result of attaching a client.
 #[derive(Debug)]
@@ -47,8 +48,6 @@ pub struct Attached {
     pub attachment: Attachment,
     /// Whether an existing session was resumed.
     pub session_present: bool,
-    /// Whether another connection with the same client ID had to be closed first.
-    pub waited_for_previous: bool,
     /// The ID assigned to a client that sent none.
     pub assigned_client_id: Option<ByteString>,
     /// The session expiry interval in seconds. 4294967295 means that the session never expires.
@@ -172,7 +171,7 @@ impl Claims {
         let incarnation = context.cluster.own.incarnation();
         let will_record = will.map(|will| self.will_record(will, &permissions));
         let claim = self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
-        let TakeoverResult { claimed, waited_for_previous, claim_guard } =
+        let TakeoverResult { claimed, claim_guard, .. } =
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
             })?;
@@ -205,11 +204,8 @@ impl Claims {
         disconnect_if_withdrawn(context, &mailbox);
         let owned =
             ConnectionIds { epoch: claimed.epoch, incarnation, mailbox, is_announced: claimed.announced };
-        let mut attached = Attached {
-            waited_for_previous,
-            assigned_client_id,
-            ..self.open_session(connect, attempt, owned, claimed)
-        };
+        let mut attached =
+            Attached { assigned_client_id, ..self.open_session(connect, attempt, owned, claimed) };
         // The rare steps are boxed, because every connection would pay for allocating and moving their futures.
         if taken_over.is_some() || !attached.subscriptions.is_empty() {
             attached = Box::pin(self.complete_attach(attached, taken_over.into(), resume_only)).await?;
@@ -269,7 +265,6 @@ impl Claims {
         Attached {
             attachment,
             session_present: claimed.session_present,
-            waited_for_previous: false,
             assigned_client_id: None,
             session_expiry: connect.properties.session_expiry.unwrap_or_default(),
             durable: is_durable,
@@ -327,7 +322,7 @@ impl Claims {
         let will = will.filter(|will| !is_socket_event_topic(&will.topic));
         let is_allowed = |acl: &mut ClientAcl| {
             will.is_none_or(|will| {
-                decision.allows(|| acl.at(will.qos).may_have_will(&will.topic, will.retain))
+                decision.allows(|| acl.at(will.qos).may_publish_uncached(&will.topic, will.retain))
             })
         };
         match permissions.query(rules, is_allowed) {
@@ -347,7 +342,7 @@ impl Claims {
         let ClientContext { local, cluster, .. } = &*self.context;
         local.counters.rejected.add(1);
         if decision == Decision::Deny {
-            let reason = || Some(SERVICE_DENIES.to_owned());
+            let reason = || Some((RuleSource::Service, SERVICE_DENIES.to_owned()));
             return permissions.record_denial(
                 &local.rules,
                 cluster.now_ms(),

@@ -184,8 +184,8 @@ impl Attachment {
         };
         self.ownership.context.local.counters.published.add(1);
         let Ownership { context, mailbox, .. } = &self.ownership;
-        let is_traced =
-            context.local.tracer.is_active() && context.local.monitor(mailbox).published(&message);
+        let is_traced = context.local.tracer.is_active()
+            && context.local.monitor(mailbox).published(&message, self.durable.is_some());
         let Publisher { authorizer, timer, has_unauthorized, predecessors, .. } =
             &mut **self.publisher.get_or_insert_default();
         if let Some(packet_id) = token {
@@ -637,7 +637,15 @@ impl Attachment {
                 _ => allowed,
             }
         };
+        let from_mailbox = into.len();
         durable.take(max - (into.len() - before), may_receive, into);
+        for queued in into.iter().skip(from_mailbox) {
+            context
+                .local
+                .subscriptions
+                .control_topics
+                .check(&queued.message, std::iter::once(mailbox.client_id()));
+        }
         take(max - (into.len() - before), into);
         self.ownership.sent = durable.finish();
     }
@@ -754,20 +762,9 @@ impl Attachment {
 
     fn subscribing(&mut self) -> Subscribing {
         let Ownership { context, epoch, mailbox, .. } = &self.ownership;
-        let new_semaphore = || Arc::new(Semaphore::new(Subscribing::MAX_REPLAYS));
-        Subscribing {
-            cluster: context.cluster.clone(),
-            local: Arc::clone(&context.local),
-            retained: Arc::clone(&context.retained),
-            tasks: context.tasks.clone(),
-            key: mailbox.key(),
-            mailbox: Arc::clone(mailbox),
-            epoch: *epoch,
-            is_durable: self.durable.is_some(),
-            wants_qos0_queued: self.wants_qos0_queued,
-            grants_unauthorized: context.grant_unauthorized_subscriptions,
-            replays: Arc::clone(self.replays.get_or_insert_with(new_semaphore)),
-        }
+        let replays = self.replays.get_or_insert_with(|| Arc::new(Semaphore::new(Subscribing::MAX_REPLAYS)));
+        let subscribing = context.subscribing(mailbox, *epoch, self.durable.is_some(), Arc::clone(replays));
+        Subscribing { wants_qos0_queued: self.wants_qos0_queued, ..subscribing }
     }
 
     /// Returns to the broker the deliveries that were unacknowledged when the connection closed. Those of shared

@@ -215,7 +215,12 @@ impl Clients {
 
     /// Returns the mailbox of a connected client.
     pub(crate) fn get(&self, client_id: &str) -> Option<Arc<Mailbox>> {
-        self.0.lock().get(client_id)?.live.as_ref().map(|(_, mailbox)| Arc::clone(mailbox))
+        self.get_with_epoch(client_id).map(|(_, mailbox)| mailbox)
+    }
+
+    /// Returns the epoch and the mailbox of a connected client.
+    pub(super) fn get_with_epoch(&self, client_id: &str) -> Option<(u64, Arc<Mailbox>)> {
+        self.0.lock().get(client_id)?.live.clone()
     }
 
     /// Returns the mailboxes of the connected clients that satisfy a cheap condition, in no particular order.

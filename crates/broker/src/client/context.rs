@@ -11,8 +11,10 @@ use super::token_keys::TokenKeys;
 use crate::access::UserConnections;
 use crate::config::QueueLimits;
 use crate::delivery::LocalSessions;
+use crate::delivery::Mailbox;
 use crate::presence::SubscriptionEvents;
-use crate::subscribe::Retained;
+use crate::subscribe::{Retained, Subscribing};
+use tokio::sync::Semaphore;
 
 /// Shared services and settings. Keeping them behind one pointer keeps idle connections small.
 #[derive(Debug)]
@@ -40,6 +42,29 @@ pub(crate) struct ClientContext {
 }
 
 impl ClientContext {
+    /// Returns the context in which a connection changes its subscriptions.
+    pub(super) fn subscribing(
+        &self,
+        mailbox: &Arc<Mailbox>,
+        epoch: u64,
+        is_durable: bool,
+        replays: Arc<Semaphore>,
+    ) -> Subscribing {
+        Subscribing {
+            cluster: self.cluster.clone(),
+            local: Arc::clone(&self.local),
+            retained: Arc::clone(&self.retained),
+            tasks: self.tasks.clone(),
+            key: mailbox.key(),
+            mailbox: Arc::clone(mailbox),
+            epoch,
+            is_durable,
+            wants_qos0_queued: self.queue_qos0,
+            grants_unauthorized: self.grant_unauthorized_subscriptions,
+            replays,
+        }
+    }
+
     /// Returns whether this node holds its lease and its disk responds. A client whose messages wait for the disk is not
     /// read, so its acknowledgements are not seen either.
     pub(super) fn can_serve(&self) -> bool {

@@ -3,6 +3,7 @@
 //! Start at [`Attachment`].
 
 mod ack_timer;
+mod admin_unsubscribe;
 mod attach;
 mod attachment;
 mod attempt;

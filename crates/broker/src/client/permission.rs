@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::time::Instant;
+use zwerm_access::RuleSource;
 use zwerm_access::strip_delay_prefix;
 use zwerm_wire::{QoS, ReasonCode};
 
@@ -119,7 +120,7 @@ impl PublishAuthorizer {
                 let service = service.filter(|_| !acl.at(message.qos()).decides_publish(topic, retain));
                 let for_any_qos = acl.may_publish(topic, retain);
                 let allowed = for_any_qos
-                    || (acl.depends_on_qos() && acl.at(message.qos()).may_have_will(topic, retain));
+                    || (acl.depends_on_qos() && acl.at(message.qos()).may_publish_uncached(topic, retain));
                 // Another QoS may be up to the service.
                 let is_lasting = for_any_qos && !(acl.depends_on_qos() && permissions.service().is_some());
                 (allowed, is_lasting, acl.may_publish_everything(), service)
@@ -143,7 +144,7 @@ impl PublishAuthorizer {
                     return PublishDecision::Allow;
                 }
                 if decision == Decision::Deny {
-                    let reason = || Some(SERVICE_DENIES.to_owned());
+                    let reason = || Some((RuleSource::Service, SERVICE_DENIES.to_owned()));
                     permissions.record_denial(
                         rules,
                         context.cluster.now_ms(),

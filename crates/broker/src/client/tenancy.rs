@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use tokio::time::{Instant, timeout};
-use zwerm_access::{MountError, RoleLimits, strip_delay_prefix};
+use zwerm_access::{MountError, RoleLimits, RuleSource, strip_delay_prefix};
 use zwerm_cluster::level::ROLE_SETTINGS;
 use zwerm_state_machine::is_connector;
 use zwerm_wire::{Connect, Protocol, Will};
@@ -132,7 +132,7 @@ pub(super) fn record_unmountable(
 ) {
     context.local.counters.mount_refused.add(1);
     client.record_denial(&context.local.rules, context.cluster.now_ms(), operation, topic, || {
-        Some(error.to_string())
+        Some((RuleSource::Policy, error.to_string()))
     });
 }
 

@@ -100,6 +100,8 @@ pub struct Turn {
     pub received: u64,
     /// The messages that were sent to the client.
     pub sent: u64,
+    /// The sent messages whose exchange the client completed.
+    pub acknowledged: u64,
     /// The sent messages that are not acknowledged.
     pub in_flight: u16,
     /// Whether the output buffer is full.
@@ -182,12 +184,14 @@ pub struct MessageRates {
     pub received: f64,
     /// To the client.
     pub sent: f64,
+    /// Acknowledged by the client.
+    pub acknowledged: f64,
     /// Whether they are averaged over at most the last minute.
     pub is_recent: bool,
 }
 
-/// The counts of received and sent messages at some time.
-type Checkpoint = (Instant, u64, u64);
+/// The totals at some time.
+type Checkpoint = (Instant, Turn);
 
 /// The state that only connections with drops or filter notes, or ones that were inspected, need.
 #[derive(Debug, Default)]
@@ -204,6 +208,7 @@ pub(crate) struct Activity {
     info: OnceLock<ConnectionInfo>,
     received: AtomicU64,
     sent: AtomicU64,
+    acknowledged: AtomicU64,
     in_flight: AtomicU16,
     is_write_blocked: AtomicBool,
     /// Whether a connection that began with long-polling has a WebSocket now.
@@ -232,6 +237,7 @@ impl Activity {
         // There is only one writer, so the counters need no atomic addition.
         self.received.store(self.received.load(Relaxed).wrapping_add(turn.received), Relaxed);
         self.sent.store(self.sent.load(Relaxed).wrapping_add(turn.sent), Relaxed);
+        self.acknowledged.store(self.acknowledged.load(Relaxed).wrapping_add(turn.acknowledged), Relaxed);
         self.in_flight.store(turn.in_flight, Relaxed);
         self.is_write_blocked.store(turn.is_write_blocked, Relaxed);
     }
@@ -241,6 +247,7 @@ impl Activity {
         Turn {
             received: self.received.load(Relaxed),
             sent: self.sent.load(Relaxed),
+            acknowledged: self.acknowledged.load(Relaxed),
             in_flight: self.in_flight.load(Relaxed),
             is_write_blocked: self.is_write_blocked.load(Relaxed),
         }
@@ -290,21 +297,23 @@ impl Activity {
     /// request keeps the clock off the publish path. With `keep`, this measurement is a starting point for later ones.
     pub(crate) fn rates(&self, since: Instant, keep: bool) -> MessageRates {
         let now = Instant::now();
-        let Turn { received, sent, .. } = self.totals();
+        let totals = self.totals();
         let mut details = self.details.lock();
         if keep {
             let checkpoints = &mut details.get_or_insert_default().checkpoints;
             if checkpoints[1].is_none_or(|(at, ..)| now - at >= CHECKPOINT_INTERVAL) {
-                *checkpoints = [checkpoints[1], Some((now, received, sent))];
+                *checkpoints = [checkpoints[1], Some((now, totals))];
             }
         }
         let mut checkpoints = details.iter().flat_map(|details| details.checkpoints).flatten();
         let recent = checkpoints.find(|(at, ..)| RATE_INTERVALS.contains(&(now - *at)));
-        let (from, received_then, sent_then) = recent.unwrap_or((since, 0, 0));
+        let (from, then) = recent.unwrap_or((since, Turn::default()));
         let seconds = (now - from).as_secs_f64().max(0.1);
+        let rate = |now: u64, then: u64| now.saturating_sub(then) as f64 / seconds;
         MessageRates {
-            received: received.saturating_sub(received_then) as f64 / seconds,
-            sent: sent.saturating_sub(sent_then) as f64 / seconds,
+            received: rate(totals.received, then.received),
+            sent: rate(totals.sent, then.sent),
+            acknowledged: rate(totals.acknowledged, then.acknowledged),
             is_recent: now - from <= *RATE_INTERVALS.end(),
         }
     }
@@ -320,10 +329,16 @@ mod tests {
         let since = Instant::now();
         activity.report(Turn { sent: 1_000, ..Turn::default() });
         tokio::time::advance(Duration::from_secs(100)).await;
-        assert_eq!(activity.rates(since, true), MessageRates { received: 0.0, sent: 10.0, is_recent: false });
-        activity.report(Turn { received: 5, sent: 10, ..Turn::default() });
+        assert_eq!(
+            activity.rates(since, true),
+            MessageRates { received: 0.0, sent: 10.0, acknowledged: 0.0, is_recent: false }
+        );
+        activity.report(Turn { received: 5, sent: 10, acknowledged: 15, ..Turn::default() });
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(activity.rates(since, true), MessageRates { received: 1.0, sent: 2.0, is_recent: true });
+        assert_eq!(
+            activity.rates(since, true),
+            MessageRates { received: 1.0, sent: 2.0, acknowledged: 3.0, is_recent: true }
+        );
     }
 
     #[test]

@@ -24,14 +24,14 @@ use super::redispatch::{Redispatch, RedispatchQueue};
 use super::shared::Picker;
 use super::subscriptions::Subscriptions;
 use super::targets::{LocalTarget, Resolver, Targets};
-use crate::access::{Rules, Waiter};
+use crate::access::{AclDenial, Rules, Waiter};
 use crate::config::{Config, Overlapping, SharedStrategy};
 use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
 use crate::history::ClientHistory;
 use crate::message::Message;
 use crate::rejections::Rejections;
-use crate::trace::{Observation, Step, Tracer};
+use crate::trace::{Observation, Path, Step, Tracer};
 
 /// The shared state for delivering to the clients of this node.
 #[derive(Debug)]
@@ -101,6 +101,15 @@ impl LocalSessions {
     pub(crate) fn trace(&self, step: Step, message: &Message, detail: &'static str) {
         if self.tracer.is_active() {
             self.tracer.record(Observation::of_message(step, message).detail(&detail));
+        }
+    }
+
+    /// Traces a message that this node publishes itself.
+    pub(crate) fn trace_own(&self, message: &Message, detail: &'static str) {
+        if self.tracer.is_active() {
+            self.tracer.record(
+                Observation::of_message(Step::Published, message).path(Path::FromBroker).detail(&detail),
+            );
         }
     }
 
@@ -215,6 +224,9 @@ impl LocalSessions {
         }
         if pushed.is_overrun {
             self.count_slow(&subscriber.mailbox);
+        }
+        if pushed.has_overtaken_replay {
+            self.count_overtaken(&subscriber.mailbox);
         }
         if pushed.is_gone && group.is_none() {
             self.counters.dropped_with_session.add(deliveries.count() as u64);
@@ -362,6 +374,15 @@ impl LocalSessions {
             }
             !too_long
         });
+    }
+
+    #[cold]
+    fn count_overtaken(&self, mailbox: &Mailbox) {
+        self.counters.replays_overtaken.add(1);
+        tracing::info!(
+            client = AclDenial::truncate(mailbox.client_id()),
+            "live messages have filled a mailbox, and overtake the retained messages of a new subscription"
+        );
     }
 
     #[cold]

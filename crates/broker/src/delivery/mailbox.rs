@@ -6,11 +6,12 @@
 //!
 //! Blocking instead would stop a publisher's messages to all other subscribers, and one slow client would stall a lane
 //! for all topics. A client that takes nothing for too long is disconnected. `overflow` has the exceptions
-//! for tenants. Start at [`Mailbox::push`].
+//! for tenants, and `replaying` the order after a SUBSCRIBE. Start at [`Mailbox::push`].
 
 mod contents;
 mod load;
 mod overflow;
+mod replaying;
 mod replays;
 
 use std::collections::VecDeque;
@@ -21,12 +22,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use bytestring::ByteString;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
 pub(crate) use self::load::ReassignRequest;
+pub(crate) use self::replays::ReplayId;
 use self::replays::Replays;
 use super::activity::Activity;
 use crate::access::ClientPermissions;
@@ -100,6 +102,8 @@ pub(crate) struct PushOutcome {
     pub(crate) is_congested: bool,
     /// Whether the client is being disconnected because of this batch, whose publisher does not wait for it.
     pub(crate) is_overrun: bool,
+    /// Whether live messages have just overtaken a retained replay.
+    pub(crate) has_overtaken_replay: bool,
     /// Whether the client is gone or closing, in which case nothing was queued.
     pub(crate) is_gone: bool,
 }
@@ -229,9 +233,10 @@ impl Mailbox {
         let mut slow = None;
         // The client has had no chance to take anything of this batch.
         let before = (queue.items.len(), queue.bytes);
-        for (delivery, number) in deliveries {
-            if let Some(replays) = &mut queue.replays {
-                replays.note_live(&delivery.message);
+        for (mut delivery, number) in deliveries {
+            if queue.replays.is_some() {
+                let Some(passed) = self.hold(&mut queue, delivery, &mut pushed) else { continue };
+                delivery = passed;
             }
             if self.is_over_limits(&queue) {
                 if delivery.qos == QoS::AtMostOnce {
@@ -292,96 +297,18 @@ impl Mailbox {
         true
     }
 
-    /// Queues one message without a guard.
-    fn append(&self, mut queue: parking_lot::MutexGuard<'_, Queue>, delivery: Delivery) {
-        let wake = queue.items.is_empty();
-        queue.allowed_by = 0;
-        queue.append(delivery);
-        drop(queue);
-        if wake {
-            self.notifier.notify();
-        }
+    fn is_over_limits(&self, queue: &Queue) -> bool {
+        self.exceeds_limits((queue.items.len(), queue.bytes))
     }
 
-    fn is_over_limits(&self, queue: &Queue) -> bool {
-        let (messages, bytes) = self.limits;
-        queue.items.len() >= messages || queue.bytes >= bytes
+    #[inline(always)]
+    fn exceeds_limits(&self, (messages, bytes): (usize, usize)) -> bool {
+        messages >= self.limits.0 || bytes >= self.limits.1
     }
 
     /// Returns whether publishers are waiting for this client.
     pub(crate) fn is_congested(&self) -> bool {
         self.queue.lock().idle_since.is_some()
-    }
-
-    /// Starts a retained replay. Call it before live messages of the subscription can arrive.
-    pub(crate) fn begin_replay(&self) {
-        self.queue.lock().replays.get_or_insert_default().running += 1;
-    }
-
-    /// Waits for capacity and queues a replayed retained message, unless a newer one for its topic was delivered live.
-    /// Returns false if the client is gone.
-    pub(crate) async fn replay(&self, delivery: Delivery) -> bool {
-        loop {
-            let not_full = self.not_full.notified();
-            tokio::pin!(not_full);
-            not_full.as_mut().enable();
-            {
-                let queue = self.queue.lock();
-                if queue.closed {
-                    return false;
-                }
-                if queue.is_outdated(&delivery) {
-                    return true;
-                }
-                if !self.is_over_limits(&queue) {
-                    self.append(queue, delivery);
-                    return true;
-                }
-            }
-            not_full.await;
-        }
-    }
-
-    /// Returns whether a replayed retained message, or a newer one for its topic, was delivered live.
-    pub(crate) fn is_outdated(&self, delivery: &Delivery) -> bool {
-        self.queue.lock().is_outdated(delivery)
-    }
-
-    /// Queues a retained message that was read before the SUBACK, unless a newer one for its topic was delivered live.
-    pub(crate) fn replay_now(&self, delivery: Delivery) {
-        let queue = self.queue.lock();
-        if !queue.closed && !queue.is_outdated(&delivery) {
-            self.append(queue, delivery);
-        }
-    }
-
-    /// Returns a receiver that resolves when a replay in progress is [cancelled](Self::cancel_replays) or the mailbox is closed.
-    pub(crate) fn watch_replay(&self, filter: TopicFilter) -> oneshot::Receiver<()> {
-        let (sender, cancelled) = oneshot::channel();
-        let mut queue = self.queue.lock();
-        let is_open = !queue.closed;
-        if let Some(replays) = queue.replays.as_mut().filter(|_| is_open) {
-            replays.reads.retain(|(_, read)| !read.is_closed());
-            replays.reads.push((filter, sender));
-        }
-        cancelled
-    }
-
-    /// Cancels the replays for these filters, even if the client subscribes to them again before the replays notice.
-    pub(crate) fn cancel_replays(&self, filters: &[TopicFilter]) {
-        if let Some(replays) = &mut self.queue.lock().replays {
-            replays.reads.retain(|(filter, _)| !filters.contains(filter));
-        }
-    }
-
-    /// Ends a retained replay.
-    pub(crate) fn end_replay(&self) {
-        let mut queue = self.queue.lock();
-        let Some(replays) = &mut queue.replays else { return };
-        replays.running = replays.running.saturating_sub(1);
-        if replays.running == 0 {
-            queue.replays = None;
-        }
     }
 
     /// Takes up to `max` deliveries in order, and wakes the connection again if the byte limit cut the batch short.
@@ -407,6 +334,7 @@ impl Mailbox {
         }
         queue.bytes -= bytes;
         debug_assert!(!queue.items.is_empty() || queue.bytes == 0, "an empty mailbox has no bytes");
+        let has_released = queue.replays.is_some() && self.release_held(&mut queue, count);
         let below = !self.is_over_limits(&queue);
         if below {
             queue.idle_since = None;
@@ -419,7 +347,7 @@ impl Mailbox {
         drop(queue);
         // Dropping a guard wakes its publisher, so do it outside the lock.
         drop(released);
-        if count < max_count {
+        if count < max_count || has_released {
             self.notifier.notify();
         }
         if below && count > 0 {
@@ -503,7 +431,7 @@ impl Mailbox {
     pub(crate) fn close(&self) -> Undelivered {
         let gone = Queue { closed: true, ..Queue::default() };
         let released = std::mem::replace(&mut *self.queue.lock(), gone);
-        let all = released.items.len();
+        let all = released.items.len() + released.replays.as_ref().map_or(0, |replays| replays.held().0);
         let left = released.items.into_iter().filter(|queued| queued.delivery.group.is_some());
         let shared: Vec<_> = left.map(|queued| (queued.delivery, queued.ack_guard)).collect();
         self.not_full.notify_waiters();
@@ -523,10 +451,6 @@ impl Queue {
         let size = delivery.message.size();
         self.bytes += size;
         self.items.push_back(Queued { delivery, size, ack_guard: None });
-    }
-
-    fn is_outdated(&self, delivery: &Delivery) -> bool {
-        self.replays.as_ref().is_some_and(|replays| replays.is_outdated(&delivery.message))
     }
 
     /// Removes and returns the oldest QoS 0 message, if there is one near the front.
@@ -554,7 +478,7 @@ mod tests {
     use super::*;
     use crate::delivery::AckCollector;
 
-    fn delivery(qos: QoS, text: &'static str, retain: bool) -> Delivery {
+    pub(super) fn delivery(qos: QoS, text: &'static str, retain: bool) -> Delivery {
         let topic = TopicName::new("t").unwrap();
         let payload = Bytes::from_static(text.as_bytes());
         let message = Arc::new(Message::plain("p".into(), topic, qos, retain, payload));
@@ -583,12 +507,12 @@ mod tests {
         }
     }
 
-    fn mailbox(messages: usize) -> (Mailbox, Notifier) {
+    pub(super) fn mailbox(messages: usize) -> (Mailbox, Notifier) {
         let limits = QueueLimits { messages, bytes: 1 << 20, stall_timeout: Duration::from_secs(1) };
         (Mailbox::new(limits, Notifier::new()), Notifier::new())
     }
 
-    fn texts(mailbox: &Mailbox) -> Vec<Bytes> {
+    pub(super) fn texts(mailbox: &Mailbox) -> Vec<Bytes> {
         let mut taken = Vec::new();
         mailbox.take(usize::MAX, &mut taken);
         taken.iter().map(|delivery| delivery.message.payload().clone()).collect()
@@ -743,33 +667,5 @@ mod tests {
         assert!(acks.into_waiter().unwrap().is_complete());
         let mut acks = AckCollector::new(&notifier);
         assert_eq!(push(&mailbox, delivery(QoS::AtLeastOnce, "x", false), &mut acks), Outcome::Closed);
-    }
-
-    #[tokio::test]
-    async fn a_replayed_value_never_follows_a_newer_live_one() {
-        let (mailbox, notifier) = mailbox(10);
-        mailbox.begin_replay();
-        push(&mailbox, delivery(QoS::AtMostOnce, "new", true), &mut AckCollector::new(&notifier));
-        assert!(mailbox.replay(delivery(QoS::AtMostOnce, "old", true)).await);
-        mailbox.end_replay();
-        assert_eq!(texts(&mailbox), ["new"]);
-    }
-
-    #[tokio::test]
-    async fn stale_live_message_does_not_suppress_a_newer_replayed_value() {
-        let (mailbox, notifier) = mailbox(10);
-        let versioned = |text, version| {
-            let Delivery { message, .. } = delivery(QoS::AtMostOnce, text, true);
-            Delivery { message: message.with_version(version), ..delivery(QoS::AtMostOnce, text, true) }
-        };
-        mailbox.begin_replay();
-        for (text, version) in [("live 5", 5), ("live 3", 3)] {
-            push(&mailbox, versioned(text, version), &mut AckCollector::new(&notifier));
-        }
-        for (text, version) in [("read 0", 0), ("read 4", 4), ("read 5", 5), ("read 6", 6)] {
-            assert!(mailbox.replay(versioned(text, version)).await);
-        }
-        mailbox.end_replay();
-        assert_eq!(texts(&mailbox), ["live 5", "live 3", "read 6"]);
     }
 }

@@ -7,6 +7,7 @@ mod activity;
 mod batch;
 mod cache_admission;
 mod change_stamps;
+mod control_topics;
 mod group;
 mod implied;
 mod local;
@@ -25,10 +26,12 @@ pub use self::activity::{
     Turn,
 };
 pub(crate) use self::batch::{LocalBatch, Receivers};
+pub use self::control_topics::ControlTopic;
 pub(crate) use self::group::{Group, Location};
 pub(crate) use self::implied::is_implied;
 pub(crate) use self::local::LocalSessions;
 pub use self::mailbox::Delivery;
+pub(crate) use self::mailbox::ReplayId;
 pub(crate) use self::mailbox::{Mailbox, ReassignRequest};
 pub use self::monitor::ConnectionMonitor;
 pub(crate) use self::redispatch::Redispatch;

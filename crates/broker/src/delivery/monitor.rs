@@ -4,14 +4,14 @@
 
 use std::fmt::Display;
 
-use zwerm_wire::{PacketId, ReasonCode, TopicFilter};
+use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
 use super::activity::{ConnectionInfo, DropReason, FilterOutcome, Turn};
 use super::mailbox::Mailbox;
 use crate::access::{AclDenial, Proof};
-use crate::history::{ClientEvent, ClientEventKind, ClientHistory, LoginUser};
+use crate::history::{ClientEvent, ClientEventKind, ClientHistory, EventCause, LoginUser};
 use crate::message::Message;
-use crate::trace::{Observation, Step, TracedClient, Tracer};
+use crate::trace::{Observation, Path, Step, TracedClient, Tracer};
 
 /// The diagnostics of one connection. Nothing here affects delivery.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,11 @@ impl ConnectionMonitor<'_> {
             _ => "new persistent session",
         };
         let detail = [info.version(), " over ", info.transport.name(), ", ", session].concat();
-        self.record(Step::Connected, ClientEvent::new(ClientEventKind::Connected, self.client().1, &detail));
+        let cause = if is_resumed { EventCause::SessionResumed } else { EventCause::Other };
+        self.record(
+            Step::Connected,
+            ClientEvent::new(ClientEventKind::Connected, cause, self.client().1, &detail),
+        );
     }
 
     /// Records that a connection that began with long-polling has a WebSocket now.
@@ -40,7 +44,7 @@ impl ConnectionMonitor<'_> {
     }
 
     /// Records why the connection ended. `session_expiry` is the interval in seconds, if the client changed it.
-    pub fn closed(&self, reason: &str, session_expiry: Option<u32>) {
+    pub fn closed(&self, cause: EventCause, reason: &str, session_expiry: Option<u32>) {
         let kind = match self.mailbox.kicked() {
             Some(ReasonCode::SessionTakenOver) => ClientEventKind::TakenOver,
             _ => ClientEventKind::Disconnected,
@@ -51,7 +55,8 @@ impl ConnectionMonitor<'_> {
         let is_cluster_user = matches!(identity.proof, Proof::Password(_)) && identity.users_file.is_none();
         let name = identity.user.as_deref().map(AclDenial::truncate);
         let user = name.map(|name| Box::new(LoginUser { name: name.into(), is_cluster_user }));
-        let event = ClientEvent { session_expiry, user, ..ClientEvent::new(kind, self.client().1, reason) };
+        let event =
+            ClientEvent { session_expiry, user, ..ClientEvent::new(kind, cause, self.client().1, reason) };
         self.record(Step::Disconnected, event);
     }
 
@@ -83,8 +88,10 @@ impl ConnectionMonitor<'_> {
     /// Traces a message from the client, and returns whether a trace selected it.
     #[cold]
     #[inline(never)]
-    pub(crate) fn published(&self, message: &Message) -> bool {
-        self.tracer.record(self.observe(Step::Published, message))
+    pub(crate) fn published(&self, message: &Message, is_durable: bool) -> bool {
+        let is_stored_first = is_durable && message.qos() == QoS::ExactlyOnce;
+        let path = if is_stored_first { Path::ToOutbox } else { Path::Direct };
+        self.tracer.record(self.observe(Step::Published, message).path(path))
     }
 
     /// Traces a message that was sent. Returns whether a trace selected it, and so wants its acknowledgement too.
@@ -103,7 +110,12 @@ impl ConnectionMonitor<'_> {
     pub fn dropped(&self, reason: DropReason, count: u64, last: &Message) {
         let description = reason.description();
         if self.mailbox.activity().record_drops(reason, count, last.topic()) {
-            let event = ClientEvent::new(ClientEventKind::Dropped, self.client().1, description);
+            let event = ClientEvent::new(
+                ClientEventKind::Dropped,
+                EventCause::Dropped(reason),
+                self.client().1,
+                description,
+            );
             let topic = Some(AclDenial::truncate(last.topic()).into());
             self.history.record(self.mailbox.client_id(), ClientEvent { topic, ..event });
         }

@@ -17,6 +17,7 @@ use zwerm_routing::{ConnectedMember, FilterTrie, Interest, MAX_LISTED_MEMBERS, s
 use zwerm_wire::{QoS, ReasonCode, SubscribeOptions, TopicFilter, TopicName};
 
 use super::change_stamps::ChangeStamps;
+use super::control_topics::ControlTopics;
 use super::mailbox::Mailbox;
 use super::qos0_topics::Qos0Topics;
 use crate::access::Rules;
@@ -161,6 +162,8 @@ pub(crate) struct Subscriptions {
     pub(super) changes: ChangeStamps,
     /// The topics whose messages an offline subscriber may have missed.
     pub(crate) qos0_topics: Qos0Topics,
+    /// The topics that make some subscribers disconnect.
+    pub(crate) control_topics: ControlTopics,
 }
 
 impl Subscriptions {

@@ -236,6 +236,9 @@ impl Resolver {
         if message.qos() == QoS::AtMostOnce && targets.may_miss_qos0() {
             subscriptions.qos0_topics.insert(topic);
         }
+        let members = targets.groups.iter().flat_map(|group| &group.local);
+        let receivers = targets.local.iter().chain(members).map(|target| &target.subscriber.client_id);
+        subscriptions.control_topics.check(message, receivers);
         self.last = Some(Arc::clone(&targets));
         if was_cached && let Some(entry) = self.cache.get_mut(topic) {
             *entry = (Arc::clone(&targets), now);

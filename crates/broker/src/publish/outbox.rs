@@ -87,7 +87,10 @@ impl ShardPipeline {
         };
         local.counters.outbox.add(1);
         let only = match target {
-            OutboxTarget::All => None,
+            OutboxTarget::All => {
+                local.trace_own(&message, "from the outbox of a shard");
+                None
+            }
             OutboxTarget::Groups(groups) => Some(groups),
         };
         let picks = Picks { recorded: picks, sole_sender };

@@ -1,9 +1,9 @@
 //! Replays retained messages to a new subscription (MQTT 5.0 section 3.3.1.3). They are read linearizably once the
 //! subscription is routed.
 //!
-//! The first messages, the head, are read before the SUBACK and queued with it, so that they precede anything published
-//! after it. The rest are queued as fast as the client takes them. Most filters match nothing, and need no replay at all. Start at
-//! [`Retained::look_up`].
+//! The first messages, the head, are read before the SUBACK and queued with it. The rest are queued as fast as the client
+//! takes them, and the mailbox holds live messages back meanwhile. Most filters match nothing, and need no replay at all. Start
+//! at [`Retained::look_up`].
 //!
 //! A replay waits for its shards for as long as its subscription and connection last. If it fails all the same, it never
 //! looks complete (P5): a SUBACK that has not been sent reports an error, and a clean session is disconnected.
@@ -25,7 +25,7 @@ use zwerm_wire::{QoS, ReasonCode, RetainHandling, SubscribeFilter, TopicFilter};
 use super::sys_values::SysValues;
 use crate::access::Rules;
 use crate::counters::Counters;
-use crate::delivery::{Delivery, Mailbox, Subscriber, Subscriptions};
+use crate::delivery::{Delivery, Mailbox, ReplayId, Subscriber, Subscriptions};
 use crate::message::{Message, is_sys};
 use crate::publish::BarrierGuard;
 
@@ -57,11 +57,15 @@ impl Retained {
         let filters: SmallVec<[_; 4]> = wanted.iter().map(|wanted| wanted.filter.clone()).collect();
         let found = self.cluster.retained.look_up(&filters).await;
         let is_needed =
-            |(wanted, found): &(WantedReplay, Found)| !found.is_nothing() || is_sys(wanted.filter.as_str());
+            |wanted: &WantedReplay, found: &Found| !found.is_nothing() || is_sys(wanted.filter.as_str());
+        // This comes before the other replays end, or the live messages of their filters could get ahead.
+        for (needed, _) in wanted.iter().zip(&found).filter(|(wanted, found)| is_needed(wanted, found)) {
+            needed.guard.mailbox.prioritize_replay(needed.guard.id);
+        }
         wanted
             .into_iter()
             .zip(found)
-            .filter(is_needed)
+            .filter(|(wanted, found)| is_needed(wanted, found))
             .map(|(wanted, found)| Replay::new(wanted, found))
             .collect()
     }
@@ -87,21 +91,23 @@ pub(crate) fn wants_replay(entry: &SubscribeFilter) -> bool {
     entry.options.retain_handling != RetainHandling::DoNotSend && !entry.filter.is_shared()
 }
 
-/// A guard for a replay in progress. Until it is dropped, the mailbox tracks the retained messages delivered live.
+/// A guard for a replay in progress. Until it is dropped, the mailbox holds live messages back.
 #[derive(Debug)]
-pub(crate) struct ReplayGuard(Arc<Mailbox>);
+pub(crate) struct ReplayGuard {
+    mailbox: Arc<Mailbox>,
+    id: ReplayId,
+}
 
 impl ReplayGuard {
     /// Starts a replay. Call it before live messages of the subscription can arrive.
-    pub(crate) fn new(mailbox: &Arc<Mailbox>) -> Self {
-        mailbox.begin_replay();
-        Self(Arc::clone(mailbox))
+    pub(crate) fn new(mailbox: &Arc<Mailbox>, filter: &TopicFilter) -> Self {
+        Self { id: mailbox.begin_replay(filter.clone()), mailbox: Arc::clone(mailbox) }
     }
 }
 
 impl Drop for ReplayGuard {
     fn drop(&mut self) {
-        self.0.end_replay();
+        self.mailbox.end_replay(self.id);
     }
 }
 
@@ -116,7 +122,7 @@ impl Head {
     /// Queues the messages regardless of the mailbox limits, because [`Budget`] bounds them.
     pub(crate) fn queue(self) {
         for delivery in self.deliveries {
-            self.guard.0.replay_now(delivery);
+            self.guard.mailbox.replay_now(self.guard.id, delivery);
         }
     }
 }
@@ -203,6 +209,7 @@ pub(super) struct WantedReplay {
 /// A pending replay for one filter.
 #[derive(Debug)]
 pub(crate) struct Replay {
+    id: ReplayId,
     filter: TopicFilter,
     subscriber: Arc<Subscriber>,
     found: Found,
@@ -220,6 +227,7 @@ pub(crate) struct Replay {
 impl Replay {
     fn new(WantedReplay { filter, subscriber, guard }: WantedReplay, found: Found) -> Self {
         Self {
+            id: guard.id,
             filter,
             subscriber,
             found,
@@ -321,7 +329,7 @@ impl Replay {
                     self.durable.as_mut().filter(|_| !self.subscriber.uses_mailbox(delivery.qos))
                 {
                     // The shard knows only the live messages that it has queued.
-                    if self.subscriber.mailbox.is_outdated(&delivery) {
+                    if self.subscriber.mailbox.is_outdated(self.id, &delivery) {
                         continue;
                     }
                     let qos = delivery.qos.max(QoS::AtLeastOnce);
@@ -344,7 +352,7 @@ impl Replay {
             let guard = self.guard.clone();
             self.end_head(guard);
         }
-        let mut queued = pin!(self.subscriber.mailbox.replay(delivery));
+        let mut queued = pin!(self.subscriber.mailbox.replay(self.id, delivery));
         if let Poll::Ready(queued) = poll!(&mut queued) {
             return queued;
         }
@@ -369,6 +377,7 @@ impl Replay {
         if is_own || !self.subscriber.may_receive(message.topic(), &retained.rules) {
             return None;
         }
+        retained.subscriptions.control_topics.check(&message, std::iter::once(&self.subscriber.client_id));
         let qos = message.qos().min(options.qos);
         Some(self.new_delivery(Arc::new(message), qos))
     }

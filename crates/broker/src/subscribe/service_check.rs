@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
 use tokio::time::Instant;
+use zwerm_access::RuleSource;
 use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, TopicFilter};
 
 use super::subscribing::Subscribing;
@@ -33,7 +34,7 @@ async fn decide(
 
 fn record_denial(client: &ClientPermissions, rules: &Rules, now_ms: u64, filter: &TopicFilter, reason: &str) {
     client.record_denial(rules, now_ms, DeniedOperation::Subscribe, filter.as_str(), || {
-        Some(reason.to_owned())
+        Some((RuleSource::Service, reason.to_owned()))
     });
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use smallvec::SmallVec;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use zwerm_cluster::level::QUEUED_QOS0;
@@ -97,16 +98,18 @@ impl Subscribing {
     ) -> BoxFuture<'static, Vec<ReasonCode>> {
         let Subscribe { subscription_id, filters, .. } = subscribe;
         let mut requests = Vec::with_capacity(filters.len());
-        for filter in filters {
+        // All replays begin before a live message of any of the subscriptions can arrive.
+        let begin = |filter: SubscribeFilter| {
             let filter = SubscribeFilter { filter: filter.filter.detached(), ..filter };
+            (wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox, &filter.filter)), filter)
+        };
+        for (replay_guard, filter) in filters.into_iter().map(begin).collect::<SmallVec<[_; 4]>>() {
             let queues_qos0 = self.queues_qos0(&filter);
             let subscriber = Arc::new(self.subscriber(
                 filter.options,
                 subscription_id,
                 queues_qos0 && !filter.filter.is_shared(),
             ));
-            // Start tracking before live messages of the subscription can arrive.
-            let replay_guard = wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox));
             let is_new = self.local.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
             // A socket joins its rooms without retained messages, and expects none.
             if (is_new || filter.options.retain_handling == RetainHandling::Send)
@@ -195,8 +198,7 @@ impl Subscribing {
             drop(slot);
         });
         let heads = join_all(heads).await;
-        // There is no await from here to the reply. So the SUBACK goes out first, and anything published after the
-        // client has seen it follows the retained messages.
+        // There is no await from here to the reply. So the SUBACK goes out first.
         let is_complete = heads.iter().all(Result::is_ok);
         heads.into_iter().flatten().for_each(Head::queue);
         drop(barrier);

@@ -10,7 +10,7 @@ mod selection;
 mod tracer;
 
 pub use self::parent::TraceParent;
-pub(crate) use self::record::{Observation, TracedClient};
+pub(crate) use self::record::{Observation, Path, TracedClient};
 pub use self::record::{Record, Step};
 pub use self::selection::Selection;
 pub use self::tracer::{Excess, Trace, Tracer};

@@ -23,7 +23,7 @@ const MAX_CONTEXT_BYTES: usize = 512;
 /// What happened to a message or a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// A client published the message.
+    /// A client or the broker published the message.
     Published,
     /// The message was rejected.
     Rejected,
@@ -70,6 +70,17 @@ pub struct Record {
     pub weight: u32,
 }
 
+/// Where on its way a message is when it is [published](Step::Published).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// It comes from its publisher, and is routed next.
+    Direct,
+    /// It comes from its publisher, and an outbox publishes it again.
+    ToOutbox,
+    /// It comes from an outbox, or is a `$SYS` value.
+    FromBroker,
+}
+
 /// A client's ID and address.
 pub(crate) type TracedClient<'a> = (&'a ByteString, Option<IpAddr>);
 
@@ -79,21 +90,26 @@ pub(crate) struct Observation<'a> {
     pub(super) step: Step,
     pub(super) message: Option<&'a Message>,
     pub(super) client: Option<TracedClient<'a>>,
+    pub(super) path: Path,
     detail: Option<&'a dyn Display>,
     packet_id: Option<PacketId>,
 }
 
 impl<'a> Observation<'a> {
     pub(crate) fn of_message(step: Step, message: &'a Message) -> Self {
-        Self { step, message: Some(message), client: None, detail: None, packet_id: None }
+        Self { step, message: Some(message), client: None, path: Path::Direct, detail: None, packet_id: None }
     }
 
     pub(crate) fn of_client(step: Step, client: TracedClient<'a>) -> Self {
-        Self { step, message: None, client: Some(client), detail: None, packet_id: None }
+        Self { step, message: None, client: Some(client), path: Path::Direct, detail: None, packet_id: None }
     }
 
     pub(crate) fn client(self, client: TracedClient<'a>) -> Self {
         Self { client: Some(client), ..self }
+    }
+
+    pub(crate) fn path(self, path: Path) -> Self {
+        Self { path, ..self }
     }
 
     pub(crate) fn detail(self, detail: &'a dyn Display) -> Self {

@@ -3,8 +3,8 @@
 use ipnet::IpNet;
 use zwerm_wire::TopicFilter;
 
-use super::record::{Observation, Step};
-use crate::message::Message;
+use super::record::{Observation, Path, Step};
+use crate::message::{Message, is_sys};
 
 /// The conditions of a trace. A record must satisfy all that are set.
 #[derive(Debug, Clone, Default)]
@@ -15,7 +15,7 @@ pub struct Selection {
     pub filter: Option<TopicFilter>,
     /// The network of the client that the step happens to.
     pub network: Option<IpNet>,
-    /// Only [`Step::Published`].
+    /// Only [`Step::Published`], and only once for each message.
     pub published_only: bool,
     /// With `published_only`, also [`Step::Rejected`].
     pub with_rejected: bool,
@@ -38,9 +38,20 @@ impl Selection {
             address.is_some_and(|address| network.contains(&address.to_canonical()))
         };
         let is_sampled = || seen.message.and_then(Message::trace_parent).is_some_and(|parent| parent.sampled);
+        let is_on_path = match seen.path {
+            Path::Direct => true,
+            // The record of the outbox takes its place, but has no address.
+            Path::ToOutbox => !self.published_only || self.network.is_some(),
+            // As for a subscriber, `$SYS` must be asked for.
+            Path::FromBroker => {
+                !self.sampled_only
+                    && (self.filter.is_some() || !seen.message.is_some_and(|message| is_sys(message.topic())))
+            }
+        };
         (!self.published_only
             || seen.step == Step::Published
             || (self.with_rejected && seen.step == Step::Rejected))
+            && is_on_path
             && self.client_id.as_ref().is_none_or(is_client)
             && self.filter.as_ref().is_none_or(is_topic)
             && self.network.as_ref().is_none_or(is_in)

@@ -83,8 +83,8 @@ async fn a_value_that_changes_during_a_subscribe_is_not_followed_by_a_replayed_o
     }
     sys.publish(values("10"));
     client.await_reply("a SUBACK", subscribed).await;
-    client.until("both topics", |client| seen(client).contains(&retained("version", "zwerm"))).await;
-    assert_eq!(seen(&client), [live("uptime", "10"), retained("version", "zwerm")]);
+    client.until("the live value", |client| seen(client).contains(&live("uptime", "10"))).await;
+    assert_eq!(seen(&client), [retained("uptime", "10"), retained("version", "zwerm"), live("uptime", "10")]);
     world.shutdown().await;
 }
 

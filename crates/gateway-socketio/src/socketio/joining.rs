@@ -231,7 +231,12 @@ impl PendingSocket {
             let reason = event_log::DisplayReason(denial.reason());
             let reason = format!("{reason}{denial}");
             shared.event_log.log(client, "Socket.IO client rejected", &reason);
-            shared.broker.record_rejection(&ByteString::new(), peer.address().map(|from| from.ip()), &reason);
+            shared.broker.record_rejection(
+                &ByteString::new(),
+                peer.address().map(|from| from.ip()),
+                event_log::cause_of_denial(denial),
+                &reason,
+            );
             match denial.reason() {
                 ReasonCode::ServerUnavailable => ConnectError::Retry,
                 _ => "not authorized".into(),
@@ -276,7 +281,7 @@ impl PendingSocket {
         let client = event_log::Client { id, peer: &self.introduction.peer };
         self.context.shared.event_log.log(client, "Socket.IO client rejected", &error);
         let address = self.introduction.peer.address().map(|address| address.ip());
-        self.context.shared.broker.record_rejection(&id.into(), address, &error.to_string());
+        self.context.shared.broker.record_rejection(&id.into(), address, error.into(), &error.to_string());
         match error {
             AttachError::Mount(_) | AttachError::ConnectionLimit => error.to_string().as_str().into(),
             _ => ConnectError::from_reason(error.reason(), "not authorized"),

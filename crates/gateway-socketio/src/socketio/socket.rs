@@ -11,7 +11,7 @@ use bytestring::ByteString;
 use tokio::time::{Instant, sleep};
 use zwerm_broker::{
     Accepted, Admission, Attachment, ClientProtocol, ConnectionInfo, Delivery, Detach, DisconnectReason,
-    DropReason, Expiry, Stage, Transport, Turn, kick_reason,
+    DropReason, EventCause, Expiry, Stage, Transport, Turn, kick_reason,
 };
 use zwerm_socketio::engine::{CloseReason, Engine, Revision};
 use zwerm_socketio::event::{Arguments, DeliveryKind, NamespaceTopics};
@@ -436,7 +436,13 @@ impl Socket {
         let TurnCounts { received, sent } = std::mem::take(&mut self.counts);
         let monitor = self.attachment.monitor();
         let is_write_blocked = !engine.has_capacity();
-        monitor.report(Turn { received: received.into(), sent: sent.into(), in_flight: 0, is_write_blocked });
+        monitor.report(Turn {
+            received: received.into(),
+            sent: sent.into(),
+            acknowledged: 0,
+            in_flight: 0,
+            is_write_blocked,
+        });
         if engine.has_websocket() {
             monitor.upgraded();
         }
@@ -583,7 +589,11 @@ impl Socket {
             LeaveReason::Closed(CloseReason::ByClient) => self.recovery.is_none(),
             LeaveReason::Closed(_) => false,
         };
-        self.attachment.monitor().closed(departure.description(), ends_session.then_some(0));
+        self.attachment.monitor().closed(
+            EventCause::Other,
+            departure.description(),
+            ends_session.then_some(0),
+        );
         let reason = departure.presence_reason(self.attachment.kicked());
         let keeps_session = Detach { fire_will: true, reason, ..Detach::default() };
         if departure == LeaveReason::Closed(CloseReason::Migrated) {

@@ -3,24 +3,34 @@
 //! Only successful connects count, so an attacker who merely knows an ID cannot lock its client out. Start at
 //! [`FlappingDetector::is_rate_limited`].
 
-use std::time::Instant;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use zwerm_authn::WindowCounter;
 
-/// The number of takeovers of one client ID per minute at which flapping is logged.
-const FLAPPING_THRESHOLD: u32 = 20;
+use crate::event_log::truncate;
+
+/// The number of takeovers of one client ID per minute and node at which it is flapping. Devices often wait five seconds
+/// before they reconnect, and a load balancer spreads their connections over the nodes.
+const FLAPPING_THRESHOLD: u32 = 4;
+/// How long a client counts as flapping. One that keeps doing so is reported again within two minutes.
+const FLAPPING_TIME: Duration = Duration::from_secs(150);
+/// The number of flapping clients that are remembered. The oldest is dropped for a new one.
+const MAX_FLAPPING: usize = 16;
 
 /// The connect counts, shared by all listeners of a node.
 #[derive(Debug)]
-pub(crate) struct FlappingDetector(Mutex<Counts>);
+pub struct FlappingDetector(Mutex<Counts>);
 
 #[derive(Debug)]
 struct Counts {
     /// All connects, if there is a limit.
     connects: WindowCounter,
-    /// Connects that took over another connection. Two clients with the same ID do this to each other.
+    /// Connections that were taken over. Two clients with the same ID do this to each other.
     takeovers: WindowCounter,
+    /// The IDs that were reported, truncated if they are long, and when.
+    flapping: VecDeque<(String, Instant)>,
 }
 
 impl FlappingDetector {
@@ -29,6 +39,7 @@ impl FlappingDetector {
         Self(Mutex::new(Counts {
             connects: WindowCounter::new(limit).without_backoff(),
             takeovers: WindowCounter::new(FLAPPING_THRESHOLD - 1).without_backoff(),
+            flapping: VecDeque::new(),
         }))
     }
 
@@ -40,19 +51,36 @@ impl FlappingDetector {
             || connects.is_at_limit(&client_id, now) && connects.record(&client_id, now).is_some()
     }
 
-    /// Records a successful connect. `is_takeover` means that it took over another connection. Returns whether to log
-    /// flapping, which is at most once a minute.
-    pub(crate) fn record(&self, client_id: &str, is_takeover: bool, now: Instant) -> bool {
+    /// Records a successful connect.
+    pub(crate) fn record_connect(&self, client_id: &str, now: Instant) {
+        self.0.lock().connects.record(&client_id, now);
+    }
+
+    /// Records that a connection was taken over. Returns whether to log flapping, which is at most once a minute.
+    pub(crate) fn record_takeover(&self, client_id: &str, now: Instant) -> bool {
         let mut counts = self.0.lock();
-        counts.connects.record(&client_id, now);
-        is_takeover && counts.takeovers.record(&client_id, now).is_some()
+        if counts.takeovers.record(&client_id, now).is_none() {
+            return false;
+        }
+        let client_id = truncate(client_id);
+        counts.flapping.retain(|(known, _)| known != client_id);
+        counts.flapping.truncate(MAX_FLAPPING - 1);
+        counts.flapping.push_front((client_id.to_owned(), now));
+        true
+    }
+
+    /// Returns the IDs that have recently been flapping, the latest first.
+    #[must_use]
+    pub fn flapping(&self, now: Instant) -> Vec<String> {
+        let counts = self.0.lock();
+        let recent =
+            counts.flapping.iter().filter(|(_, at)| now.saturating_duration_since(*at) < FLAPPING_TIME);
+        recent.map(|(client_id, _)| client_id.clone()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -64,7 +92,7 @@ mod tests {
         for _ in 0..3 {
             for _ in 0..3 {
                 assert!(!reconnects.is_rate_limited("loop", now));
-                reconnects.record("loop", false, now);
+                reconnects.record_connect("loop", now);
             }
             assert!(!reconnects.is_rate_limited("other", now));
             for _ in 0..60 {
@@ -73,7 +101,8 @@ mod tests {
             }
         }
         let free = FlappingDetector::new(0);
-        assert!((0..100).all(|_| !free.record("loop", false, now) && !free.is_rate_limited("loop", now)));
+        (0..100).for_each(|_| free.record_connect("loop", now));
+        assert!(!free.is_rate_limited("loop", now));
     }
 
     #[test]
@@ -83,7 +112,7 @@ mod tests {
         assert!((0..100).all(|_| !reconnects.is_rate_limited("victim", now)));
         for _ in 0..100 {
             assert!(!reconnects.is_rate_limited("slow", now));
-            reconnects.record("slow", false, now);
+            reconnects.record_connect("slow", now);
             now += 21 * SECOND;
         }
     }
@@ -92,15 +121,11 @@ mod tests {
     fn flapping_is_reported_once_a_minute() {
         let reconnects = FlappingDetector::new(0);
         let start = Instant::now();
-        // One connect per second, for three minutes.
-        let reported = (0..180).filter(|second| reconnects.record("twin", true, start + *second * SECOND));
-        assert_eq!(reported.collect::<Vec<_>>(), [19, 79, 139]);
-        assert!((0..180).all(|second| !reconnects.record("alone", false, start + second * SECOND)));
-        // 19 per minute is below the threshold.
-        assert!((0..100).all(|turn| !reconnects.record(
-            "seldom",
-            true,
-            start + turn * 3_200 * SECOND / 1_000
-        )));
+        // One takeover per second, for three minutes.
+        let reported = (0..180).filter(|second| reconnects.record_takeover("twin", start + *second * SECOND));
+        assert_eq!(reported.collect::<Vec<_>>(), [3, 63, 123]);
+        assert!((0..100).all(|turn| !reconnects.record_takeover("seldom", start + turn * 21 * SECOND)));
+        assert_eq!(reconnects.flapping(start + 180 * SECOND), ["twin"]);
+        assert!(reconnects.flapping(start + 123 * SECOND + FLAPPING_TIME).is_empty());
     }
 }

@@ -6,7 +6,7 @@
 use tokio::time::Instant;
 use tracing::warn;
 use zwerm_access::{Ban, BanTarget, Mount};
-use zwerm_broker::{Identity, is_socket};
+use zwerm_broker::{EventCause, Identity, is_socket};
 use zwerm_session::Input;
 use zwerm_transport::Link;
 use zwerm_wire::{Connect, ReasonCode};
@@ -32,7 +32,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
             _ if is_socket(client_id) => "Socket.IO",
             _ => return None,
         };
-        self.log_event("client rejected", &format_args!("the client ID is reserved for {owner}"));
+        self.log_event(
+            "client rejected",
+            EventCause::Other,
+            &format_args!("the client ID is reserved for {owner}"),
+        );
         Some(Input::Refused(ReasonCode::ClientIdentifierNotValid))
     }
 
@@ -47,11 +51,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.check_connect_rate(&mounted_id)
     }
 
-    /// Records a successful connect, and logs a warning if the client is flapping.
-    pub(super) fn record_connect(&self, client_id: &str, is_takeover: bool) {
-        let flapping = &self.shared.flapping;
-        if flapping.record(client_id, is_takeover, Instant::now().into_std()) {
-            let client = truncate(client_id);
+    /// Records that this connection was taken over, and logs a warning if the client is flapping.
+    pub(super) fn record_takeover(&self) {
+        let Some(attachment) = &self.attachment else { return };
+        if self.shared.flapping.record_takeover(attachment.client_id(), Instant::now().into_std()) {
+            let client = truncate(attachment.client_id());
             let peer = &self.peer;
             warn!(client, %peer, "client is flapping; two clients may be using the same client ID");
         }
@@ -62,7 +66,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
             return None;
         }
         self.shared.counters.connects_too_often_total.increment();
-        self.log_event("client rejected", &"connect rate limit exceeded (limits.max_connects_per_minute)");
+        self.log_event(
+            "client rejected",
+            EventCause::Other,
+            &"connect rate limit exceeded (limits.max_connects_per_minute)",
+        );
         Some(Input::Refused(ReasonCode::ConnectionRateExceeded))
     }
 
@@ -74,7 +82,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let now_ms = self.shared.broker.cluster().now_ms();
         let (banned, ban) = policy.find_ban(&connect.client_id, user, from, now_ms)?;
         self.shared.counters.connects_banned_total.increment();
-        self.log_event("client rejected", &describe_ban(banned, ban));
+        self.log_event("client rejected", EventCause::Other, &describe_ban(banned, ban));
         Some(Input::Refused(ReasonCode::Banned))
     }
 }

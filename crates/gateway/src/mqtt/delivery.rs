@@ -67,11 +67,12 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Tells the broker whether the connection can take more, so that shared subscriptions can prefer other members,
     /// and hands part of its backlog to them on request. It also reports the counts of the turn.
-    pub(super) fn report_turn(&mut self) {
+    pub(super) fn report_turn(&mut self, acknowledged: u64) {
         let is_saturated = !self.may_deliver();
         let turn = Turn {
             received: self.counts.messages_received.into(),
             sent: self.counts.messages_sent.into(),
+            acknowledged,
             in_flight: u16::try_from(self.session.inflight()).unwrap_or(u16::MAX),
             is_write_blocked: is_saturated && !self.has_capacity(),
         };

@@ -21,7 +21,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use zwerm_authn::{Login, Scram};
-use zwerm_broker::{AttachError, Attachment, Attempt, Detach, SendWindow};
+use zwerm_broker::{AttachError, Attachment, Attempt, Detach, EventCause, SendWindow};
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
 use zwerm_transport::{Link, Output, Peer, linger};
 use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
@@ -231,13 +231,15 @@ impl<L: Link, E: Extension> Driver<L, E> {
         if let Some(rates) = self.cold.as_mut().and_then(|cold| cold.rates.as_mut()) {
             rates.clear_expired(now);
         }
+        let in_flight = self.session.inflight();
         self.take_packets(now);
+        let acknowledged = in_flight.saturating_sub(self.session.inflight());
         self.take_deliveries(now);
         // This follows the deliveries, because those that cannot be sent are acknowledged.
         self.take_results(now);
         self.finish_close(now);
         self.write(now);
-        self.report_turn();
+        self.report_turn(acknowledged as u64);
         self.input.forget_lease();
         self.counts.flush(&self.shared.counters);
         OUTPUTS.set(self.session.reclaim_outputs());
@@ -300,7 +302,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Disconnects the client if its certificate has been revoked, which also cancels the stop token.
     fn close_if_revoked(&mut self) {
         if let Some(revocation) = self.peer.revocation().cloned() {
-            self.log_event("client disconnected by the broker", &revocation);
+            self.log_event("client disconnected by the broker", EventCause::CertificateRevoked, &revocation);
             self.feed(Input::Kicked(ReasonCode::NotAuthorized), Instant::now());
         }
     }
@@ -393,6 +395,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 let reason = denial.reason();
                 self.log_event(
                     "client rejected",
+                    event_log::cause_of_denial(denial),
                     &format!("{}, user name {name:?}{denial}", event_log::DisplayReason(reason)),
                 );
                 Input::Refused(reason)
@@ -427,7 +430,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             return Ok(());
         }
         if let Err(error) = self.shared.broker.wait_for_lease().await {
-            self.log_event("client rejected", &error);
+            self.log_event("client rejected", error.into(), &error);
             return Err(error.reason());
         }
         if self.has_hung_up(Instant::now()) || self.input.bytes().first() == Some(&DISCONNECT_HEADER) {
@@ -457,7 +460,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 }
                 // A client without an ID is assigned a new one each time.
                 if attached.assigned_client_id.is_none() {
-                    self.record_connect(attached.attachment.client_id(), attached.waited_for_previous);
+                    self.shared
+                        .flapping
+                        .record_connect(attached.attachment.client_id(), Instant::now().into_std());
                 }
                 self.apply_tenancy(connect, &attached.attachment);
                 self.attachment = Some(attached.attachment);
@@ -491,7 +496,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 if error == AttachError::Banned {
                     self.shared.counters.connects_banned_total.increment();
                 }
-                self.log_event("client rejected", &error);
+                self.log_event("client rejected", error.into(), &error);
                 Input::Refused(error.reason())
             }
         }

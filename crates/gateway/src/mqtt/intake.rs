@@ -7,11 +7,11 @@ use std::task::Poll;
 
 use tokio::time::Instant;
 use tracing::debug;
-use zwerm_broker::{Accepted, Admission, Attachment, Stage};
+use zwerm_broker::{Accepted, Admission, Attachment, EventCause, Stage};
 use zwerm_session::{Input, Output};
 use zwerm_transport::{Filled, Link};
 use zwerm_wire::{
-    Ack, DecodeError, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, Subscribe, Unsubscribe,
+    Ack, Culprit, DecodeError, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, Subscribe, Unsubscribe,
     encode_within,
 };
 
@@ -55,7 +55,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                     self.backlog = false;
                     self.input.release_if_empty();
                 }
-                Err(error) => self.handle_malformed(error, now),
+                Err(error) => self.handle_malformed(&error, now),
             }
         }
         self.shared.counters.payload_bytes_received_total.add(payload_bytes);
@@ -134,10 +134,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.readable = more;
     }
 
-    fn handle_malformed(&mut self, error: DecodeError, now: Instant) {
+    fn handle_malformed(&mut self, error: &DecodeError, now: Instant) {
         let reason = error.reason();
         // A 3.x client gets no reason code and sees only a lost connection, so the log must explain the cause.
-        let description = match (&error, self.session.protocol()) {
+        let description = match (error, self.session.protocol()) {
             (DecodeError::TooLarge { size, limit }, _) => {
                 let of_role =
                     self.attachment.as_ref().and_then(|attachment| attachment.limits()?.max_packet_size);
@@ -149,7 +149,14 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 .map_or_else(|| error.to_string(), ToOwned::to_owned),
             _ => error.to_string(),
         };
-        self.log_event("client violated the protocol", &description);
+        let Culprit { topic, client_id } = error.culprit().cloned().unwrap_or_default();
+        if let Some(client_id) = client_id.filter(|_| self.attachment.is_none()) {
+            self.log_state.get_or_insert_default().id = client_id.into();
+        }
+        let topic = topic.map(|topic| format!(": \"{topic}\"")).unwrap_or_default();
+        let is_too_large = matches!(error, DecodeError::TooLarge { .. });
+        let cause = if is_too_large { EventCause::PacketTooLarge } else { EventCause::ProtocolError };
+        self.log_event("client violated the protocol", cause, &format_args!("{description}{topic}"));
         self.shared.counters.malformed(reason);
         let protocol = self.decoder.protocol();
         self.feed(Input::Malformed { reason, text: error.to_string(), protocol }, now);

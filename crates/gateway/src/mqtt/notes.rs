@@ -3,10 +3,10 @@
 use std::fmt::Display;
 
 use bytestring::ByteString;
-use zwerm_broker::Attachment;
+use zwerm_broker::{Attachment, EventCause};
 use zwerm_session::{Cause, Ending};
 use zwerm_transport::Link;
-use zwerm_wire::Packet;
+use zwerm_wire::{Packet, ReasonCode};
 
 use super::driver::Driver;
 use crate::event_log::{Client, describe_close, describe_orderly_close};
@@ -18,7 +18,7 @@ pub(super) struct LogState {
     /// The client ID from its CONNECT, with its mount point once that is known.
     pub(super) id: ByteString,
     /// The first problem of the connection, which has been logged.
-    problem: Option<String>,
+    problem: Option<(EventCause, String)>,
 }
 
 impl<L: Link, E: Extension> Driver<L, E> {
@@ -42,10 +42,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     /// Logs a problem with this client, at most once per connection.
-    pub(super) fn log_event(&mut self, what: &'static str, reason: &dyn Display) {
+    pub(super) fn log_event(&mut self, what: &'static str, cause: EventCause, reason: &dyn Display) {
         let state = self.log_state.get_or_insert_default();
         if state.problem.is_none() {
-            state.problem = Some(reason.to_string());
+            state.problem = Some((cause, reason.to_string()));
             let id = self.attachment.as_ref().map_or(&state.id, Attachment::client_id);
             self.shared.event_log.log(Client { id, peer: &self.peer }, what, reason);
         }
@@ -58,17 +58,26 @@ impl<L: Link, E: Extension> Driver<L, E> {
         if let Some((what, reason)) = describe_close(cause)
             && (was_client || cause != Cause::LinkClosed)
         {
-            self.log_event(what, &reason);
+            let is_violation = matches!(cause, Cause::Violation(_));
+            self.log_event(
+                what,
+                if is_violation { EventCause::ProtocolError } else { EventCause::Other },
+                &reason,
+            );
+        }
+        if cause == Cause::Kicked(ReasonCode::SessionTakenOver) {
+            self.record_takeover();
         }
         let state = self.log_state.as_deref();
-        let problem = state.and_then(|state| state.problem.as_deref());
+        let problem = state.and_then(|state| state.problem.as_ref()).map(|(cause, text)| (*cause, &**text));
         match (&self.attachment, state.zip(problem)) {
             (Some(attachment), _) => {
-                attachment.monitor().closed(problem.unwrap_or(describe_orderly_close(cause)), session_expiry);
+                let (cause, reason) = problem.unwrap_or(describe_orderly_close(cause));
+                attachment.monitor().closed(cause, reason, session_expiry);
             }
-            (None, Some((state, problem))) => {
+            (None, Some((state, (cause, reason)))) => {
                 let address = self.peer.address().map(|address| address.ip());
-                self.shared.broker.record_rejection(&state.id, address, problem);
+                self.shared.broker.record_rejection(&state.id, address, cause, reason);
             }
             (None, None) => {}
         }

@@ -17,7 +17,7 @@ const MAX_FORMAT: u32 = 6;
 const ID_BYTES: u8 = 8;
 
 /// The reason why a database is unusable. Offsets are in bytes from the start of the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum DatabaseError {
     /// The file is not a mosquitto database.
     #[error("not a mosquitto database")]
@@ -158,13 +158,13 @@ impl Records {
     }
 
     fn read(&mut self) -> Result<Record, DatabaseError> {
-        let truncated = DatabaseError::Truncated { at: self.rest.at };
         let start = self.rest.at;
-        let kind = self.rest.u32().map_err(|_| truncated)?;
-        let length = self.rest.u32().map_err(|_| truncated)?;
-        let length = usize::try_from(length).map_err(|_| truncated)?;
+        let truncated = || DatabaseError::Truncated { at: start };
+        let kind = self.rest.u32().map_err(|_| truncated())?;
+        let length = self.rest.u32().map_err(|_| truncated())?;
+        let length = usize::try_from(length).map_err(|_| truncated())?;
         let at = self.rest.at;
-        let body = Fields { rest: self.rest.take(length).map_err(|_| truncated)?, at };
+        let body = Fields { rest: self.rest.take(length).map_err(|_| truncated())?, at };
         match kind {
             1 => state(body),
             2 => message(body),

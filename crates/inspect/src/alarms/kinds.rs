@@ -37,7 +37,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 28] = [
+pub const KINDS: [Kind; 29] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -56,6 +56,7 @@ pub const KINDS: [Kind; 28] = [
     MEMORY_PRESSURE,
     MESSAGES_DROPPED,
     SESSION_QUEUE_NEAR_LIMIT,
+    DUPLICATE_CLIENT_ID,
     OUTBOX_STALLED,
     CONNECTOR_FAILING,
     CONNECTOR_DEAD_LETTERS,
@@ -171,6 +172,11 @@ pub(crate) const CONNECTOR_QUEUE_NEAR_LIMIT: Kind = Kind {
 /// The same alarm, with the remedy for the dead letters of a connector.
 pub(crate) const DEAD_LETTERS_NEAR_LIMIT: Kind =
     Kind { remedy: CONNECTOR_DEAD_LETTERS.remedy, ..SESSION_QUEUE_NEAR_LIMIT };
+pub(crate) const DUPLICATE_CLIENT_ID: Kind = Kind {
+    name: "duplicate_client_id",
+    severity: Warning,
+    remedy: "Give each device its own client ID. `zwerm ctl client events ID` lists their addresses.",
+};
 pub(crate) const OUTBOX_STALLED: Kind = Kind {
     name: "outbox_stalled",
     severity: Warning,

@@ -30,6 +30,8 @@ const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
 const NORMAL_DROPS: [&str; 2] = ["session_ended", "expired"];
 /// The number of characters of a client ID that a message shows.
 const MAX_SHOWN_CHARS: usize = 100;
+/// The number of client IDs that a message names.
+const MAX_SHOWN_IDS: usize = 3;
 
 /// Everything that the alarms of a node depend on.
 #[derive(Debug, Clone, Default)]
@@ -50,6 +52,8 @@ pub struct NodeCondition {
     pub connectors: FailingConnectors,
     /// The state of its authentication backends and revocation lists.
     pub authentication: Authentication,
+    /// The client IDs whose connections keep being taken over, the latest first.
+    pub flapping: Vec<String>,
     /// What it has measured over time.
     pub observed: Observed,
 }
@@ -105,8 +109,20 @@ pub struct FullQueue {
 #[must_use]
 pub fn evaluate(node: &NodeCondition) -> Vec<Alarm> {
     let NodeCondition { name, now_ms, observed, .. } = node;
-    let rules =
-        [cut_off, links, damage, rebuild, space, slow_disk, fsync, memory, drops, certificate, problems];
+    let rules = [
+        cut_off,
+        links,
+        damage,
+        rebuild,
+        space,
+        slow_disk,
+        fsync,
+        memory,
+        drops,
+        flapping,
+        certificate,
+        problems,
+    ];
     let own = rules.into_iter().filter_map(|rule| rule(node));
     let mut alarms = node.availability.alarms(*now_ms);
     alarms.extend(own.map(|(kind, message)| kind.raise(Some(name), *now_ms, one_line(&message))));
@@ -144,6 +160,14 @@ type Finding = Option<(Kind, String)>;
 fn cut_off(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {
     let message = || format!("{name} cannot reach a quorum of the cluster and serves no clients.");
     observed.is_cut_off.then(|| (kinds::QUORUM_LOST, message()))
+}
+
+fn flapping(NodeCondition { name, flapping, .. }: &NodeCondition) -> Finding {
+    let shown = |id: &String| format!("{:?}", id.chars().take(MAX_SHOWN_CHARS).collect::<String>());
+    let ids: Vec<_> = flapping.iter().take(MAX_SHOWN_IDS).map(shown).collect();
+    let more = if flapping.len() > ids.len() { " and others" } else { "" };
+    let message = format!("On {name}, connections keep taking over the client ID {}{more}.", ids.join(", "));
+    (!ids.is_empty()).then_some((kinds::DUPLICATE_CLIENT_ID, message))
 }
 
 fn links(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {

@@ -250,6 +250,10 @@ const RAISING: &[(Change, &str)] = &[
         r#"Warning session_queue_near_limit -: The queue of connector "db" is 80% full."#,
     ),
     (
+        |node| node.flapping = ["ESP8266Client", "b\n", "c", "d"].map(Into::into).into(),
+        r#"Warning duplicate_client_id node-1: On node-1, connections keep taking over the client ID "ESP8266Client", "b\n", "c" and others."#,
+    ),
+    (
         |node| stall(node, &[(3, 1)]),
         "Warning outbox_stalled node-1: The outbox of shard-3 on node-1 holds 1 message, and the oldest has waited for \
          at least 30 seconds. The likely cause is a slow subscriber with a clean session.",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use zwerm_api_types::{Missing, SlowClient};
-use zwerm_broker::LiveConnection;
+use zwerm_broker::{LiveConnection, MessageRates, Turn};
 
 use crate::backlogs::largest_queues;
 use crate::connections::RATE_MEASUREMENT;
@@ -53,9 +53,13 @@ impl Query for SaturatedClients {
 }
 
 fn cause(connection: &LiveConnection) -> String {
-    let totals = connection.totals();
-    let rate = connection.rates(false).sent;
-    let window = connection.info().map_or(0, |info| info.window);
+    describe(connection.totals(), connection.rates(false), connection.info().map_or(0, |info| info.window))
+}
+
+fn describe(totals: Turn, rates: MessageRates, window: u16) -> String {
+    // QoS 0 messages keep flowing to a client that acknowledges nothing.
+    let awaits_acks = totals.in_flight > 0 && !totals.is_write_blocked;
+    let rate = if awaits_acks { rates.acknowledged } else { rates.sent };
     let pace = if rate < 0.5 { "stalled".to_owned() } else { format!("takes {rate:.0}/s") };
     if totals.is_write_blocked {
         format!("does not read fast enough; {pace}")
@@ -106,6 +110,14 @@ mod tests {
         let client_id = client_id.to_owned();
         let cause = cause.to_owned();
         SlowClient { client_id, node: None, queued_messages, queued_bytes: 0, oldest_ms: None, cause }
+    }
+
+    #[test]
+    fn only_acknowledgments_count_as_catching_up() {
+        let totals = Turn { in_flight: 5, ..Turn::default() };
+        let rates = |acknowledged| MessageRates { sent: 10.0, acknowledged, ..MessageRates::default() };
+        assert_eq!(describe(totals, rates(0.0), 100), "has not acknowledged its messages");
+        assert_eq!(describe(totals, rates(4.0), 100), "catching up; takes 4/s");
     }
 
     #[test]

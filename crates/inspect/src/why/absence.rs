@@ -1,7 +1,8 @@
 //! The second part of the check `session`: what a client that has a session again lost while it was away.
 
-use zwerm_api_types::{Cause, ClientDetail, ClientEvent, ClientEventKind, ClientProtocol, ClientRow};
-use zwerm_broker::QueueLoss;
+use zwerm_api_types::{
+    Cause, ClientDetail, ClientEvent, ClientEventKind, ClientProtocol, ClientRow, EventCause,
+};
 use zwerm_wire::TopicFilter;
 
 use super::facts::Facts;
@@ -11,6 +12,7 @@ use super::session::{
     expiry_ms,
 };
 use super::wording::duration;
+use crate::released_causes::cause_of;
 
 /// A client that connects within this time after a node has returned may have been waiting for it.
 const RECONNECT_MS: u64 = 60_000;
@@ -29,22 +31,22 @@ fn is_connect(event: &ClientEvent) -> bool {
 }
 
 fn is_resumption(event: &ClientEvent) -> bool {
-    event.detail.ends_with(zwerm_broker::ClientEvent::RESUMED)
+    cause_of(event) == EventCause::SessionResumed
 }
 
 /// Reports the latest deletion of a session, by an operator or by a clean start.
 fn recorded_loss(facts: &Facts) -> Option<Finding> {
     let losses = [
-        (QueueLoss::Deleted, Cause::SessionDeleted, "An operator deleted", FIND_THE_DELETION),
+        (EventCause::SessionDeleted, Cause::SessionDeleted, "An operator deleted", FIND_THE_DELETION),
         (
-            QueueLoss::Discarded,
+            EventCause::SessionDiscarded,
             Cause::SessionDiscarded,
             "A connection with Clean Session or Clean Start discarded",
             RESUME_THE_SESSION,
         ),
     ];
     let found = losses.into_iter().filter_map(|(loss, cause, action, remedy)| {
-        let at_ms = facts.subscriber.last_loss(loss).filter(|event| facts.is_recent(event.at_ms))?.at_ms;
+        let at_ms = facts.subscriber.last_event(loss).filter(|event| facts.is_recent(event.at_ms))?.at_ms;
         let summary = format!(
             "{action} the previous session of {} {}, with its subscriptions and any queued messages.",
             facts.quoted_client(),

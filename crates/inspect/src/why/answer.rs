@@ -9,8 +9,8 @@ use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::argument;
 use super::{
-    absence, authorization, availability, backlog, connector, drops, mount_point, publishers, session,
-    subscription,
+    absence, authorization, availability, backlog, connector, control_character, drops, mount_point,
+    publishers, session, subscription,
 };
 
 /// Turns the facts into an explanation.
@@ -54,6 +54,7 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let reachable = detail.filter(|_| !mount_point::excludes_topic(facts));
     vec![
         ("mount_point", mount_point::check(facts)),
+        ("topics", Vec::from_iter(control_character::check(facts))),
         ("session", session::check(facts)),
         ("session", detail.map(|detail| absence::check(facts, detail)).unwrap_or_default()),
         ("subscription", Vec::from_iter(reachable.map(|detail| subscription::check(facts, detail)))),

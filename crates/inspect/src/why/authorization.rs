@@ -2,7 +2,7 @@
 
 use zwerm_api_types::{Cause, ClientRow};
 
-use super::evidence::Decision;
+use super::evidence::{Decision, Source};
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::{argument, quote};
@@ -52,7 +52,7 @@ pub(super) fn check(facts: &Facts, client: &ClientRow) -> Finding {
     };
     Finding::new(weight, Cause::AclDenied, summary)
         .detail(format!("The ACL does not allow {who} to receive the topic ({reason}).{caveat}"))
-        .remedy(remedy(facts, "subscribe", reason))
+        .remedy(remedy(facts, "subscribe", decision.source()))
 }
 
 /// Reports that the authorization service has not answered `question`.
@@ -73,21 +73,21 @@ pub(super) fn identity(decision: &Decision) -> String {
 }
 
 /// Names what decided, if that was the database or the authorization service.
-pub(super) fn backend_of(reason: &str) -> Option<&'static str> {
-    // The topics of a rule follow the colon.
-    let source = reason.split(':').next()?;
-    [("ACL row", "the rows in the database"), ("authorization service", "the answer of the service")]
-        .into_iter()
-        .find_map(|(words, name)| source.contains(words).then_some(name))
+pub(super) fn backend_of(source: Source) -> Option<&'static str> {
+    match source {
+        Source::Database => Some("the rows in the database"),
+        Source::Service => Some("the answer of the service"),
+        Source::Policy | Source::Login => None,
+    }
 }
 
 /// Returns the remedy for a denial. `action` is `subscribe` or `publish`.
-pub(super) fn remedy(facts: &Facts, action: &str, reason: &str) -> String {
-    if let Some(source) = backend_of(reason) {
-        return format!("If this is not intended, change {source}, and run `zwerm ctl acl clear-cache`.");
+pub(super) fn remedy(facts: &Facts, action: &str, source: Source) -> String {
+    if let Some(backend) = backend_of(source) {
+        return format!("If this is not intended, change {backend}, and run `zwerm ctl acl clear-cache`.");
     }
-    // Any other reason is either `rule 1 of the token...` or `role plant, rule 1...`, and no role can override a token.
-    if reason.starts_with("rule ") {
+    // No role can override a token.
+    if source == Source::Login {
         return "The rule comes from the client's JWT or from the HTTP authentication backend. If it is not intended, \
                 change it there, and reconnect the client."
             .to_owned();

@@ -20,7 +20,7 @@ impl ShardRead for SearchDelayed {
 
     async fn read(self, snapshots: Snapshots) -> Result<Option<u64>, String> {
         let Some(shard) = snapshots.shards.first() else { return Ok(None) };
-        let schedule: Vec<_> = shard.state.delayed_schedule().take(MAX_SCANNED).collect();
+        let schedule: Vec<_> = shard.state.delayed_schedule((0, 0)).take(MAX_SCANNED).collect();
         let numbers = schedule.iter().map(|(_, number)| *number).collect();
         let loaded = shard.view.messages().load(numbers, MAX_LOADED_BYTES).await;
         let loaded: HashMap<_, _> = loaded.map_err(|error| error.to_string())?.into_iter().collect();

@@ -4,17 +4,19 @@
 //! first one, and the shard knows only that a persistent queue has overflowed.
 
 use zwerm_access::RoleLimits;
-use zwerm_api_types::{Cause, ClientDetail, ClientEvent, ClientEventKind, ClientRow};
+use zwerm_api_types::{Cause, ClientDetail, ClientEvent, ClientRow, EventCause};
 use zwerm_broker::{AclDenial, QueueLoss};
 
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
 use super::wording::{count, list, number, quote};
+use crate::released_causes::cause_of;
 
 /// A reason for which a connection drops messages.
 struct Reason {
     /// The label in `zwerm_messages_dropped_total`.
     name: &'static str,
+    event: EventCause,
     cause: Option<Cause>,
     /// Completes "A message was dropped because".
     explanation: &'static str,
@@ -27,6 +29,7 @@ const RAISE_THE_EXPIRY: &str = "Raise the Message Expiry Interval in the publish
 const REASONS: [Reason; 4] = [
     Reason {
         name: "queue_full",
+        event: EventCause::MailboxFull,
         cause: Some(Cause::MailboxFull),
         explanation: "the client fell behind and its mailbox (its queue in memory) was full",
         remedy: "A full mailbox drops only QoS 0 messages. Make the client process messages faster, use QoS 1 on \
@@ -35,18 +38,21 @@ const REASONS: [Reason; 4] = [
     },
     Reason {
         name: "expired",
+        event: EventCause::MessageExpired,
         cause: Some(Cause::MessageExpired),
         explanation: "it expired before it could be sent",
         remedy: RAISE_THE_EXPIRY,
     },
     Reason {
         name: "too_large",
+        event: EventCause::MessageTooLarge,
         cause: Some(Cause::MessageTooLarge),
         explanation: "it was larger than the Maximum Packet Size of the client",
         remedy: "Raise the Maximum Packet Size that the client requests when it connects, or publish smaller messages.",
     },
     Reason {
         name: "unencodable",
+        event: EventCause::MessageUnencodable,
         cause: None,
         explanation: "it could not be encoded in the protocol of the client",
         remedy: "Check the size and the format of the message. The node logs the details at debug level.",
@@ -104,9 +110,7 @@ fn dropped(facts: &Facts, reason: &Reason) -> Option<Finding> {
     let connection = facts.subscriber.connection();
     let drops =
         connection.and_then(|connection| connection.drops.iter().find(|drops| drops.reason == reason.name));
-    let is_drop = |event: &&ClientEvent| {
-        event.kind == ClientEventKind::Dropped && event.detail.starts_with(reason.name)
-    };
+    let is_drop = |event: &&ClientEvent| cause_of(event) == reason.event;
     let events = facts.subscriber.events.iter().filter(is_drop);
     let known = events.filter_map(|event| Some((event.at_ms, event.topic.as_deref()?)));
     let known = known.chain(drops.map(|drops| (drops.last_ms, drops.last_topic.as_str())));
@@ -213,7 +217,7 @@ fn full_queue(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
 }
 
 fn purged(facts: &Facts) -> Option<Finding> {
-    let event = facts.subscriber.last_loss(QueueLoss::Purged)?;
+    let event = facts.subscriber.last_event(EventCause::QueuePurged)?;
     let summary = format!(
         "The persistent queue of {} was purged {}: {}.",
         facts.quoted_client(),

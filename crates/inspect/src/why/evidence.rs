@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use zwerm_access::RuleSource;
 use zwerm_broker::{AclDecision, AclDenial, DeniedOperation, FilterOutcome};
 use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
 
 use crate::events::MAX_EVENTS;
 use crate::local::Local;
 use crate::query::Query;
+use crate::released_causes::{infer_role_limit, infer_source};
 
 /// How long the authorization service may take. The rest of the evidence must still arrive within the query's timeout.
 const DECISION_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -45,6 +47,7 @@ pub(crate) struct Evidence {
     pub(super) queues_qos0: bool,
     /// The name of the node and the problem, for each database or HTTP service that is failing.
     pub(super) backend_problems: Vec<(String, String)>,
+    pub(super) control_topics: Vec<ControlTopic>,
 }
 
 impl Evidence {
@@ -64,6 +67,40 @@ impl Evidence {
             is_published_with_qos0: self.is_published_with_qos0 || other.is_published_with_qos0,
             queues_qos0: self.queues_qos0 || other.queues_qos0,
             backend_problems: [self.backend_problems, other.backend_problems].concat(),
+            control_topics: [self.control_topics, other.control_topics].concat(),
+        }
+    }
+}
+
+/// A topic with a control character that a node has routed or replayed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct ControlTopic {
+    pub(super) at_ms: u64,
+    pub(super) topic: String,
+    pub(super) publisher: String,
+    pub(super) is_retained: bool,
+    /// When it was addressed to the subscriber.
+    pub(super) sent_ms: Option<u64>,
+}
+
+/// Where the rule comes from that made a decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Source {
+    Login,
+    Database,
+    Service,
+    #[serde(other)]
+    Policy,
+}
+
+impl From<RuleSource> for Source {
+    fn from(source: RuleSource) -> Self {
+        match source {
+            RuleSource::Policy => Self::Policy,
+            RuleSource::Login => Self::Login,
+            RuleSource::Database => Self::Database,
+            RuleSource::Service => Self::Service,
         }
     }
 }
@@ -77,11 +114,19 @@ pub(super) struct Decision {
     #[serde(default)]
     pub(super) is_undecided: bool,
     pub(super) reason: String,
+    /// Nodes before 0.5.0 omit it.
+    pub(super) source: Option<Source>,
+}
+
+impl Decision {
+    pub(super) fn source(&self) -> Source {
+        self.source.unwrap_or_else(|| infer_source(&self.reason))
+    }
 }
 
 impl From<AclDecision> for Decision {
-    fn from(AclDecision { user, is_allowed, is_undecided, reason }: AclDecision) -> Self {
-        Self { user, is_allowed, is_undecided, reason }
+    fn from(AclDecision { user, is_allowed, is_undecided, reason, source }: AclDecision) -> Self {
+        Self { user, is_allowed, is_undecided, reason, source: Some(source.into()) }
     }
 }
 
@@ -100,6 +145,14 @@ pub(super) struct FilterNote {
     pub(super) filter: String,
     /// Why the filter was rejected, if it was.
     pub(super) rejection: Option<String>,
+    /// Whether a limit of a role may have rejected it. Nodes before 0.5.0 omit it.
+    pub(super) is_role_limit: Option<bool>,
+}
+
+impl FilterNote {
+    pub(super) fn is_role_limit(&self) -> bool {
+        self.is_role_limit.unwrap_or_else(|| self.rejection.as_deref().is_some_and(infer_role_limit))
+    }
 }
 
 /// An operation that the ACL denied or the node rejected. Later ones are greater.
@@ -110,6 +163,14 @@ pub(super) struct Denial {
     /// The topic or filter.
     pub(super) topic: String,
     pub(super) reason: String,
+    /// Nodes before 0.5.0 omit it, and a rejection has none.
+    pub(super) source: Option<Source>,
+}
+
+impl Denial {
+    pub(super) fn source(&self) -> Source {
+        self.source.unwrap_or_else(|| infer_source(&self.reason))
+    }
 }
 
 /// The drops of a full persistent queue. The record of a replica that knows more is greater.
@@ -165,14 +226,32 @@ impl Query for FindEvidence {
             is_published_with_qos0: broker.has_routed_qos0(&topic),
             queues_qos0,
             backend_problems: problems.map(|problem| (local.name().to_owned(), problem)).collect(),
+            control_topics: control_topics(local, id),
         }
     }
+}
+
+fn control_topics(local: &Local, id: &str) -> Vec<ControlTopic> {
+    let describe = |found: zwerm_broker::ControlTopic| ControlTopic {
+        at_ms: local.time_of(found.at),
+        sent_ms: found.sent_to(id).map(|at| local.time_of(at)),
+        topic: found.topic,
+        publisher: found.publisher,
+        is_retained: found.is_retained,
+    };
+    local.broker.control_topics().into_iter().map(describe).collect()
 }
 
 async fn decide(decision: impl Future<Output = Option<AclDecision>>) -> Option<Decision> {
     let Ok(decision) = timeout(DECISION_TIMEOUT, decision).await else {
         let reason = format!("no response within {} ms", DECISION_TIMEOUT.as_millis());
-        return Some(Decision { user: None, is_allowed: false, is_undecided: true, reason });
+        return Some(Decision {
+            user: None,
+            is_allowed: false,
+            is_undecided: true,
+            reason,
+            source: Some(Source::Service),
+        });
     };
     decision.map(Decision::from)
 }
@@ -183,8 +262,8 @@ fn latest(
     is_relevant: impl Fn(&AclDenial) -> bool,
 ) -> Option<Denial> {
     let found = denials.iter().rfind(|denial| denial.operation == operation && is_relevant(denial))?;
-    let AclDenial { at_ms, client_id, topic, reason, .. } = found.clone();
-    Some(Denial { at_ms, client_id, topic, reason })
+    let AclDenial { at_ms, client_id, topic, reason, source, .. } = found.clone();
+    Some(Denial { at_ms, client_id, topic, reason, source: Some(source.into()) })
 }
 
 /// Returns whether the recorded topic of a publish is this topic, with or without a delay.
@@ -214,7 +293,13 @@ fn rejected_publish(local: &Local, topic: &str, publisher: Option<&str>) -> Opti
         _ => "it was invalid",
     };
     let reason = format!("{reason} (reason code 0x{:02X})", found.reason as u8);
-    Some(Denial { at_ms: local.time_of(found.at), client_id: found.client_id, topic: found.topic, reason })
+    Some(Denial {
+        at_ms: local.time_of(found.at),
+        client_id: found.client_id,
+        topic: found.topic,
+        reason,
+        source: None,
+    })
 }
 
 fn filter_notes(local: &Local, id: &str, topic: &TopicName) -> Vec<FilterNote> {
@@ -244,6 +329,9 @@ fn filter_notes(local: &Local, id: &str, topic: &TopicName) -> Vec<FilterNote> {
             at_ms: local.time_of(note.at),
             filter: note.filter,
             rejection: rejection.map(Into::into),
+            is_role_limit: Some(
+                is_limited && note.outcome == FilterOutcome::Rejected(ReasonCode::QuotaExceeded),
+            ),
         }
     };
     notes.into_iter().map(describe).collect()

@@ -1,14 +1,15 @@
 //! What is known about a client and a topic. The checks read nothing else.
 
 use zwerm_api_types::{
-    ClientDetail, ClientEvent, ClientEventKind, Connection, ConnectorRow, Missing, QueuedMessage, RetainedRow,
+    ClientDetail, ClientEvent, ClientEventKind, Connection, ConnectorRow, EventCause, Missing, QueuedMessage,
+    RetainedRow,
 };
-use zwerm_broker::QueueLoss;
 use zwerm_wire::{TopicFilter, TopicName};
 
-use super::evidence::{Decision, Denial, FilterNote, QueueOverflow};
+use super::evidence::{ControlTopic, Decision, Denial, FilterNote, QueueOverflow};
 use super::question::mount_of;
 use super::wording;
+use crate::released_causes::cause_of;
 
 /// For how long a past event, such as a drop, can be the answer. Older ones are only mentioned.
 const RECENT_MS: u64 = 3_600_000;
@@ -32,6 +33,7 @@ pub(super) struct Facts {
     /// The same for a publish that was rejected for another reason.
     pub(super) rejected_publish: Option<Denial>,
     pub(super) filter_notes: Vec<FilterNote>,
+    pub(super) control_topics: Vec<ControlTopic>,
     /// Whether a node has routed a QoS 0 message with the topic, at an unknown time.
     pub(super) is_published_with_qos0: bool,
     /// Whether a matching subscription queues QoS 0 messages.
@@ -145,11 +147,9 @@ impl Party {
         self.events.iter().rfind(|event| matches!(event.kind, Disconnected | TakenOver))
     }
 
-    /// Returns the latest event in which it lost its queue in this way.
-    pub(super) fn last_loss(&self, loss: QueueLoss) -> Option<&ClientEvent> {
-        self.events
-            .iter()
-            .rfind(|event| event.kind == ClientEventKind::Dropped && event.detail.starts_with(loss.prefix()))
+    /// Returns its latest event with this cause.
+    pub(super) fn last_event(&self, cause: EventCause) -> Option<&ClientEvent> {
+        self.events.iter().rfind(|event| cause_of(event) == cause)
     }
 
     /// Returns the rejection of its latest attempt to connect, if that attempt failed.

@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures::future::{OptionFuture, join_all};
 use zwerm_access::Mount;
 use zwerm_admin::ControlError;
-use zwerm_api_types::{ClientDetail, ClientEvent, ClientEventKind, ClientRow, Missing, connector_of};
+use zwerm_api_types::{
+    ClientDetail, ClientEvent, ClientEventKind, ClientRow, Missing, RetainedMessageQuery, connector_of,
+};
 use zwerm_wire::{TopicFilter, TopicName};
 
 use super::delayed::SearchDelayed;
@@ -23,7 +25,8 @@ use crate::connections::Connections;
 use crate::local::Local;
 use crate::query::{ask, ask_all};
 use crate::replicas::{Coverage, read_one};
-use crate::{clients, connectors, events, nodes, queue, retained, subscriptions};
+use crate::retained_message::retained_message;
+use crate::{clients, connectors, events, nodes, queue, subscriptions};
 
 /// The number of matching shared subscriptions whose members are looked up.
 const MAX_GROUPS: usize = 4;
@@ -47,7 +50,7 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
         party(local, subscriber),
         OptionFuture::from(publisher.map(|subject| party(local, subject))),
         ask_all(local, query),
-        retained::retained_message(local, topic.to_string()),
+        retained_message(local, RetainedMessageQuery { topic: topic.to_string(), offset: None }),
         read_one(local, &topic, delayed, &mut coverage),
         cluster_state(local),
     );
@@ -93,6 +96,7 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
         denied_publish: evidence.denied_publish,
         rejected_publish: evidence.rejected_publish,
         filter_notes: evidence.filter_notes,
+        control_topics: evidence.control_topics,
         is_published_with_qos0: evidence.is_published_with_qos0,
         queues_qos0: evidence.queues_qos0,
         delayed_until_ms: delayed.ok().flatten(),
@@ -131,6 +135,10 @@ async fn withholds_acks(local: &Arc<Local>, client: &ClientRow) -> bool {
     tokio::time::sleep(ACK_WATCH).await;
     let query = Connections { client_ids: vec![client.id.clone()], with_subscriptions: false };
     ask(local, node.id, query).await.unwrap_or_default().iter().any(|live| {
+        if let Some((now, then)) = live.connection.messages_acknowledged.zip(before.messages_acknowledged) {
+            return now == then && live.connection.in_flight > 0;
+        }
+        // Nodes before 0.5.0 do not count acknowledgments.
         let sent = live.connection.messages_out.saturating_sub(before.messages_out);
         u64::from(live.connection.in_flight) == u64::from(before.in_flight) + sent
     })

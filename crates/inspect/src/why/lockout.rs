@@ -1,25 +1,16 @@
 //! Reports what keeps the subscriber or the publisher from connecting: a ban, the state of its user, a limit, a failing
 //! backend or a revoked certificate.
 
-use zwerm_api_types::{Cause, ClientEvent};
-use zwerm_broker::AttachError;
+use zwerm_api_types::{Cause, ClientEvent, EventCause};
 
 use super::authorization::REPAIR_THE_BACKEND;
 use super::facts::{ActiveBan, BlockedUser, Facts, Party};
 use super::finding::{Finding, Weight};
 use super::wording::{argument, duration, quote};
-
-/// The words with which a rejection names a backend that failed.
-const BACKEND_FAILURES: [&str; 3] = [
-    "auth.http backend did not respond",
-    "auth.postgres gave no usable result",
-    "(auth.http.acl_url) is unavailable",
-];
+use crate::released_causes::cause_of;
 
 pub(super) fn is_connection_limit(event: &ClientEvent) -> bool {
-    [AttachError::ConnectionLimit, AttachError::TenantLimit]
-        .iter()
-        .any(|error| event.detail == error.to_string())
+    matches!(cause_of(event), EventCause::ConnectionLimit | EventCause::TenantLimit)
 }
 
 /// `who` is the subject of the sentences.
@@ -30,37 +21,31 @@ pub(super) fn check(facts: &Facts, who: &str, party: &Party) -> Vec<Finding> {
         .collect()
 }
 
-/// Reports the causes that only the text of the client's last rejection or disconnection reveals.
+/// Reports the causes that only the client's last rejection or disconnection reveals.
 fn turned_away(facts: &Facts, who: &str, party: &Party) -> Option<Finding> {
     if party.detail().is_some_and(|detail| detail.client.connected) {
         return None;
     }
     let event = party.last_end().into_iter().chain(party.rejection()).max_by_key(|event| event.at_ms)?;
-    let says = |words: &str| event.detail.contains(words);
-    let (cause, remedy) = if event.detail.starts_with("certificate revoked") {
-        (
+    let (cause, remedy) = match cause_of(event) {
+        EventCause::CertificateRevoked => (
             Cause::CertificateRevoked,
             "Give the client a new certificate. Its later attempts fail in the TLS handshake, before it sends its ID, so \
              only the log of the node shows them.",
-        )
-    } else if !facts.is_recent(event.at_ms) {
-        return None;
-    } else if event.detail == AttachError::TenantLimit.to_string() {
-        (
+        ),
+        _ if !facts.is_recent(event.at_ms) => return None,
+        EventCause::TenantLimit => (
             Cause::RoleLimit,
             "Close other connections with this mount point, or raise the limit with `zwerm ctl role set ROLE \
              --max-tenant-connections N`.",
-        )
-    } else if is_connection_limit(event) {
-        (
+        ),
+        EventCause::ConnectionLimit => (
             Cause::RoleLimit,
             "Close other connections of the user, which `zwerm ctl client list --user USER` lists, or raise the limit \
              with `zwerm ctl role set ROLE --max-connections N`.",
-        )
-    } else if BACKEND_FAILURES.into_iter().any(says) {
-        (Cause::BackendUnavailable, REPAIR_THE_BACKEND)
-    } else {
-        return None;
+        ),
+        EventCause::BackendUnavailable => (Cause::BackendUnavailable, REPAIR_THE_BACKEND),
+        _ => return None,
     };
     let summary = format!(
         "{who} is not connected. It was refused {} on {}: {}.",

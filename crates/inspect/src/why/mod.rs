@@ -10,6 +10,7 @@ mod authorization;
 mod availability;
 mod backlog;
 mod connector;
+mod control_character;
 mod delayed;
 mod drops;
 mod evidence;
@@ -33,7 +34,7 @@ use zwerm_admin::ControlError;
 use zwerm_api_types::{Explanation, WhyQuery};
 
 pub(crate) use self::delayed::SearchDelayed;
-pub(crate) use self::evidence::FindEvidence;
+pub(crate) use self::evidence::{FindEvidence, Source};
 use crate::local::Local;
 use crate::topics::parse_topic;
 

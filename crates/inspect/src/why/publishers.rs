@@ -1,6 +1,6 @@
 //! The check `publisher`: whether the message may never have been published.
 
-use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, connector_of};
+use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, EventCause, connector_of};
 use zwerm_broker::{is_socket, reserved};
 
 use super::availability::{RESTORE_THE_NODE, outage};
@@ -9,6 +9,7 @@ use super::finding::{Finding, Weight};
 use super::question::mount_of;
 use super::wording::{argument, count, duration, quote};
 use super::{authorization, connector, lockout, session};
+use crate::released_causes::cause_of;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -73,7 +74,7 @@ fn connected(facts: &Facts, publisher: &Party, client: &ClientRow) -> Finding {
             None if mount_of(&publisher.id).is_some_and(|mount| mount.strip(&facts.topic).is_none()) => {
                 "Publish from a client whose mount point includes the topic.".to_owned()
             }
-            None => authorization::remedy(facts, "publish", reason),
+            None => authorization::remedy(facts, "publish", decision.source()),
         };
         return Finding::new(Weight::Blocking, Cause::AclDenied, summary)
             .detail(format!(
@@ -167,7 +168,7 @@ fn denied(facts: &Facts) -> Option<Finding> {
     Some(Finding::new(weight, Cause::AclDenied, summary).detail(detail).remedy(authorization::remedy(
         facts,
         "publish",
-        &denial.reason,
+        denial.source(),
     )))
 }
 
@@ -208,10 +209,10 @@ fn delayed(facts: &Facts) -> Option<Finding> {
 fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
     let is_abnormal = |event: &&ClientEvent| {
         matches!(event.kind, ClientEventKind::Disconnected | ClientEventKind::TakenOver)
-            && event.detail != zwerm_broker::ClientEvent::ORDERLY_END
+            && cause_of(event) != EventCause::ClientDisconnect
             && facts.is_recent(event.at_ms)
     };
-    let is_oversized = |event: &ClientEvent| event.detail.contains("max_packet_size");
+    let is_oversized = |event: &ClientEvent| cause_of(event) == EventCause::PacketTooLarge;
     let ends = publisher.events.iter().filter(is_abnormal);
     let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !is_socket(&publisher.id))?;
     let ended = format!("{who} was disconnected {}.", session::circumstances(facts, end));

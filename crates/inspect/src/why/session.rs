@@ -1,12 +1,13 @@
 //! The check `session`: whether the client is connected, is offline, has lost its session or is kept out.
 
-use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow};
-use zwerm_broker::{QueueLoss, is_socket};
+use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, EventCause};
+use zwerm_broker::is_socket;
 
 use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
 use super::lockout;
 use super::wording::{argument, count, duration};
+use crate::released_causes::cause_of;
 
 /// From this number of recent takeovers, two clients probably share the client ID.
 const MIN_FLAPPING_TAKEOVERS: usize = 3;
@@ -149,7 +150,7 @@ fn absent(facts: &Facts) -> Finding {
             .iter()
             .any(|event| event.kind == ClientEventKind::Connected && event.at_ms > deletion.at_ms)
     };
-    if let Some(deletion) = party.last_loss(QueueLoss::Deleted).filter(is_latest) {
+    if let Some(deletion) = party.last_event(EventCause::SessionDeleted).filter(is_latest) {
         return no_session(&format!(
             " An operator deleted its session {}.{rejected}",
             facts.ago(deletion.at_ms)
@@ -176,6 +177,9 @@ fn absent(facts: &Facts) -> Finding {
     let expired_ms =
         expiry_ms(end, expiry_s).filter(|expired_ms| *expired_ms <= facts.now_ms + CLOCK_TOLERANCE_MS);
     match expired_ms {
+        Some(_) if expiry_s == 0 && rejected.is_empty() && cause_of(end) == EventCause::ProtocolError => {
+            no_session(&format!(" {ended}")).remedy("Correct the packet that the client sends.")
+        }
         Some(_) if expiry_s == 0 => {
             let reason = format!(" Its clean session ended when it disconnected {}.", facts.ago(end.at_ms));
             no_session(if rejected.is_empty() { &reason } else { &rejected })

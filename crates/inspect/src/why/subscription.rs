@@ -153,7 +153,7 @@ fn denied(facts: &Facts, client: &ClientRow) -> Option<Finding> {
         facts.quoted_topic(),
         denial.reason
     );
-    let remedy = if authorization::backend_of(&denial.reason).is_some() {
+    let remedy = if authorization::backend_of(denial.source()).is_some() {
         "Allow the filter there, run `zwerm ctl acl clear-cache`, and then make the client subscribe again."
     } else if facts.subscriber.decision.as_ref().is_some_and(|decision| decision.is_allowed) {
         "The ACL allows the topic itself. Make the client subscribe again, with a filter that the ACL allows entirely."
@@ -176,7 +176,7 @@ fn rejected(facts: &Facts) -> Option<Finding> {
         note.rejection.as_ref()?
     );
     let finding = Finding::new(Weight::Blocking, Cause::SubscriptionRejected, summary);
-    if note.rejection.as_ref()?.contains("max_subscriptions") {
+    if note.is_role_limit() {
         return Some(finding.remedy(
             "Use fewer filters, or raise the limit with `zwerm ctl role set ROLE --max-subscriptions N` and reconnect \
              the client.",

@@ -51,6 +51,7 @@ fn party(id: &str, node: &str) -> Party {
         missing: Vec::new(),
     };
     let decision = Some(Decision {
+        source: None,
         user: Some("anna".into()),
         is_allowed: true,
         is_undecided: false,
@@ -93,6 +94,7 @@ fn healthy() -> Case {
         now_ms: NOW_MS,
         topic: TopicName::new(TOPIC).unwrap(),
         is_topic_translated: false,
+        control_topics: Vec::new(),
         backend_problems: Vec::new(),
         subscriber: party("pump", "node-2"),
         publisher: None,
@@ -254,6 +256,7 @@ fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> 
         at_ms: minutes_ago(minutes),
         node,
         kind,
+        cause: None,
         detail,
         address: None,
         topic: None,
@@ -263,6 +266,7 @@ fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> 
 
 fn denial(client_id: &str, topic: &str, minutes: u64) -> Denial {
     Denial {
+        source: None,
         at_ms: minutes_ago(minutes),
         client_id: client_id.into(),
         topic: topic.into(),
@@ -537,6 +541,7 @@ fn a_retained_message_is_missed_only_if_it_precedes_every_subscription() {
                 expires_ms: None,
             });
             facts.filter_notes.push(FilterNote {
+                is_role_limit: None,
                 at_ms: minutes_ago(4),
                 filter: "plant/#".into(),
                 rejection: None,
@@ -656,4 +661,21 @@ fn a_denial_at_the_moment_of_the_connect_belongs_to_that_connection() {
     };
     denied_before(1).gives(Failed, Cause::AclDenied, "denied its subscription");
     denied_before(5_000).gives(Failed, Cause::NoMatchingFilter, "has no subscriptions");
+}
+
+#[test]
+fn the_manual_lists_every_cause() {
+    let read =
+        |path: &str| std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let api: serde_json::Value = serde_json::from_str(&read("crates/admin/src/openapi.json")).unwrap();
+    let manual = read("docs/operations/troubleshooting.md");
+    let (of_why, of_events) = manual.split_once("### Client event history").unwrap();
+    for (schema, section) in [("Cause", of_why), ("EventCause", of_events)] {
+        let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+        let listed: Vec<_> =
+            rows.flat_map(|names| names.split(", ")).map(|name| name.trim_matches('`')).collect();
+        for cause in api["components"]["schemas"][schema]["enum"].as_array().unwrap() {
+            assert!(listed.contains(&cause.as_str().unwrap()), "the manual lacks {cause} of {schema}");
+        }
+    }
 }

@@ -250,7 +250,7 @@ impl Topic {
 }
 
 fn to_answer(explanation: Explanation, notes: Vec<String>) -> AclTestResponse {
-    let Explanation { verdict, role, rule, reason } = explanation;
+    let Explanation { verdict, role, rule, reason, .. } = explanation;
     let verdict = match verdict {
         Judged::Allowed => Verdict::Allowed,
         Judged::Filtered => Verdict::Filtered,

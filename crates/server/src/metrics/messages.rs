@@ -76,6 +76,11 @@ fn message_metrics(broker: &zwerm_broker::Counters, gateway: &Counters, out: &mu
         "Total reads of retained messages that failed",
         broker.replays_failed.get(),
     );
+    out.counter(
+        "retained_replays_overtaken",
+        "Total times that live messages overtook the retained messages of a new subscription, because too many were waiting",
+        broker.replays_overtaken.get(),
+    );
 }
 
 fn delivery_metrics(broker: &zwerm_broker::Counters, shards: &ShardCounters, out: &mut Exposition) {

@@ -28,7 +28,7 @@ use zwerm_broker::Broker;
 use zwerm_cluster::{ClusterStatus, Formed, Tasks};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
-use zwerm_gateway::{Counters, Gateway, MemoryPressure, RevocationLists};
+use zwerm_gateway::{Counters, FlappingDetector, Gateway, MemoryPressure, RevocationLists};
 use zwerm_inspect::alarms::{self, AlarmHistory, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
 use zwerm_transport::ReloadHandle;
@@ -61,6 +61,7 @@ pub(crate) struct View {
     files: ReloadHandle,
     backends: Backends,
     revocation: RevocationLists,
+    flapping: Arc<FlappingDetector>,
     headroom: Arc<MemoryPressure>,
     peers: PeerSecurity,
     storage: StorageView,
@@ -100,6 +101,7 @@ impl View {
             files: gateway.files(),
             backends: gateway.logins().backends().clone(),
             revocation: gateway.revocation(),
+            flapping: gateway.flapping(),
             headroom: gateway.memory_pressure(),
             peers,
             storage,
@@ -165,6 +167,7 @@ impl View {
             problems: self.files.unusable().into_iter().chain(self.peers.problems()).collect(),
             connectors: FailingConnectors::of(&self.connectors),
             authentication: access::condition(&self.backends, &self.revocation),
+            flapping: self.flapping.flapping(Instant::now().into_std()),
             observed,
         };
         let mut alarms = alarms::evaluate(&state);

@@ -906,7 +906,7 @@ pub struct ShardCommand {
     pub at_ms: u64,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -998,6 +998,12 @@ pub mod shard_command {
         /// From level 6: asks whether outbox entries were published.
         #[prost(message, tag = "35")]
         CheckOutbox(super::CheckOutbox),
+        /// From level 6: removes subscriptions of a session whose client is offline. The epoch is ignored.
+        #[prost(message, tag = "36")]
+        UnsubscribeOffline(super::Unsubscribe),
+        /// From level 6: deletes delayed messages that are not published yet.
+        #[prost(message, tag = "37")]
+        CancelDelayed(super::CancelDelayed),
     }
 }
 /// One entry of a shard group's log. A numbered batch is applied only once: a duplicate of a producer's last batch gets
@@ -1814,6 +1820,13 @@ pub struct CheckOutbox {
     /// The sequence numbers of the entries.
     #[prost(uint64, repeated, tag = "1")]
     pub sequences: ::prost::alloc::vec::Vec<u64>,
+}
+/// Deletes delayed messages. The reply is `Trimmed`, with the number of those that were still stored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelDelayed {
+    /// The messages. Their sizes are ignored.
+    #[prost(message, repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<DelayedRecord>,
 }
 /// The reply to `CheckOutbox`, and to a `Complete` whose PUBCOMP must wait for a retained message to be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,14 +17,14 @@ use super::target::{NodeClient, Target, with_query};
 use super::values::{cell, count};
 
 /// The interval between two lines of progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The options that replace the question.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct Confirmation {
     /// Do not ask for confirmation
     #[arg(long, short)]
-    yes: bool,
+    pub(super) yes: bool,
     /// Only count what would be affected
     #[arg(long, conflicts_with = "yes")]
     pub(super) dry_run: bool,
@@ -38,6 +38,7 @@ pub(super) struct Verb {
 }
 
 impl Verb {
+    pub(super) const CANCEL: Self = Self { present: "cancel", past: "cancelled" };
     pub(super) const DELETE: Self = Self { present: "delete", past: "deleted" };
     pub(super) const DISCONNECT: Self = Self { present: "disconnect", past: "disconnected" };
 }
@@ -107,7 +108,7 @@ impl Bulk {
 }
 
 /// Shows the plan, and fails unless the user confirms it.
-fn ask(plan: &str) -> anyhow::Result<()> {
+pub(super) fn ask(plan: &str) -> anyhow::Result<()> {
     write!(io::stderr(), "{plan}")?;
     ensure!(io::stdin().is_terminal(), "nothing was changed; add --yes to confirm");
     write!(io::stderr(), "Continue? [y/N] ")?;

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use zwerm_access::Mount;
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientRow, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected,
-    Page, QueueQuery,
+    FilterQuery, Page, QueueQuery, RemovedSubscription,
 };
 use zwerm_http_client::HttpError;
 use zwerm_terminal::{note, one_line, print, print_json};
@@ -72,6 +72,7 @@ const DELETE: &str = "\
 Examples:
   zwerm ctl client delete pump-7                 delete the session of pump-7 with its subscriptions and its queue
   zwerm ctl client delete --prefix test- --offline --yes
+  zwerm ctl client delete --offline-for 30d      count the abandoned sessions, and ask before deleting them
   zwerm ctl client delete pump-7 --json --http http://10.0.0.1:8080
 
 The queued messages are lost. A connected client is disconnected (MQTT 5: 0x8E) and its will is published. It may connect
@@ -84,6 +85,14 @@ Examples:
   zwerm ctl client purge pump-7 --yes
 
 A connected client stays connected, and can still receive the messages that were already on their way.";
+
+const UNSUBSCRIBE: &str = "\
+Examples:
+  zwerm ctl client unsubscribe pump-7 'plant/#'
+  zwerm ctl client unsubscribe worker-1 '$share/workers/jobs'
+
+Write the filter as `zwerm ctl client show` lists it. The client stays connected and is not told, and can subscribe again.
+Messages that are already queued stay; `zwerm ctl client purge` deletes them.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -108,6 +117,17 @@ pub(super) enum Command {
     /// Delete the queued messages of a persistent session, and keep its subscriptions
     #[command(after_help = PURGE)]
     Purge(PurgeArguments),
+    /// Remove one subscription of a connected or offline client
+    #[command(after_help = UNSUBSCRIBE)]
+    Unsubscribe(UnsubscribeArguments),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UnsubscribeArguments {
+    #[command(flatten)]
+    client: OneClient,
+    /// Topic filter of the subscription
+    filter: String,
 }
 
 #[derive(Debug, Args)]
@@ -186,6 +206,9 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Delete(many) => {
             change_many(many, "/api/v1/bulk/clients/delete", Verb::DELETE, "session").await
+        }
+        Command::Unsubscribe(UnsubscribeArguments { client, filter }) => {
+            naming_mounted(&client, unsubscribe(&client, filter).await).await
         }
         Command::Purge(PurgeArguments { confirmation, client }) => {
             let path = client_path(&client.client_id, "/queue/purge")?;
@@ -289,6 +312,20 @@ async fn kick(OneClient { client_id, target }: &OneClient) -> anyhow::Result<()>
     } else {
         format!("nothing to change: \"{id}\" is not connected\n")
     })
+}
+
+async fn unsubscribe(OneClient { client_id, target }: &OneClient, filter: String) -> anyhow::Result<()> {
+    let (node, _) = target.any().await?;
+    let path = with_query(&client_path(client_id, "/subscriptions")?, &FilterQuery { filter })?;
+    let removed: RemovedSubscription = node.delete(&path).await?;
+    if target.json {
+        return print_json(&removed);
+    }
+    print(&format!(
+        "removed the subscription of \"{}\" to \"{}\"\n",
+        one_line(client_id),
+        one_line(&removed.filter)
+    ))
 }
 
 async fn delete(OneClient { client_id, target }: &OneClient) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use clap::Args;
 use zwerm_api_types::{ClientProtocol, ClientsQuery};
 
-use super::values::one_of;
+use super::values::{one_of, seconds};
 
 #[derive(Debug, Args)]
 #[group(id = "filter")]
@@ -27,11 +27,14 @@ pub(super) struct ClientFilter {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Only connected clients
-    #[arg(long, conflicts_with = "offline")]
+    #[arg(long, conflicts_with_all = ["offline", "offline_for"])]
     connected: bool,
     /// Only sessions whose client is offline
     #[arg(long)]
     offline: bool,
+    /// Only sessions whose client has been offline for at least this long, such as 12h or 30d
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    offline_for: Option<u64>,
     /// Only clients with a persistent session
     #[arg(long, conflicts_with = "clean")]
     persistent: bool,
@@ -52,6 +55,7 @@ impl From<ClientFilter> for ClientsQuery {
             address: filter.address,
             node: filter.node,
             connected: either(filter.connected, filter.offline),
+            min_offline_s: filter.offline_for,
             persistent: either(filter.persistent, filter.clean),
             protocol: filter.protocol,
             user: filter.user,

@@ -1,7 +1,7 @@
 //! `zwerm ctl`: the administration client for the HTTP API.
 //!
-//! This module defines the subcommands, and `target` selects a node and sends the requests. `node` and `verify` operate on
-//! nodes, and `cluster`, `alarms` and `backup` on the whole cluster. `client`, `subscriptions`, `retained`, `why`, `trace`
+//! This module defines the subcommands, and `target` selects a node and sends the requests. `node`, `verify` and `log_level` operate on
+//! nodes, and `cluster`, `alarms` and `backup` on the whole cluster. `client`, `subscriptions`, `retained`, `delayed`, `why`, `trace`
 //! and `top` inspect clients and messages. `user`, `role`, `ban`, `policy`, `acl`, `audit`, `refusals`, `token` and
 //! `login` cover access control, and `connector` the connectors. `listing` and `values` format what several of them
 //! print. Start at [`run`].
@@ -17,13 +17,16 @@ mod client_filter;
 mod client_text;
 mod cluster;
 mod connector;
+mod delayed;
 mod departure;
 mod listing;
+mod log_level;
 mod login;
 mod node;
 mod policy;
 mod refusals;
 mod retained;
+mod retained_file;
 mod rights;
 mod role;
 mod selected_node;
@@ -50,6 +53,7 @@ Examples:
   zwerm ctl node remove node-3                   permanently remove the dead node-3
   zwerm ctl node verify node-2                   check all data that node-2 stores
   zwerm ctl alarms                               show what needs attention
+  zwerm ctl log-level debug                      log more on all nodes, without a restart
   zwerm ctl login                                print a one-time link to the dashboard
   zwerm ctl client list                          list connected clients and offline sessions
   zwerm ctl why pump-7 plant/4/setpoint          explain why pump-7 does or does not receive this topic
@@ -92,9 +96,12 @@ enum CtlCommand {
     Client(client::Command),
     /// List the subscriptions that match a topic or use a filter
     Subscriptions(subscriptions::Arguments),
-    /// List, read and delete retained messages
+    /// List, read, delete, export and import retained messages
     #[command(subcommand, after_help = retained::EXAMPLES)]
     Retained(retained::Command),
+    /// List and cancel delayed messages
+    #[command(subcommand, after_help = delayed::EXAMPLES)]
+    Delayed(delayed::Command),
     /// Explain why a client does or does not receive a topic
     Why(why::Arguments),
     /// Follow the messages of a client, a topic or an address through all nodes
@@ -108,6 +115,8 @@ enum CtlCommand {
     Connector(connector::Command),
     /// Show the active alarms and their remedies
     Alarms(alarms::Arguments),
+    /// Show or change the log level of running nodes
+    LogLevel(log_level::Arguments),
     /// Back up the whole cluster, or verify a backup
     Backup(backup::Arguments),
     /// Manage users, their passwords and their roles
@@ -147,6 +156,8 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         CtlCommand::Client(command) => client::run(command).await,
         CtlCommand::Subscriptions(arguments) => subscriptions::run(arguments).await,
         CtlCommand::Retained(command) => retained::run(command).await,
+        CtlCommand::Delayed(command) => delayed::run(command).await,
+        CtlCommand::LogLevel(arguments) => log_level::run(arguments).await,
         CtlCommand::Why(arguments) => why::run(arguments).await,
         CtlCommand::Trace(command) => trace::run(command).await,
         CtlCommand::Top(command) => top::run(command).await,

@@ -2,13 +2,13 @@
 
 use std::io::{self, IsTerminal as _};
 
-use anyhow::ensure;
 use clap::{Args, Subcommand};
 use zwerm_api_types::{DeletedRetained, RetainedMessage, RetainedQuery, RetainedRow, TopicQuery};
 use zwerm_terminal::{one_line, print, print_json, print_part, size};
 
 use super::bulk::{Bulk, Confirmation, Verb};
 use super::listing::{Limit, Listing};
+use super::retained_file::{self, ExportArguments, ImportArguments, read_whole};
 use super::target::{Target, with_query};
 use super::values::{
     age, between, cell, fields, now_ms, or_dash, payload_bytes, payload_line, remaining, time,
@@ -18,7 +18,9 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   zwerm ctl retained list 'plant/#'              list the retained topics below plant
   zwerm ctl retained get plant/4/state           show one retained message
-  zwerm ctl retained delete plant/4/state        delete it";
+  zwerm ctl retained delete plant/4/state        delete it
+  zwerm ctl retained export all.jsonl            save all retained messages to a file
+  zwerm ctl retained import all.jsonl            publish them again";
 
 const LIST: &str = "\
 Examples:
@@ -55,6 +57,12 @@ pub(super) enum Command {
     /// Delete a retained message, or all that match a filter
     #[command(after_help = DELETE)]
     Delete(DeleteArguments),
+    /// Save retained messages to a file, with their payloads and properties
+    #[command(after_help = retained_file::EXPORT)]
+    Export(ExportArguments),
+    /// Publish the retained messages of an exported file
+    #[command(after_help = retained_file::IMPORT)]
+    Import(ImportArguments),
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +70,9 @@ pub(super) struct ListArguments {
     /// Topic filter, which can contain the wildcards + and #
     #[arg(default_value = "#")]
     filter: String,
+    /// Only topics that contain this text, ignoring case
+    #[arg(long, value_name = "TEXT")]
+    contains: Option<String>,
     #[command(flatten)]
     limit: Limit,
     #[command(flatten)]
@@ -88,9 +99,9 @@ pub(super) struct DeleteArguments {
 
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::List(ListArguments { filter, limit, target }) => {
+        Command::List(ListArguments { filter, contains, limit, target }) => {
             let if_empty = &format!("no retained message matches \"{filter}\"");
-            let query = RetainedQuery { filter: Some(filter), ..RetainedQuery::default() };
+            let query = RetainedQuery { filter: Some(filter), contains, ..RetainedQuery::default() };
             let path = with_query("/api/v1/retained", &query)?;
             let (node, _) = target.any().await?;
             let listing = Listing { path, limit, json: target.json, headings: HEADINGS, if_empty };
@@ -98,20 +109,18 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Get(OneTopic { topic, target }) => {
             let (node, _) = target.any().await?;
-            let message: RetainedMessage = node.inspect(&message_path(topic)?).await?;
+            let message: RetainedMessage = node.inspect(&message_path(topic.clone())?).await?;
             if target.json {
                 return print_json(&message);
             }
             if io::stdout().is_terminal() {
                 return print(&describe(&message, now_ms()));
             }
-            ensure!(
-                !message.payload.truncated,
-                "the payload of {} is too large for the HTTP API; read it with `zwerm sub`",
-                size(message.summary.size)
-            );
+            let message = if message.payload.truncated { read_whole(&node, &topic).await? } else { message };
             print_part(payload_bytes(&message.payload)?)
         }
+        Command::Export(arguments) => retained_file::export(arguments).await,
+        Command::Import(arguments) => retained_file::import(arguments).await,
         Command::Delete(DeleteArguments { topic, confirmation, target }) => {
             if topic.contains(['+', '#']) || confirmation.dry_run {
                 let path = with_query("/api/v1/bulk/retained/delete", &[("filter", topic)])?;
@@ -145,7 +154,7 @@ fn row(message: &RetainedRow, now_ms: u64) -> Vec<String> {
 }
 
 /// Describes a message for a terminal. The line breaks of a text payload are kept.
-fn describe(RetainedMessage { summary, properties, payload }: &RetainedMessage, now_ms: u64) -> String {
+fn describe(RetainedMessage { summary, properties, payload, .. }: &RetainedMessage, now_ms: u64) -> String {
     let optional = [
         ("Topic", Some(summary.topic.clone())),
         ("Publisher", Some(summary.publisher.clone()).filter(|publisher| !publisher.is_empty())),

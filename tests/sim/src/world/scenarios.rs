@@ -89,6 +89,8 @@ pub(crate) enum Scenario {
     RouteConversion,
     /// A client subscribes on a node whose replica lacks the newest retained message.
     StaleReplica,
+    /// A live message arrives while a new subscription waits for its retained message.
+    LiveDuringLookup,
     /// A client subscribes on a node that cannot reach the shard leader of a retained message.
     UnreachableRetained,
     /// A client subscribes to retained messages in all shards, while the link to one shard's leader stays cut.
@@ -262,6 +264,7 @@ impl World {
             Scenario::RequestBeforeSuback => Self::request_before_suback,
             Scenario::CollidingRoutes => Self::colliding_routes,
             Scenario::RouteConversion => Self::route_conversion,
+            Scenario::LiveDuringLookup => Self::live_during_lookup,
             Scenario::StaleReplica => Self::stale_replica,
             Scenario::UnreachableRetained => Self::unreachable_retained,
             Scenario::ReplayAcrossCut => Self::replay_across_cut,

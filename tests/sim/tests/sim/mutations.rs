@@ -76,6 +76,11 @@ fn detects_a_retained_lookup_in_a_stale_replica() {
 }
 
 #[test]
+fn detects_a_live_message_before_a_retained_one() {
+    assert_detected("live-during-lookup", "RetainedBeforeLive", "P5 Reordered");
+}
+
+#[test]
 fn detects_a_refused_lookup_that_counts_as_empty() {
     assert_detected("unreachable-retained", "RetryRefusedLookup", "P5 Stale");
 }

@@ -24,6 +24,7 @@ mod presence;
 mod readiness;
 mod report;
 mod retained;
+mod retained_order;
 mod sockets;
 mod superseded;
 mod timeline;
@@ -68,6 +69,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(sockets::check(history.events()));
     violations.extend(presence::check(history.events()));
     violations.extend(retained::check(&index));
+    violations.extend(retained_order::check(&index));
     violations.extend(will::check(&index, options));
     violations.extend(availability::check(&index, options));
     violations.extend(latency::check(&index, options));

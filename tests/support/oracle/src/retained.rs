@@ -16,9 +16,6 @@ use crate::history::RetainedRead;
 use crate::index::{Arrival, HistoryIndex, Publication, Subscription};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
-/// The number of retained messages that the broker sends together with a SUBACK.
-const SENT_WITH_SUBACK: usize = 1_024;
-
 /// When a subscription must have received its retained messages.
 #[derive(Debug, Clone, Copy)]
 struct Due {
@@ -95,12 +92,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
         .filter_map(|arrival| Some(((arrival.session, *wills.get(&arrival.message)?), arrival.event)))
         .collect();
     let mut by_session: HashMap<usize, Vec<&Arrival>> = HashMap::new();
-    if values.len() <= SENT_WITH_SUBACK {
-        index
-            .arrivals
-            .iter()
-            .for_each(|arrival| by_session.entry(arrival.session).or_default().push(arrival));
-    }
+    index.arrivals.iter().for_each(|arrival| by_session.entry(arrival.session).or_default().push(arrival));
     for sub in subs.values().flatten() {
         let received = by_session.get(&sub.session).map_or(&[][..], Vec::as_slice);
         let Some(due) = due(index, sub, received) else { continue };

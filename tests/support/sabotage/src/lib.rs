@@ -145,11 +145,13 @@ pub enum Rule {
     AwaitRoutedMessages,
     /// A persistent session's QoS 2 message waits until its earlier SUBSCRIBE is in effect (P9).
     SubscribeBeforeQos2,
+    /// Live messages wait behind the retained messages of a new subscription (P5).
+    RetainedBeforeLive,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -215,6 +217,7 @@ impl Rule {
         Self::WillIsNewest,
         Self::AwaitRoutedMessages,
         Self::SubscribeBeforeQos2,
+        Self::RetainedBeforeLive,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

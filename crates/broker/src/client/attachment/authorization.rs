@@ -164,7 +164,8 @@ impl Attachment {
         rules.version() == 0
             || self.permissions().query(rules, |acl| {
                 decision.allows(|| {
-                    acl.may_publish(topic, false) || acl.at(QoS::AtLeastOnce).may_have_will(topic, false)
+                    acl.may_publish(topic, false)
+                        || acl.at(QoS::AtLeastOnce).may_publish_uncached(topic, false)
                 })
             }) == Some(true)
     }

@@ -9,7 +9,8 @@ impl Mailbox {
     /// Returns the number of queued messages, their size in bytes, and the number at which the mailbox is full.
     pub(crate) fn backlog(&self) -> (usize, usize, usize) {
         let queue = self.queue.lock();
-        (queue.items.len(), queue.bytes, self.limits.0)
+        let (held, held_bytes) = queue.replays.as_ref().map_or((0, 0), |replays| replays.held());
+        (queue.items.len() + held, queue.bytes + held_bytes, self.limits.0)
     }
 
     /// Returns up to `max` deliveries after the first `skip`, optionally of one topic, with their positions counted

@@ -54,6 +54,9 @@ impl Mailbox {
                 queue.items.push_back(queued);
             }
         }
+        if self.release_held(&mut queue, 0) {
+            self.notifier.notify();
+        }
         if !self.is_over_limits(&queue) {
             queue.idle_since = None;
             self.not_full.notify_waiters();

@@ -86,6 +86,23 @@ impl World {
         self.read_retained_across(Self::stall)
     }
 
+    pub(super) fn live_during_lookup(&mut self) -> anyhow::Result<()> {
+        let Roles { shard_leader, follower, shard, .. } = self.roles()?;
+        let topic = self.name_in(shard, "r/")?;
+        let publisher = self.connect("publisher", follower, Plan::clean())?;
+        let subscriber = self.connect("subscriber", follower, Plan::clean())?;
+        self.client(publisher).queue_publish(&topic, QoS::AtLeastOnce, true);
+        self.wait_settled(publisher)?;
+
+        self.stall(shard_leader, follower);
+        self.client(subscriber).add_subscription("r/+", QoS::AtLeastOnce, RetainedRead::Always);
+        self.run_for(COMMIT_MS)?;
+        self.client(publisher).queue_publish("r/live", QoS::AtLeastOnce, false);
+        self.run_for(COMMIT_MS)?;
+        self.heal(shard_leader, follower);
+        self.wait_received(subscriber, 2)
+    }
+
     pub(super) fn unreachable_retained(&mut self) -> anyhow::Result<()> {
         self.read_retained_across(Self::cut)
     }

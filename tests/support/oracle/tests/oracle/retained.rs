@@ -93,3 +93,16 @@ fn pubcomp_means_that_the_value_is_stored() {
     old(received()).passes();
     old(received().acked("q", 1, 3, Stage::PubComp)).fails(Guarantee::P5, ViolationKind::Stale, 2);
 }
+
+#[test]
+fn retained_values_precede_the_live_messages_of_their_subscription() {
+    let subscribed = Script::new().transient("p", 1).transient("s", 1).published_retained("p", 1, "r/a");
+    let subscribed = subscribed.subscribed("s", 1, "r/+").published_qos_1("p", 2, "r/b");
+    let retained = |script: Script| script.received_with("s", 1, 1, "r/a", 1, true);
+    retained(subscribed.clone()).received("s", 1, 2, "r/b").drained("s", 1).passes();
+    retained(subscribed.received("s", 1, 2, "r/b")).drained("s", 1).fails(
+        Guarantee::P5,
+        ViolationKind::Reordered,
+        1,
+    );
+}
