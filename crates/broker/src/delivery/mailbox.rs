@@ -350,9 +350,6 @@ impl Mailbox {
         if count < max_count || has_released {
             self.notifier.notify();
         }
-        if below && count > 0 {
-            self.not_full.notify_waiters();
-        }
         allowed_by
     }
 
@@ -361,6 +358,10 @@ impl Mailbox {
         let mut queue = self.queue.lock();
         queue.allowed_by = 0;
         for delivery in deliveries.rev() {
+            // It may be a replayed message, or be ahead of one.
+            if delivery.retain || queue.replays.as_ref().is_some_and(|replays| replays.unsent > 0) {
+                queue.replays.get_or_insert_default().unsent += 1;
+            }
             let size = delivery.message.size();
             queue.bytes += size;
             queue.items.push_front(Queued { delivery, size, ack_guard: None });

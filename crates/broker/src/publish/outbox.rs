@@ -88,7 +88,10 @@ impl ShardPipeline {
         local.counters.outbox.add(1);
         let only = match target {
             OutboxTarget::All => {
-                local.trace_own(&message, "from the outbox of a shard");
+                local.trace_own(
+                    &message,
+                    "by the broker: a will, an event, or a delayed or stored QoS 2 message",
+                );
                 None
             }
             OutboxTarget::Groups(groups) => Some(groups),

@@ -10,10 +10,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::{FutureExt, StreamExt, poll, stream};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -127,17 +128,30 @@ impl Head {
     }
 }
 
-/// The number of messages that the heads of one SUBSCRIBE may still take, in total.
+/// The number of messages that the heads of one SUBSCRIBE may still take in total, and its barrier.
+///
+/// Beyond that number the replays wait for the client, whose acknowledgments may be stuck behind its publishes. The barrier is
+/// therefore released then.
 #[derive(Debug, Clone)]
-pub(crate) struct Budget(Arc<AtomicUsize>);
+pub(crate) struct Budget(Arc<Mutex<(usize, Option<BarrierGuard>)>>);
 
 impl Budget {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(AtomicUsize::new(MAX_HEAD_MESSAGES)))
+    pub(crate) fn new(barrier: BarrierGuard) -> Self {
+        Self(Arc::new(Mutex::new((MAX_HEAD_MESSAGES, Some(barrier)))))
     }
 
     fn take(&self) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        let mut state = self.0.lock();
+        let Some(left) = state.0.checked_sub(1) else {
+            state.1 = None;
+            return false;
+        };
+        state.0 = left;
+        true
+    }
+
+    pub(crate) fn release_barrier(&self) {
+        self.0.lock().1 = None;
     }
 }
 

@@ -177,16 +177,15 @@ impl Subscribing {
 
     /// Starts the replays of a clean session, and queues their heads. Returns false if one of them could not be read.
     async fn replay_transient(self, mut replays: Vec<Replay>, barrier: BarrierGuard) -> bool {
-        let budget = Budget::new();
+        let budget = Budget::new(barrier);
         let heads: Vec<_> = replays.iter_mut().map(|replay| replay.head(budget.clone())).collect();
-        let mut barrier = Some(barrier);
         // To bound memory, the SUBACK waits for an older replay to finish if the client has too many.
         let slot = match Arc::clone(&self.replays).try_acquire_owned() {
             Ok(slot) => Ok(slot),
             Err(_) => {
                 // Release the barrier. The older replay waits for acknowledgements, which may be stuck behind the
                 // client's publishes.
-                barrier = None;
+                budget.release_barrier();
                 self.replays.acquire_owned().await
             }
         };
@@ -201,7 +200,7 @@ impl Subscribing {
         // There is no await from here to the reply. So the SUBACK goes out first.
         let is_complete = heads.iter().all(Result::is_ok);
         heads.into_iter().flatten().for_each(Head::queue);
-        drop(barrier);
+        budget.release_barrier();
         is_complete
     }
 

@@ -59,7 +59,6 @@ impl Mailbox {
         }
         if !self.is_over_limits(&queue) {
             queue.idle_since = None;
-            self.not_full.notify_waiters();
         }
         removed
     }

@@ -33,8 +33,10 @@ impl Mailbox {
                 if queue.closed {
                     return false;
                 }
-                // It fills only half of the mailbox, so that releasing all held messages does not look like an overrun.
-                if !self.exceeds_limits((2 * queue.items.len(), 2 * queue.bytes)) {
+                // Replays get half of the limits, so that releasing all held messages does not look like an overrun. Other
+                // messages do not count, because they may keep the mailbox full.
+                let (messages, bytes) = queue.replays.as_ref().map_or((0, 0), |replays| replays.replayed);
+                if !self.exceeds_limits((2 * messages, 2 * bytes)) {
                     self.append_replayed(queue, id, delivery);
                     return true;
                 }
@@ -56,6 +58,7 @@ impl Mailbox {
         let Some(replays) = &mut queue.replays else { return };
         let Some(delivery) = replays.place(id, stored) else { return };
         replays.unsent = queued + 1;
+        replays.replayed = (replays.replayed.0 + 1, replays.replayed.1 + delivery.message.size());
         queue.allowed_by = 0;
         queue.append(delivery);
         drop(queue);
@@ -146,6 +149,12 @@ impl Mailbox {
         let Some(mut replays) = queue.replays.take() else { return false };
         let before = queue.items.len();
         replays.unsent = replays.unsent.saturating_sub(taken).min(before);
+        let before_replayed @ (messages, bytes) = replays.replayed;
+        let bytes = if replays.unsent == 0 { 0 } else { bytes.min(queue.bytes) };
+        replays.replayed = (messages.min(replays.unsent), bytes);
+        if replays.replayed != before_replayed {
+            self.not_full.notify_waiters();
+        }
         while (replays.is_overtaken || !self.is_over_limits(queue))
             && let Some(held) = replays.release_next()
         {
@@ -301,6 +310,38 @@ mod tests {
             }
             assert_eq!(unhindered, 8, "{qos:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_replay_proceeds_while_jobs_keep_the_mailbox_full() {
+        use futures::FutureExt as _;
+        let (mailbox, _) = mailbox(4);
+        let replay = begin(&mailbox, "t");
+        let group = Some(Arc::new(TopicFilter::new("$share/g/t").unwrap()));
+        let job =
+            || live(&mailbox, Delivery { group: group.clone(), ..delivery(QoS::AtLeastOnce, "job", false) });
+        let mut replayed = 0;
+        for _ in 0..40 {
+            while mailbox.backlog().0 < 4 {
+                job();
+            }
+            replayed += usize::from(mailbox.replay(replay, versioned("stored", 1)).now_or_never().is_some());
+            mailbox.take(1, &mut Vec::new());
+        }
+        assert!((10..40).contains(&replayed), "{replayed}");
+    }
+
+    #[test]
+    fn replayed_messages_that_are_put_back_are_not_evicted() {
+        let (mailbox, _) = mailbox(2);
+        let replay = begin(&mailbox, "t");
+        ["a", "b"].into_iter().for_each(|text| mailbox.replay_now(replay, versioned(text, 1)));
+        mailbox.end_replay(replay);
+        let mut taken = Vec::new();
+        mailbox.take(2, &mut taken);
+        mailbox.put_back(taken.into_iter());
+        live(&mailbox, delivery(QoS::AtMostOnce, "live", false));
+        assert_eq!(all_texts(&mailbox), ["a", "b", "live"]);
     }
 
     #[test]

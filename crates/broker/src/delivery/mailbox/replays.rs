@@ -3,7 +3,7 @@
 //! A live message is held if a running replay may still have to precede it, or if an earlier one is held. Live messages therefore
 //! keep their order. They have their own copy of the mailbox limits, because a replay fills the mailbox. At those limits,
 //! QoS 0 messages are dropped as usual. A QoS 1 or 2 message instead releases all that is held, since its publisher must
-//! not wait for a replay (P15). Those of shared subscriptions are never held, so that they can move to other members (P13).
+//! not wait for a replay (P15). Those of shared subscriptions are not held, so that they can move to other members (P13).
 //! Start at [`Replays::must_hold`].
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -36,6 +36,11 @@ struct Values {
 }
 
 impl Values {
+    /// Versions are compared because a stalled lane can deliver older ones.
+    fn supersede(&self, replay: ReplayId, stored: &Message) -> bool {
+        self.last_position >= replay.0 && self.newest_version >= stored.version()
+    }
+
     fn add(&mut self, position: u64, message: &Message) {
         self.last_position = self.last_position.max(position);
         self.newest_version = self.newest_version.max(message.version());
@@ -53,6 +58,8 @@ pub(super) struct Replays {
     pub(super) reads: Vec<(TopicFilter, oneshot::Sender<()>)>,
     /// The number of queued messages up to the last replayed one. A live message must not evict them.
     pub(super) unsent: usize,
+    /// Upper bounds of the number and the size of the replayed messages among them.
+    pub(super) replayed: (usize, usize),
     /// Whether nothing is held any more, because too much had to be.
     pub(super) is_overtaken: bool,
     /// The live messages that wait, with their positions.
@@ -164,19 +171,14 @@ impl Replays {
         }
     }
 
-    /// Versions are compared because a stalled lane can deliver older ones.
     fn was_delivered(&self, replay: ReplayId, stored: &Message) -> bool {
-        let values = self.delivered.get(stored.topic());
-        values.is_some_and(|values| {
-            values.last_position >= replay.0 && values.newest_version >= stored.version()
-        })
+        self.delivered.get(stored.topic()).is_some_and(|values| values.supersede(replay, stored))
     }
 
     /// Returns whether this stored message, or a newer one, has arrived live during the replay.
     pub(super) fn is_outdated(&self, replay: ReplayId, stored: &Message) -> bool {
         let held = self.held_values.get(stored.topic());
-        self.was_delivered(replay, stored)
-            || held.is_some_and(|values| values.newest_version >= stored.version())
+        self.was_delivered(replay, stored) || held.is_some_and(|values| values.supersede(replay, stored))
     }
 
     /// Returns what to send now for a stored message, if anything.
