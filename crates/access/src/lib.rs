@@ -57,7 +57,7 @@ pub use explain::{Explanation, RuleSource};
 pub use external::{AclRows, ExternalRules};
 pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
 pub use imported::{ImportedTopic, Subject};
-pub use limit_text::parse_size;
+pub use limit_text::{parse_duration, parse_size};
 pub use limits::RoleLimits;
 pub use lint::{Lint, has_foreign_placeholder};
 pub use mount::{Mount, MountError, MountPoint, MountPointError};

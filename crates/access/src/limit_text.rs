@@ -68,6 +68,12 @@ pub fn parse_size(text: &str) -> Option<u64> {
     SIZE.parse(text)
 }
 
+/// Parses a duration into seconds, such as `90s`, `1h30m` or `7d`. A number without a unit is invalid.
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<u64> {
+    DURATION.parse(text).filter(|_| text.parse::<u64>().is_err())
+}
+
 /// One field of [`RoleLimits`].
 struct Limit {
     name: &'static str,

@@ -4,7 +4,7 @@
 
 use zwerm_api_types::{
     ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeadLetterQuery,
-    Page, QueueAction, QueuedMessage,
+    Page, QueueAction, QueuedMessage, ReplayRequest, ReplayStep, StreamMessage, StreamQuery,
 };
 
 use crate::ControlFuture;
@@ -14,6 +14,9 @@ use crate::ControlFuture;
 pub trait ClusterConnectors: Send + Sync + 'static {
     /// Returns whether a connector with this name is defined, from local memory.
     fn exists(&self, name: &str) -> bool;
+
+    /// Returns whether a stream with this name is defined, from local memory.
+    fn is_stream(&self, name: &str) -> bool;
 
     /// Lists all connectors in the order of their names.
     fn list(&self) -> ControlFuture<'_, Page<ConnectorRow>>;
@@ -40,6 +43,12 @@ pub trait ClusterConnectors: Send + Sync + 'static {
 
     /// Retries, drops or skips messages, and returns their number.
     fn act_on_queue(&self, name: String, action: QueueAction) -> ControlFuture<'_, u64>;
+
+    /// Lists the messages of a stream, oldest first.
+    fn messages(&self, name: String, query: StreamQuery) -> ControlFuture<'_, Page<StreamMessage>>;
+
+    /// Takes one step of a replay from a stream.
+    fn replay(&self, name: String, request: ReplayRequest) -> ControlFuture<'_, ReplayStep>;
 
     /// Tests a connector on the node that runs it. A test that fails is not an error.
     fn test(&self, name: String, request: ConnectorTestRequest) -> ControlFuture<'_, ConnectorTest>;

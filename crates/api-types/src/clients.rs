@@ -311,6 +311,8 @@ pub enum EventCause {
     MessageTooLarge,
     /// The message cannot be encoded as a packet.
     MessageUnencodable,
+    /// Messages were removed from a stream before the client had read them.
+    StreamGap,
     /// The ACL denied the operation.
     AclDenied,
     /// Only `detail` describes it.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::page::{Missing, NodeRef};
+use crate::streams::{StreamStatus, StreamUsage};
 
 /// Returns the name of the connector that a client ID is reserved for. The ID is `$connector/NAME`, followed by a slash
 /// and a number for additional workers.
@@ -64,8 +65,11 @@ pub struct ConnectorRow {
     pub definition: ConnectorDefinition,
     /// When the definition last changed.
     pub changed_ms: u64,
-    /// The number of messages in the queues of all workers.
+    /// The number of messages in the queues of all workers. It is 0 for a stream.
     pub lag_messages: u64,
+    /// Present only for a stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamStatus>,
     /// The number of messages that could not be delivered, and are kept until an operator retries or drops them.
     #[serde(default)]
     pub dead_letters: u64,
@@ -102,6 +106,9 @@ pub struct ConnectorWorker {
     pub lag_messages: u64,
     /// How full the queue is, from 0 to 1, by the limit that is closest.
     pub queue_usage: f64,
+    /// Present only for a stream, whose `lag_messages` and `queue_usage` are 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamUsage>,
     /// The messages that the remote system has acknowledged.
     pub delivered: u64,
     /// The messages that a bridge has sent with QoS 0, which may or may not have arrived.

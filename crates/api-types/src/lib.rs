@@ -20,6 +20,7 @@ mod monitoring;
 mod page;
 mod status;
 mod storage;
+mod streams;
 mod suspension;
 mod trace;
 mod why;
@@ -65,6 +66,9 @@ pub use status::{
     Shards, Status, Storage, ThisNode, Totals, VoterRole, Zone,
 };
 pub use storage::{QueueRow, Rebuilt, Scrub, Space, SpaceState, StorageDamage};
+pub use streams::{
+    ReplayRequest, ReplayStep, StreamLimit, StreamMessage, StreamQuery, StreamStatus, StreamUsage,
+};
 pub use suspension::{Suspension, Symptom};
 pub use trace::{
     Busy, SlowClient, Top, TopBy, TopQuery, TraceItem, TraceQuery, TraceRecord, TraceStep, TracedMessage,

@@ -29,7 +29,7 @@ impl<T> Page<T> {
 /// A node or shard whose data is not included in a response.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Missing {
-    /// The name of the node, or `shard-N`.
+    /// The name of the node, or `shard-N`. For messages of a stream, the ID after which they are missing.
     pub name: String,
     /// The ID of the node, or `null` for a shard.
     pub node: Option<NodeId>,
@@ -51,6 +51,8 @@ pub enum MissingReason {
     OlderVersion,
     /// The node is already serving as many queries or traces as it allows.
     Busy,
+    /// Messages of a stream were removed before the list reached them.
+    Retention,
 }
 
 /// A node, as other objects refer to it.

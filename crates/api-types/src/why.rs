@@ -135,6 +135,10 @@ pub enum Cause {
     CertificateRevoked,
     /// A topic contains a control character, which makes some clients disconnect or is not the topic that was meant.
     ControlCharacter,
+    /// The client reads a stream from a start that the message may precede.
+    BeforeStreamStart,
+    /// The limits of a stream have removed messages, or kept them out.
+    StreamRetention,
     /// A cause that a later version has added. The answer describes it.
     #[serde(other)]
     Other,

@@ -23,6 +23,8 @@ pub struct Config {
     pub include_mount_point: bool,
     /// How the receiving member of a shared subscription is chosen.
     pub shared_strategy: SharedStrategy,
+    /// The maximum number of subscriptions that read streams on this node.
+    pub stream_readers: usize,
     /// How long a CONNECT waits for ownership of its client ID to be decided.
     pub attach_timeout: Duration,
     /// How long this node may be without a lease before it sends its clients elsewhere. It exceeds the failure timeout
@@ -42,6 +44,7 @@ impl Default for Config {
             grant_unauthorized_subscriptions: false,
             include_mount_point: false,
             shared_strategy: SharedStrategy::Local,
+            stream_readers: 256,
             attach_timeout: Duration::from_secs(10),
             partition_timeout: Duration::from_secs(12),
         }

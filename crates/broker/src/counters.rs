@@ -108,6 +108,12 @@ pub struct Counters {
     pub dropped_no_member: Counter,
     /// QoS 0 messages that a shard had no room to queue.
     pub dropped_shard_busy: Counter,
+    /// Messages that left a stream before a reader reached them.
+    pub stream_overtaken: Counter,
+    /// Messages of a stream that a reader skipped because they had expired.
+    pub stream_expired: Counter,
+    /// Messages of a stream that a reader skipped because their topic is too long with its prefix.
+    pub stream_unencodable: Counter,
     /// The time from reading a PUBLISH until its acknowledgment is ready, for QoS 1 and QoS 2.
     pub publish_ack: [zwerm_cluster::Histogram; 2],
 }

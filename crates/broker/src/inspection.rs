@@ -1,5 +1,6 @@
 //! Read-only views of this node's connections, for operators. Start at [`Broker::connection`].
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -251,6 +252,12 @@ impl Broker {
     #[must_use]
     pub fn control_topics(&self) -> Vec<ControlTopic> {
         self.context.local.subscriptions.control_topics.all()
+    }
+
+    /// Returns the number of this node's readers of each stream that has any.
+    #[must_use]
+    pub fn stream_readers(&self) -> BTreeMap<String, usize> {
+        self.context.local.stream_readers.counts()
     }
 
     /// Returns the tracer of this node.

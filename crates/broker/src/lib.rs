@@ -23,6 +23,7 @@ mod presence;
 mod publish;
 mod rebalance;
 mod rejections;
+mod stream;
 mod subscribe;
 mod sys;
 mod trace;
@@ -52,6 +53,7 @@ pub use message::{
 pub use presence::kick_reason;
 pub use publish::BarrierGuard;
 pub use rejections::RejectedPublish;
+pub use stream::{ID_PROPERTY, STREAM_PREFIX, StreamFilter, TIME_PROPERTY, is_stream_filter};
 pub use sys::{SysPublisher, SysScope};
 pub use trace::{Excess, Record, Selection, Step, Trace, TraceParent, Tracer};
 pub use zwerm_access::AclRows;

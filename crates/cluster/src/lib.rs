@@ -16,6 +16,7 @@ mod scrub;
 mod service;
 mod start;
 mod status;
+mod stream;
 
 pub use backup::recover;
 pub use backup::{
@@ -30,6 +31,7 @@ pub use queue_cleanup::{DeletedSession, QueueSize};
 pub use relays::{RelayedRequest, Relays};
 pub use scrub::{Scrub, ScrubConfig, ScrubProgress};
 pub use status::{ClusterStatus, Formed};
+pub use stream::{StreamCursor, StreamEntry, StreamError};
 
 pub use zwerm_control::{
     AccessError, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, Lease, LeaseConfig,
@@ -48,8 +50,9 @@ pub use zwerm_peers::{
 };
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role, Watchdog};
 pub use zwerm_shards::{
-    CaughtUp, Connections, Found, OUTBOX_LEAD, OutboxMessage, OutboxTarget, QueueReader, QueuedMessage,
-    Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict, TakeoverResult,
+    CaughtUp, Connections, Fence, Found, OUTBOX_LEAD, OutboxMessage, OutboxTarget, QueueReader,
+    QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict,
+    TakeoverResult,
 };
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;

@@ -25,6 +25,8 @@ pub struct QueueSize {
     pub messages: u64,
     /// The bytes of their topics, payloads and properties.
     pub bytes: u64,
+    /// Whether it is a stream.
+    pub is_stream: bool,
 }
 
 /// A session that was deleted.
@@ -49,6 +51,7 @@ impl Cluster {
                 shard,
                 messages: session.queued_messages(),
                 bytes: session.queued_bytes(),
+                is_stream: session.is_stream(),
             }));
         }
         largest.sort_by_key(|queue| Reverse(queue.bytes));
@@ -57,16 +60,15 @@ impl Cluster {
     }
 
     /// Drops about `bytes` from the largest queues of the shards that are full, and returns what it dropped from each.
+    /// Streams go first, because no subscriber waits for their messages.
     ///
     /// Every full node may call this. Of the full replicas of a shard, only one acts.
     pub async fn trim_largest_queues(&self, bytes: u64) -> Vec<QueueSize> {
         // If the set could change between two shards, a small queue might count as the largest.
         let full = self.shards.space.full();
         let queues = self.largest_queues_in(MAX_TRIMMED_QUEUES, |shard| full.contains(&shard));
-        let keep_bytes = common_size(&queues.iter().map(|queue| queue.bytes).collect::<Vec<_>>(), bytes);
-        let chosen =
-            queues.into_iter().filter(|queue| queue.bytes > keep_bytes && self.is_trimmer(queue.shard));
-        let trimmed = chosen.map(async |queue| {
+        let chosen = cuts(queues, bytes).into_iter().filter(|(queue, _)| self.is_trimmer(queue.shard));
+        let trimmed = chosen.map(async |(queue, keep_bytes)| {
             // It fails only if the session has ended meanwhile, or this node is stopping.
             let messages = self.shards.trim(&queue.client_id, keep_bytes).await.ok()?;
             (messages > 0).then(|| QueueSize { messages, bytes: queue.bytes - keep_bytes, ..queue })
@@ -129,6 +131,21 @@ impl Cluster {
     }
 }
 
+/// Returns the queues to shorten, each with the size that it keeps. `queues` are in descending order of size.
+fn cuts(queues: Vec<QueueSize>, mut excess: u64) -> Vec<(QueueSize, u64)> {
+    let (streams, others): (Vec<_>, Vec<_>) = queues.into_iter().partition(|queue| queue.is_stream);
+    let mut cuts = Vec::new();
+    for group in [streams, others] {
+        let sizes: Vec<u64> = group.iter().map(|queue| queue.bytes).collect();
+        let keep_bytes = common_size(&sizes, excess);
+        excess = excess.saturating_sub(sizes.iter().sum());
+        cuts.extend(
+            group.into_iter().filter(|queue| queue.bytes > keep_bytes).map(|queue| (queue, keep_bytes)),
+        );
+    }
+    cuts
+}
+
 /// Returns the size to which the largest queues are cut so that they lose `excess` bytes together. `sizes` are in
 /// descending order.
 fn common_size(sizes: &[u64], excess: u64) -> u64 {
@@ -152,5 +169,23 @@ mod tests {
         for (excess, expected) in [(30, 70), (60, 40), (80, 30), (135, 5), (500, 0)] {
             assert_eq!(common_size(&[100, 40, 10], excess), expected, "{excess} bytes");
         }
+    }
+
+    #[test]
+    fn other_queues_lose_only_what_the_streams_cannot_give() {
+        let queue = |bytes, is_stream| QueueSize {
+            client_id: String::new(),
+            shard: 0,
+            messages: 1,
+            bytes,
+            is_stream,
+        };
+        let kept = |excess| {
+            let cuts = cuts(vec![queue(100, false), queue(40, true), queue(10, false)], excess);
+            cuts.into_iter().map(|(queue, keep_bytes)| (queue.bytes, keep_bytes)).collect::<Vec<_>>()
+        };
+        assert_eq!(kept(30), [(40, 10)]);
+        assert_eq!(kept(40), [(40, 0)]);
+        assert_eq!(kept(70), [(40, 0), (100, 70)]);
     }
 }

@@ -418,6 +418,8 @@ pub struct LimitsConfig {
     pub busy_after: u64,
     /// The maximum random delay before such a rejection is sent, in seconds.
     pub busy_jitter: u64,
+    /// The maximum number of subscriptions that read streams.
+    pub stream_readers: usize,
 }
 
 /// The `[auth]` section.
@@ -691,6 +693,7 @@ impl Default for LimitsConfig {
             memory: ByteSize(0),
             busy_after: 5,
             busy_jitter: 3,
+            stream_readers: 256,
         }
     }
 }

@@ -165,6 +165,7 @@ publish_byte_rate = "15KiB"
 memory = "512MiB"
 busy_after = 10
 busy_jitter = 11
+stream_readers = 16
 [auth]
 users_file = "/etc/zwerm/users"
 require_policy = true
@@ -293,6 +294,7 @@ fn every_limit() -> LimitsConfig {
         memory: ByteSize(512 << 20),
         busy_after: 10,
         busy_jitter: 11,
+        stream_readers: 16,
     }
 }
 

@@ -1,9 +1,10 @@
 //! The types of connectors that this build supports.
 
 use serde_json::{Map, Value};
+use zwerm_broker::is_stream_filter;
 use zwerm_connector::{ConnectorType, Definition, Invalid};
 
-use crate::republish;
+use crate::{republish, stream};
 
 const TYPES: &[ConnectorType] = &[
     zwerm_connector_mqtt::TYPE,
@@ -13,6 +14,7 @@ const TYPES: &[ConnectorType] = &[
     #[cfg(feature = "kafka")]
     zwerm_connector_kafka::TYPE,
     republish::TYPE,
+    stream::TYPE,
 ];
 
 /// Validates a definition of any type, without any I/O.
@@ -20,7 +22,19 @@ const TYPES: &[ConnectorType] = &[
 /// # Errors
 /// Fails with the first setting that is wrong.
 pub fn parse(document: &Map<String, Value>) -> Result<Definition, Invalid> {
-    Definition::parse(document, TYPES)
+    stream::check_keys(document)?;
+    let definition = Definition::parse(document, TYPES)?;
+    if definition.filters().iter().any(|filter| is_stream_filter(&filter.0)) {
+        let key = if definition.common.from.iter().any(|filter| is_stream_filter(&filter.0)) {
+            "from"
+        } else {
+            "out"
+        };
+        let problem =
+            "a connector cannot subscribe to a stream; use `zwerm ctl connector replay --to-connector`";
+        return Err(Invalid::new(key, problem));
+    }
+    Ok(definition)
 }
 
 /// Validates a stored definition, which another version or build may have written.

@@ -6,9 +6,10 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 use tokio::time::{Instant, timeout_at};
 use zwerm_api_types::{ConnectorChange, ConnectorOutcome};
-use zwerm_cluster::{Cluster, ConnectorRefusal, LevelTooLow};
+use zwerm_cluster::{Cluster, ConnectorRefusal, LevelTooLow, StreamError};
 use zwerm_connector::{Definition, Invalid};
 use zwerm_state_machine::Control;
+use zwerm_state_machine::level::STREAMS;
 use zwerm_state_machine::limits::MAX_CONNECTORS;
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{PauseConnector, PutConnector, Refusal};
@@ -16,6 +17,7 @@ use zwerm_state_machine::records::{PauseConnector, PutConnector, Refusal};
 use crate::catalog::{parse, parse_stored};
 use crate::placement;
 use crate::queue::QueueError;
+use crate::stream::{self, Capacity};
 use crate::supervisor::SETTLE_TIMEOUT;
 
 /// The time limit of a whole request. An election may have to end, and an unresponsive node be declared down.
@@ -36,8 +38,14 @@ pub enum ConnectorsError {
     )]
     TooMany,
     /// A node does not support the required feature level yet.
-    #[error("cannot store connectors yet: {0}")]
+    #[error("cannot store the connector yet: {0}")]
     Level(#[from] LevelTooLow),
+    /// A stream cannot be read.
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    /// The target of a replay cannot take it.
+    #[error("{0}")]
+    Target(String),
     /// An action on queued messages has ended early.
     #[error("stopped after {count} messages: {cause}; the others are kept, so repeat the request later")]
     Incomplete {
@@ -67,6 +75,7 @@ pub(crate) async fn put(
     cluster: &Cluster,
     name: &str,
     mut document: Map<String, Value>,
+    capacity: Capacity,
     by: &str,
 ) -> Result<ConnectorChange, ConnectorsError> {
     if *document.entry("name").or_insert_with(|| name.into()) != *name {
@@ -76,6 +85,10 @@ pub(crate) async fn put(
     }
     let definition = parse(&document)?;
     let workers = definition.common.workers;
+    let stream = stream::stream_settings(&definition).cloned();
+    if stream.is_some() {
+        LevelTooLow::check(&cluster.control.state(), STREAMS)?;
+    }
     let document = Value::Object(document);
     let (outcome, document) = match cluster.control.state().connectors().get(name) {
         None => (ConnectorOutcome::Created, document.to_string()),
@@ -86,9 +99,10 @@ pub(crate) async fn put(
         Some(_) => (ConnectorOutcome::Updated, document.to_string()),
     };
     let request = Request::new(cluster, name, by);
-    request.propose(Change::Put(PutConnector { document, workers })).await?;
+    request.propose(Change::Put(PutConnector { document, workers, stream })).await?;
     let mut change = request.confirm(outcome).await;
     change.warnings.extend(loop_warnings(&cluster.control.state(), &definition));
+    change.warnings.extend(stream::warnings(cluster, &definition, capacity));
     Ok(change)
 }
 
@@ -153,6 +167,11 @@ impl<'a> Request<'a> {
                     return Err(ConnectorsError::NotFound);
                 }
                 Err(ConnectorRefusal::Refused(Refusal::Limit)) => return Err(ConnectorsError::TooMany),
+                // Everything else about a definition was validated before.
+                Err(ConnectorRefusal::Refused(Refusal::Invalid)) if matches!(change, Change::Put(_)) => {
+                    let problem = "a connector cannot become a stream or stop being one; use another name, or delete it first";
+                    return Err(Invalid::new("type", problem).into());
+                }
                 Err(ConnectorRefusal::Refused(_)) => return Err(ConnectorsError::Unavailable),
                 Err(ConnectorRefusal::Level(level)) => return Err(level.into()),
             }

@@ -4,18 +4,19 @@ use serde_json::{Map, Value};
 use tokio::sync::watch;
 use zwerm_api_types::{
     ConnectorChange, ConnectorTest, ConnectorTestRequest, ConnectorWorker, MissingFile, NodeId, NodeRef,
-    QueueAction, dead_letters_id,
+    QueueAction, ReplayRequest, ReplayStep, dead_letters_id,
 };
 use zwerm_broker::Broker;
 use zwerm_cluster::{Node, Tasks};
 use zwerm_connector::{Context, Failure, Secrets, TestReport};
-use zwerm_state_machine::records::{Connector, Message};
+use zwerm_state_machine::records::{Connector, Message, StreamSettings};
 use zwerm_state_machine::{Control, Session};
 
 use crate::catalog::parse_stored;
 use crate::changes::{self, ConnectorsError};
 use crate::checks::check_connectors;
 use crate::cleanup::clean_up_sessions;
+use crate::stream::{self, Capacity};
 use crate::supervisor::{LocalWorkers, Supervisor};
 use crate::{placement, queue_actions, trial};
 
@@ -26,6 +27,8 @@ pub struct Settings {
     pub secrets: Secrets,
     /// The largest topic and payload, together, that a connector may publish in the cluster.
     pub max_message_bytes: usize,
+    /// What this node can hold, for the warnings about large streams.
+    pub capacity: Capacity,
 }
 
 /// A connector as the control group has it.
@@ -39,6 +42,8 @@ pub struct StoredConnector {
     pub document: Map<String, Value>,
     /// The number of workers that it should have.
     pub workers: u32,
+    /// Its limits, if it is a stream.
+    pub stream: Option<StreamSettings>,
     /// Why it is paused, or `None` if it is not.
     pub paused_reason: Option<String>,
     /// When the settings last changed.
@@ -54,6 +59,7 @@ pub struct StoredConnector {
 pub struct Connectors {
     broker: Broker,
     secrets: Secrets,
+    capacity: Capacity,
     workers: LocalWorkers,
 }
 
@@ -62,11 +68,12 @@ impl Connectors {
     /// their sessions, which must be before the broker stops.
     #[must_use]
     pub fn start(broker: &Broker, settings: Settings, tasks: &Tasks) -> Self {
-        let Settings { secrets, max_message_bytes } = settings;
+        let Settings { secrets, max_message_bytes, capacity } = settings;
         let workers = LocalWorkers::default();
         let supervisor = Supervisor::new(broker.clone(), secrets.clone(), max_message_bytes);
         let broker = broker.clone();
-        let handle = Self { broker: broker.clone(), secrets: secrets.clone(), workers: workers.clone() };
+        let handle =
+            Self { broker: broker.clone(), secrets: secrets.clone(), capacity, workers: workers.clone() };
         let stop = tasks.stopping();
         tasks.spawn_service("connector supervisor", async move {
             let checks = watch::Sender::default();
@@ -148,6 +155,14 @@ impl Connectors {
         queue_actions::perform(&self.broker, name, action).await
     }
 
+    /// Copies or counts the next messages of a stream for a session or a connector.
+    ///
+    /// # Errors
+    /// See [`ConnectorsError`]. A step that has made progress returns that instead, and the next one fails.
+    pub async fn replay(&self, name: &str, request: &ReplayRequest) -> Result<ReplayStep, ConnectorsError> {
+        stream::replay(self.broker.cluster(), name, request).await
+    }
+
     /// Creates a connector or replaces its definition, and returns when its subscriptions are in effect. `by` identifies the
     /// requester in the audit log.
     ///
@@ -159,7 +174,7 @@ impl Connectors {
         document: Map<String, Value>,
         by: &str,
     ) -> Result<ConnectorChange, ConnectorsError> {
-        changes::put(self.broker.cluster(), name, document, by).await
+        changes::put(self.broker.cluster(), name, document, self.capacity, by).await
     }
 
     /// Deletes a connector, and returns when its queues are deleted.
@@ -221,6 +236,7 @@ fn stored(control: &Control, record: &Connector) -> StoredConnector {
         type_name: document.get("type").and_then(Value::as_str).unwrap_or_default().to_owned(),
         document,
         workers: record.workers,
+        stream: record.stream.clone(),
         paused_reason: record.paused_reason.clone(),
         changed_ms: record.changed_ms,
         missing_files: missing_files.collect(),

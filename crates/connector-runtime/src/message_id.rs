@@ -1,39 +1,9 @@
-//! The IDs of outbound messages. An ID follows from the message's position in its first queue, and moves with it.
+//! What a message carries to another queue. Its ID follows from its position in its first queue, and moves with it.
 
 use zwerm_connector::{MessageId, Rejection};
-use zwerm_state_machine::message_id_prefix;
-use zwerm_state_machine::records::{KeptIds, Relocation};
+use zwerm_state_machine::records::Relocation;
 
 use crate::text::shorten;
-
-/// The IDs of the messages in one queue.
-#[derive(Debug)]
-pub(crate) struct QueueIds {
-    prefix: u64,
-    /// The prefixes of the messages that came from a backup.
-    kept: Vec<KeptIds>,
-}
-
-impl QueueIds {
-    pub(crate) fn new(cluster_id: &str, client_id: &str, session_number: u64, kept: Vec<KeptIds>) -> Self {
-        Self { prefix: message_id_prefix(cluster_id, client_id, session_number), kept }
-    }
-
-    pub(crate) fn at(&self, position: u64, moved: Option<&Relocation>) -> MessageId {
-        let kept = self.kept.iter().find(|kept| position <= kept.last_position);
-        moved.map_or(join(kept.map_or(self.prefix, |kept| kept.prefix), position), moved_id)
-    }
-}
-
-fn join(high: u64, low: u64) -> MessageId {
-    MessageId((u128::from(high) << 64) | u128::from(low))
-}
-
-/// Returns the ID of a message that has moved from its first queue.
-#[must_use]
-pub fn moved_id(moved: &Relocation) -> MessageId {
-    join(moved.id_high, moved.id_low)
-}
 
 /// Returns what a message carries to the queue of a worker.
 pub(crate) fn to_worker(MessageId(id): MessageId) -> Relocation {
@@ -52,6 +22,8 @@ pub(crate) fn to_dead_letters(id: MessageId, rejection: &Rejection, rejected_ms:
 
 #[cfg(test)]
 mod tests {
+    use zwerm_state_machine::QueueIds;
+
     use super::*;
 
     #[test]

@@ -10,10 +10,10 @@ use zwerm_api_types::connector_of;
 use zwerm_broker::{Attachment, Delivery, Expiry, Stage};
 use zwerm_cluster::Cluster;
 use zwerm_connector::{Condition, Message, MessageId, Metadata, NotJson};
+use zwerm_state_machine::QueueIds;
 use zwerm_wire::PacketId;
 
 use crate::look_ahead::{self, Samples};
-use crate::message_id::QueueIds;
 use crate::queue::Queue;
 use crate::status::Status;
 use crate::window::{Unfinished, Window};

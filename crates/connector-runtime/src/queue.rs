@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::{Cluster, LevelTooLow, QueuedMessage, ShardError};
+use zwerm_cluster::{Cluster, Fence, LevelTooLow, QueuedMessage, ShardError};
 use zwerm_connector::MessageId;
+use zwerm_state_machine::QueueIds;
 use zwerm_state_machine::level::DEAD_LETTERS;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
@@ -18,7 +19,7 @@ use zwerm_state_machine::records::{
 };
 
 use crate::letter_filter::LetterFilter;
-use crate::message_id::{QueueIds, to_worker};
+use crate::message_id::to_worker;
 
 /// How long to wait for listed messages before listing again. They may be gone, or the session may have a new owner.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ impl Queue {
         Self { cluster: cluster.clone(), client_id }
     }
 
-    async fn request(&self, command: Command) -> Result<Reply, QueueError> {
+    pub(crate) async fn request(&self, command: Command) -> Result<Reply, QueueError> {
         let cluster = &self.cluster;
         LevelTooLow::check(&cluster.control.state(), DEAD_LETTERS)?;
         let shard = cluster.shard_of(&self.client_id).and_then(|shard| cluster.shards.client(shard));
@@ -78,7 +79,13 @@ impl Queue {
 
     /// Lists the first positions after `after`. A missing queue counts as empty.
     pub(crate) async fn list(&self, after: u64) -> Result<QueueListing, QueueError> {
-        match self.request(Command::ListQueued(ListQueued { client_id: self.client_id.clone(), after })).await
+        match self
+            .request(Command::ListQueued(ListQueued {
+                client_id: self.client_id.clone(),
+                after,
+                with_details: false,
+            }))
+            .await
         {
             Ok(Reply::QueueListing(listing)) => Ok(listing),
             Ok(_) => Err(QueueError::Unavailable),
@@ -112,7 +119,8 @@ impl Queue {
         let mut found = Vec::new();
         let (Some(first), Some(owner)) = (listing.positions.first(), listing.owner) else { return found };
         let notifier = Notifier::new();
-        let mut reader = self.cluster.queues.open(&self.client_id, owner.epoch, notifier.clone());
+        let mut reader =
+            self.cluster.queues.open(&self.client_id, Fence::Owner(owner.epoch), notifier.clone());
         loop {
             reader.read(first - 1, listing.positions.len(), &mut found);
             if !found.is_empty() {

@@ -29,6 +29,9 @@ pub(crate) async fn perform(
     if matches!(&action, QueueAction::Skip(request) if request.worker >= workers) {
         return Err(Invalid::new("worker", format!("expected a number below {workers}")).into());
     }
+    if matches!(action, QueueAction::Skip(_)) && cluster.control.state().connectors().stream(name).is_some() {
+        return Err(Invalid::new("", "a stream delivers nothing, so it has no message to skip").into());
+    }
     let dead_letters = Queue::new(cluster, dead_letters_id(name));
     let worker = |index| Queue::new(cluster, client_id(name, index));
     let selection = match &action {

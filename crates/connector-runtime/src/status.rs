@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use zwerm_api_types::{ConnectorError, ConnectorState, ConnectorWorker, NodeId, NodeRef, SkippedMessage};
+use zwerm_api_types::{
+    ConnectorError, ConnectorState, ConnectorWorker, NodeId, NodeRef, SkippedMessage, StreamUsage,
+};
 use zwerm_cluster::Cluster;
 use zwerm_connector::{Failure, FailureKind, Rejection, RetainedState};
 
@@ -47,6 +49,8 @@ struct Progress {
     /// A problem that makes the worker fail even while its endpoint works.
     obstacle: Option<ConnectorError>,
     retained: RetainedState,
+    /// Set once the worker of a stream has measured it.
+    stream: Option<StreamUsage>,
 }
 
 impl Status {
@@ -65,6 +69,7 @@ impl Status {
             logged: None,
             obstacle: None,
             retained: RetainedState::default(),
+            stream: None,
         });
         let client_id = client_id(connector, index);
         let removed_before = QueueFigures::read(&cluster, &client_id).unwrap_or_default().removed;
@@ -139,6 +144,10 @@ impl Status {
         if let Some(problem) = problem.filter(|_| before.problem.is_none()) {
             tracing::warn!(connector = self.connector, problem, "retained messages are not synchronized");
         }
+    }
+
+    pub(crate) fn set_stream(&self, usage: StreamUsage) {
+        self.progress().stream = Some(usage);
     }
 
     pub(crate) fn delivered(&self, count: u64) {
@@ -224,6 +233,7 @@ impl Status {
             remote: progress.remote.clone(),
             lag_messages,
             queue_usage,
+            stream: progress.stream,
             delivered: progress.delivered,
             unconfirmed: progress.unconfirmed,
             dropped,
@@ -254,13 +264,13 @@ impl QueueFigures {
         let shard = cluster.replicas.get(cluster.shard_of(client_id)?)?.state();
         let session = shard.session(client_id)?;
         let ratio = |used: u64, limit: u64| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };
-        let messages = session.queued_messages();
+        // Nothing waits in a stream, and a full one is healthy.
+        let (messages, bytes) =
+            if session.is_stream() { (0, 0) } else { (session.queued_messages(), session.queued_bytes()) };
         let limit = session.queue_limit();
         Some(Self {
             lag_messages: messages,
-            queue_usage: ratio(messages, limit.messages)
-                .max(ratio(session.queued_bytes(), limit.bytes))
-                .min(1.0),
+            queue_usage: ratio(messages, limit.messages).max(ratio(bytes, limit.bytes)).min(1.0),
             dropped: shard.dropped_messages(client_id),
             removed: shard.removed_messages(client_id).unwrap_or_default(),
         })

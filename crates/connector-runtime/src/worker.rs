@@ -9,21 +9,21 @@ use tokio::time::sleep;
 use zwerm_api_types::ConnectorState;
 use zwerm_broker::{Attached, Attachment, Broker, Detach};
 use zwerm_connector::{Context, Definition, Failure, RetainedState, Secrets};
-use zwerm_state_machine::level::DEAD_LETTERS;
+use zwerm_state_machine::QueueIds;
+use zwerm_state_machine::level::{DEAD_LETTERS, STREAMS};
 use zwerm_state_machine::records::set_connector::Change;
 use zwerm_state_machine::records::{Connector, PauseConnector, WorkerReady};
 
 use crate::checks::Checked;
 use crate::dead_letters::DeadLetterWriter;
 use crate::inbound::Intake;
-use crate::message_id::QueueIds;
 use crate::outbound::Outbound;
 use crate::panics::PanicGuard;
 use crate::queue::{Queue, QueueError};
-use crate::session;
 use crate::status::Status;
 use crate::text::shorten;
 use crate::transfer::{Ending, Transfer};
+use crate::{session, stream};
 
 /// The delay before a lost session is claimed again. The supervisor ends the worker meanwhile if it has moved.
 const RECLAIM_DELAY: Duration = Duration::from_secs(1);
@@ -93,7 +93,13 @@ impl Worker {
         definition: &Definition,
         assignments: &Assignments,
     ) -> Ending {
-        if !self.broker.cluster().lease.is_valid() || self.current().is_none() {
+        let cluster = self.broker.cluster();
+        let is_stream = checked.record.stream.is_some();
+        // A restored cluster has its streams before it has raised its level.
+        if !cluster.lease.is_valid()
+            || self.current().is_none()
+            || (is_stream && cluster.control.level() < STREAMS)
+        {
             return Ending::Lost;
         }
         let attaching =
@@ -111,7 +117,7 @@ impl Worker {
             () = changed(assignments) => false,
         };
         let Attached { mut attachment, session_present, .. } = attached;
-        let ending = if is_prepared {
+        let ending = if is_prepared && !is_stream {
             self.transfer(&mut attachment, checked, definition, assignments).await
         } else {
             Ending::Lost
@@ -123,7 +129,17 @@ impl Worker {
         // A session that was in use is left to the cleanup, which first saves its messages.
         let session_expiry = (!session_present && !is_prepared && self.current().is_none()).then_some(0);
         attachment.detach(Detach { session_expiry, ..Detach::default() }).await;
-        ending
+        if !(is_prepared && is_stream) {
+            return ending;
+        }
+        // A stream's session stays offline, because nothing is delivered from it.
+        tokio::select! {
+            () = stream::enforce_retention(cluster, &checked.record, &self.status) => Ending::Lost,
+            () = changed(assignments) => {
+                self.status.set(ConnectorState::Starting);
+                Ending::Interrupted
+            }
+        }
     }
 
     /// Updates the subscriptions if necessary, and tells the control group. Returns false if that failed.

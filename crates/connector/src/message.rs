@@ -1,6 +1,5 @@
 //! A message on its way to another system.
 
-use std::fmt;
 use std::ops::Deref;
 use std::sync::OnceLock;
 
@@ -9,6 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
 use serde_json::{Value, json};
+pub use zwerm_state_machine::MessageId;
+use zwerm_state_machine::format_time;
 use zwerm_wire::{MessageProperties, QoS, TopicName};
 
 use crate::json::{Document, Pointer, repair};
@@ -16,22 +17,6 @@ use crate::json::{Document, Pointer, repair};
 /// The payload is not JSON, or the part of it that is needed has no exact form, such as the number `1e400`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotJson;
-
-/// Identifies a message across retries and failover, so that receivers can discard duplicates. It is written as a UUID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MessageId(pub u128);
-
-impl fmt::Display for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bits = |shift: u32, width: u32| (self.0 >> shift) as u64 & ((1 << width) - 1);
-        let a = bits(96, 32);
-        let b = bits(80, 16);
-        let c = bits(64, 16);
-        let d = bits(48, 16);
-        let e = bits(0, 48);
-        write!(f, "{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
-    }
-}
 
 /// Everything about a message except its payload.
 #[derive(Debug, Clone)]
@@ -126,7 +111,6 @@ impl Message {
     /// Returns the time of arrival in RFC 3339 format, in UTC and with milliseconds.
     #[must_use]
     pub fn time(&self) -> String {
-        let ms = i64::try_from(self.received_ms).unwrap_or(i64::MAX);
-        format!("{:.3}", jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX))
+        format_time(self.received_ms)
     }
 }

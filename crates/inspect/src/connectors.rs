@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{
     ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorWorker, DeadLetterQuery, Missing, Page,
-    QueueQuery, QueuedMessage, connector_of, dead_letters_id,
+    QueueQuery, QueuedMessage, StreamUsage, connector_of, dead_letters_id,
 };
 use zwerm_broker::CONNECTOR_PREFIX;
 use zwerm_connector_runtime::{ConnectorsError, LetterFilter, StoredConnector, client_id};
@@ -23,6 +23,7 @@ use crate::registry::ScanClients;
 use crate::replicas::{Coverage, read_run};
 use crate::run::{Limits, MAX_PAGE_SIZE, json_len, page_size};
 use crate::stored_queue::whole_row;
+use crate::streams;
 
 /// Asks a node for its workers: those of one connector, or all.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -130,11 +131,18 @@ pub(crate) async fn dead_letters(
 struct Activity {
     /// The workers, by the name of their connector.
     workers: BTreeMap<String, Vec<ConnectorWorker>>,
-    /// The number of queued messages, by client ID.
-    queued: BTreeMap<String, u64>,
+    /// The size of each queue, by client ID.
+    queued: BTreeMap<String, QueueSize>,
     /// The replies to [`ConnectorDrops`].
     drops: Vec<BTreeMap<String, u64>>,
     missing: Vec<Missing>,
+    now_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct QueueSize {
+    messages: u64,
+    bytes: u64,
 }
 
 impl Activity {
@@ -144,7 +152,7 @@ impl Activity {
         let (Gathered { replies, missing }, drops, queued) = tokio::join!(
             ask_all(local, ConnectorWorkers { connector: name.map(str::to_owned) }),
             ask_all(local, ConnectorDrops {}),
-            queue_lengths(local, name.unwrap_or_default(), &mut coverage),
+            queue_sizes(local, name.unwrap_or_default(), &mut coverage),
         );
         coverage.add_missing(missing);
         let mut workers = BTreeMap::<_, Vec<_>>::new();
@@ -152,23 +160,31 @@ impl Activity {
             workers.entry(worker.connector.clone()).or_default().push(worker);
         }
         let drops = drops.replies.into_iter().map(|(_, counts)| counts).collect();
-        Self { workers, queued, drops, missing: coverage.missing }
+        Self { workers, queued, drops, missing: coverage.missing, now_ms: local.cluster().now_ms() }
     }
 
     fn row(&mut self, stored: StoredConnector) -> ConnectorRow {
         let mut workers = self.workers.remove(&stored.name).unwrap_or_default();
         workers.sort_by_key(|worker| worker.index);
-        let dead_letters = self.queued.remove(&dead_letters_id(&stored.name)).unwrap_or_default();
+        let dead_letters = self.queued.remove(&dead_letters_id(&stored.name)).unwrap_or_default().messages;
         // A worker that is moving has no node, and one that was removed can still have a queue, so the shards come first.
         let mut lags: BTreeMap<&str, u64> =
             workers.iter().map(|worker| (worker.client_id.as_str(), worker.lag_messages)).collect();
         let first = client_id(&stored.name, 0);
         let stored_lags = self.queued.range(first.clone()..).take_while(|(id, _)| id.starts_with(&first));
         let own = stored_lags.filter(|(id, _)| connector_of(id) == Some(&stored.name));
-        lags.extend(own.map(|(id, queued)| (id.as_str(), *queued)));
+        lags.extend(own.map(|(id, queued)| (id.as_str(), queued.messages)));
+        let stream = stored.stream.as_ref().map(|settings| {
+            let reported = workers.iter().find_map(|worker| worker.stream).unwrap_or_default();
+            let usage = self.queued.get(&first).map_or(reported, |&QueueSize { messages, bytes }| {
+                StreamUsage { messages, bytes, oldest_ms: reported.oldest_ms.filter(|_| messages > 0) }
+            });
+            streams::status(settings, usage, self.now_ms)
+        });
         ConnectorRow {
             state: state(&stored, &workers),
-            lag_messages: lags.values().sum(),
+            lag_messages: if stream.is_some() { 0 } else { lags.values().sum() },
+            stream,
             dead_letters,
             not_queued: self.drops.iter().filter_map(|counts| counts.get(&stored.name)).sum(),
             name: stored.name,
@@ -201,8 +217,12 @@ fn state(stored: &StoredConnector, workers: &[ConnectorWorker]) -> ConnectorStat
     (0..stored.workers).map(of_worker).max().unwrap_or(ConnectorState::Starting)
 }
 
-/// Reads the queue lengths of the connectors whose names start with `prefix`.
-async fn queue_lengths(local: &Arc<Local>, prefix: &str, coverage: &mut Coverage) -> BTreeMap<String, u64> {
+/// Reads the queue sizes of the connectors whose names start with `prefix`.
+async fn queue_sizes(
+    local: &Arc<Local>,
+    prefix: &str,
+    coverage: &mut Coverage,
+) -> BTreeMap<String, QueueSize> {
     let mut scan = ScanClients {
         contains: None,
         prefix: format!("{CONNECTOR_PREFIX}{prefix}"),
@@ -216,13 +236,18 @@ async fn queue_lengths(local: &Arc<Local>, prefix: &str, coverage: &mut Coverage
         after: None,
         limits: Limits::for_page(MAX_PAGE_SIZE as usize),
     };
-    let mut lengths = BTreeMap::new();
+    let mut sizes = BTreeMap::new();
     loop {
         let run = read_run(local, scan.clone(), coverage).await;
         scan.after = run.horizon();
-        lengths.extend(run.items.into_iter().map(|session| (session.id, session.queued_messages)));
+        for session in run.items {
+            sizes.insert(
+                session.id,
+                QueueSize { messages: session.queued_messages, bytes: session.queued_bytes },
+            );
+        }
         if scan.after.is_none() {
-            return lengths;
+            return sizes;
         }
     }
 }
@@ -241,6 +266,7 @@ mod tests {
             type_name: "postgres".into(),
             document: serde_json::Map::new(),
             workers,
+            stream: None,
             paused_reason: None,
             changed_ms: 1,
             missing_files: Vec::new(),
@@ -279,7 +305,11 @@ mod tests {
         let queued = [("db", 10), ("db-2", 5_000), ("db/2", 100), ("db/dead-letters", 9), ("dba", 7_000)];
         let mut activity = Activity {
             workers: [("db".into(), vec![worker(0, Running), worker(1, Running)])].into(),
-            queued: queued.map(|(name, length)| (format!("{CONNECTOR_PREFIX}{name}"), length)).into(),
+            queued: queued
+                .map(|(name, messages)| {
+                    (format!("{CONNECTOR_PREFIX}{name}"), QueueSize { messages, bytes: 0 })
+                })
+                .into(),
             ..Activity::default()
         };
         assert_eq!(activity.row(stored(3)).lag_messages, 111);

@@ -90,6 +90,7 @@ fn cause(cause: zwerm_broker::EventCause) -> EventCause {
         Recorded::Dropped(DropReason::Expired) => EventCause::MessageExpired,
         Recorded::Dropped(DropReason::TooLarge) => EventCause::MessageTooLarge,
         Recorded::Dropped(DropReason::Unencodable) => EventCause::MessageUnencodable,
+        Recorded::Dropped(DropReason::StreamGap) => EventCause::StreamGap,
         Recorded::Other => EventCause::Other,
     }
 }

@@ -59,9 +59,11 @@ pub(crate) async fn operate(
             MissingReason::Down => ControlError::Unavailable(format!(
                 "{name} is down; start it, or remove it with `zwerm ctl node remove`"
             )),
-            MissingReason::Unreachable | MissingReason::Busy => ControlError::Unavailable(format!(
-                "{name} did not respond, so the outcome is unknown; check `zwerm status`, and retry"
-            )),
+            MissingReason::Unreachable | MissingReason::Busy | MissingReason::Retention => {
+                ControlError::Unavailable(format!(
+                    "{name} did not respond, so the outcome is unknown; check `zwerm status`, and retry"
+                ))
+            }
         }
     })?
 }

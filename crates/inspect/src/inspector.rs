@@ -12,9 +12,9 @@ use zwerm_api_types::{
     ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest, ConnectorTestRequest, DeadLetterQuery,
     DelayedMessage, DelayedQuery, DeletedRetained, Disconnected, Explanation, History, HistoryQuery,
     LogLevelChange, NewMessage, NodeDenial, NodeId, NodeLogLevel, Page, PastAlarm, Published, QueueAction,
-    QueueQuery, QueuedMessage, RemovedSubscription, RetainedMessage, RetainedMessageQuery, RetainedQuery,
-    RetainedRow, RetainedTreeQuery, Status, Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel,
-    TraceQuery, WhyQuery,
+    QueueQuery, QueuedMessage, RemovedSubscription, ReplayRequest, ReplayStep, RetainedMessage,
+    RetainedMessageQuery, RetainedQuery, RetainedRow, RetainedTreeQuery, Status, StreamMessage, StreamQuery,
+    Subscription, SubscriptionsQuery, Top, TopQuery, TopicLevel, TraceQuery, WhyQuery,
 };
 
 use crate::connectors::changes::{self, control_error};
@@ -22,7 +22,7 @@ use crate::local::Local;
 use crate::{
     access_caches, actions, clients, connection_counts, connectors, crl_versions, delayed, denials, events,
     forwarding, log_level, nodes, publish, purge, queue, retained, retained_message, retained_tree, serve,
-    subscriptions, top, trace, unsubscribe, why,
+    streams, subscriptions, top, trace, unsubscribe, why,
 };
 
 /// Inspects the whole cluster from this node, and answers the queries of the other nodes.
@@ -171,6 +171,10 @@ impl ClusterConnectors for Inspector {
         self.0.connectors.definition(name).is_some()
     }
 
+    fn is_stream(&self, name: &str) -> bool {
+        self.0.cluster().control.state().connectors().stream(name).is_some()
+    }
+
     fn list(&self) -> ControlFuture<'_, Page<ConnectorRow>> {
         Box::pin(connectors::list(&self.0))
     }
@@ -209,6 +213,16 @@ impl ClusterConnectors for Inspector {
     fn act_on_queue(&self, name: String, action: QueueAction) -> ControlFuture<'_, u64> {
         Box::pin(async move {
             self.0.connectors.act_on_queue(&name, action).await.map_err(|error| control_error(&error))
+        })
+    }
+
+    fn messages(&self, name: String, query: StreamQuery) -> ControlFuture<'_, Page<StreamMessage>> {
+        Box::pin(streams::messages(&self.0, name, query))
+    }
+
+    fn replay(&self, name: String, request: ReplayRequest) -> ControlFuture<'_, ReplayStep> {
+        Box::pin(async move {
+            self.0.connectors.replay(&name, &request).await.map_err(|error| control_error(&error))
         })
     }
 

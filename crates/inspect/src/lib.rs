@@ -37,6 +37,7 @@ mod retained_tree;
 mod run;
 mod serve;
 mod stored_queue;
+mod streams;
 mod subscriptions;
 mod top;
 mod topics;

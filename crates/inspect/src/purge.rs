@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use zwerm_admin::ControlError;
+use zwerm_api_types::connector_of;
 use zwerm_cluster::{LevelTooLow, ShardError};
 use zwerm_state_machine::level::STORAGE_FAULTS;
 use zwerm_state_machine::limits::MAX_TRIMMED;
@@ -14,6 +15,7 @@ use zwerm_state_machine::records::shard_reply::Reply;
 
 use crate::local::Local;
 use crate::registry::lookup;
+use crate::streams;
 
 const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,6 +29,10 @@ pub(crate) async fn purge(local: &Arc<Local>, id: String, is_confirmed: bool) ->
     }
     if !is_confirmed {
         return Ok(client.queued_messages);
+    }
+    // The route admits no other connector.
+    if let Some(stream) = connector_of(&id) {
+        return streams::purge(local, stream).await;
     }
     LevelTooLow::check(&local.cluster().control.state(), STORAGE_FAULTS)
         .map_err(|error| ControlError::Refused(format!("cannot purge a queue yet: {error}")))?;

@@ -85,7 +85,7 @@ impl EncodedMessage {
     }
 }
 
-fn properties(stored: records::Properties) -> Properties {
+pub(crate) fn properties(stored: records::Properties) -> Properties {
     let user = stored.user.into_iter().map(|pair| UserProperty { name: pair.name, value: pair.value });
     Properties {
         content_type: stored.content_type,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use zwerm_api_types::{DeadLetter, QueuedMessage};
-use zwerm_connector_runtime::moved_id;
 use zwerm_state_machine::Queued;
 use zwerm_state_machine::records::Message;
 
@@ -79,7 +78,7 @@ fn describe_message(position: u64, qos: u8, message: &Message, shown_bytes: Opti
         payload: shown_bytes.map(|shown| describe(&message.payload, message.payload.len(), shown)),
         dead_letter: message.moved.as_ref().filter(|moved| !moved.reason.is_empty()).map(|moved| {
             DeadLetter {
-                id: moved_id(moved).to_string(),
+                id: moved.id().to_string(),
                 at_ms: moved.rejected_ms,
                 reason: moved.reason.clone(),
                 detail: moved.detail.clone(),

@@ -188,7 +188,7 @@ impl App {
         let drainer = Arc::new(Drainer::new(broker.clone(), gateway.accept_gate(), config.node.drain_rate));
         let storage = StorageView::new(&config, stores, sync_timers, cluster.clone(), space.readings());
         spawn_reloader(&gateway, &peers, policy, keys, hangups, &tasks);
-        let connectors = connectors::start(&config, &broker, &tasks);
+        let connectors = connectors::start(&config, memory, &broker, &tasks);
         let view = Arc::new(View::new(
             &identity,
             &config,

@@ -5,13 +5,21 @@ use std::path::PathBuf;
 use zwerm_broker::Broker;
 use zwerm_cluster::Tasks;
 use zwerm_config::Config;
-use zwerm_connector_runtime::{Connectors, Secrets, Settings};
+use zwerm_connector_runtime::{Capacity, Connectors, Secrets, Settings};
+
+use crate::space::volume_size;
 
 /// Runs connectors until `tasks` stop.
-pub(crate) fn start(config: &Config, broker: &Broker, tasks: &Tasks) -> Connectors {
+pub(crate) fn start(
+    config: &Config,
+    memory_bytes: Option<u64>,
+    broker: &Broker,
+    tasks: &Tasks,
+) -> Connectors {
     let settings = Settings {
         secrets: Secrets::new(&config.connectors.secrets_dir).protecting(own_secrets(config)),
         max_message_bytes: crate::settings::max_packet_size(&config.mqtt) as usize,
+        capacity: Capacity { memory_bytes, volume_bytes: volume_size(&config.node.data_dir) },
     };
     Connectors::start(broker, settings, tasks)
 }

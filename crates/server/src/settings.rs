@@ -124,6 +124,7 @@ pub(crate) fn broker(config: &Config) -> zwerm_broker::Config {
                 zwerm_config::QueueFull::DropNewest => QueueFull::DropNewest,
             },
         },
+        stream_readers: config.limits.stream_readers,
         validate_payload_format: mqtt.validate_payload_format,
         include_mount_point: config.auth.include_mount_point,
         queue_qos0: mqtt.queue_qos0,

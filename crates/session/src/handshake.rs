@@ -226,6 +226,8 @@ fn negotiate(connect: &Connect, limits: &Limits) -> Client {
         keep_alive: overridden.unwrap_or(connect.keep_alive),
         server_keep_alive: overridden,
         maximum_packet_size: connect.properties.maximum_packet_size,
+        accepts_reason_strings: connect.protocol == Protocol::V5
+            && connect.properties.request_problem_information != Some(false),
         ..Client::default()
     }
 }

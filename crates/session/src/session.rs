@@ -94,6 +94,7 @@ pub(crate) struct Client {
     /// The session expiry that the client requested, in seconds.
     pub(crate) requested_expiry: u32,
     pub(crate) maximum_packet_size: Option<NonZeroU32>,
+    pub(crate) accepts_reason_strings: bool,
 }
 
 impl Session {
@@ -247,6 +248,12 @@ impl Session {
     #[must_use]
     pub fn client_maximum_packet_size(&self) -> Option<u32> {
         self.client.maximum_packet_size.map(NonZeroU32::get)
+    }
+
+    /// Returns whether acknowledgements may have a Reason String (section 3.1.2.11.7).
+    #[must_use]
+    pub fn accepts_reason_strings(&self) -> bool {
+        self.client.accepts_reason_strings
     }
 
     /// Returns how the connection ended, once [`Output::Close`] has been emitted.

@@ -45,7 +45,7 @@ pub use overflows::{Overflow, Overflows};
 pub use pending_claims::ClaimGuard;
 pub use pin::Pin;
 pub use proposal_queue::{ShardClient, ShardCounters, ShardError};
-pub use queue::{MessageStore, QueueReader, QueueServer, QueuedMessage, Queues, RemoteQueues};
+pub use queue::{Fence, MessageStore, QueueReader, QueueServer, QueuedMessage, Queues, RemoteQueues};
 pub use read_index::{CaughtUp, ReadIndex, ReadIndexClient, ReadQueue};
 pub use reconcile::ReplicaReconciler;
 pub use replica::ShardView;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tracing::warn;
-use zwerm_state_machine::Shard;
+use zwerm_state_machine::{Session, Shard};
 
 use crate::proposal_queue::ShardCounters;
 
@@ -45,6 +45,10 @@ impl LossReporter {
     pub(crate) fn overflowed(&mut self, client: &str, state: &Shard, now_ms: u64) {
         let shard = self.shard;
         match self.window.admit(client, now_ms) {
+            Verdict::Log if state.session(client).is_some_and(Session::is_stream) => warn!(
+                client,
+                shard, "a stream did not store a message that is larger than its max_bytes; raise that limit"
+            ),
             Verdict::Log => {
                 let session = state.session(client);
                 warn!(

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use tokio::sync::Semaphore;
 use zwerm_control::{Groups, NodeContext, group_of};
 
 use crate::replica::ShardView;
+
+/// The number of disk reads that the readers of streams may have in progress on one node.
+const MAX_STREAM_LOADS: usize = 2;
 
 /// The replicas of this node, by shard.
 #[derive(Debug)]
@@ -14,13 +18,19 @@ pub struct Replicas {
     context: NodeContext,
     groups: Arc<Groups>,
     views: ArcSwap<BTreeMap<u32, Arc<ShardView>>>,
+    pub(crate) stream_loads: Arc<Semaphore>,
 }
 
 impl Replicas {
     /// Creates an empty registry.
     #[must_use]
     pub fn new(context: NodeContext, groups: Arc<Groups>) -> Self {
-        Self { context, groups, views: ArcSwap::default() }
+        Self {
+            context,
+            groups,
+            views: ArcSwap::default(),
+            stream_loads: Arc::new(Semaphore::new(MAX_STREAM_LOADS)),
+        }
     }
 
     /// Returns the local replica of a shard, if there is one.

@@ -18,7 +18,7 @@ use crate::records::control_record::Record;
 use crate::records::set_connector::Change;
 use crate::records::{
     Connector, ConnectorCleanup, ConnectorReport, ConnectorsHead, PauseConnector, PutConnector, Refusal,
-    SaveCheckpoint, SetConnector, WorkerReady,
+    SaveCheckpoint, SetConnector, StreamSettings, WorkerReady,
 };
 
 /// Why the connectors of a restored cluster are paused.
@@ -77,6 +77,12 @@ impl Connectors {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<Connector>> {
         self.records.get(name).filter(|connector| !connector.is_deleted())
+    }
+
+    /// Returns the settings of the stream with this name.
+    #[must_use]
+    pub fn stream(&self, name: &str) -> Option<&StreamSettings> {
+        self.get(name)?.stream.as_ref()
     }
 
     /// Returns the connector with this name, deleted or not, if it has sessions that must be deleted.
@@ -146,6 +152,8 @@ impl Connectors {
         }
         let summary = match self.get(name) {
             Some(old) if old.document == put.document => return Ok(None),
+            // Another type would consume the history of a stream, and a stream would strand the queue of another type.
+            Some(old) if old.stream.is_some() != put.stream.is_some() => return Err(Refusal::Invalid),
             Some(_) => "changed",
             None if self.iter().count() >= MAX_CONNECTORS || self.records.len() >= 2 * MAX_CONNECTORS => {
                 return Err(Refusal::Limit);
@@ -159,6 +167,7 @@ impl Connectors {
         name.clone_into(&mut connector.name);
         connector.document.clone_from(&put.document);
         connector.workers = put.workers;
+        connector.stream.clone_from(&put.stream);
         connector.changed_ms = now_ms;
         connector.ready.resize(connector.ready.len().max(put.workers as usize), 0);
         if put.workers > 1 && connector.share == 0 {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use smallvec::SmallVec;
 use zwerm_routing::stable_id;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
@@ -122,6 +123,10 @@ impl Shard {
         }
         let number = self.target_session(deliver, group.as_ref())?;
         let Some(session) = self.sessions.get(&number) else { return Err(Refusal::NoSession) };
+        // The IDs and times of a stream follow from its positions, which a message with its own would break.
+        if message.moved.is_some() && session.is_stream() {
+            return Err(Refusal::Invalid);
+        }
         // A worker's queue keeps room for new messages, each of which would otherwise displace an old one.
         if let Some(moved) = &message.moved
             && (session.is_full(message::size(message))
@@ -215,11 +220,19 @@ impl Shard {
         } else {
             let is_connected =
                 |client: &str| self.clients.get(client).is_some_and(|entry| entry.owner.connected);
-            session.offer(fanout.number, fanout.bytes, delivery_options, is_connected)
+            // A stream is always full, so its limit must also cover the publisher's client ID and user name.
+            let bytes = if session.is_stream() { fanout.message.encoded_len() as u32 } else { fanout.bytes };
+            session.offer(fanout.number, bytes, delivery_options, is_connected)
         };
         self.queued.add(session.queue.usage());
         let dropped = offered.dropped.len() as u32 + u32::from(!offered.queued);
-        if dropped > 0 {
+        if dropped > 0 && session.is_stream() {
+            // Rolling over loses nothing that was promised, but a message that is too large is lost.
+            if !offered.queued {
+                self.drop_counts.add(number, 1);
+                self.overflowed.push(session.client().clone());
+            }
+        } else if dropped > 0 {
             fanout.outcome.dropped += dropped;
             self.drop_counts.add(number, dropped.into());
             self.overflowed.push(session.client().clone());

@@ -79,7 +79,8 @@ pub const FEATURES: &[(Level, &str)] = &[
          `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`; what a bridge \
          remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`; properties in the size of queued \
          messages: `Properties.is_counted`; the limit `max_tenant_connections` in `AccessRole.limits`; changes by an \
-         administrator: `ShardCommand.unsubscribe_offline`, `CancelDelayed`",
+         administrator: `ShardCommand.unsubscribe_offline`, `CancelDelayed`; streams: `StreamSettings`, \
+         `QueueFull.ROLL_OVER`, `TrimStream`, `ListQueued.with_details`, `DeliverRequest.session`",
     ),
 ];
 
@@ -199,6 +200,8 @@ pub const COUNTED_PROPERTIES: Level = 6;
 pub const TENANT_LIMIT: Level = 6;
 /// The level at which an administrator can remove a subscription of an offline session, and cancel delayed messages.
 pub const ADMIN_REMOVALS: Level = 6;
+/// The level at which a connector can be a stream.
+pub const STREAMS: Level = 6;
 
 /// The default replication factor of shards.
 pub const DEFAULT_REPLICAS: u32 = 3;
@@ -286,6 +289,9 @@ impl ControlCommand {
             {
                 CHECKPOINTS
             }
+            Command::SetConnector(set) if matches!(&set.change, Some(set_connector::Change::Put(put)) if put.stream.is_some()) => {
+                STREAMS
+            }
             Command::SetConnector(_) => CONNECTORS,
             Command::Join(join) if join.rebuild => STORAGE_FAULTS,
             Command::NodeUp(up) if up.node.as_ref().is_some_and(|node| node.damaged || node.full) => {
@@ -347,6 +353,11 @@ impl ShardBatch {
                 Some(ADMIN_REMOVALS)
             }
             shard_command::Command::CheckOutbox(_) => Some(DATED_CLAIMS),
+            shard_command::Command::Claim(claim) if claim.queue.is_some_and(|limit| limit.is_stream()) => {
+                Some(STREAMS)
+            }
+            shard_command::Command::ListQueued(list) if list.with_details => Some(STREAMS),
+            shard_command::Command::TrimStream(_) => Some(STREAMS),
             shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })
             | shard_command::Command::Delay(Delay { incarnation: 1.., .. }) => Some(FENCED_MESSAGES),
             shard_command::Command::OutboxProgress(_) => Some(OUTBOX_PROGRESS),

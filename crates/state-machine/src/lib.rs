@@ -59,6 +59,8 @@ mod shard;
 mod shard_snapshot;
 mod snapshot;
 mod stale_claims;
+mod stream;
+mod stream_start;
 mod superseded;
 mod suspension;
 mod timers;
@@ -72,14 +74,15 @@ pub use credentials::{Credentials, TokenNameError, check_token_name};
 pub use effects::Effects;
 pub use entry::Entry;
 pub use membership::is_hosted_by;
-pub use message_ids::message_id_prefix;
+pub use message_ids::{MessageId, QueueIds, message_id_prefix};
 pub use outbox::{OutboxEntry, PickLocation, Picked, Target};
 pub use reseed::DroppedMessages;
 pub use retained_entry::RetainedEntry;
 pub use routes::{RouteDifference, Routes, ShardRoute};
-pub use session::{Options, Queued, Session};
+pub use session::{Options, QueueUsage, Queued, Session};
 pub use shard::Shard;
 pub use snapshot::SnapshotError;
+pub use stream_start::{InvalidStart, StreamStart, format_time};
 
 /// The messages of `proto/records.proto`, as prost generates them.
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code; its comments are in the proto")]

@@ -96,7 +96,7 @@ pub const MAX_DROPPED: usize = 1024;
 /// The maximum number of messages of ended sessions that one command releases. The next tick continues.
 pub const MAX_RECLAIMED: usize = 10_000;
 
-/// The maximum number of messages that one `Trim` command drops.
+/// The maximum number of messages that one `Trim` or `TrimStream` command drops.
 pub const MAX_TRIMMED: u64 = 10_000;
 
 /// The maximum number of messages that one `Reassign` command moves.
@@ -130,3 +130,6 @@ pub const OUTBOX_WINDOW: u64 = 1024;
 
 /// The maximum number of queue positions that one command lists or removes.
 pub const MAX_LISTED: usize = 256;
+
+/// The maximum number of subscriptions of a session whose details are listed.
+pub const MAX_LISTED_SUBSCRIPTIONS: usize = 4_096;

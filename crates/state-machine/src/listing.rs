@@ -32,13 +32,14 @@ impl Shard {
         self.retained.iter_from(from).filter(move |(_, entry)| !entry.is_expired(now_ms))
     }
 
-    /// Returns up to `count` sessions that have queued messages, those with the most first. It stops as soon as all
-    /// queued messages of the shard are accounted for.
+    /// Returns up to `count` sessions that have queued messages, those with the most first, except for streams. It
+    /// stops as soon as all queued messages of the shard are accounted for.
     #[must_use]
     pub fn longest_queues(&self, count: usize) -> Vec<&Session> {
         let mut longest = Vec::<&Session>::new();
-        let mut unseen = self.queued_messages();
-        let mut sessions = self.sessions.values().filter(|session| session.queued_messages() > 0);
+        let mut unseen = self.backlog().messages;
+        let mut sessions =
+            self.sessions.values().filter(|session| session.queued_messages() > 0 && !session.is_stream());
         while unseen > 0
             && let Some(session) = sessions.next()
         {

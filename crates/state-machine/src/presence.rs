@@ -148,8 +148,7 @@ impl Event<'_> {
             Details::Subscribed { .. } => EventKind::Subscribed,
             Details::Unsubscribed { .. } => EventKind::Unsubscribed,
         };
-        let time = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let time = format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX));
+        let time = crate::format_time(at_ms);
         let payload = Payload { event: kind.name(), client, node, time, epoch, details };
         Message {
             topic: format!("{EVENTS_PREFIX}{}/{}", kind.name(), topic_level(client)),

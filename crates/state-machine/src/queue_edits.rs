@@ -3,22 +3,36 @@
 use std::sync::Arc;
 
 use crate::Shard;
-use crate::limits::MAX_LISTED;
+use crate::limits::{MAX_LISTED, MAX_LISTED_SUBSCRIPTIONS};
 use crate::outcome::Outcome;
 use crate::records::shard_reply::Reply;
-use crate::records::{ListQueued, QueueListing, Refusal, RemoveQueued, Trimmed};
+use crate::records::{ListQueued, QueueDetails, QueueListing, Refusal, RemoveQueued, Trimmed};
 
 impl Shard {
-    pub(crate) fn list_queued(&self, list: &ListQueued) -> Outcome {
+    /// Answers the command, which changes nothing.
+    ///
+    /// # Errors
+    /// Fails if there is no such session, or if it has too many subscriptions for its details to be listed.
+    pub fn list_queued(&self, list: &ListQueued) -> Result<QueueListing, Refusal> {
         let session = self.session(&list.client_id).ok_or(Refusal::NoSession)?;
         let queued = session.queue.queued(list.after).take(MAX_LISTED);
-        Ok(Reply::QueueListing(QueueListing {
+        if list.with_details && session.subscription_count() > MAX_LISTED_SUBSCRIPTIONS {
+            return Err(Refusal::Limit);
+        }
+        let details = list.with_details.then(|| QueueDetails {
+            messages: session.queued_messages(),
+            bytes: session.queued_bytes(),
+            limit: Some(session.limit()),
+            subscriptions: session.subscriptions().map(|(filter, options)| options.record(filter)).collect(),
+        });
+        Ok(QueueListing {
             session: session.number(),
             owner: self.owner(&list.client_id).map(|entry| entry.owner),
             positions: queued.map(|queued| queued.position).collect(),
             last_position: session.last_position(),
             kept_ids: self.kept_ids(session.number()),
-        }))
+            details,
+        })
     }
 
     pub(crate) fn remove_queued(&mut self, remove: &RemoveQueued) -> Outcome {

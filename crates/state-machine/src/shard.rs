@@ -137,7 +137,8 @@ impl Shard {
             Some(Command::Reassign(reassign)) => self.reassign(reassign),
             Some(Command::Disown(disown)) => self.disown(disown),
             Some(Command::LimitExpiry(limit)) => self.limit_expiry(limit, now_ms),
-            Some(Command::ListQueued(list)) => self.list_queued(list),
+            Some(Command::ListQueued(list)) => self.list_queued(list).map(Reply::QueueListing),
+            Some(Command::TrimStream(trim)) => self.trim_stream(trim),
             Some(Command::RemoveQueued(remove)) => self.remove_queued(remove),
             Some(Command::CountDrops(count)) => self.count_drops(count),
         };

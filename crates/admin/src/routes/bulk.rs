@@ -7,7 +7,7 @@ use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use zwerm_api_types::{
     BulkResult, ClientProtocol, ClientsQuery, DelayedQuery, DeleteClientRequest, NewMessage, Page,
-    RetainedQuery,
+    RetainedQuery, connector_of,
 };
 
 use super::call::{Call, Reply};
@@ -232,16 +232,20 @@ pub(super) async fn delete_matching_retained(call: &mut Call) -> Reply<BulkResul
 }
 
 /// Deletes all queued messages of a persistent session, and keeps its subscriptions.
+///
+/// The client ID `$connector/NAME` empties the stream with that name.
 #[utoipa::path(post, path = "/api/v1/clients/{id}/queue/purge", params(IdInPath, IdInQuery, Confirm), responses(
     (status = 200, description = "The number of messages that were, or would be, deleted.", body = BulkResult),
     (status = 404, description = "No client with this ID is connected or has a session."),
-    (status = 409, description = "The session is not persistent, or belongs to a connector."),
+    (status = 409, description = "The session is not persistent, or belongs to a connector that is not a stream."),
 ))]
 pub(super) async fn purge_queue(call: &mut Call) -> Reply<BulkResult> {
     let (id, mut query) = client_id(call)?;
     let confirmed = take_confirmation(call, &mut query)?;
     query.expect_empty()?;
-    reject_connector_id(&id, "purged")?;
+    if !connector_of(&id).is_some_and(|name| call.node().connectors.is_stream(name)) {
+        reject_connector_id(&id, "purged")?;
+    }
     let count = call.node().cluster.purge_queue(id, confirmed).await?;
     Ok(Json(BulkResult { count, confirmed, ..BulkResult::default() }))
 }

@@ -1,4 +1,4 @@
-//! The routes that show, define, pause, test and delete connectors, and manage their dead letters.
+//! The routes that show, define, pause, test and delete connectors, manage their dead letters, and read streams.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -6,8 +6,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use zwerm_api_types::{
     AffectedMessages, ApiRole, ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest,
-    ConnectorTestRequest, DeadLetterQuery, DeadLetterRange, Page, QueueAction, QueuedMessage, SkipRequest,
-    connector_of,
+    ConnectorTestRequest, DeadLetterQuery, DeadLetterRange, Page, QueueAction, QueuedMessage, ReplayRequest,
+    ReplayStep, SkipRequest, StreamMessage, StreamQuery, connector_of,
 };
 
 use super::call::{Call, Reply};
@@ -187,6 +187,37 @@ pub(super) async fn drop_dead_letters(call: &mut Call) -> Reply<AffectedMessages
 ))]
 pub(super) async fn skip_message(call: &mut Call) -> Reply<AffectedMessages> {
     act_on_queue(call, QueueAction::Skip).await
+}
+
+/// Lists the messages of a stream, oldest first.
+///
+/// If its limits have removed messages of the requested period, `missing` says so with the reason `retention`.
+#[utoipa::path(get, path = "/api/v1/connectors/{name}/messages", params(NameInPath, StreamQuery), responses(
+    (status = 200, description = "One page of messages.", body = Page<StreamMessage>),
+    (status = 400, description = "A parameter is invalid, or a message ID does not belong to the stream."),
+    (status = 404, description = "There is no stream with this name."),
+))]
+pub(super) async fn list_stream_messages(call: &Call) -> Reply<Page<StreamMessage>> {
+    Ok(Json(call.node().connectors.messages(call.path_parameter()?, call.query()?).await?))
+}
+
+/// Copies messages from a stream into the queue of a persistent session or a connector.
+///
+/// Only the messages that match the target's subscriptions are copied, with QoS 1 at most and without the RETAIN flag. One
+/// request works for about a second. Repeat it with `last` as `from` and `end` as `until`, until `remaining` is 0.
+#[utoipa::path(post, path = "/api/v1/connectors/{name}/replay", params(NameInPath), request_body = ReplayRequest, responses(
+    (status = 200, description = "What this step has copied or counted.", body = ReplayStep),
+    (status = 400, description = "A parameter is invalid, or a message ID does not belong to the stream."),
+    (status = 404, description = "There is no stream with this name."),
+    (status = 409, description = "The target has no persistent session or no subscriptions, or a message exceeds its queue."),
+))]
+pub(super) async fn replay_stream(call: &mut Call) -> Reply<ReplayStep> {
+    let name = connector_name(call)?;
+    let request: ReplayRequest = call.json()?;
+    let target = request.to_client.as_ref().or(request.to_connector.as_ref()).map_or("", String::as_str);
+    let counting = if request.confirm { "" } else { ", only counted" };
+    call.object = Some(format!("{name} from {} to {target}{counting}", request.from));
+    Ok(Json(call.node().connectors.replay(name, request).await?))
 }
 
 async fn act_on_queue<T: DeserializeOwned>(

@@ -157,7 +157,9 @@ routes! {
     POST   "/api/v1/connectors/{name}/resume" Operate CHANGE  connectors::resume_connector;
     POST   "/api/v1/connectors/{name}/test"   Operate CHANGE  connectors::test_connector;
     POST   "/api/v1/connectors/{name}/skip"   Operate CHANGE  connectors::skip_message;
+    POST   "/api/v1/connectors/{name}/replay" Operate CHANGE  connectors::replay_stream;
 
+    GET    "/api/v1/connectors/{name}/messages"           View    NONE   connectors::list_stream_messages;
     GET    "/api/v1/connectors/{name}/dead-letters"       View    NONE   connectors::list_dead_letters;
     POST   "/api/v1/connectors/{name}/dead-letters/retry" Operate CHANGE connectors::retry_dead_letters;
     POST   "/api/v1/connectors/{name}/dead-letters/drop"  Operate CHANGE connectors::drop_dead_letters;

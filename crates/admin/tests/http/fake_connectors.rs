@@ -53,6 +53,10 @@ impl ClusterConnectors for FakeConnectors {
         name == "spare"
     }
 
+    fn is_stream(&self, name: &str) -> bool {
+        name == "orders"
+    }
+
     fn list(&self) -> ControlFuture<'_, Page<ConnectorRow>> {
         self.reply("spare", (), json!(Page::whole(vec![row()], Vec::new())))
     }
@@ -88,6 +92,18 @@ impl ClusterConnectors for FakeConnectors {
 
     fn act_on_queue(&self, name: String, action: QueueAction) -> ControlFuture<'_, u64> {
         self.reply(&name, action, json!(1))
+    }
+
+    fn messages(&self, name: String, query: StreamQuery) -> ControlFuture<'_, Page<StreamMessage>> {
+        let message = json!({
+            "id": "i", "received_ms": 1, "topic": "a", "qos": 1, "retain": false, "size": 2, "publisher": "valve",
+            "payload": { "text": "on", "truncated": false }, "properties": {},
+        });
+        self.reply(&name, query, json!(Page::whole(vec![message], Vec::new())))
+    }
+
+    fn replay(&self, name: String, request: ReplayRequest) -> ControlFuture<'_, ReplayStep> {
+        self.reply(&name, request, json!(ReplayStep::default()))
     }
 
     fn test(&self, name: String, request: ConnectorTestRequest) -> ControlFuture<'_, ConnectorTest> {

@@ -34,6 +34,7 @@ GET    /api/v1/retained/message?topic=a         read
 GET    /api/v1/connectors                       read
 GET    /api/v1/connectors/{name}                read
 GET    /api/v1/connectors/{name}/dead-letters   read
+GET    /api/v1/connectors/{name}/messages       read
 GET    /api/v1/access                           read
 GET    /api/v1/access/users                     read
 GET    /api/v1/access/bans                      read
@@ -58,6 +59,7 @@ POST   /api/v1/socketio/do                      operate  {"emit":"hello"}
 POST   /api/v1/connectors/{name}/pause          operate
 POST   /api/v1/connectors/{name}/resume         operate
 POST   /api/v1/connectors/{name}/skip           operate  {"worker":0}
+POST   /api/v1/connectors/{name}/replay         operate  {"from":"-1h","to_client":"valve"}
 POST   /api/v1/connectors/{name}/dead-letters/retry operate {}
 POST   /api/v1/connectors/{name}/dead-letters/drop  operate {"first":1,"last":2}
 POST   /api/v1/connectors/{name}/test           operate  {"topic":"a"}

@@ -48,6 +48,7 @@ pub(crate) enum Waiter {
     /// A request whose topics must all be decided before it is executed.
     Request,
     Mailbox,
+    /// The queue of a persistent session, or the streams that a clean one reads.
     PersistentQueue,
 }
 

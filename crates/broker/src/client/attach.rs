@@ -16,9 +16,9 @@ use zwerm_access::{ClientAcl, Mount};
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::ACCESS;
 use zwerm_cluster::{ShardError, TakeoverResult};
-use zwerm_state_machine::is_connector;
 use zwerm_state_machine::message::will_record;
 use zwerm_state_machine::records::{self, Claim, Claimed, QueueLimit, Refusal, Release, Subscription};
+use zwerm_state_machine::{CONNECTOR_PREFIX, is_connector};
 use zwerm_wire::{Connect, ConnectProperties, PacketId, Protocol, ReasonCode, Will};
 
 use super::attachment::Attachment;
@@ -412,8 +412,7 @@ impl Claims {
             arrived_ms,
             window: window.map_or(0, |window| window.unfinished().into()),
             qos2_window: window.filter(|_| arrived_ms > 0).map_or(0, |window| window.qos2.into()),
-            queue: may_be_durable
-                .then(|| queue_limit(self.session_queue.within(permissions.limits.as_deref()))),
+            queue: may_be_durable.then(|| self.queue_limit(permissions)),
             user: owner.user,
             ignore_owner: owner.ignore_owner,
             continues: resume_only,
@@ -421,6 +420,14 @@ impl Claims {
         };
         add_claim_details(&mut claim, cluster, connect.protocol, permissions.identity());
         PendingClaim::new(&self.context, claim)
+    }
+
+    /// Returns the limits of a client's queue. A stream has its own instead of the node's.
+    fn queue_limit(&self, permissions: &ClientPermissions) -> QueueLimit {
+        let of_stream =
+            |name| Some(self.context.cluster.control.state().connectors().stream(name)?.queue_limit());
+        let of_stream = permissions.client_id().strip_prefix(CONNECTOR_PREFIX).and_then(of_stream);
+        of_stream.unwrap_or_else(|| queue_limit(self.session_queue.within(permissions.limits.as_deref())))
     }
 
     async fn wait_claimed(

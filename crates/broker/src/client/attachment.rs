@@ -6,6 +6,7 @@
 mod authorization;
 mod mounting;
 mod predecessors;
+mod streams;
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use zwerm_state_machine::records::{Subscription, UnpublishedEntry};
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName, Unsubscribe};
 
 use self::predecessors::Predecessors;
+use self::streams::Streams;
 use super::ack_timer::AckTimer;
 use super::delivery_check::DeliveryCheck;
 use super::permission::{PublishAuthorizer, PublishDecision};
@@ -35,6 +37,7 @@ use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, is_socket};
 use crate::presence::PendingChange;
 use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
+use crate::stream::is_stream_filter;
 use crate::subscribe::Subscribing;
 use crate::trace::Step;
 
@@ -73,6 +76,8 @@ pub struct Attachment {
     /// `None` until the first publish.
     publisher: Option<Box<Publisher>>,
     durable: Option<Box<Durable>>,
+    /// `None` until the client subscribes to a stream.
+    streams: Option<Box<Streams>>,
     /// Limits concurrent replays of retained messages. `None` until the first subscription change.
     replays: Option<Arc<Semaphore>>,
     when_full: WhenFull,
@@ -100,6 +105,7 @@ impl Attachment {
             pipeline: None,
             publisher: None,
             durable,
+            streams: None,
             replays: None,
             when_full,
             wants_qos0_queued,
@@ -604,7 +610,8 @@ impl Attachment {
     }
 
     /// Takes up to `max` deliveries, or none while this node holds no lease. QoS 1 and 2 messages of a persistent
-    /// session come from its queue, and all others from the mailbox. Each source is in order.
+    /// session come from its queue, those of streams from their readers, and all others from the mailbox. Each source is in
+    /// order.
     pub fn take(&mut self, max: usize, into: &mut Vec<Delivery>) {
         if !self.is_serving() {
             return;
@@ -618,26 +625,41 @@ impl Attachment {
             None => context.local.take(mailbox, max, into),
             Some(check) => check.take(max, into),
         };
-        let Some(durable) = &mut self.durable else { return take(max, into) };
+        if self.durable.is_none() && self.streams.is_none() {
+            return take(max, into);
+        }
         // Give each source half of the budget so that neither starves. Either may use what the other leaves.
         let before = into.len();
         take(max.div_ceil(2), into);
         let rules = &*context.local.rules;
-        let may_receive = |topic: &TopicName, later: &[QueuedMessage]| {
+        let may_receive = |topic: &TopicName, later: &mut dyn Iterator<Item = &str>| {
             let allowed = mailbox.permissions().check_receive(topic, rules);
             if allowed.is_none() {
                 disconnect_if_excluded(mailbox, rules);
             }
             match check {
-                Some(check) if allowed == Some(true) => check.may_receive(
-                    Waiter::PersistentQueue,
-                    topic,
-                    later.iter().map(|queued| &*queued.message.topic),
-                ),
+                Some(check) if allowed == Some(true) => {
+                    check.may_receive(Waiter::PersistentQueue, topic, later)
+                }
                 _ => allowed,
             }
         };
         let from_mailbox = into.len();
+        let Some(durable) = &mut self.durable else {
+            if let Some(streams) = &mut self.streams {
+                streams.inbox.take(
+                    &context.cluster,
+                    mailbox,
+                    max - (from_mailbox - before),
+                    may_receive,
+                    into,
+                );
+            }
+            return take(max - (into.len() - before), into);
+        };
+        let may_receive = |topic: &TopicName, later: &[QueuedMessage]| {
+            may_receive(topic, &mut later.iter().map(|queued| &*queued.message.topic))
+        };
         durable.take(max - (into.len() - before), may_receive, into);
         for queued in into.iter().skip(from_mailbox) {
             context
@@ -663,6 +685,9 @@ impl Attachment {
     /// messages have been read (P5). Those follow as deliveries. Nothing happens unless it is polled, concurrently with
     /// other such futures. It may be dropped.
     pub fn subscribe(&mut self, mut subscribe: Subscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
+        if subscribe.filters.iter().any(|entry| is_stream_filter(&entry.filter)) {
+            return self.subscribe_with_streams(subscribe);
+        }
         let mounted = self.mount_subscribe(&mut subscribe);
         // A decision takes time, in which the next SUBSCRIBE must not overtake this one.
         let asks_since = self.permissions().service().map(|_| Instant::now());

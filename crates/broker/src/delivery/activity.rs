@@ -119,6 +119,8 @@ pub enum DropReason {
     TooLarge,
     /// It cannot be encoded as a packet.
     Unencodable,
+    /// It left a stream before the client's reader reached it.
+    StreamGap,
 }
 
 impl DropReason {
@@ -130,6 +132,7 @@ impl DropReason {
             Self::Expired => "expired",
             Self::TooLarge => "too_large",
             Self::Unencodable => "unencodable",
+            Self::StreamGap => "stream_gap",
         }
     }
 
@@ -140,6 +143,9 @@ impl DropReason {
             Self::Expired => "expired: the message expired before it could be sent",
             Self::TooLarge => "too_large: the message exceeds the maximum packet size of the client",
             Self::Unencodable => "unencodable: the message cannot be encoded as a packet",
+            Self::StreamGap => {
+                "stream_gap: messages were removed from a stream before the client had read them"
+            }
         }
     }
 }

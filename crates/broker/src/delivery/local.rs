@@ -31,6 +31,7 @@ use crate::counters::Counters;
 use crate::history::ClientHistory;
 use crate::message::Message;
 use crate::rejections::Rejections;
+use crate::stream::StreamReaders;
 use crate::trace::{Observation, Path, Step, Tracer};
 
 /// The shared state for delivering to the clients of this node.
@@ -44,6 +45,7 @@ pub(crate) struct LocalSessions {
     pub(crate) history: Box<ClientHistory>,
     pub(crate) rejections: Box<Rejections>,
     pub(crate) connector_drops: Box<ConnectorDrops>,
+    pub(crate) stream_readers: Box<StreamReaders>,
     /// Empty until the cluster has started. No client is connected before then.
     lease: OnceLock<Arc<Lease>>,
     overlapping: Overlapping,
@@ -69,6 +71,7 @@ impl LocalSessions {
             history: Box::default(),
             rejections: Box::default(),
             connector_drops: Box::default(),
+            stream_readers: Box::new(StreamReaders::new(config.stream_readers)),
             lease: OnceLock::new(),
             overlapping: config.overlapping,
             strategy: config.shared_strategy,

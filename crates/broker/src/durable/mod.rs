@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tokio::time::Instant;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::{Cluster, QueueReader, QueuedMessage, Tasks};
+use zwerm_cluster::{Cluster, Fence, QueueReader, QueuedMessage, Tasks};
 use zwerm_state_machine::is_connector;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Resumed;
@@ -118,7 +118,7 @@ impl Durable {
         Self {
             owner,
             connector_session: if is_connector(client_id) { number } else { 0 },
-            reader: cluster.queues.open(client_id, epoch, notifier.clone()),
+            reader: cluster.queues.open(client_id, Fence::Owner(epoch), notifier.clone()),
             taken: 0,
             maybe_sent: resumed.maybe_sent,
             window: None,

@@ -170,6 +170,16 @@ impl Message {
         })
     }
 
+    /// Turns a message of a stream into the copy for one reader.
+    pub(crate) fn for_stream_reader(self, topic: TopicName) -> Self {
+        Self { topic, retain: false, ..self }
+    }
+
+    /// Appends a user property to a message that has not been encoded.
+    pub(crate) fn push_user_property(&mut self, name: &'static str, value: ByteString) {
+        self.properties.get_or_insert_default().user.push((ByteString::from_static(name), value));
+    }
+
     /// Returns what the message carries from an earlier queue, for a message from the queue of a connector.
     #[must_use]
     pub fn moved(&self) -> Option<&records::Relocation> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 use zwerm_access::{ClientAcl, Verdict};
-use zwerm_wire::{QoS, ReasonCode, Subscribe, TopicFilter};
+use zwerm_wire::{QoS, ReasonCode, Subscribe, SubscribeFilter, TopicFilter};
 
 use super::exclusive::merge_reasons;
 use super::subscribing::Subscribing;
@@ -43,7 +43,7 @@ impl Subscribing {
                 *rejection = Some(ReasonCode::NotAuthorized);
             }
         }
-        self.apply_limit(&subscribe, &mut rejections);
+        self.apply_limit(&subscribe.filters, &mut rejections);
         let allowed: Vec<bool> = rejections.iter().map(Option::is_none).collect();
         let mut decisions = allowed.iter();
         subscribe.filters.retain(|_| decisions.next() == Some(&true));
@@ -57,13 +57,13 @@ impl Subscribing {
     }
 
     /// Rejects the new filters that exceed the limit of the client's role. Replacing a subscription is always possible.
-    fn apply_limit(&self, subscribe: &Subscribe, rejections: &mut [Option<ReasonCode>]) {
+    pub(super) fn apply_limit(&self, filters: &[SubscribeFilter], rejections: &mut [Option<ReasonCode>]) {
         let limits = self.mailbox.permissions().limits.as_ref();
         let Some(limit) = limits.and_then(|limits| limits.max_subscriptions) else { return };
         let subscriptions = &self.local.subscriptions;
         let free = (limit as usize).saturating_sub(subscriptions.count_of(self.key));
         let mut added = BTreeSet::new();
-        for (filter, rejection) in subscribe.filters.iter().map(|entry| &entry.filter).zip(rejections) {
+        for (filter, rejection) in filters.iter().map(|entry| &entry.filter).zip(rejections) {
             if rejection.is_some()
                 || added.contains(filter.as_str())
                 || subscriptions.is_recorded(filter, self.key)
@@ -85,7 +85,7 @@ impl Subscribing {
         reason
     }
 
-    fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {
+    pub(super) fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {
         let rules = &*self.local.rules;
         let permissions = self.mailbox.permissions();
         if rules.version() == 0 {

@@ -7,6 +7,7 @@ mod exclusive;
 mod replay;
 mod revoked;
 mod service_check;
+mod streams;
 mod subscribing;
 mod sys_values;
 

@@ -101,12 +101,15 @@ impl Subscribing {
         rejections
     }
 
-    /// Forgets the decisions about those of `filters` that the client is not subscribed to.
+    /// Forgets the decisions about those of `filters` that the client neither subscribes to nor reads from a stream.
     pub(super) fn forget_decisions(&self, filters: &[TopicFilter]) {
         let client = self.mailbox.permissions();
         let Some(service) = client.service() else { return };
-        for filter in filters.iter().filter(|filter| !self.local.subscriptions.is_recorded(filter, self.key))
-        {
+        let is_used = |filter| {
+            self.local.subscriptions.is_recorded(filter, self.key)
+                || self.local.stream_readers.uses(self.key, filter)
+        };
+        for filter in filters.iter().filter(|filter| !is_used(*filter)) {
             service.remove_subscription(filter);
             client.invalidate();
         }

@@ -32,6 +32,7 @@ use crate::delivery::{
 use crate::error::AttachError;
 use crate::message::{is_socket, is_sys};
 use crate::publish::{BarrierGuard, BarrierSlot};
+use crate::stream::is_stream_filter;
 
 /// How long a resumed session waits for its QoS 0 routes.
 const QOS_0_ROUTE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ pub(crate) async fn route(
 ) -> Option<Routed> {
     let permit = cluster.routes.permit().await?;
     let send = |interest, connected| permit.set_with_members(filter.clone(), interest, connected);
-    if is_implied(cluster, filter, Destination::Node(cluster.own.id)) {
+    if is_implied(cluster, filter, Destination::Node(cluster.own.id)) || is_stream_filter(filter) {
         // No command is needed, but the reply still waits until every node sees this one as up.
         return Some(send(Interest::NONE, Vec::new()));
     }
@@ -139,7 +140,7 @@ impl Subscribing {
             && self.cluster.control.level() >= QUEUED_QOS0
     }
 
-    fn subscriber(
+    pub(super) fn subscriber(
         &self,
         options: SubscribeOptions,
         subscription_id: Option<std::num::NonZeroU32>,
@@ -340,6 +341,7 @@ impl Subscribing {
         let existed: Vec<bool> = filters.iter().map(remove).collect();
         self.mailbox.cancel_replays(&filters);
         self.forget_decisions(&filters);
+        self.stop_readers(&filters);
         async move {
             let mut existed = existed;
             for (filter, _) in filters.iter().zip(&existed).filter(|(_, existed)| **existed) {

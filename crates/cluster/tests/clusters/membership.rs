@@ -73,7 +73,7 @@ async fn run_session(cluster: Cluster, client_id: String, stop: Arc<AtomicBool>,
         Subscribe { client_id: client_id.clone(), epoch, subscriptions: vec![subscription], replay: false };
     soon("a subscription", cluster.shards.subscribe(subscribe)).await.unwrap();
     let notifier = Notifier::new();
-    let mut reader = cluster.queues.open(&client_id, epoch, notifier.clone());
+    let mut reader = cluster.queues.open(&client_id, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     let mut sent = 0_u64;
     let mut read = 0_u64;
     let mut position = 0;

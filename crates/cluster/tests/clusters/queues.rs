@@ -130,7 +130,8 @@ async fn read_until(
 pub async fn take(world: &Cluster, node: NodeId, epoch: u64, count: usize) -> Vec<QueuedMessage> {
     let notifier = Notifier::new();
     let mut taken = Vec::new();
-    let mut reader = world.cluster(node).queues.open(CLIENT, epoch, notifier.clone());
+    let mut reader =
+        world.cluster(node).queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     read_until(&mut reader, &notifier, &mut taken, count).await;
     taken
 }
@@ -189,13 +190,18 @@ async fn previous_owner_cannot_read_or_acknowledge() {
     for (position, node) in [(1, hosts[0]), (2, others[0])] {
         let old = subscribed(&world, node).await;
         let notifier = Notifier::new();
-        let mut reader = world.cluster(node).queues.open(CLIENT, old, notifier.clone());
+        let mut reader =
+            world.cluster(node).queues.open(CLIENT, zwerm_cluster::Fence::Owner(old), notifier.clone());
         assert_eq!(available(&mut reader), 0);
         let new = claim(&world, hosts[1]).await;
         soon("the previous owner is woken", notifier.wait()).await;
         publish(&world, 1, 0..1).await;
         until("the newer owner reads", || {
-            available(&mut world.cluster(hosts[1]).queues.open(CLIENT, new, Notifier::new())) > 0
+            available(&mut world.cluster(hosts[1]).queues.open(
+                CLIENT,
+                zwerm_cluster::Fence::Owner(new),
+                Notifier::new(),
+            )) > 0
         })
         .await;
         assert_eq!(available(&mut reader), 0);
@@ -314,7 +320,8 @@ async fn broken_stream_resumes_from_another_replica() {
     let epoch = subscribed(&world, reader).await;
     let notifier = Notifier::new();
     let mut taken = Vec::new();
-    let mut queue = world.cluster(reader).queues.open(CLIENT, epoch, notifier.clone());
+    let mut queue =
+        world.cluster(reader).queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     for (round, node) in (0..15).zip(hosts.iter().cycle()) {
         // The reader is waiting for more messages when its stream breaks.
         let waiting = usize::try_from(round * 20).unwrap();

@@ -128,6 +128,16 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     within(
         0,
+        10_000,
+        &key(
+            "stream_readers",
+            |c| &mut c.limits.stream_readers,
+            "The maximum number of MQTT subscriptions that read streams on this node. Each scans its whole stream, \
+             and buffers up to a few MiB. With 0, this node serves none.",
+        ),
+    ),
+    within(
+        0,
         1 << 50,
         &key(
             "memory",

@@ -464,7 +464,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                         .flapping
                         .record_connect(attached.attachment.client_id(), Instant::now().into_std());
                 }
-                self.apply_tenancy(connect, &attached.attachment);
+                self.apply_tenancy(&attached.attachment);
                 self.attachment = Some(attached.attachment);
                 self.log_state = None;
                 self.has_deliveries = true;

@@ -297,7 +297,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     fn subscribe(&mut self, subscribe: Subscribe) {
-        self.note_unmountable(&subscribe);
+        self.note_filters(&subscribe);
         let Some(attachment) = &mut self.attachment else { return };
         let packet_id = subscribe.packet_id;
         let reasons = attachment.subscribe(subscribe);

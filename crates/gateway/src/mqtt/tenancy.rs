@@ -1,28 +1,28 @@
 //! The connection's part of mount points and role limits: it translates the topics of messages, applies the rates and the
-//! packet size, and tells MQTT 5 clients why they were refused.
+//! packet size, and tells MQTT 5 clients why they were refused, also by a stream.
 
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 use zwerm_access::MountError;
-use zwerm_broker::{Admission, Attachment};
+use zwerm_broker::{Admission, Attachment, STREAM_PREFIX, is_stream_filter};
 use zwerm_transport::Link;
-use zwerm_wire::{Connect, Packet, PacketId, Protocol, Publish, ReasonProperties, Subscribe, TopicName};
+use zwerm_wire::{Packet, PacketId, Publish, ReasonProperties, Subscribe, TopicName};
 
 use super::driver::Driver;
 use crate::extension::Extension;
 use crate::limits::rates::RateLimiter;
 
 /// The state of a client with a mount point.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Mounted {
-    /// The refused packets that await their acknowledgement, or `None` if the client accepts no Reason String in those.
-    refused: Option<BTreeMap<PacketId, MountError>>,
+    /// The refused packets that await their acknowledgement.
+    refused: BTreeMap<PacketId, MountError>,
 }
 
 impl<L: Link, E: Extension> Driver<L, E> {
     /// Applies the limits and the mount point of a client before its CONNACK.
-    pub(super) fn apply_tenancy(&mut self, connect: &Connect, attachment: &Attachment) {
+    pub(super) fn apply_tenancy(&mut self, attachment: &Attachment) {
         let mut rate = self.shared.config.client_rate;
         if let Some(limits) = attachment.limits() {
             let max_packet_size = limits.max_packet_size.unwrap_or(u32::MAX);
@@ -34,10 +34,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.cold.get_or_insert_default().rates = Some(rates);
         }
         if attachment.mount().is_some() {
-            let wants_reasons = connect.protocol == Protocol::V5
-                && connect.properties.request_problem_information != Some(false);
-            self.cold.get_or_insert_default().mounted =
-                Some(Box::new(Mounted { refused: wants_reasons.then(BTreeMap::new) }));
+            self.cold.get_or_insert_default().mounted = Some(Box::default());
         }
     }
 
@@ -60,28 +57,43 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     /// Returns the topic of a delivery as a mounted client sees it. There is none for the parent of the mount point, which
-    /// its `#` also matches.
+    /// its `#` also matches. The reader of a stream has removed the mount point itself.
     pub(super) fn unmount(&self, topic: &TopicName) -> Option<TopicName> {
+        if topic.starts_with(STREAM_PREFIX) {
+            return Some(topic.clone());
+        }
         let own = self.attachment.as_ref()?.mount()?.strip(topic)?;
         TopicName::new(topic.as_byte_string().slice_ref(own)).ok()
     }
 
-    /// Remembers why the broker will refuse a filter, if it cannot be mounted.
-    pub(super) fn note_unmountable(&mut self, subscribe: &Subscribe) {
-        if let Some(mount) = self.attachment.as_ref().and_then(Attachment::mount)
-            && let Some(error) = subscribe.filters.iter().find_map(|entry| mount.filter(&entry.filter).err())
+    /// Prepares the Reason String for a SUBSCRIBE with a filter that reads a stream or cannot be mounted.
+    pub(super) fn note_filters(&mut self, subscribe: &Subscribe) {
+        let Some(attachment) = &mut self.attachment else { return };
+        let filters = subscribe.filters.iter().map(|entry| &entry.filter);
+        if filters.clone().any(is_stream_filter) {
+            attachment.limit_stream_packets(self.session.client_maximum_packet_size());
+            // Only the replies of a connection with this state are examined.
+            self.cold.get_or_insert_default();
+        }
+        let mut live = filters.filter(|filter| !is_stream_filter(filter));
+        if let Some(mount) = attachment.mount()
+            && let Some(error) = live.find_map(|filter| mount.filter(filter).err())
             && let Some(refused) = self.refused()
         {
             refused.insert(subscribe.packet_id, error);
         }
     }
 
-    /// Adds a Reason String to the reply to a packet that a mount point or a limit has refused.
+    /// Adds a Reason String to the reply to a packet that a mount point, a limit or a stream has refused.
     #[cold]
     pub(super) fn add_reason_string(&mut self, packet: &mut Packet) {
+        let mut of_stream = None;
         let (packet_id, properties) = match packet {
             Packet::PubAck(ack) | Packet::PubRec(ack) => (ack.packet_id, &mut ack.properties),
-            Packet::SubAck(ack) => (ack.packet_id, &mut ack.properties),
+            Packet::SubAck(ack) => {
+                of_stream = self.attachment.as_mut().and_then(|it| it.take_stream_rejection(ack.packet_id));
+                (ack.packet_id, &mut ack.properties)
+            }
             Packet::ConnAck(connack) => {
                 if let Some(error) = self.cold.as_ref().and_then(|cold| cold.rejection) {
                     connack.properties.reason_string = Some(error.to_string().into());
@@ -90,13 +102,18 @@ impl<L: Link, E: Extension> Driver<L, E> {
             }
             _ => return,
         };
-        if let Some(error) = self.refused().and_then(|refused| refused.remove(&packet_id)) {
-            let reason_string = Some(error.to_string().into());
+        let of_mount = self.refused().and_then(|refused| refused.remove(&packet_id));
+        if let Some(reason) = of_stream
+            .or(of_mount.map(|error| error.to_string()))
+            .filter(|_| self.session.accepts_reason_strings())
+        {
+            let reason_string = Some(reason.into());
             *properties = Some(Box::new(ReasonProperties { reason_string, user: Vec::new() }));
         }
     }
 
     fn refused(&mut self) -> Option<&mut BTreeMap<PacketId, MountError>> {
-        self.cold.as_mut()?.mounted.as_mut()?.refused.as_mut()
+        let wants_reasons = self.session.accepts_reason_strings();
+        Some(&mut self.cold.as_mut()?.mounted.as_mut()?.refused).filter(|_| wants_reasons)
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{ConnectorTest, ConnectorTestRequest, NodeId};
+use zwerm_cluster::StreamError;
 use zwerm_connector_runtime::{ConnectorsError, QueueError};
 
 use crate::local::Local;
@@ -18,14 +19,22 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn control_error(error: &ConnectorsError) -> ControlError {
     let message = error.to_string();
     match error {
-        ConnectorsError::NotFound => ControlError::NotFound(message),
-        ConnectorsError::Invalid(_) => ControlError::Invalid(message),
-        ConnectorsError::Unavailable | ConnectorsError::Incomplete { cause: QueueError::Unavailable, .. } => {
+        ConnectorsError::NotFound | ConnectorsError::Stream(StreamError::NotFound | StreamError::Deleted) => {
+            ControlError::NotFound(message)
+        }
+        ConnectorsError::Invalid(_)
+        | ConnectorsError::Stream(StreamError::UnknownId | StreamError::FutureStart) => {
+            ControlError::Invalid(message)
+        }
+        ConnectorsError::Unavailable
+        | ConnectorsError::Stream(StreamError::Unavailable)
+        | ConnectorsError::Incomplete { cause: QueueError::Unavailable, .. } => {
             ControlError::Unavailable(message)
         }
-        ConnectorsError::TooMany | ConnectorsError::Level(_) | ConnectorsError::Incomplete { .. } => {
-            ControlError::Refused(message)
-        }
+        ConnectorsError::TooMany
+        | ConnectorsError::Target(_)
+        | ConnectorsError::Level(_)
+        | ConnectorsError::Incomplete { .. } => ControlError::Refused(message),
     }
 }
 

@@ -10,7 +10,7 @@ use super::finding::{Finding, Weight};
 use super::wording::argument;
 use super::{
     absence, authorization, availability, backlog, connector, control_character, drops, mount_point,
-    publishers, session, subscription,
+    publishers, session, stream, subscription,
 };
 
 /// Turns the facts into an explanation.
@@ -52,12 +52,19 @@ fn run_checks(facts: &Facts) -> Vec<(&'static str, Finding)> {
 fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let detail = facts.subscriber.detail();
     let reachable = detail.filter(|_| !mount_point::excludes_topic(facts));
+    let reader = stream::reader(facts);
+    let live = reachable.filter(|_| reader.is_empty());
+    // A client that a stream has rejected often leaves, and the rejection explains more than its missing session.
+    let (before_session, after_session) =
+        if detail.is_none() { (reader, Vec::new()) } else { (Vec::new(), reader) };
     vec![
+        ("subscription", before_session),
         ("mount_point", mount_point::check(facts)),
         ("topics", Vec::from_iter(control_character::check(facts))),
         ("session", session::check(facts)),
         ("session", detail.map(|detail| absence::check(facts, detail)).unwrap_or_default()),
-        ("subscription", Vec::from_iter(reachable.map(|detail| subscription::check(facts, detail)))),
+        ("subscription", after_session),
+        ("subscription", Vec::from_iter(live.map(|detail| subscription::check(facts, detail)))),
         (
             "subscription",
             Vec::from_iter(detail.and_then(|detail| subscription::without_retained(facts, detail))),
@@ -75,7 +82,11 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
 
 fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let known = facts.subscriber.connector.as_ref().zip(facts.subscriber.detail());
-    let losses = known.map(|(row, detail)| {
+    let queue = known.map(|(row, detail)| match row.stream {
+        Some(_) => stream::contents(facts, row),
+        None => vec![connector::queue(facts, row, detail)],
+    });
+    let losses = known.filter(|(row, _)| row.stream.is_none()).map(|(row, detail)| {
         let mut findings = drops::check(facts, detail);
         let skipped = connector::skipped(facts, row);
         findings.retain(|finding| skipped.is_none() || finding.weight > Weight::Fine);
@@ -91,7 +102,7 @@ fn connector_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
         ),
         ("nodes", availability::check(facts)),
         ("publisher", publishers::check(facts)),
-        ("queue", Vec::from_iter(known.map(|(row, detail)| connector::queue(facts, row, detail)))),
+        ("queue", queue.unwrap_or_default()),
         ("drops", losses.unwrap_or_default()),
     ]
 }

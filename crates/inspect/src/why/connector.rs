@@ -17,6 +17,11 @@ pub(super) fn state(party: &Party, weight: Weight) -> Finding {
     };
     let name = &connector.name;
     let (state, command) = match connector.state {
+        ConnectorState::Paused if connector.stream.is_some() => {
+            return Finding::fine(format!(
+                "The stream {name} is paused, so it stores messages but removes none by age."
+            ));
+        }
         ConnectorState::Running => return Finding::fine(format!("The connector {name} is running.")),
         ConnectorState::Idle => {
             return Finding::fine(format!("The connector {name} connects when enough messages are waiting."));

@@ -9,6 +9,7 @@ use zwerm_access::RuleSource;
 use zwerm_broker::{AclDecision, AclDenial, DeniedOperation, FilterOutcome};
 use zwerm_wire::{ReasonCode, TopicFilter, TopicName};
 
+use super::stream::is_meant_for;
 use crate::events::MAX_EVENTS;
 use crate::local::Local;
 use crate::query::Query;
@@ -199,7 +200,7 @@ impl Query for FindEvidence {
         let is_by = |denial: &AclDenial, id: &str| denial.client_id == AclDenial::truncate(id);
         let denied_subscription = latest(&denials, DeniedOperation::Subscribe, |denial| {
             is_by(denial, id)
-                && TopicFilter::new(denial.topic.as_str()).is_ok_and(|filter| filter.matches(&topic))
+                && TopicFilter::new(denial.topic.as_str()).is_ok_and(|filter| is_meant_for(&filter, &topic))
         });
         let denied_publish = latest(&denials, DeniedOperation::Publish, |denial| {
             is_addressed_to(&denial.topic, &topic) && publisher.is_none_or(|id| is_by(denial, id))

@@ -45,6 +45,8 @@ pub(super) struct Facts {
     pub(super) cluster: ClusterState,
     /// The other members of each shared subscription that matches, by filter.
     pub(super) groups: Vec<(String, Vec<String>)>,
+    /// The streams from which the subscriber reads the topic.
+    pub(super) streams: Vec<ConnectorRow>,
     pub(super) backlog: Backlog,
     pub(super) overflow: Option<QueueOverflow>,
     pub(super) retained: Option<RetainedRow>,

@@ -20,6 +20,7 @@ use super::facts::{ActiveBan, Backlog, BlockedUser, ClusterState, Facts, Party, 
 use super::lockout::is_connection_limit;
 use super::question::{Question, Subject};
 use super::session::ROUNDING_MS;
+use super::stream::readings;
 use crate::alarms::kinds::QUORUM_LOST;
 use crate::connections::Connections;
 use crate::local::Local;
@@ -65,6 +66,7 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
     let mut decision = evidence.receive;
     let mut backlog = Backlog::default();
     let mut groups = Vec::new();
+    let mut streams = Vec::new();
     let mut is_not_acknowledging = false;
     if let Some(detail) = subscriber.detail() {
         let more;
@@ -74,6 +76,9 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
             withholds_acks(local, &detail.client)
         );
         missing.extend(more);
+        for reading in readings(detail, &topic) {
+            streams.extend(connectors::find(local, reading.stream).await);
+        }
         if let Some(user_hash) = evidence.user_hash.filter(|_| !detail.client.connected) {
             decision = estimate(local, &subscriber, user_hash, topic.clone()).await;
         }
@@ -103,6 +108,7 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
         is_not_acknowledging,
         cluster: cluster?,
         groups,
+        streams,
         backlog,
         overflow: evidence.overflow,
         retained: retained.ok().map(|message| message.summary),

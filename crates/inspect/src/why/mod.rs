@@ -23,6 +23,7 @@ mod near_miss;
 mod publishers;
 mod question;
 mod session;
+mod stream;
 mod subscription;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 
 use zwerm_admin::ControlError;
 use zwerm_api_types::{Explanation, WhyQuery};
+use zwerm_broker::StreamFilter;
 
 pub(crate) use self::delayed::SearchDelayed;
 pub(crate) use self::evidence::{FindEvidence, Source};
@@ -45,6 +47,8 @@ pub(crate) async fn why(
     query: WhyQuery,
 ) -> Result<Explanation, ControlError> {
     let WhyQuery { topic, publisher } = query;
-    let question = question::resolve(local, &id, parse_topic(&topic)?, publisher.as_deref()).await;
+    // A topic that a stream delivers stands for the original one.
+    let topic = StreamFilter::parse(&topic).map_or(&*topic, |parts| parts.filter);
+    let question = question::resolve(local, &id, parse_topic(topic)?, publisher.as_deref()).await;
     Ok(answer::explain(&gather::gather(local, question).await?))
 }

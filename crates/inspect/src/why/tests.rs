@@ -108,6 +108,7 @@ fn healthy() -> Case {
         is_not_acknowledging: false,
         cluster: ClusterState::default(),
         groups: Vec::new(),
+        streams: Vec::new(),
         backlog: Backlog::default(),
         overflow: None,
         retained: None,

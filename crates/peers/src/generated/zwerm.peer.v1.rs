@@ -19,17 +19,7 @@ pub struct InspectReply {
 }
 /// Nested message and enum types in `InspectReply`.
 pub mod inspect_reply {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Outcome {
         /// `body` is the answer, or one item of a stream, as JSON.
@@ -133,17 +123,7 @@ pub struct RelayRequest {
 }
 /// Nested message and enum types in `RelayRequest`.
 pub mod relay_request {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         /// A long-polling request that waits for packets.
@@ -506,17 +486,7 @@ pub struct ProposeReply {
 }
 /// Nested message and enum types in `ProposeReply`.
 pub mod propose_reply {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Outcome {
         Committed = 0,
@@ -707,6 +677,9 @@ pub struct DeliverRequest {
     /// The maximum number of messages. 0 cancels the request with this ID.
     #[prost(uint32, tag = "6")]
     pub max: u32,
+    /// From level 6: if it is not 0, the caller reads the stream whose session has this number, and `epoch` is ignored.
+    #[prost(uint64, tag = "7")]
+    pub session: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeliverReply {
@@ -715,7 +688,7 @@ pub struct DeliverReply {
     /// The entries in ascending order of position.
     #[prost(message, repeated, tag = "2")]
     pub entries: ::prost::alloc::vec::Vec<QueueEntry>,
-    /// True if the session has a newer owner. No more entries will be sent.
+    /// True if the session has a newer owner, or the stream was deleted. No more entries will be sent.
     #[prost(bool, tag = "3")]
     pub lost: bool,
 }
@@ -758,17 +731,7 @@ pub struct KickReply {
 }
 /// Nested message and enum types in `KickReply`.
 pub mod kick_reply {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Outcome {
         /// The connection is closed.
@@ -932,10 +895,10 @@ pub mod peer_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use,
+        clippy::double_must_use
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct PeerClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -966,22 +929,18 @@ pub mod peer_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PeerClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> PeerClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PeerClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1025,11 +984,7 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Hello");
             let mut req = request.into_request();
@@ -1044,11 +999,7 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Form");
             let mut req = request.into_request();
@@ -1063,11 +1014,7 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Join");
             let mut req = request.into_request();
@@ -1078,18 +1025,12 @@ pub mod peer_client {
         pub async fn raft(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Raft");
             let mut req = request.into_streaming_request();
@@ -1100,18 +1041,12 @@ pub mod peer_client {
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Heartbeat>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Grant>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Grant>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Lease");
             let mut req = request.into_streaming_request();
@@ -1126,18 +1061,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Propose",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Propose");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Propose"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Propose"));
             self.inner.unary(req, path, codec).await
         }
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
@@ -1145,25 +1073,16 @@ pub mod peer_client {
         pub async fn batches(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Batches",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Batches");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
             self.inner.streaming(req, path, codec).await
         }
         /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
@@ -1171,50 +1090,32 @@ pub mod peer_client {
         pub async fn proposals(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Proposals",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Proposals");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Proposals"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Proposals"));
             self.inner.streaming(req, path, codec).await
         }
         /// Forwards published messages, in order, from one node to another (one lane).
         pub async fn forward(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ForwardBatch>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ForwardAck>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::ForwardAck>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Forward",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Forward");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
@@ -1226,68 +1127,43 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/ReadIndex",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/ReadIndex");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndex"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
         /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
         pub async fn read_indices(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/ReadIndices",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/ReadIndices");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndices"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndices"));
             self.inner.streaming(req, path, codec).await
         }
         /// Performs a linearizable read of the retained messages in shards that the callee leads.
         pub async fn retained(
             &mut self,
             request: impl tonic::IntoRequest<super::RetainedRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RetainedBatch>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RetainedBatch>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Retained",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Retained");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Retained"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Retained"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
@@ -1295,50 +1171,32 @@ pub mod peer_client {
         pub async fn lookups(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Lookups",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Lookups");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Lookups"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Lookups"));
             self.inner.streaming(req, path, codec).await
         }
         /// Reads the queues of one shard's persistent sessions from a replica of that shard.
         pub async fn deliver(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::DeliverRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DeliverReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::DeliverReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Deliver",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Deliver");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Deliver"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Deliver"));
             self.inner.streaming(req, path, codec).await
         }
         /// Resolves in-doubt deliveries: reports which messages sent to an ended incarnation the node did not accept and never
@@ -1350,15 +1208,9 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Settle",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Settle");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Settle"));
             self.inner.unary(req, path, codec).await
@@ -1371,11 +1223,7 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Kick");
             let mut req = request.into_request();
@@ -1390,11 +1238,7 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Probe");
             let mut req = request.into_request();
@@ -1406,22 +1250,14 @@ pub mod peer_client {
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BackupReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::BackupReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Backup",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Backup");
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Backup"));
             self.inner.streaming(req, path, codec).await
@@ -1431,18 +1267,12 @@ pub mod peer_client {
         pub async fn relay(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RelayPiece>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RelayPiece>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RelayPiece>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Relay");
             let mut req = request.into_streaming_request();
@@ -1454,25 +1284,16 @@ pub mod peer_client {
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::InspectReply>>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::InspectReply>>, tonic::Status>
+        {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/zwerm.peer.v1.Peer/Inspect",
-            );
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Inspect");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Inspect"));
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Inspect"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
@@ -1485,7 +1306,7 @@ pub mod peer_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use,
+        clippy::double_must_use
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
@@ -1508,9 +1329,7 @@ pub mod peer_server {
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
         /// Server streaming response type for the Raft method.
-        type RaftStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftReply, tonic::Status>,
-            >
+        type RaftStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Carries the Raft traffic of all groups between two nodes. Many calls are in flight, and replies are matched by ID.
@@ -1519,9 +1338,7 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::RaftStream>, tonic::Status>;
         /// Server streaming response type for the Lease method.
-        type LeaseStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Grant, tonic::Status>,
-            >
+        type LeaseStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Grant, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Renews the caller's lease with the leader of the control group.
@@ -1535,9 +1352,7 @@ pub mod peer_server {
             request: tonic::Request<super::ProposeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status>;
         /// Server streaming response type for the Batches method.
-        type BatchesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftReply, tonic::Status>,
-            >
+        type BatchesStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
@@ -1547,9 +1362,7 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::BatchesStream>, tonic::Status>;
         /// Server streaming response type for the Proposals method.
-        type ProposalsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftReply, tonic::Status>,
-            >
+        type ProposalsStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
@@ -1559,9 +1372,7 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::ProposalsStream>, tonic::Status>;
         /// Server streaming response type for the Forward method.
-        type ForwardStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ForwardAck, tonic::Status>,
-            >
+        type ForwardStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::ForwardAck, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Forwards published messages, in order, from one node to another (one lane).
@@ -1576,24 +1387,18 @@ pub mod peer_server {
             request: tonic::Request<super::ReadIndexRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
         /// Server streaming response type for the ReadIndices method.
-        type ReadIndicesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftReply, tonic::Status>,
-            >
+        type ReadIndicesStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
         async fn read_indices(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ReadIndicesStream>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<Self::ReadIndicesStream>, tonic::Status>;
         /// Server streaming response type for the Retained method.
         type RetainedStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RetainedBatch, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         /// Performs a linearizable read of the retained messages in shards that the callee leads.
         async fn retained(
@@ -1601,9 +1406,7 @@ pub mod peer_server {
             request: tonic::Request<super::RetainedRequest>,
         ) -> std::result::Result<tonic::Response<Self::RetainedStream>, tonic::Status>;
         /// Server streaming response type for the Lookups method.
-        type LookupsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RaftReply, tonic::Status>,
-            >
+        type LookupsStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
@@ -1615,8 +1418,7 @@ pub mod peer_server {
         /// Server streaming response type for the Deliver method.
         type DeliverStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::DeliverReply, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         /// Reads the queues of one shard's persistent sessions from a replica of that shard.
         async fn deliver(
@@ -1642,8 +1444,7 @@ pub mod peer_server {
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupReply, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         /// Backs up shards that the callee leads: pauses their writes, takes snapshots and resumes, then streams the
         /// snapshots. Messages that the snapshots refer to are kept until the stream ends.
@@ -1652,9 +1453,7 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::BackupRequest>>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
         /// Server streaming response type for the Relay method.
-        type RelayStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RelayPiece, tonic::Status>,
-            >
+        type RelayStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RelayPiece, tonic::Status>>
             + std::marker::Send
             + 'static;
         /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets. From
@@ -1666,8 +1465,7 @@ pub mod peer_server {
         /// Server streaming response type for the Inspect method.
         type InspectStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::InspectReply, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level: a
         /// callee that does not implement it is reported as running an older version.
@@ -1697,10 +1495,7 @@ pub mod peer_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1744,10 +1539,7 @@ pub mod peer_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1755,21 +1547,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Hello" => {
                     #[allow(non_camel_case_types)]
                     struct HelloSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::NodeInfo>
-                    for HelloSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::NodeInfo> for HelloSvc<T> {
                         type Response = super::NodeInfo;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeInfo>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::NodeInfo>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::hello(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::hello(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1798,21 +1581,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Form" => {
                     #[allow(non_camel_case_types)]
                     struct FormSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::BootstrapInfo>
-                    for FormSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::BootstrapInfo> for FormSvc<T> {
                         type Response = super::FormReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BootstrapInfo>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::BootstrapInfo>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::form(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::form(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1841,21 +1615,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest>
-                    for JoinSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
                         type Response = super::JoinReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::JoinRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::join(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::join(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1884,22 +1649,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Raft" => {
                     #[allow(non_camel_case_types)]
                     struct RaftSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
-                    for RaftSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for RaftSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::RaftStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::raft(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::raft(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1928,22 +1687,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Lease" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::Heartbeat>
-                    for LeaseSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::Heartbeat> for LeaseSvc<T> {
                         type Response = super::Grant;
                         type ResponseStream = T::LeaseStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::Heartbeat>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::lease(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::lease(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1972,21 +1725,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Propose" => {
                     #[allow(non_camel_case_types)]
                     struct ProposeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ProposeRequest>
-                    for ProposeSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ProposeRequest> for ProposeSvc<T> {
                         type Response = super::ProposeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProposeRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ProposeRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::propose(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::propose(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2015,22 +1759,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Batches" => {
                     #[allow(non_camel_case_types)]
                     struct BatchesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
-                    for BatchesSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for BatchesSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::BatchesStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::batches(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::batches(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2059,22 +1797,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Proposals" => {
                     #[allow(non_camel_case_types)]
                     struct ProposalsSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
-                    for ProposalsSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for ProposalsSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::ProposalsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::proposals(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::proposals(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2103,24 +1835,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::ForwardBatch>
-                    for ForwardSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::ForwardBatch> for ForwardSvc<T> {
                         type Response = super::ForwardAck;
                         type ResponseStream = T::ForwardStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ForwardBatch>,
-                            >,
+                            request: tonic::Request<tonic::Streaming<super::ForwardBatch>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::forward(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::forward(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2149,21 +1873,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/ReadIndex" => {
                     #[allow(non_camel_case_types)]
                     struct ReadIndexSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexRequest>
-                    for ReadIndexSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexRequest> for ReadIndexSvc<T> {
                         type Response = super::ReadIndexReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadIndexRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ReadIndexRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::read_index(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::read_index(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2192,22 +1907,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/ReadIndices" => {
                     #[allow(non_camel_case_types)]
                     struct ReadIndicesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
-                    for ReadIndicesSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for ReadIndicesSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::ReadIndicesStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::read_indices(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::read_indices(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2236,24 +1945,13 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Retained" => {
                     #[allow(non_camel_case_types)]
                     struct RetainedSvc<T: Peer>(pub Arc<T>);
-                    impl<
-                        T: Peer,
-                    > tonic::server::ServerStreamingService<super::RetainedRequest>
-                    for RetainedSvc<T> {
+                    impl<T: Peer> tonic::server::ServerStreamingService<super::RetainedRequest> for RetainedSvc<T> {
                         type Response = super::RetainedBatch;
                         type ResponseStream = T::RetainedStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RetainedRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::RetainedRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::retained(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::retained(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2282,22 +1980,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Lookups" => {
                     #[allow(non_camel_case_types)]
                     struct LookupsSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
-                    for LookupsSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for LookupsSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::LookupsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::lookups(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::lookups(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2326,24 +2018,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Deliver" => {
                     #[allow(non_camel_case_types)]
                     struct DeliverSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::DeliverRequest>
-                    for DeliverSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::DeliverRequest> for DeliverSvc<T> {
                         type Response = super::DeliverReply;
                         type ResponseStream = T::DeliverStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::DeliverRequest>,
-                            >,
+                            request: tonic::Request<tonic::Streaming<super::DeliverRequest>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::deliver(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::deliver(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2372,21 +2056,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Settle" => {
                     #[allow(non_camel_case_types)]
                     struct SettleSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::SettleRequest>
-                    for SettleSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::SettleRequest> for SettleSvc<T> {
                         type Response = super::SettleReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SettleRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::SettleRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::settle(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::settle(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2415,21 +2090,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Kick" => {
                     #[allow(non_camel_case_types)]
                     struct KickSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::KickRequest>
-                    for KickSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::KickRequest> for KickSvc<T> {
                         type Response = super::KickReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KickRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::KickRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::kick(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::kick(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2458,21 +2124,12 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Probe" => {
                     #[allow(non_camel_case_types)]
                     struct ProbeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest>
-                    for ProbeSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest> for ProbeSvc<T> {
                         type Response = super::ProbeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProbeRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ProbeRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::probe(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::probe(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2501,24 +2158,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Backup" => {
                     #[allow(non_camel_case_types)]
                     struct BackupSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::BackupRequest>
-                    for BackupSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::BackupRequest> for BackupSvc<T> {
                         type Response = super::BackupReply;
                         type ResponseStream = T::BackupStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::BackupRequest>,
-                            >,
+                            request: tonic::Request<tonic::Streaming<super::BackupRequest>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::backup(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::backup(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2547,22 +2196,16 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Relay" => {
                     #[allow(non_camel_case_types)]
                     struct RelaySvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RelayPiece>
-                    for RelaySvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RelayPiece> for RelaySvc<T> {
                         type Response = super::RelayPiece;
                         type ResponseStream = T::RelayStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RelayPiece>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::relay(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::relay(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2591,24 +2234,13 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Inspect" => {
                     #[allow(non_camel_case_types)]
                     struct InspectSvc<T: Peer>(pub Arc<T>);
-                    impl<
-                        T: Peer,
-                    > tonic::server::ServerStreamingService<super::InspectRequest>
-                    for InspectSvc<T> {
+                    impl<T: Peer> tonic::server::ServerStreamingService<super::InspectRequest> for InspectSvc<T> {
                         type Response = super::InspectReply;
                         type ResponseStream = T::InspectStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectRequest>,
-                        ) -> Self::Future {
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::InspectRequest>) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::inspect(&inner, request).await
-                            };
+                            let fut = async move { <T as Peer>::inspect(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2634,25 +2266,13 @@ pub mod peer_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
+                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+                    Ok(response)
+                }),
             }
         }
     }

@@ -12,6 +12,7 @@ mod messages;
 mod rows;
 mod sessions;
 mod spans;
+mod streams;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -286,7 +287,9 @@ impl NodeView for View {
         cluster::metrics(&cluster, shards, out);
         cluster::traffic_metrics(&self.broker.cluster().traffic.snapshot(), out);
         sessions::metrics(self.broker.cluster(), &cluster, out);
-        connectors::metrics(&self.connectors.local_workers(), out);
+        let workers = self.connectors.local_workers();
+        connectors::metrics(&workers, out);
+        streams::metrics(&self.broker, &workers, out);
         connectors::dead_letters(&self.connectors.dead_letter_counts(), out);
         disk::metrics(self.storage.syncs(), state.observed.size_bytes, out);
         self.storage.metrics(&cluster, out);

@@ -38,8 +38,8 @@ pub(super) fn group(cluster: &Cluster, group: &GroupStatus) -> GroupRow {
         retained: view.as_ref().map(|view| view.retained_count() as u64),
         sessions: view.as_ref().map(|view| view.sessions() as u64),
         offline: view.as_ref().map(|view| offline(view)),
-        queued_messages: view.as_ref().map(|view| view.queued_messages()),
-        queued_bytes: view.as_ref().map(|view| view.queued_bytes()),
+        queued_messages: view.as_ref().map(|view| view.backlog().messages),
+        queued_bytes: view.as_ref().map(|view| view.backlog().bytes),
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn metrics(cluster: &Cluster, status: &ClusterStatus, out: &mut Expos
     family(
         "session_queue_messages",
         "Number of unacknowledged QoS 1 and 2 messages queued for persistent sessions",
-        &Shard::queued_messages,
+        &|shard| shard.backlog().messages,
     );
     family("delayed_messages", "Number of delayed messages waiting to be published", &|shard| {
         shard.delayed_messages() as u64
@@ -36,7 +36,7 @@ pub(super) fn metrics(cluster: &Cluster, status: &ClusterStatus, out: &mut Expos
     family(
         "session_queue_bytes",
         "Size of the topics, payloads and properties queued for persistent sessions, in bytes",
-        &Shard::queued_bytes,
+        &|shard| shard.backlog().bytes,
     );
     // Counting visits every session, so it is done once for both names.
     let offline: Vec<_> =

@@ -138,7 +138,7 @@ impl Sampler {
         let reading = Reading {
             now_ms,
             connected: self.broker.connections() as u64,
-            queued_messages: shards.map(|shard| shard.state().queued_messages()).sum(),
+            queued_messages: shards.map(|shard| shard.state().backlog().messages).sum(),
             counts: self.counts(),
         };
         // Followers are sampled too, so that a change of leader does not hide how long an entry has waited.

@@ -85,12 +85,15 @@ impl QueueLimit {
     /// Returns the fullest queue of a shard, if it is near the limit. The sessions are visited only if all their queues
     /// together are that large.
     fn fullest(self, shard: &Shard) -> Option<FullQueue> {
-        if self.percent(shard.queued_messages(), shard.queued_bytes()) < NEAR_LIMIT_PERCENT {
+        let backlog = shard.backlog();
+        if self.percent(backlog.messages, backlog.bytes) < NEAR_LIMIT_PERCENT {
             return None;
         }
         let sessions =
             shard.entries().filter(|(_, entry)| entry.is_durable()).filter_map(|(id, _)| shard.session(id));
+        // A full stream is healthy.
         let filled = sessions
+            .filter(|session| !session.is_stream())
             .map(|session| (self.percent(session.queued_messages(), session.queued_bytes()), session));
         let (percent, session) = filled.max_by_key(|(percent, _)| *percent)?;
         (percent >= NEAR_LIMIT_PERCENT)

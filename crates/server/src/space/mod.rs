@@ -13,3 +13,4 @@ mod volume;
 pub(crate) use self::monitor::{Monitor, Reading};
 pub(crate) use self::report::{describe, space_status};
 pub(crate) use self::sizing::Sizing;
+pub(crate) use self::volume::volume_size;

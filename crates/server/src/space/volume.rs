@@ -11,6 +11,11 @@ pub(super) struct Volume {
     pub(super) free: u64,
 }
 
+/// Returns the size of the volume that contains `dir`, if it can be measured.
+pub(crate) fn volume_size(dir: &Path) -> Option<u64> {
+    Volume::measure(dir).ok().map(|volume| volume.total)
+}
+
 impl Volume {
     /// Measures the volume that contains `dir`.
     pub(super) fn measure(dir: &Path) -> io::Result<Self> {

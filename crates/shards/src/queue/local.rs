@@ -1,6 +1,6 @@
 //! Reads a session queue from the local replica: entries from the view, and message bodies from memory or disk.
 //!
-//! It reads only while the view shows the reader as the session's owner, and waits if the view is older than the claim.
+//! It reads only while the view satisfies the reader's [`Fence`], and waits if the view is older than that.
 //! It stops at the end of the session's QoS 2 window. It never blocks on the disk: messages that are not in memory are
 //! loaded in the background, and the reader is then woken. Start at [`LocalReader::read`].
 
@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use zwerm_control::Tasks;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
@@ -17,6 +19,7 @@ use zwerm_state_machine::{Queued, Shard};
 use super::message::QueuedMessage;
 use super::wakeups::{Wake, WakeupGuard};
 use crate::replica::ShardView;
+use crate::replicas::Replicas;
 
 /// The limits of one background load, in messages and in bytes.
 const MAX_LOAD_MESSAGES: usize = 256;
@@ -25,23 +28,28 @@ const MAX_LOAD_BYTES: usize = 256 << 10;
 const MAX_READ_BYTES: usize = 1 << 20;
 /// The delay before a failed disk read is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The least number of messages that the reader of a stream loads. Its first ones may leave the stream meanwhile.
+const MIN_STREAM_LOAD: usize = 16;
 
-/// The status of the reader's claim in the local view.
+/// The condition under which a reader may read a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClaimStatus {
-    /// The claim is not applied here yet.
-    NotApplied,
-    /// The reader owns the session.
-    Owner,
-    /// A newer connection owns the session.
-    Superseded,
+pub enum Fence {
+    /// The connection with this epoch owns the session.
+    Owner(u64),
+    /// The session has this number, and is a stream.
+    Stream(u64),
 }
 
-fn claim_status(state: &Shard, client_id: &str, epoch: u64) -> ClaimStatus {
-    match state.owner(client_id).map(|entry| entry.owner.epoch) {
-        Some(owner) if owner == epoch => ClaimStatus::Owner,
-        Some(owner) if owner > epoch => ClaimStatus::Superseded,
-        _ => ClaimStatus::NotApplied,
+impl Fence {
+    /// Returns whether the condition holds, or `None` if the state is too old to tell. Once it has ended, it never holds again.
+    fn holds(self, state: &Shard, client_id: &str) -> Option<bool> {
+        match self {
+            Self::Owner(epoch) => {
+                let owner = state.owner(client_id)?.owner.epoch;
+                (owner >= epoch).then_some(owner == epoch)
+            }
+            Self::Stream(session) => state.has_stream(client_id, session),
+        }
     }
 }
 
@@ -66,7 +74,9 @@ pub(super) struct LocalReader {
     tasks: Tasks,
     view: Arc<ShardView>,
     client_id: Arc<str>,
-    epoch: u64,
+    fence: Fence,
+    /// Limits the loads of all readers of streams, which could otherwise keep the disk busy.
+    load_permits: Option<Arc<Semaphore>>,
     wakeup: WakeupGuard,
     loaded: Arc<Mutex<Loaded>>,
 }
@@ -74,13 +84,16 @@ pub(super) struct LocalReader {
 impl LocalReader {
     pub(super) fn new(
         tasks: Tasks,
+        replicas: &Replicas,
         view: Arc<ShardView>,
         client_id: &Arc<str>,
-        epoch: u64,
+        fence: Fence,
         reader: Box<dyn Wake>,
     ) -> Self {
         let wakeup = view.wakeups().add(client_id, reader);
-        Self { tasks, view, client_id: Arc::clone(client_id), epoch, wakeup, loaded: Arc::default() }
+        let load_permits = matches!(fence, Fence::Stream(_)).then(|| Arc::clone(&replicas.stream_loads));
+        let client_id = Arc::clone(client_id);
+        Self { tasks, view, client_id, fence, load_permits, wakeup, loaded: Arc::default() }
     }
 
     /// Returns whether the replica is being removed from this node, so that it shows no new messages.
@@ -94,7 +107,7 @@ impl LocalReader {
     }
 
     /// Reads up to `max` messages after position `after`. If it returns fewer, the reader is woken when another read is
-    /// worthwhile. Returns `false` if the session has a newer owner, so no more messages will come.
+    /// worthwhile. Returns `false` if its fence has ended, so no more messages will come.
     pub(super) fn read(&mut self, after: u64, max: usize, into: &mut Vec<QueuedMessage>) -> bool {
         if max == 0 {
             return true;
@@ -103,10 +116,10 @@ impl LocalReader {
         // Subscribe before reading the state, so that no later change is missed.
         let applied = self.view.applied();
         let state = self.view.state();
-        match claim_status(&state, &self.client_id, self.epoch) {
-            ClaimStatus::NotApplied => return true,
-            ClaimStatus::Superseded => return false,
-            ClaimStatus::Owner => {}
+        match self.fence.holds(&state, &self.client_id) {
+            None => return true,
+            Some(false) => return false,
+            Some(true) => {}
         }
         let queued: Vec<Queued> = state.sendable(&self.client_id, after).take(max).collect();
         let is_full_batch = queued.len() == max;
@@ -114,7 +127,11 @@ impl LocalReader {
             Some(ShortRead::Missing(position)) => {
                 // Read ahead. Otherwise a client with a small window would cause each run of messages to be read
                 // several times.
-                let ahead = state.queue(&self.client_id, position - 1).take(MAX_LOAD_MESSAGES);
+                let count = match self.fence {
+                    Fence::Owner(_) => MAX_LOAD_MESSAGES,
+                    Fence::Stream(_) => max.clamp(MIN_STREAM_LOAD, MAX_LOAD_MESSAGES),
+                };
+                let ahead = state.queue(&self.client_id, position - 1).take(count);
                 self.load(ahead.map(|queued| queued.message), applied);
             }
             Some(ShortRead::ByteLimit) => self.wakeup.wake(),
@@ -152,9 +169,12 @@ impl LocalReader {
         let loaded = Arc::clone(&self.loaded);
         let numbers = numbers.collect::<Vec<_>>();
         let wake = self.wakeup.waker();
+        let permits = self.load_permits.clone();
         self.tasks.spawn("queue reader", async move {
             let first = numbers.first().copied();
+            let permit = OptionFuture::from(permits.map(Semaphore::acquire_owned)).await;
             let found = messages.load(numbers, MAX_LOAD_BYTES).await;
+            drop(permit);
             let has_first = match found {
                 Ok(found) => {
                     let has_first = found.first().map(|(number, _)| *number) == first;

@@ -1,4 +1,4 @@
-//! The owner's reader for one session queue. It switches between local and remote replicas transparently. Start at
+//! The reader of one session queue. It switches between local and remote replicas transparently. Start at
 //! [`QueueReader::read`].
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use zwerm_control::{Membership, Tasks};
 use zwerm_lanes::ack::Notifier;
 
-use super::local::LocalReader;
+use super::local::{Fence, LocalReader};
 use super::message::QueuedMessage;
 use super::remote::{RemoteQueues, RemoteReader};
 use crate::replicas::Replicas;
@@ -32,11 +32,10 @@ impl Queues {
         Self { membership, replicas, tasks, remote }
     }
 
-    /// Opens the queue of a persistent session that this node owns in `epoch`. `notifier` is notified when there is more
-    /// than the last read found.
+    /// Opens the queue of a persistent session. `notifier` is notified when there is more than the last read found.
     #[must_use]
-    pub fn open(self: &Arc<Self>, client_id: &str, epoch: u64, notifier: Notifier) -> QueueReader {
-        QueueReader::new(self, client_id, epoch, notifier)
+    pub fn open(self: &Arc<Self>, client_id: &str, fence: Fence, notifier: Notifier) -> QueueReader {
+        QueueReader::new(self, client_id, fence, notifier)
     }
 }
 
@@ -54,7 +53,7 @@ enum Source {
 pub struct QueueReader {
     queues: Arc<Queues>,
     client_id: Arc<str>,
-    epoch: u64,
+    fence: Fence,
     notifier: Notifier,
     /// The session's shard, or `None` if this node has no cluster yet.
     shard: Option<u32>,
@@ -65,17 +64,17 @@ impl std::fmt::Debug for QueueReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("QueueReader")
             .field("client_id", &self.client_id)
-            .field("epoch", &self.epoch)
+            .field("fence", &self.fence)
             .finish_non_exhaustive()
     }
 }
 
 impl QueueReader {
-    fn new(queues: &Arc<Queues>, client_id: &str, epoch: u64, notifier: Notifier) -> Self {
+    fn new(queues: &Arc<Queues>, client_id: &str, fence: Fence, notifier: Notifier) -> Self {
         let client_id: Arc<str> = client_id.into();
         let shard = queues.membership.shard_of(&client_id);
         let mut reader =
-            Self { queues: Arc::clone(queues), client_id, epoch, notifier, shard, source: Source::Closed };
+            Self { queues: Arc::clone(queues), client_id, fence, notifier, shard, source: Source::Closed };
         reader.select_source();
         reader
     }
@@ -87,13 +86,20 @@ impl QueueReader {
             Some(view) => {
                 let tasks = self.queues.tasks.clone();
                 let notifier = Box::new(self.notifier.clone());
-                Source::Local(LocalReader::new(tasks, view, &self.client_id, self.epoch, notifier))
+                Source::Local(LocalReader::new(
+                    tasks,
+                    &self.queues.replicas,
+                    view,
+                    &self.client_id,
+                    self.fence,
+                    notifier,
+                ))
             }
             None => Source::Remote(RemoteReader::new(
                 &self.queues.remote,
                 shard,
                 &self.client_id,
-                self.epoch,
+                self.fence,
                 self.notifier.clone(),
             )),
         };
@@ -112,7 +118,7 @@ impl QueueReader {
     }
 
     /// Reads up to `max` messages after position `after`, in order, without waiting. If it yields fewer than `max`, the
-    /// `Notifier` is notified when another read is worthwhile. It yields nothing once the client has a newer owner.
+    /// `Notifier` is notified when another read is worthwhile. It yields nothing once its fence has ended.
     pub fn read(&mut self, after: u64, max: usize, into: &mut Vec<QueuedMessage>) {
         if self.needs_new_source() {
             self.select_source();
@@ -125,5 +131,11 @@ impl QueueReader {
         if !is_open {
             self.source = Source::Closed;
         }
+    }
+
+    /// Returns whether a read has found that the fence has ended.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(self.source, Source::Closed)
     }
 }

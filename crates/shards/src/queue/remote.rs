@@ -22,6 +22,7 @@ use zwerm_raft::NodeId;
 use zwerm_state_machine::records::Message;
 use zwerm_wire::QoS;
 
+use super::local::Fence;
 use super::message::QueuedMessage;
 use crate::replicas::Replicas;
 use crate::stale_target::{is_available, until_unavailable};
@@ -280,7 +281,7 @@ pub(super) struct RemoteReader {
     shard: u32,
     queues: Arc<Requests>,
     client_id: Arc<str>,
-    epoch: u64,
+    fence: Fence,
     inbox: Arc<Mutex<Inbox>>,
     notifier: Notifier,
 }
@@ -290,11 +291,11 @@ impl RemoteReader {
         remote: &Arc<RemoteQueues>,
         shard: u32,
         client_id: &Arc<str>,
-        epoch: u64,
+        fence: Fence,
         notifier: Notifier,
     ) -> Self {
         let queues = remote.requests_for(shard);
-        Self { shard, queues, client_id: Arc::clone(client_id), epoch, inbox: Arc::default(), notifier }
+        Self { shard, queues, client_id: Arc::clone(client_id), fence, inbox: Arc::default(), notifier }
     }
 
     /// Behaves like [`LocalReader::read`](super::local::LocalReader::read).
@@ -326,10 +327,15 @@ impl RemoteReader {
     }
 
     fn send_request(&self, after: u64, max: usize) -> u64 {
+        let (epoch, session) = match self.fence {
+            Fence::Owner(epoch) => (epoch, 0),
+            Fence::Stream(session) => (0, session),
+        };
         let wire = DeliverRequest {
             shard: self.shard,
             client_id: self.client_id.to_string(),
-            epoch: self.epoch,
+            epoch,
+            session,
             after,
             max: u32::try_from(max.min(MAX_CREDIT)).unwrap_or_default(),
             ..DeliverRequest::default()
@@ -360,7 +366,7 @@ mod tests {
             shard: 2,
             queues: Arc::clone(queues),
             client_id,
-            epoch: 9,
+            fence: Fence::Owner(9),
             inbox: Arc::default(),
             notifier,
         }

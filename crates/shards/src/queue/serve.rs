@@ -18,7 +18,7 @@ use zwerm_control::{Groups, Lease, Tasks, group_of};
 use zwerm_peers::proto::{DeliverReply, DeliverRequest, QueueEntry};
 use zwerm_raft::Group;
 
-use super::local::LocalReader;
+use super::local::{Fence, LocalReader};
 use super::message::QueuedMessage;
 use super::wakeups::Wake;
 use crate::replica::ShardView;
@@ -87,6 +87,7 @@ impl QueueServer {
         let mut damage = view.damage();
         let mut serving = StreamState {
             tasks: self.tasks.clone(),
+            replicas: Arc::clone(&self.replicas),
             shard,
             view,
             open: BTreeMap::new(),
@@ -154,6 +155,7 @@ struct OpenRequest {
 
 struct StreamState {
     tasks: Tasks,
+    replicas: Arc<Replicas>,
     shard: u32,
     view: Arc<ShardView>,
     open: BTreeMap<u64, OpenRequest>,
@@ -162,7 +164,7 @@ struct StreamState {
 
 impl StreamState {
     fn handle_request(&mut self, request: DeliverRequest) -> Result<(), Status> {
-        let DeliverRequest { id, shard, client_id, epoch, after, max } = request;
+        let DeliverRequest { id, shard, client_id, epoch, after, max, session } = request;
         if max == 0 {
             self.open.remove(&id);
             return Ok(());
@@ -176,7 +178,8 @@ impl StreamState {
         let waker = Box::new(RequestWaker { id, ready: Arc::clone(&self.ready) });
         let tasks = self.tasks.clone();
         let view = Arc::clone(&self.view);
-        let reader = LocalReader::new(tasks, view, &client_id.into(), epoch, waker);
+        let fence = if session == 0 { Fence::Owner(epoch) } else { Fence::Stream(session) };
+        let reader = LocalReader::new(tasks, &self.replicas, view, &client_id.into(), fence, waker);
         let max = usize::try_from(max).unwrap_or(usize::MAX);
         self.open.insert(id, OpenRequest { reader, after, max });
         self.ready.add(id);

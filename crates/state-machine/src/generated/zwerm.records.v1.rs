@@ -742,6 +742,9 @@ pub struct PutConnector {
     /// The number of workers, as in the settings.
     #[prost(uint32, tag = "2")]
     pub workers: u32,
+    /// Set if it is a stream. An existing connector cannot become one, or stop being one. From level 6.
+    #[prost(message, optional, tag = "3")]
+    pub stream: ::core::option::Option<StreamSettings>,
 }
 /// Replaces `Connector.checkpoint`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -855,6 +858,25 @@ pub struct Connector {
     /// level 6 and has saved nothing since.
     #[prost(string, optional, tag = "11")]
     pub checkpoint: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set if it is a stream. From level 6.
+    #[prost(message, optional, tag = "12")]
+    pub stream: ::core::option::Option<StreamSettings>,
+}
+/// The settings of a stream that the broker needs, as in the connector's document.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamSettings {
+    /// The age at which a message is removed.
+    #[prost(uint64, tag = "1")]
+    pub max_age_ms: u64,
+    /// The maximum number of messages.
+    #[prost(uint64, tag = "2")]
+    pub max_messages: u64,
+    /// The maximum size of the encoded messages.
+    #[prost(uint64, tag = "3")]
+    pub max_bytes: u64,
+    /// The roles that may read it over MQTT.
+    #[prost(string, repeated, tag = "4")]
+    pub readers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The result of a control command.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -906,7 +928,7 @@ pub struct ShardCommand {
     pub at_ms: u64,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35, 36, 37"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -1004,6 +1026,9 @@ pub mod shard_command {
         /// From level 6: deletes delayed messages that are not published yet.
         #[prost(message, tag = "37")]
         CancelDelayed(super::CancelDelayed),
+        /// From level 6: removes the oldest messages of a stream.
+        #[prost(message, tag = "38")]
+        TrimStream(super::TrimStream),
     }
 }
 /// One entry of a shard group's log. A numbered batch is applied only once: a duplicate of a producer's last batch gets
@@ -1700,6 +1725,9 @@ pub struct ListQueued {
     /// The position after which to begin.
     #[prost(uint64, tag = "2")]
     pub after: u64,
+    /// From level 6: whether the reply includes `details`.
+    #[prost(bool, tag = "3")]
+    pub with_details: bool,
 }
 /// The reply to `ListQueued`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1719,6 +1747,39 @@ pub struct QueueListing {
     /// See `SessionRecord.kept_ids`.
     #[prost(message, repeated, tag = "5")]
     pub kept_ids: ::prost::alloc::vec::Vec<KeptIds>,
+    /// Set if it was requested.
+    #[prost(message, optional, tag = "6")]
+    pub details: ::core::option::Option<QueueDetails>,
+}
+/// What a queue holds and accepts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueDetails {
+    /// The number of pending messages.
+    #[prost(uint64, tag = "1")]
+    pub messages: u64,
+    /// Their size, as it counts against `limit`.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The limits of the queue.
+    #[prost(message, optional, tag = "3")]
+    pub limit: ::core::option::Option<QueueLimit>,
+    /// The subscriptions of its session.
+    #[prost(message, repeated, tag = "4")]
+    pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
+}
+/// Removes the oldest messages of a stream: those up to a position, and those that exceed its limits. One command removes a
+/// bounded number, so it is repeated until it removes fewer. The reply is `Trimmed`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrimStream {
+    /// The client ID of the stream.
+    #[prost(string, tag = "1")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The number of the session, because a later one uses the same positions.
+    #[prost(uint64, tag = "2")]
+    pub session: u64,
+    /// The last position to remove, or 0.
+    #[prost(uint64, tag = "3")]
+    pub upto: u64,
 }
 /// Removes messages from a queue. Positions that are not pending have no effect. The reply is `Trimmed`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1740,7 +1801,7 @@ pub struct CountDrops {
     #[prost(string, tag = "1")]
     pub client_id: ::prost::alloc::string::String,
 }
-/// The reply to `Trim` and `RemoveQueued`.
+/// The reply to `Trim`, `TrimStream` and `RemoveQueued`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Trimmed {
     /// The number of messages that were dropped.
@@ -1880,10 +1941,7 @@ pub struct PickedNode {
 /// The result of a shard command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
-    #[prost(
-        oneof = "shard_reply::Reply",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
-    )]
+    #[prost(oneof = "shard_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub reply: ::core::option::Option<shard_reply::Reply>,
 }
 /// Nested message and enum types in `ShardReply`.
@@ -2162,10 +2220,7 @@ pub struct ShardRouteRecord {
 /// time, and exclusive subscriptions by filter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
-    #[prost(
-        oneof = "shard_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
-    )]
+    #[prost(oneof = "shard_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub record: ::core::option::Option<shard_record::Record>,
 }
 /// Nested message and enum types in `ShardRecord`.
@@ -2774,6 +2829,9 @@ pub enum QueueFull {
     DropOldest = 0,
     /// Drops the incoming message.
     DropNewest = 1,
+    /// From level 6: the queue is a stream. It drops its oldest messages without counting them as lost, and a message counts
+    /// with its encoded size.
+    RollOver = 2,
 }
 impl QueueFull {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2784,6 +2842,7 @@ impl QueueFull {
         match self {
             Self::DropOldest => "QUEUE_FULL_DROP_OLDEST",
             Self::DropNewest => "QUEUE_FULL_DROP_NEWEST",
+            Self::RollOver => "QUEUE_FULL_ROLL_OVER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2791,6 +2850,7 @@ impl QueueFull {
         match value {
             "QUEUE_FULL_DROP_OLDEST" => Some(Self::DropOldest),
             "QUEUE_FULL_DROP_NEWEST" => Some(Self::DropNewest),
+            "QUEUE_FULL_ROLL_OVER" => Some(Self::RollOver),
             _ => None,
         }
     }

@@ -71,7 +71,10 @@ impl Shard {
     /// remove a message that was never delivered; a duplicate is better than a loss.
     pub fn apply_batch_after_gap(&mut self, mut batch: ShardBatch) {
         batch.commands.retain(|command| {
-            !matches!(command.command, Some(Command::Acknowledge(_) | Command::RemoveQueued(_)))
+            !matches!(
+                command.command,
+                Some(Command::Acknowledge(_) | Command::RemoveQueued(_) | Command::TrimStream(_))
+            )
         });
         for command in &mut batch.commands {
             let (client_id, epoch) = match &mut command.command {

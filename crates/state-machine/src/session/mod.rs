@@ -46,10 +46,11 @@ pub struct Session {
 
 /// The size of a queue's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct QueueUsage {
-    pub(crate) messages: u64,
-    /// The total size of payloads and topics.
-    pub(crate) bytes: u64,
+pub struct QueueUsage {
+    /// The number of messages.
+    pub messages: u64,
+    /// Their size, as it counts against the limit of a queue.
+    pub bytes: u64,
 }
 
 /// A QoS 2 message from the client.
@@ -263,9 +264,13 @@ impl Session {
     }
 
     pub(crate) fn is_half_full(&self) -> bool {
-        let reaches_half = |used: u64, limit: u64| limit > 0 && 2 * used >= limit;
-        reaches_half(self.queued_messages(), self.max_messages)
-            || reaches_half(self.queued_bytes(), self.max_bytes)
+        self.limit().is_half_used(self.queued_messages(), self.queued_bytes())
+    }
+
+    /// Returns whether its queue is a stream, which is read without being consumed.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.when_full == QueueFull::RollOver as i32
     }
 
     pub(crate) fn client(&self) -> &SmolStr {
@@ -312,6 +317,27 @@ impl Session {
 fn windows_of(claim: &Claim) -> (u16, u16) {
     let capped = |window: u32| u16::try_from(window).unwrap_or(u16::MAX);
     (capped(if claim.window == 0 { MAX_WINDOW } else { claim.window }), capped(claim.qos2_window))
+}
+
+impl QueueLimit {
+    /// Returns whether these are the limits of a stream.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.full == QueueFull::RollOver as i32
+    }
+
+    /// Returns whether a queue of this size has reached half of a limit.
+    #[must_use]
+    pub fn is_half_used(&self, messages: u64, bytes: u64) -> bool {
+        let reaches_half = |used: u64, limit: u64| limit > 0 && 2 * used >= limit;
+        reaches_half(messages, self.messages) || reaches_half(bytes, self.bytes)
+    }
+
+    /// Returns whether a queue of this size exceeds a limit.
+    #[must_use]
+    pub fn is_exceeded(&self, messages: u64, bytes: u64) -> bool {
+        (self.messages > 0 && messages > self.messages) || (self.bytes > 0 && bytes > self.bytes)
+    }
 }
 
 impl QueueUsage {

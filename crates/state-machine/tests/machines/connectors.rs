@@ -23,7 +23,7 @@ fn set(id: u64, name: &str, change: Change) -> Command {
 }
 
 fn put(document: &str, workers: u32) -> Change {
-    Change::Put(PutConnector { document: document.to_owned(), workers })
+    Change::Put(PutConnector { document: document.to_owned(), workers, stream: None })
 }
 
 fn pause(reason: Option<&str>, base: u64) -> Change {

@@ -21,4 +21,5 @@ mod random;
 mod received_time;
 mod registry;
 mod retained;
+mod streams;
 mod successors;

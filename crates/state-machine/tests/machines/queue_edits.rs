@@ -33,7 +33,10 @@ fn deliver(is_moved: bool) -> Command {
 }
 
 fn list(shard: &mut Shard) -> QueueListing {
-    let reply = apply(shard, Command::ListQueued(ListQueued { client_id: CLIENT.into(), after: 0 }));
+    let reply = apply(
+        shard,
+        Command::ListQueued(ListQueued { client_id: CLIENT.into(), after: 0, with_details: false }),
+    );
     let Reply::QueueListing(listing) = reply else { panic!("{reply:?}") };
     listing
 }

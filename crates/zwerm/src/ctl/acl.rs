@@ -108,7 +108,7 @@ fn format_cleared(outcome: &ClearedCaches) -> String {
         let cause = match missing.reason {
             MissingReason::Down => "is down",
             MissingReason::OlderVersion => "runs an older version",
-            MissingReason::Unreachable | MissingReason::Busy => "did not respond",
+            MissingReason::Retention | MissingReason::Unreachable | MissingReason::Busy => "did not respond",
         };
         format!("{}: not confirmed: the node {cause}", missing.name)
     });

@@ -62,6 +62,7 @@ Examples:
   zwerm ctl retained list 'plant/#'              list retained messages
   zwerm ctl client delete pump-7                 delete the session of pump-7 with its queue
   zwerm ctl connector apply connectors.toml      create bridges, webhooks and database sinks
+  zwerm ctl connector messages orders --from -1h list the last hour of the stream orders
   zwerm ctl cluster replicas 5                   keep five replicas per shard, to tolerate two failures
   zwerm ctl backup cluster.zwermbak              back up all cluster data to one file
   zwerm ctl user add anna --role plant           add the user anna on all nodes
@@ -110,7 +111,7 @@ enum CtlCommand {
     /// Rank the busiest topics, the busiest publishers or the slowest subscribers
     #[command(subcommand, after_help = top::EXAMPLES)]
     Top(top::Command),
-    /// Manage connectors: MQTT bridges, webhooks, and sinks for PostgreSQL and Kafka
+    /// Manage connectors: streams, MQTT bridges, webhooks, and sinks for PostgreSQL and Kafka
     #[command(subcommand, after_help = connector::EXAMPLES)]
     Connector(connector::Command),
     /// Show the active alarms and their remedies

@@ -9,6 +9,7 @@ use super::{Admission, Attachment};
 use crate::access::DeniedOperation;
 use crate::client::permission::PublishDecision;
 use crate::client::tenancy::record_unmountable;
+use crate::stream::mount_filter;
 use crate::subscribe::merge_reasons;
 
 /// Whether each filter of a packet was mounted, rather than removed. It is empty for a client without a mount point.
@@ -68,6 +69,8 @@ impl Attachment {
 
     pub(super) fn mount_unsubscribe(&self, unsubscribe: &mut Unsubscribe) -> Mounted {
         let Some(mount) = self.mount() else { return Mounted::default() };
-        Mounted::retain(&mut unsubscribe.filters, |filter| mount.filter(filter).map(|full| *filter = full))
+        Mounted::retain(&mut unsubscribe.filters, |filter| {
+            mount_filter(mount, filter).map(|full| *filter = full)
+        })
     }
 }

@@ -1,14 +1,16 @@
 //! Warns about the messages that a change to a connector would destroy, or move to its dead letters.
 
-use zwerm_api_types::{ConnectorDefinition, ConnectorRow};
+use zwerm_api_types::{ConnectorDefinition, ConnectorRow, StreamUsage};
 use zwerm_connector::pattern::covers;
-use zwerm_connector_runtime::parse;
+use zwerm_connector_runtime::{parse, stream_settings};
 use zwerm_wire::TopicFilter;
 
-use super::super::values::count;
+use super::super::values::{count, now_ms};
 
 pub(super) fn of_deleting(row: &ConnectorRow) -> Option<String> {
-    let parts = [(row.lag_messages, "queued message"), (row.dead_letters, "dead letter")];
+    let stored = row.stream.map_or(0, |stream| stream.usage.messages);
+    let parts =
+        [(row.lag_messages, "queued message"), (row.dead_letters, "dead letter"), (stored, "stored message")];
     let lost = parts.into_iter().filter(|(number, _)| *number > 0).map(|(number, noun)| count(number, noun));
     lost.reduce(|all, next| format!("{all} and {next}")).map(|lost| format!("deleting it discards {lost}"))
 }
@@ -33,6 +35,20 @@ pub(super) fn of_changing(row: &ConnectorRow, new: &ConnectorDefinition) -> Vec<
         warnings.push(format!("the new conditions in where can discard up to {queued}"));
     }
     warnings.retain(|_| row.lag_messages > 0);
+    if let Some(stream) = row.stream
+        && let Some(new) = parse(&new.0).ok().as_ref().and_then(stream_settings)
+    {
+        let StreamUsage { messages, bytes, oldest_ms } = stream.usage;
+        let is_too_old = oldest_ms.is_some_and(|at_ms| at_ms + new.max_age_ms < now_ms());
+        if new.queue_limit().is_exceeded(messages, bytes)
+            || (is_too_old && new.max_age_ms < stream.max_age_ms)
+        {
+            warnings.push(format!(
+                "the new limits remove the oldest of its {}",
+                count(messages, "stored message")
+            ));
+        }
+    }
     warnings
 }
 

@@ -1,4 +1,4 @@
-//! `zwerm ctl connector`: defines, inspects, pauses and tests connectors.
+//! `zwerm ctl connector`: defines, inspects, pauses and tests connectors, and reads streams.
 //!
 //! `file` validates a file of definitions, `apply` makes the cluster match it, `requests` calls the API, and `text`
 //! formats the responses. Start at [`run`].
@@ -9,7 +9,9 @@ mod file;
 #[cfg(test)]
 mod file_tests;
 mod losses;
+mod replay;
 mod requests;
+mod streams;
 mod text;
 
 use std::path::{Path, PathBuf};
@@ -39,6 +41,8 @@ Examples:
   zwerm ctl connector pause history              stop delivering, but keep queuing
   zwerm ctl connector resume history
   zwerm ctl connector delete history             delete the connector and its queue
+  zwerm ctl connector add-stream orders 'shop/#' keep the history of these topics
+  zwerm ctl connector messages orders --from -1h list the last hour of a stream
 
 A file with an invalid connector changes nothing. `check` and `test` exit with 1 if the file is invalid or the test
 fails, and with 2 if they have no result. The file format is described in docs/reference/connectors.md.";
@@ -60,7 +64,7 @@ pub(super) enum Command {
     /// Delete a connector with its queue and its dead letters
     #[command(after_help = EXAMPLES)]
     Delete(Named),
-    /// Stop delivering; messages are still queued
+    /// Stop delivering, or stop the aging of a stream; messages are still queued
     #[command(after_help = EXAMPLES)]
     Pause(Named),
     /// Deliver again, starting with the queued messages
@@ -75,6 +79,18 @@ pub(super) enum Command {
     /// Move the oldest queued message to the dead letters
     #[command(after_help = dead_letters::EXAMPLES)]
     Skip(dead_letters::SkipArguments),
+    /// Create a stream, which keeps the messages of some topics for reading and replaying
+    #[command(after_help = streams::EXAMPLES)]
+    AddStream(streams::AddArguments),
+    /// List the messages of a stream, oldest first; --json has the whole payloads
+    #[command(after_help = streams::EXAMPLES)]
+    Messages(streams::MessagesArguments),
+    /// Copy messages from a stream into a persistent session or a connector
+    #[command(after_help = streams::EXAMPLES)]
+    Replay(replay::Arguments),
+    /// Delete all messages of a stream
+    #[command(after_help = streams::EXAMPLES)]
+    Purge(streams::PurgeArguments),
 }
 
 #[derive(Debug, Args)]
@@ -139,6 +155,10 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Test(arguments) => test(arguments).await,
         Command::DeadLetters(command) => dead_letters::run(command).await,
         Command::Skip(arguments) => dead_letters::skip(arguments).await,
+        Command::AddStream(arguments) => streams::add(arguments).await,
+        Command::Messages(arguments) => streams::messages(arguments).await,
+        Command::Replay(arguments) => replay::run(arguments).await,
+        Command::Purge(arguments) => streams::purge(arguments).await,
     }
 }
 

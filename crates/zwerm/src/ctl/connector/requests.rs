@@ -6,7 +6,7 @@ use anyhow::ensure;
 use serde_json::json;
 use zwerm_api_types::{
     AffectedMessages, ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest,
-    ConnectorTestRequest, Page, QueueAction,
+    ConnectorTestRequest, Page, QueueAction, ReplayRequest, ReplayStep,
 };
 
 use super::super::target::{NodeClient, Target};
@@ -61,6 +61,10 @@ impl Connectors {
             QueueAction::Skip(request) => ("/skip", json!(request)),
         };
         self.0.send(&path(name, route)?, &body, TIMEOUT).await
+    }
+
+    pub(super) async fn replay(&self, name: &str, request: &ReplayRequest) -> anyhow::Result<ReplayStep> {
+        self.0.send(&path(name, "/replay")?, request, TIMEOUT).await
     }
 
     pub(super) async fn test(

@@ -5,8 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use zwerm_api_types::{ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorTest, ConnectorWorker};
-use zwerm_terminal::one_line;
+use zwerm_api_types::{
+    ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorTest, ConnectorWorker, StreamLimit,
+    StreamStatus,
+};
+use zwerm_terminal::{one_line, size};
 
 use super::super::listing::table;
 use super::super::values::{between, cell, count, fields, label, or_dash, time};
@@ -63,8 +66,12 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
         connector;
     let mut summary = vec![("Connector", name.clone()), ("Type", type_name.clone()), ("State", label(state))];
     summary.extend(problem(connector).map(|problem| ("Reason", problem.clone())));
-    summary.push(("Lag", count(connector.lag_messages, "message")));
-    summary.push(("Dead letters", connector.dead_letters.to_string()));
+    if let Some(stream) = &connector.stream {
+        summary.extend(describe_stream(stream, workers, now_ms));
+    } else {
+        summary.push(("Lag", count(connector.lag_messages, "message")));
+        summary.push(("Dead letters", connector.dead_letters.to_string()));
+    }
     if connector.not_queued > 0 {
         summary
             .push(("Dropped", format!("{} before the queue", count(connector.not_queued, "QoS 0 message"))));
@@ -76,7 +83,7 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
         "Missing files",
         &lines(missing_files.iter().map(|file| format!("{}: {}", file.node.name, file.problem))),
     );
-    for worker in workers {
+    for worker in workers.iter().filter(|_| connector.stream.is_none()) {
         text += &section(&format!("Worker {}", worker.index), &describe_worker(worker, now_ms));
     }
     let retained =
@@ -94,6 +101,26 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
         vec![time(message.at_ms), cell(&message.topic), cell(&message.reason), one_line(&message.detail)]
     });
     text + &section("Recently skipped messages", &table(&["<TIME", "<TOPIC", "<REASON", "<DETAIL"], rows))
+}
+
+fn describe_stream(
+    stream: &StreamStatus,
+    workers: &[ConnectorWorker],
+    now_ms: u64,
+) -> Vec<(&'static str, String)> {
+    let StreamStatus { usage, max_age_ms, max_messages, max_bytes, limited_by } = *stream;
+    let oldest = usage.oldest_ms.map(|at_ms| format!("{} ({} ago)", time(at_ms), between(at_ms, now_ms)));
+    let mut fields = vec![
+        ("Messages", format!("{} of {max_messages}", usage.messages)),
+        ("Size", format!("{} of {}", size(usage.bytes), size(max_bytes))),
+        ("Oldest", format!("{}, kept for {}", or_dash(oldest), between(0, max_age_ms))),
+        ("Limited by", limited_by.map_or("nothing yet", StreamLimit::name).to_owned()),
+    ];
+    let lost = workers.iter().filter_map(|worker| worker.dropped).max().filter(|lost| *lost > 0);
+    fields.extend(
+        lost.map(|lost| ("Lost", format!("{}, above max_bytes or to a full disk", count(lost, "message")))),
+    );
+    fields
 }
 
 fn describe_worker(worker: &ConnectorWorker, now_ms: u64) -> String {

@@ -1,0 +1,172 @@
+//! The task that scans a stream for one subscription. Start at [`Reader::run`].
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+use zwerm_cluster::{Cluster, StreamCursor, StreamEntry, StreamError};
+use zwerm_state_machine::{StreamStart, format_time, message};
+use zwerm_wire::{QoS, ReasonCode, TopicName};
+
+use super::inbox::{Batch, Candidate};
+use super::readers::Reading;
+use super::rejection::{Rejection, check_role};
+use crate::delivery::{DropReason, LocalSessions, Mailbox};
+use crate::message::Message;
+
+/// The user property with the ID of a message from a stream.
+pub const ID_PROPERTY: &str = "zwerm-id";
+/// The user property with the time at which a stream stored the message.
+pub const TIME_PROPERTY: &str = "zwerm-time";
+
+/// How often a reader that delivers nothing checks its permission, and how long it waits for an unavailable shard.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The reader of one subscription. Dropping it frees its place among the node's readers.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    cluster: Cluster,
+    local: Arc<LocalSessions>,
+    mailbox: Arc<Mailbox>,
+    reading: Arc<Reading>,
+    cursor: StreamCursor,
+    start: StreamStart,
+    /// The messages that it has missed since the last matching one.
+    skipped: u64,
+    /// The last time that was formatted. Messages that were committed together have the same.
+    time: Option<(u64, ByteString)>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        cluster: &Cluster,
+        local: &Arc<LocalSessions>,
+        mailbox: &Arc<Mailbox>,
+        reading: Arc<Reading>,
+        cursor: StreamCursor,
+        start: StreamStart,
+    ) -> Self {
+        let (cluster, local, mailbox) = (cluster.clone(), Arc::clone(local), Arc::clone(mailbox));
+        Self { cluster, local, mailbox, reading, cursor, start, skipped: 0, time: None }
+    }
+
+    /// Returns the reason code for SUBACK.
+    pub(crate) fn granted(&self) -> ReasonCode {
+        if self.reading.options.qos == QoS::AtMostOnce {
+            ReasonCode::Success
+        } else {
+            ReasonCode::GrantedQoS1
+        }
+    }
+
+    /// Reads until the subscription or its connection ends. If the stream is deleted, or the client loses its role, the
+    /// client is disconnected, because MQTT has no other way to tell it.
+    pub(crate) async fn run(mut self, inbox: mpsc::Sender<Batch>) {
+        let (cluster, mailbox, reading) =
+            (self.cluster.clone(), Arc::clone(&self.mailbox), Arc::clone(&self.reading));
+        let forbidden = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if let Err(rejection) = check_role(&cluster, &mailbox, &reading.stream) {
+                    return rejection;
+                }
+                // The connection holds its messages back if the role was missing at its last turn.
+                mailbox.notifier().notify();
+            }
+        };
+        let rejection = tokio::select! {
+            biased;
+            () = reading.stopped.cancelled() => return,
+            () = inbox.closed() => return,
+            rejection = forbidden => rejection,
+            Err(error) = self.read(&inbox) => error.into(),
+        };
+        let (rejection, reason) = match rejection {
+            Rejection::NotReader => (rejection, ReasonCode::NotAuthorized),
+            _ => (StreamError::Deleted.into(), ReasonCode::ImplementationSpecificError),
+        };
+        rejection.record(&cluster, &self.local, &mailbox, &reading.subscription);
+        mailbox.kick(reason);
+    }
+
+    async fn read(&mut self, inbox: &mpsc::Sender<Batch>) -> Result<Infallible, StreamError> {
+        let is_truncated = loop {
+            match self.cursor.seek(self.start).await {
+                Err(StreamError::Deleted) => return Err(StreamError::Deleted),
+                Err(_) => sleep(CHECK_INTERVAL).await,
+                Ok(is_truncated) => break is_truncated,
+            }
+        };
+        self.reading.is_truncated.store(is_truncated, Ordering::Relaxed);
+        loop {
+            let entries = self.cursor.next().await?;
+            let (now_ms, now) = (self.cluster.now_ms(), Instant::now());
+            let candidates: Vec<_> =
+                entries.iter().filter_map(|entry| self.select(entry, now_ms, now)).collect();
+            drop(entries);
+            if candidates.is_empty() {
+                // Messages in memory are read without waiting.
+                yield_now().await;
+            } else if inbox.send(Batch::new(Arc::clone(&self.reading), candidates)).await.is_ok() {
+                self.mailbox.notifier().notify();
+            }
+        }
+    }
+
+    /// Returns the client's copy of a message, if its subscription matches.
+    fn select(&mut self, entry: &StreamEntry, now_ms: u64, now: Instant) -> Option<Candidate> {
+        if entry.skipped > 0 {
+            self.record_gap(entry.skipped);
+        }
+        let Reading { filter, options, prefix, .. } = &*self.reading;
+        let record = &*entry.message;
+        let topic = message::topic(record).ok().filter(|topic| filter.matches(topic))?;
+        let own_topic =
+            self.mailbox.permissions().mount().map_or(Some(&*topic), |mount| mount.strip(&topic))?;
+        if options.no_local && record.publisher == **self.mailbox.client_id() {
+            return None;
+        }
+        if message::is_expired(record, now_ms) {
+            self.local.counters.stream_expired.add(1);
+            return None;
+        }
+        // The shard has validated the record.
+        let message = Message::from_record(record, now_ms, now).ok()?;
+        let Ok(prefixed) = TopicName::new([prefix, own_topic].concat()) else {
+            self.local.counters.stream_unencodable.add(1);
+            self.local.monitor(&self.mailbox).dropped(DropReason::Unencodable, 1, &message);
+            return None;
+        };
+        let mut message = message.for_stream_reader(prefixed);
+        let known = self.time.take().filter(|(at_ms, _)| *at_ms == record.received_ms);
+        let (_, time) = self
+            .time
+            .insert(known.unwrap_or_else(|| (record.received_ms, format_time(record.received_ms).into())));
+        message.push_user_property(ID_PROPERTY, entry.id.to_string().into());
+        message.push_user_property(TIME_PROPERTY, time.clone());
+        Some(Candidate { topic, message, skipped: std::mem::take(&mut self.skipped) })
+    }
+
+    /// Tells the operator too, because an MQTT 3 client gets no properties.
+    fn record_gap(&mut self, skipped: u64) {
+        self.skipped += skipped;
+        self.local.counters.stream_overtaken.add(skipped);
+        // The topics of the missed messages are unknown, so the record names the stream and the start.
+        if let Ok(topic) = TopicName::new(self.reading.prefix.trim_end_matches('/')) {
+            let missed = Message::plain(ByteString::new(), topic, QoS::AtMostOnce, false, Bytes::new());
+            self.local.monitor(&self.mailbox).dropped(DropReason::StreamGap, skipped, &missed);
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.local.stream_readers.remove(|reading| Arc::ptr_eq(reading, &self.reading));
+    }
+}

@@ -1,0 +1,133 @@
+//! Copies messages from a stream into the queue of a persistent session or a connector.
+//!
+//! One request takes one bounded step and returns where it has stopped, so the cluster stores no job. That position never
+//! passes a message whose copy is not committed, so continuing loses nothing, and may repeat a few. Start at [`replay`].
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use zwerm_api_types::{ReplayRequest, ReplayStep};
+use zwerm_cluster::{Cluster, StreamEntry, StreamError};
+use zwerm_state_machine::MessageId;
+use zwerm_state_machine::message::is_expired;
+use zwerm_state_machine::records::shard_command::Command;
+
+use super::range::StreamRange;
+use super::target::{Target, no_session, target_id};
+use crate::changes::ConnectorsError;
+use crate::queue::{Queue, QueueError};
+
+/// How long a shard may take to commit a batch of copies.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+const HALF_FULL: &str = "the queue of the target is half full, and has to be consumed first";
+const DISK_FULL: &str = "the shard of the target is out of disk space";
+const SLOW_SHARD: &str = "the shard of the target is not responding";
+
+/// One step of a replay in progress.
+struct Replay {
+    range: StreamRange,
+    queue: Queue,
+    is_confirmed: bool,
+    /// The message up to which everything is done.
+    last: MessageId,
+    step: ReplayStep,
+}
+
+/// Takes one step.
+pub(crate) async fn replay(
+    cluster: &Cluster,
+    name: &str,
+    request: &ReplayRequest,
+) -> Result<ReplayStep, ConnectorsError> {
+    let queue = Queue::new(cluster, target_id(cluster, request)?);
+    let ReplayRequest { from, until, topic, .. } = request;
+    let range = StreamRange::open(cluster, name, from, until.as_deref(), topic.as_deref()).await?;
+    let start = range.cursor.last_id();
+    let mut replay =
+        Replay { range, queue, is_confirmed: request.confirm, last: start, step: ReplayStep::default() };
+    let outcome = replay.run().await;
+    let Replay { range, last, step, .. } = replay;
+    if last == start {
+        outcome?;
+    }
+    Ok(ReplayStep {
+        truncated: range.is_truncated,
+        start: start.to_string(),
+        last: last.to_string(),
+        end: range.cursor.end_id().to_string(),
+        remaining: range.cursor.remaining_after(last),
+        ..step
+    })
+}
+
+impl Replay {
+    async fn run(&mut self) -> Result<(), ConnectorsError> {
+        let mut target = Target::read(&self.queue.cluster, &self.queue.client_id).await?;
+        while let Some(entries) = self.range.next().await? {
+            if entries.is_empty() {
+                self.step.skipped += self.range.cursor.remaining_after(self.last);
+                self.last = self.range.cursor.end_id();
+                break;
+            }
+            let before = self.step.messages;
+            self.step.waiting = self.copy(&entries, &mut target).await?.map(str::to_owned);
+            if self.step.waiting.is_some() {
+                break;
+            }
+            if self.is_confirmed && self.step.messages > before {
+                target = Target::read(&self.queue.cluster, &self.queue.client_id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies or counts the matching messages of one read. Returns why it has stopped before their end, if it has.
+    async fn copy(
+        &mut self,
+        entries: &[StreamEntry],
+        target: &mut Target,
+    ) -> Result<Option<&'static str>, ConnectorsError> {
+        let Self { range, queue, is_confirmed, last, step } = self;
+        let cluster = &queue.cluster;
+        let now_ms = cluster.now_ms();
+        // The shard itself would accept the copies, in the space that is reserved for acknowledged messages (P12).
+        let is_disk_full =
+            cluster.shard_of(&queue.client_id).is_some_and(|shard| cluster.shards.space.is_full(shard));
+        let mut stop = Ok(None);
+        let mut planned = Vec::new();
+        for entry in entries {
+            let topic = range.selects(&entry.message).filter(|_| !is_expired(&entry.message, now_ms));
+            let copy = topic.and_then(|topic| target.copy(entry, &topic));
+            stop = match copy.as_ref().filter(|_| *is_confirmed) {
+                Some(_) if is_disk_full => Ok(Some(DISK_FULL)),
+                Some(copy) => target.reserve(entry.id, copy).map(|has_room| (!has_room).then_some(HALF_FULL)),
+                None => Ok(None),
+            };
+            if stop != Ok(None) {
+                break;
+            }
+            planned.push(copy);
+        }
+        // Requests take effect in the order of their first poll.
+        let appends = planned.into_iter().map(async |copy| match copy {
+            Some(copy) if *is_confirmed => queue.request(Command::Deliver(copy)).await.map(|_| 1),
+            copy => Ok(u64::from(copy.is_some())),
+        });
+        let Ok(outcomes) = timeout(APPEND_TIMEOUT, join_all(appends)).await else {
+            return Ok(Some(SLOW_SHARD));
+        };
+        for (entry, outcome) in entries.iter().zip(outcomes) {
+            match outcome {
+                Ok(copies) => step.messages += copies,
+                Err(QueueError::Full) => return Ok(Some(HALF_FULL)),
+                Err(QueueError::Missing) => return Err(no_session(&queue.client_id)),
+                Err(_) => return Err(StreamError::Unavailable.into()),
+            }
+            step.skipped += entry.skipped;
+            *last = entry.id;
+        }
+        stop
+    }
+}

@@ -1,0 +1,160 @@
+//! `zwerm ctl connector replay`: counts the messages, asks for confirmation, and copies them step by step.
+//!
+//! The cluster stores no job, so every line of progress says how to continue. Start at [`run`].
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use clap::Args;
+use tokio::time::{Instant, sleep};
+use zwerm_api_types::{ReplayRequest, ReplayStep};
+use zwerm_terminal::{TerminationSignals, note, one_line, print, print_json};
+
+use super::super::bulk::{Confirmation, PROGRESS_INTERVAL, ask};
+use super::super::values::count;
+use super::Named;
+use super::requests::Connectors;
+use super::streams::Selection;
+
+/// How long to wait when the target has taken nothing.
+const WAIT_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Where to begin
+    #[arg(long, value_name = "START", allow_hyphen_values = true)]
+    from: String,
+    #[command(flatten)]
+    selection: Selection,
+    /// Copy into the persistent session with this client ID; for a shared subscription, name one member
+    #[arg(long, value_name = "ID", required_unless_present = "to_connector")]
+    to_client: Option<String>,
+    /// Copy into the queue of this connector
+    #[arg(long, value_name = "NAME", conflicts_with = "to_client")]
+    to_connector: Option<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    stream: Named,
+}
+
+pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let Arguments {
+        from,
+        selection: Selection { until, topic },
+        to_client,
+        to_connector,
+        confirmation,
+        stream,
+    } = arguments;
+    let Named { name, target } = stream;
+    let connectors = Connectors::at(&target).await?;
+    let destination = match (&to_client, &to_connector) {
+        (Some(id), _) => format!("the client {}", one_line(id)),
+        (_, name) => format!("the connector {}", one_line(name.as_deref().unwrap_or_default())),
+    };
+    let report =
+        |total: &ReplayStep, text: String| if target.json { print_json(total) } else { print(&text) };
+    let mut request = ReplayRequest { from, until, topic, to_client, to_connector, confirm: false };
+    if !confirmation.yes {
+        let mut found = ReplayStep::default();
+        follow(&connectors, &name, request.clone(), &mut found).await?;
+        let mut plan = format!("this would copy {} to {destination}\n", count(found.messages, "message"));
+        if found.messages == 0 {
+            plan = format!("no message of that period matches the subscriptions of {destination}\n");
+        }
+        if confirmation.dry_run || found.messages == 0 {
+            report(&found, plan)?;
+            return ensure_complete(&found);
+        }
+        if found.skipped > 0 {
+            note(&format!("warning: {}", describe_gap(&found)));
+        }
+        ask(&format!(
+            "{plan}It will process them as new messages, so a device would execute old commands again.\n"
+        ))?;
+        // An age means another time by now. A full stream loses its oldest messages all the time, so `earliest` stays.
+        request.until = Some(found.end);
+        if request.from.starts_with('-') && !found.truncated {
+            request.from = found.start;
+        }
+    }
+    request.confirm = true;
+    let mut signals = TerminationSignals::listen()?;
+    let mut total = ReplayStep::default();
+    let outcome = tokio::select! {
+        outcome = follow(&connectors, &name, request, &mut total) => outcome,
+        signal = signals.next() => Err(anyhow!("received {signal}")),
+    };
+    if total.last.is_empty() {
+        return outcome.context("the replay has stopped at its beginning, and can be started again");
+    }
+    report(&total, format!("copied {} to {destination}\n", count(total.messages, "message")))?;
+    outcome
+        .with_context(|| format!("the replay has stopped; to continue it, use {}", continuation(&total)))?;
+    ensure_complete(&total)
+}
+
+/// Takes all steps. `total` is kept up to date, also if this fails or is dropped.
+async fn follow(
+    connectors: &Connectors,
+    name: &str,
+    mut request: ReplayRequest,
+    total: &mut ReplayStep,
+) -> anyhow::Result<()> {
+    let mut reported = Instant::now();
+    loop {
+        let step = connectors.replay(name, &request).await?;
+        if step.truncated {
+            note(
+                "warning: the stream does not reach back to the start time; older messages were removed, and may be missing",
+            );
+        }
+        let is_blocked = step.waiting.is_some() && step.messages == 0;
+        *total = ReplayStep {
+            messages: total.messages + step.messages,
+            skipped: total.skipped + step.skipped,
+            truncated: total.truncated || step.truncated,
+            start: if total.start.is_empty() { step.start } else { std::mem::take(&mut total.start) },
+            ..step
+        };
+        if total.remaining == 0 {
+            return Ok(());
+        }
+        (request.from, request.until) = (total.last.clone(), Some(total.end.clone()));
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            note(&progress(total, request.confirm));
+        }
+        if is_blocked {
+            sleep(WAIT_INTERVAL).await;
+        }
+    }
+}
+
+fn progress(total: &ReplayStep, is_confirmed: bool) -> String {
+    let done =
+        format!("{} so far, with {} left to examine", count(total.messages, "message"), total.remaining);
+    let waiting =
+        total.waiting.as_ref().map(|reason| format!("; waiting, because {reason}")).unwrap_or_default();
+    match is_confirmed {
+        true => format!("copied {done}{waiting} (after an interruption, use {})", continuation(total)),
+        false => format!("counted {done}"),
+    }
+}
+
+fn continuation(total: &ReplayStep) -> String {
+    format!("--from {} --until {}", total.last, total.end)
+}
+
+fn describe_gap(total: &ReplayStep) -> String {
+    format!(
+        "the stream removed {} of the period before the replay reached them",
+        count(total.skipped, "message")
+    )
+}
+
+fn ensure_complete(total: &ReplayStep) -> anyhow::Result<()> {
+    ensure!(total.skipped == 0, "{}; to keep messages longer, raise its limits", describe_gap(total));
+    Ok(())
+}
