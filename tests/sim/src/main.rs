@@ -96,6 +96,9 @@ struct Arguments {
     /// Adds a subscriber to presence events. Without this flag, one seed in eight has one.
     #[arg(long, conflicts_with_all = ["transient", "scenario"])]
     presence: bool,
+    /// Adds streams, and readers that resume on other nodes. Without this flag, one seed in three has them.
+    #[arg(long, conflicts_with_all = ["transient", "no_pipelining", "scenario", "max_level", "upgrade"])]
+    streams: bool,
     /// Runs a scripted scenario instead of random faults.
     #[arg(long, conflicts_with_all = ["power_cuts", "storage_faults", "transient"])]
     scenario: Option<Scenario>,
@@ -129,6 +132,10 @@ impl Arguments {
         self.presence || (workload::has_observer(seed) && !self.is_restricted() && !self.upgrade)
     }
 
+    fn has_streams(&self, seed: u64) -> bool {
+        self.streams || (seed % 3 == 1 && !self.is_restricted())
+    }
+
     fn is_gray(&self, seed: u64) -> bool {
         let has_chosen_faults = self.power_cuts || self.storage_faults || self.nodes.is_some();
         self.gray || (seed % 8 == 4 && !self.is_restricted() && !has_chosen_faults)
@@ -142,7 +149,7 @@ impl Arguments {
         topology.last_old_node = topology.last_old_node.max(self.upgrade.into());
         topology.has_zones &= topology.nodes >= topology::ZONES;
         // Level 3 has no presence events, and does not survive storage faults.
-        if self.has_observer(seed) || self.storage_faults || self.max_level.is_some() {
+        if self.has_observer(seed) || self.storage_faults || self.streams || self.max_level.is_some() {
             topology.last_old_node = 0;
         }
         Some(topology)
@@ -158,6 +165,7 @@ impl Arguments {
         let gray = self.gray.then(|| "--gray".to_owned());
         let max_level = self.max_level.map(|level| format!("--max-level={level}"));
         let presence = self.presence.then(|| "--presence".to_owned());
+        let streams = self.streams.then(|| "--streams".to_owned());
         let scenario = self.scenario.and_then(|scenario| scenario.to_possible_value());
         let scenario = scenario.map(|scenario| format!("--scenario={}", scenario.get_name()));
         let nodes = self.nodes.map(|nodes| format!("--nodes={nodes}"));
@@ -171,6 +179,7 @@ impl Arguments {
             gray,
             max_level,
             presence,
+            streams,
             scenario,
             nodes,
             upgrade,
@@ -249,6 +258,7 @@ fn main() -> anyhow::Result<ExitCode> {
         basic_clients_only: arguments.no_pipelining
             || arguments.scenario.is_some_and(|scenario| !scenario.is_storage_fault()),
         has_observer: arguments.has_observer(seed),
+        has_streams: arguments.has_streams(seed),
         bias: arguments
             .power_cuts
             .then_some(FaultBias::PowerCuts)

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use parking_lot::Mutex;
+use serde_json::{Map, Value};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -24,6 +25,7 @@ use zwerm_cluster::{
     AccessError, ChangeAccess, Dial, Failure, FaultKind, GroupId, GroupStatus, LeaseConfig, RaftConfig,
     ScrubConfig,
 };
+use zwerm_connector_runtime::ConnectorsError;
 use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
 use zwerm_raft::DiskWork;
 use zwerm_store::{StoreError, Stores};
@@ -68,6 +70,8 @@ pub(crate) struct NodeConfig {
     pub(crate) topology: Topology,
     /// Whether Socket.IO is enabled.
     pub(crate) has_browsers: bool,
+    /// Whether the nodes run connectors.
+    pub(crate) has_streams: bool,
     pub(crate) shared_strategy: SharedStrategy,
     /// Whether the thresholds are lowered so far that a short run with few clients reaches them. A measurement needs
     /// the defaults instead.
@@ -188,6 +192,7 @@ impl Node {
                     config,
                     broker,
                     self.socketio_config(),
+                    self.settings.has_streams,
                     stores,
                     dial,
                     incoming,
@@ -487,6 +492,27 @@ impl Node {
         instance.runtime.spawn(async move {
             // The caller may have timed out.
             let _ = sender.send(parts.cluster.change_access(change).await);
+        });
+        Some(receiver)
+    }
+
+    /// Creates a connector, or deletes it if there is no definition. The response has the warnings. Returns `None` if the
+    /// node runs no connectors.
+    pub(crate) fn change_connector(
+        &self,
+        name: &'static str,
+        definition: Option<Map<String, Value>>,
+    ) -> Option<oneshot::Receiver<Result<Vec<String>, ConnectorsError>>> {
+        let instance = self.instance.as_ref()?;
+        let connectors = self.parts()?.connectors?;
+        let (sender, receiver) = oneshot::channel();
+        instance.runtime.spawn(async move {
+            let change = match definition {
+                Some(definition) => connectors.put(name, definition, "streams").await,
+                None => connectors.delete(name, "streams").await,
+            };
+            // The run may have ended.
+            let _ = sender.send(change.map(|change| change.warnings));
         });
         Some(receiver)
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::{Broker, UnstartedBroker};
-use zwerm_cluster::{Cluster, Config, Dial, Failure, Incoming, RebuildClient};
+use zwerm_cluster::{Cluster, Config, Dial, Failure, Incoming, RebuildClient, Tasks};
+use zwerm_connector_runtime::{Capacity, Connectors, Secrets, Settings};
 use zwerm_gateway::{Connections, Extension as _};
 use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
 use zwerm_store::Stores;
@@ -22,6 +23,8 @@ pub(crate) struct Parts {
     pub(crate) cluster: Cluster,
     pub(crate) stores: Stores,
     pub(crate) connections: Connections<SocketIo>,
+    /// Set in a run with streams.
+    pub(crate) connectors: Option<Connectors>,
 }
 
 /// The state of a node's process that the simulation can observe.
@@ -40,6 +43,7 @@ impl Process {
         config: Config,
         broker: zwerm_broker::Config,
         socketio: Option<SocketIoConfig>,
+        has_connectors: bool,
         stores: Stores,
         dial: Arc<dyn Dial>,
         incoming: Incoming,
@@ -48,10 +52,17 @@ impl Process {
         let (cluster, outbox) =
             Cluster::start(config, stores.clone(), dial, incoming, unstarted.callbacks()).await?;
         let broker = Broker::start(unstarted, cluster.clone(), outbox);
+        let tasks = Tasks::new(cluster.watchdog.clone());
+        let connectors = has_connectors.then(|| {
+            // Streams read no files.
+            let secrets = Secrets::new("/nonexistent".as_ref());
+            let settings = Settings { secrets, max_message_bytes: 1 << 20, capacity: Capacity::default() };
+            Connectors::start(&broker, settings, &tasks)
+        });
         let has_browsers = socketio.is_some();
         let socketio = SocketIo::new(socketio, broker.clone(), CancellationToken::new());
         let connections = Connections::new(zwerm_gateway::Config::default(), broker, socketio);
-        let parts = Parts { cluster: cluster.clone(), stores, connections: connections.clone() };
+        let parts = Parts { cluster: cluster.clone(), stores, connections: connections.clone(), connectors };
         *self.parts.lock() = Some(parts);
         if has_browsers {
             tokio::spawn(SocketIo::run(connections, CancellationToken::new()));

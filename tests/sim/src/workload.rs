@@ -6,6 +6,7 @@ mod devices;
 mod impatient;
 mod observer;
 mod probes;
+mod streams;
 mod workers;
 
 use zwerm_oracle::RetainedRead;
@@ -15,6 +16,7 @@ pub(crate) use self::devices::devices;
 pub(crate) use self::impatient::impatient;
 pub(crate) use self::observer::{has_observer, observer};
 pub(crate) use self::probes::{ProbeWorkload, probes};
+pub(crate) use self::streams::{StreamPlan, StreamWorkload, streams};
 pub(crate) use self::workers::{Workers, workers};
 use crate::acl_mutator::{AclMutator, GUARDED_TOPIC};
 use crate::client::{

@@ -8,6 +8,7 @@
 mod gray;
 mod scenarios;
 mod small_queues;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use zwerm_oracle::{Affinity, CheckOptions, EventKind, Report, ViolationKind, che
 pub(crate) use self::scenarios::Scenario;
 use crate::acl_mutator::AclMutator;
 use crate::client::{
-    BackEnd, Browser, Caller, Client, Devices, Environment, Hijacker, OneShotClient,
+    BackEnd, Browser, Caller, Client, Devices, Environment, Hijacker, OneShotClient, StreamReader,
     without_unconfirmed_sockets,
 };
 use crate::entropy;
@@ -29,7 +30,9 @@ use crate::node::{Group, Node, NodeConfig};
 use crate::recorder::Recorder;
 use crate::rng::Rng;
 use crate::topology::{TEXT_ROUTES, Topology, ZONES};
-use crate::workload::{self, AclWorkload, PipeliningWorkload, ProbeWorkload, Sessions, Workers};
+use crate::workload::{
+    self, AclWorkload, PipeliningWorkload, ProbeWorkload, Sessions, StreamPlan, StreamWorkload, Workers,
+};
 
 /// How long the cluster may take to bootstrap.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 20_000;
@@ -75,6 +78,8 @@ pub(crate) struct RunConfig {
     pub(crate) basic_clients_only: bool,
     /// Whether a client subscribes to presence events.
     pub(crate) has_observer: bool,
+    /// Whether there are streams with readers, if the feature level allows them.
+    pub(crate) has_streams: bool,
     /// The type of every other fault.
     pub(crate) bias: Option<FaultBias>,
     /// A scenario to run instead of random faults.
@@ -154,6 +159,14 @@ impl RunConfig {
         (workload::pipelining(self.seed, self.sessions), workload::acl(self.seed, self.sessions))
     }
 
+    fn streams(&self) -> StreamWorkload {
+        if self.has_streams && self.is_at_newest_level() {
+            workload::streams(self.seed)
+        } else {
+            StreamWorkload::default()
+        }
+    }
+
     /// Returns the clients that only runs with certain options have.
     fn optional_clients(&self) -> Vec<Client> {
         let mut clients = if self.scenario.is_some_and(Scenario::is_storage_fault) {
@@ -203,6 +216,9 @@ struct World {
     browsers: Vec<Browser>,
     back_end: Option<BackEnd>,
     callers: Vec<Caller>,
+    /// The streams that are yet to be created.
+    streams: Vec<StreamPlan>,
+    readers: Vec<StreamReader>,
     acl_mutator: Option<AclMutator>,
     hijacker: Option<Hijacker>,
     affinity: Option<Affinity>,
@@ -311,9 +327,11 @@ impl World {
         let workers = config.workers();
         let has_browsers = !web.browsers.is_empty() || config.scenario.is_some_and(Scenario::has_browsers);
         let failure_timeout_ms = config.failure_timeout_ms();
+        let StreamWorkload { streams, readers } = config.streams();
         let settings = NodeConfig {
             topology,
             has_browsers,
+            has_streams: !streams.is_empty() || config.scenario.is_some_and(Scenario::has_streams),
             shared_strategy: workers.strategy,
             has_low_thresholds: true,
             max_level: config.max_level,
@@ -342,6 +360,7 @@ impl World {
             .chain(web.back_end.iter().map(BackEnd::host))
             .chain(web.callers.iter().map(Caller::host))
             .chain(devices.iter().flat_map(Devices::hosts))
+            .chain(readers.iter().map(StreamReader::host))
             .collect();
         // The probes are added last, because the nemesis must not cut their connections.
         let probes = config.probes(topology.nodes);
@@ -360,6 +379,8 @@ impl World {
             browsers: web.browsers,
             back_end: web.back_end,
             callers: web.callers,
+            streams,
+            readers,
             acl_mutator: acl.acl_mutator,
             hijacker: acl.hijacker,
             affinity: workers.affinity,
@@ -421,6 +442,7 @@ impl World {
             self.browsers.iter_mut().for_each(|browser| browser.tick(now_ms, &mut env));
             self.back_end.iter_mut().for_each(|back_end| back_end.tick(now_ms, &mut env));
             self.callers.iter_mut().for_each(|caller| caller.tick(now_ms, &mut env));
+            self.readers.iter_mut().for_each(|reader| reader.tick(now_ms, &mut env));
             if let Some(acl_mutator) = &mut self.acl_mutator {
                 acl_mutator.tick(now_ms, self.is_ending, &self.nodes, &mut self.recorder);
             }
@@ -501,6 +523,7 @@ impl World {
         self.planned_clients().all(Client::is_settled)
             && self.one_shots.iter().all(OneShotClient::is_settled)
             && self.browsers.iter().all(Browser::is_settled)
+            && self.readers.iter().all(StreamReader::is_settled)
             && self.acl_mutator.iter().all(AclMutator::is_settled)
     }
 
@@ -512,6 +535,9 @@ impl World {
         }
         if self.clients.iter().any(Client::has_small_queue) {
             self.add_small_queue_user()?;
+        }
+        for stream in std::mem::take(&mut self.streams) {
+            self.create_stream(&stream)?;
         }
         match config.scenario {
             None if config.is_gray => self.run_gray_faults()?,
@@ -605,6 +631,7 @@ impl World {
         let clients = self.clients.iter().chain(self.devices.iter().flat_map(Devices::clients));
         clients.for_each(|client| client.record_drained(now_ms, &mut env));
         self.browsers.iter().for_each(|browser| browser.record_drained(now_ms, &mut env));
+        self.readers.iter().for_each(|reader| reader.record_drained(now_ms, &mut env));
     }
 
     /// Returns the state hash of every replica with its node, by group.

@@ -17,6 +17,7 @@ mod packets;
 mod plan;
 mod scripted;
 mod session;
+mod stream_reader;
 mod websocket;
 
 use std::collections::VecDeque;
@@ -44,6 +45,7 @@ pub(crate) use one_shot::{OneShotClient, OneShotPlan};
 pub(crate) use plan::{
     Behavior, Patience, Plan, PublishPlan, SMALL_QUEUE_MESSAGES, SMALL_QUEUE_USER, SubscriptionPlan,
 };
+pub(crate) use stream_reader::{ReaderPlan, StreamReader};
 
 /// How long a client waits for a response before it reconnects.
 const RESPONSE_TIMEOUT_MS: std::ops::Range<u64> = 3_000..9_000;

@@ -139,6 +139,7 @@ impl Fleet {
         let net = Net::new(rng.fork());
         net.set_delay(1, 2);
         let settings = NodeConfig {
+            has_streams: false,
             topology: Topology { shards: setup.shards.try_into()?, ..Topology::plain(setup.nodes) },
             has_browsers: false,
             shared_strategy: SharedStrategy::Local,

@@ -15,6 +15,7 @@ mod script;
 mod shared;
 mod socketio;
 mod storage;
+mod streams;
 mod successors;
 mod suspension;
 
@@ -100,6 +101,13 @@ pub(crate) enum Scenario {
     DeniedTopic,
     /// Another user connects with the client ID of a persistent session.
     Hijack,
+
+    /// The reader of a stream resumes on another node.
+    ResumedStream,
+    /// A client reads a stream with messages on a topic that has been denied since.
+    DeniedHistory,
+    /// A reader resumes after its stream was deleted and created again.
+    RecreatedStream,
 
     /// A client subscribes just after a node was suspended, while that node still has its lease.
     SubscribeAtSuspend,
@@ -224,6 +232,10 @@ impl Scenario {
         matches!(self, Self::PipelinedRooms | Self::SlowAdmission | Self::UnansweredRecovery)
     }
 
+    pub(super) fn has_streams(self) -> bool {
+        matches!(self, Self::ResumedStream | Self::DeniedHistory | Self::RecreatedStream)
+    }
+
     pub(super) fn topology(self) -> Topology {
         let plain = Topology::plain(NODES);
         match self {
@@ -270,6 +282,9 @@ impl World {
             Scenario::ReplayAcrossCut => Self::replay_across_cut,
             Scenario::DeniedTopic => Self::denied_topic,
             Scenario::Hijack => Self::hijack,
+            Scenario::ResumedStream => Self::resumed_stream,
+            Scenario::DeniedHistory => Self::denied_history,
+            Scenario::RecreatedStream => Self::recreated_stream,
             Scenario::SubscribeAtSuspend => |world| world.race(Change::Subscribe, Moment::Suspend),
             Scenario::SubscribeAtResume => |world| world.race(Change::Subscribe, Moment::Resume),
             Scenario::DenyAtSuspend => |world| world.race(Change::Deny, Moment::Suspend),

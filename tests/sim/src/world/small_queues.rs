@@ -22,14 +22,19 @@ impl World {
             Change::Role(ROLE.into(), Some(Arc::new(Role { limits, ..Role::default() }))),
             Change::User(SMALL_QUEUE_USER.into(), Some(Arc::new(user))),
         ];
+        self.change_policy(changes).context("failed to add the user with a small queue")
+    }
+
+    /// Changes the access policy, and waits until that is in effect. No client runs meanwhile.
+    pub(super) fn change_policy(&mut self, changes: Vec<Change>) -> anyhow::Result<()> {
         let change = |base| ChangeAccess { changes, base, origin: Origin::Api, by: "limits".to_owned() };
         let mut response = self.nodes[0].change_access(change).context("the first node is not running")?;
         loop {
             match response.try_recv() {
-                Ok(result) => return result.map(drop).context("failed to add the user with a small queue"),
+                Ok(result) => return Ok(result.map(drop)?),
                 Err(TryRecvError::Empty) => self.step(false)?,
                 Err(TryRecvError::Closed) => {
-                    bail!("the node stopped while it added the user with a small queue")
+                    bail!("the node stopped during the change")
                 }
             }
         }

@@ -352,3 +352,18 @@ fn detects_a_status_that_replaces_the_will_of_its_connection() {
 fn detects_a_routed_message_that_the_next_connection_overtakes() {
     assert_detected("takeover-on-long-link", "AwaitRoutedMessages", "P9 Superseded");
 }
+
+#[test]
+fn detects_a_reader_that_resumes_one_position_late() {
+    assert_detected("resumed-stream", "ResumeStreamExactly", "P17 Lost");
+}
+
+#[test]
+fn detects_history_that_bypasses_the_acl() {
+    assert_detected("denied-history", "AuthorizeStreamMessages", "P11 Forbidden");
+}
+
+#[test]
+fn detects_a_reader_that_resumes_in_a_namesake_stream() {
+    assert_detected("recreated-stream", "RejectForeignStreamIds", "P17 Forged");
+}

@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use crate::history::{CheckOptions, Event, EventKind};
+use crate::history::{CheckOptions, Event, EventKind, StreamEvent};
 use crate::index::HistoryIndex;
 use crate::report::{Guarantee, Violation, ViolationKind};
 
@@ -95,5 +95,15 @@ fn violations_in(
         let events = vec![interval.from, published.sent, ack];
         is_within.then(|| violation(client, published.message, "got an acknowledgement for", events))
     });
-    delivered.chain(acknowledged).collect()
+    // A stream must also withhold the messages that it stored while their topic was allowed.
+    let events = index.events.iter().enumerate().take(interval.until).skip(interval.from);
+    let read = events.filter_map(|(position, event)| match &event.kind {
+        EventKind::Stream { event: StreamEvent::Read { message, topic, .. }, .. }
+            if **topic == *interval.topic && event.at > since =>
+        {
+            Some(violation(&event.client, *message, "read", vec![interval.from, position]))
+        }
+        _ => None,
+    });
+    delivered.chain(acknowledged).chain(read).collect()
 }

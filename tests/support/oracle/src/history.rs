@@ -172,6 +172,13 @@ pub enum EventKind {
         /// What it says.
         presence: Presence,
     },
+    /// Something happened to a stream, or to a client that reads it.
+    Stream {
+        /// The name of the stream.
+        stream: Arc<str>,
+        /// What happened.
+        event: StreamEvent,
+    },
     /// A fault was injected or healed, with its description.
     Fault(Arc<str>),
     /// This connection is a probe, whose requests P15 bounds. Record it directly after [`Connect`](Self::Connect). A
@@ -215,6 +222,49 @@ pub enum EventKind {
     Impaired(Impairment),
     /// No fault is active any more.
     Repaired,
+}
+
+/// The ID of a message in a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct StreamId {
+    /// The first half, which differs between streams.
+    pub prefix: u64,
+    /// The second half, which counts the stream's messages from 1.
+    pub position: u64,
+}
+
+/// What happens to a stream or to a reader. A reader has one subscription per connection, whose filter matches everything.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StreamEvent {
+    /// The request to create it has returned without a warning.
+    Created {
+        /// Its filters.
+        filters: Vec<Arc<str>>,
+        /// The number of the newest messages that its limits never remove. It is 0 if they may remove all.
+        keeps: u64,
+    },
+    /// The request to delete it begins.
+    Deleting,
+    /// The client's subscription was granted.
+    Subscribed {
+        /// The ID after which it resumes, or `None` if it begins at the oldest message or at a time.
+        after: Option<StreamId>,
+    },
+    /// The subscription was rejected, or the client disconnected, as if the stream or the ID did not exist.
+    Refused,
+    /// The client received a message.
+    Read {
+        /// Its ID.
+        id: StreamId,
+        /// The number in its payload.
+        message: u64,
+        /// Its original topic.
+        topic: Arc<str>,
+        /// The number of messages that the server reported as skipped.
+        skipped: u64,
+    },
+    /// A client that began at the oldest message, and has always resumed by ID, has been idle long enough to be at the end.
+    Drained,
 }
 
 /// What the active faults do to the cluster, as far as P15 is concerned.

@@ -2,7 +2,7 @@
 //! received.
 //!
 //! It is pure and shares no code with the broker. It takes a history and returns verdicts, each naming the violated
-//! guarantee (P1 to P15 in ARCHITECTURE.md) and the events that prove it. Its only source of time is the events.
+//! guarantee (P1 to P17 in ARCHITECTURE.md) and the events that prove it. Its only source of time is the events.
 //!
 //! The harness that drives the clients (the simulation or the chaos test) records a [`History`]. Once all faults are
 //! healed and the cluster is quiescent, it adds an [`EventKind::Drained`] for every connection that it waited for. Start at
@@ -26,6 +26,7 @@ mod report;
 mod retained;
 mod retained_order;
 mod sockets;
+mod streams;
 mod superseded;
 mod timeline;
 mod topic;
@@ -34,7 +35,7 @@ mod will;
 
 pub use history::{
     Action, Affinity, CheckOptions, Ending, Event, EventKind, Filter, Granted, History, Impairment, Presence,
-    RetainedRead, Stage, Will,
+    RetainedRead, Stage, StreamEvent, StreamId, Will,
 };
 pub use presence::PRESENCE_FILTER;
 pub use report::{Counts, Guarantee, Report, Violation, ViolationKind};
@@ -68,6 +69,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(affinity::check(&index, options));
     violations.extend(sockets::check(history.events()));
     violations.extend(presence::check(history.events()));
+    violations.extend(streams::check(&index));
     violations.extend(retained::check(&index));
     violations.extend(retained_order::check(&index));
     violations.extend(will::check(&index, options));

@@ -32,6 +32,8 @@ pub enum Guarantee {
     P14,
     /// Ready nodes answer in time, and a short interruption closes no connection.
     P15,
+    /// A stream keeps what was acknowledged, in one order, and its readers learn of every gap.
+    P17,
 }
 
 /// The kind of a violation.

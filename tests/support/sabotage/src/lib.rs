@@ -147,11 +147,17 @@ pub enum Rule {
     SubscribeBeforeQos2,
     /// Live messages wait behind the retained messages of a new subscription (P5).
     RetainedBeforeLive,
+    /// A reader cannot resume in a later stream with the same name (P17).
+    RejectForeignStreamIds,
+    /// A reader that resumes by ID gets the very next message (P17).
+    ResumeStreamExactly,
+    /// Each message of a stream is checked against the ACL of its reader (P11).
+    AuthorizeStreamMessages,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 69] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -218,6 +224,9 @@ impl Rule {
         Self::AwaitRoutedMessages,
         Self::SubscribeBeforeQos2,
         Self::RetainedBeforeLive,
+        Self::RejectForeignStreamIds,
+        Self::ResumeStreamExactly,
+        Self::AuthorizeStreamMessages,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

@@ -14,6 +14,7 @@ mod retained;
 mod script;
 mod sessions;
 mod sockets;
+mod streams;
 mod superseded;
 mod wills;
 mod work_queue;
