@@ -2,16 +2,16 @@
 
 mod access;
 mod api_tokens;
-mod backends;
+pub(crate) mod backends;
 mod bans;
 mod ctl_tls;
 mod http_auth;
-mod http_authorization;
+pub(crate) mod http_authorization;
 mod https;
 mod peer_auth;
 mod policy_file;
-mod postgres_auth;
+pub(crate) mod postgres_auth;
 mod revocation;
 mod revocation_lists;
 mod tenants;
-mod tokens;
+pub(crate) mod tokens;

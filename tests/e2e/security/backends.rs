@@ -7,13 +7,13 @@ use anyhow::{Result, ensure};
 use zwerm_harness::ctl::{ctl, ctl_json};
 use zwerm_harness::{Cluster, DEADLINE, Program, Transport, node_js, repository, until_ok};
 
-pub(super) use device::{BAD_PASSWORD, DENIED, Device, OK, PASSWORD, UNAVAILABLE, UNDECIDED, login, will};
+pub(crate) use device::{BAD_PASSWORD, DENIED, Device, OK, PASSWORD, UNAVAILABLE, UNDECIDED, login, will};
 pub(super) use guide::run_guide;
 
 const ALARM: &str = "auth_backend_failing";
 
 /// Starts a cluster with a WebSocket listener and these tables in its configuration.
-pub(super) async fn start(nodes: u16, tables: &str) -> Result<Cluster> {
+pub(crate) async fn start(nodes: u16, tables: &str) -> Result<Cluster> {
     let mut cluster = Cluster::configure(nodes, &["cluster.shards=1"])?;
     for node in cluster.nodes() {
         node.append_config(&format!(
@@ -68,7 +68,7 @@ pub(super) async fn backend_metric(cluster: &Cluster, name: &str, backend: &str)
 }
 
 /// Runs `zwerm ctl` with arguments that are separated by spaces, and checks its success and a part of its output.
-pub(super) async fn expect_ctl(cluster: &Cluster, arguments: &str, succeeds: bool, part: &str) -> Result<()> {
+pub(crate) async fn expect_ctl(cluster: &Cluster, arguments: &str, succeeds: bool, part: &str) -> Result<()> {
     let output = ctl(cluster, 1, &arguments.split(' ').collect::<Vec<_>>()).await?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     println!("{arguments}: {text}");

@@ -5,7 +5,7 @@ mod decisions;
 mod deliveries;
 mod outages;
 mod requests;
-pub(super) mod service;
+pub(crate) mod service;
 
 #[tokio::test]
 async fn the_guide_lets_a_service_decide() -> anyhow::Result<()> {

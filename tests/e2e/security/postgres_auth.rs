@@ -11,7 +11,7 @@ use super::backends::run_guide;
 use crate::connectors::postgres::server::{PASSWORD, Postgres};
 
 /// Starts a server with these tables, which the role `zwerm` may read.
-async fn database(tables: &str) -> Result<Postgres> {
+pub(crate) async fn database(tables: &str) -> Result<Postgres> {
     let postgres = Postgres::start().await?;
     postgres.sql(&format!("{tables}; GRANT SELECT ON ALL TABLES IN SCHEMA public TO zwerm")).await?;
     std::fs::write(postgres.directory().join("password"), format!("{PASSWORD}\n"))?;
@@ -19,7 +19,7 @@ async fn database(tables: &str) -> Result<Postgres> {
 }
 
 /// Returns `[auth.postgres]` with `settings`, for a connection to `port` with TLS and a password.
-fn config(postgres: &Postgres, port: u16, settings: &str) -> String {
+pub(crate) fn config(postgres: &Postgres, port: u16, settings: &str) -> String {
     format!(
         "[auth.postgres]\nurl = 'postgres://zwerm@127.0.0.1:{port}/postgres'\npassword_file = {:?}\nca = {:?}\n{settings}",
         postgres.directory().join("password"),

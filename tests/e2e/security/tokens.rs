@@ -1,7 +1,7 @@
 //! JWT and HTTP authentication on all nodes of a cluster, against an identity provider and a backend on loopback.
 
 mod guide;
-mod provider;
+pub(crate) mod provider;
 mod verification;
 
 use std::process::Output;

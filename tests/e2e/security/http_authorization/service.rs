@@ -10,7 +10,7 @@ use zwerm_harness::{DEADLINE, PortBlock, until};
 use crate::connectors::http_server::{HttpServer, Request};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Allow,
     Deny,
     /// Allows the operation after [`Service::release`].
@@ -76,12 +76,12 @@ impl Service {
     }
 
     /// Sets the answer to the calls whose summary contains `part`. It takes precedence over earlier ones.
-    pub(super) fn answer(&self, part: &str, answer: Answer) {
+    pub(crate) fn answer(&self, part: &str, answer: Answer) {
         self.state.send_modify(|state| state.answers.push((part.to_owned(), answer)));
     }
 
     /// Completes the calls that are being held.
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         self.state.send_modify(|state| state.releases += 1);
     }
 
@@ -99,7 +99,7 @@ impl Service {
             .with_context(|| format!("no call has {part:?}"))
     }
 
-    pub(super) async fn wait_for(&self, part: &str, calls: usize) -> Result<()> {
+    pub(crate) async fn wait_for(&self, part: &str, calls: usize) -> Result<()> {
         until(part, DEADLINE, async || (self.count(part) >= calls).then_some(())).await.map(drop)
     }
 }

@@ -15,16 +15,16 @@ use tokio_rustls::TlsAcceptor;
 use zwerm_harness::Certificates;
 
 /// A key that signs tokens.
-pub(super) struct Key {
+pub(crate) struct Key {
     pair: KeyPair,
     /// The header of its tokens.
     pub(super) header: Value,
     /// Its entry in a JWKS.
-    pub(super) jwk: Value,
+    pub(crate) jwk: Value,
 }
 
 impl Key {
-    pub(super) fn ed25519(id: &str) -> Result<Self> {
+    pub(crate) fn ed25519(id: &str) -> Result<Self> {
         let pair = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let x = URL_SAFE_NO_PAD.encode(pair.public_key_raw());
         let jwk = json!({ "kid": id, "kty": "OKP", "crv": "Ed25519", "x": x });
@@ -41,7 +41,7 @@ impl Key {
         Ok(Self { pair, header: json!({ "alg": "RS256", "typ": "JWT", "kid": id }), jwk })
     }
 
-    pub(super) fn token(&self, claims: &Value) -> Result<String> {
+    pub(crate) fn token(&self, claims: &Value) -> Result<String> {
         token(&self.header, claims, |message| Ok(self.pair.sign(message)?))
     }
 }
