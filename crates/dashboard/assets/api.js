@@ -76,9 +76,12 @@ async function readJson(response) {
 /**
  * @param {string} path
  * @param {Query} [query]
+ * @param {AbortSignal} [stop]
  */
-export const get = (path, query) =>
-  request("GET", path, { query, signal: AbortSignal.timeout(READ_TIMEOUT_MS) }).then(readJson);
+export function get(path, query, stop) {
+  const timeout = AbortSignal.timeout(READ_TIMEOUT_MS);
+  return request("GET", path, { query, signal: stop ? AbortSignal.any([timeout, stop]) : timeout }).then(readJson);
+}
 
 /**
  * Like `get`, but returns `null` if the object does not exist.

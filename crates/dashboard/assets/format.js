@@ -6,6 +6,7 @@ export const UNKNOWN = "–";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const monthAndDay = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 
 /** The cluster time minus the browser's time, so that ages are right even if the browser's clock is wrong. */
 let clockOffsetMs = 0;
@@ -91,6 +92,24 @@ export function dateTime(ms) {
   const date = new Date(ms);
   return `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())} ${time(ms)}`;
 }
+
+/** @param {number} ms */
+export const preciseDateTime = (ms) => `${dateTime(ms)}.${pad(ms % 1000, 3)}`;
+
+/**
+ * Formats a date such as `May 1`.
+ * @param {number} ms
+ */
+export const day = (ms) => monthAndDay.format(ms);
+
+/**
+ * Returns the date and a space, to put before a time, or nothing if it is today.
+ * @param {number} ms
+ */
+export const dayPrefix = (ms) => (new Date(ms).toDateString() === new Date(now()).toDateString() ? "" : `${day(ms)} `);
+
+/** @param {number} ms */
+export const recentTime = (ms) => dayPrefix(ms) + time(ms);
 
 /**
  * Turns an identifier such as `queue_full` into `Queue full`.

@@ -1,6 +1,7 @@
 // The recent messages of each topic, within fixed limits.
 
-/** @typedef {Api.TracedMessage & { payload: Api.Payload, node: string, atMs: number, key: number }} LiveMessage */
+/** @typedef {{ node: string, atMs: number, key: number | string, stream?: string }} Origin A trace, or a stream. */
+/** @typedef {Api.TracedMessage & { payload: Api.Payload } & Origin} LiveMessage */
 /** @typedef {{ count: number, messages: LiveMessage[] }} LiveTopic The messages are in time order, and never empty. */
 
 const MAX_TOPICS = 10_000;

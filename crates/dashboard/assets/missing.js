@@ -5,7 +5,9 @@ const reports = new Map();
 
 /** @param {Api.Missing[]} list */
 export function noteMissing(list) {
-  for (const missing of list) reports.set(missing.name, { missing, seenAt: performance.now() });
+  // A gap in a stream concerns only the list that has it.
+  for (const missing of list)
+    if (missing.reason !== "retention") reports.set(missing.name, { missing, seenAt: performance.now() });
 }
 
 /** @param {number} time A value of `performance.now()`. */

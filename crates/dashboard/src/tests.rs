@@ -25,14 +25,14 @@ fn every_file_is_embedded() {
 }
 
 #[test]
-fn the_files_take_less_than_100_kb_when_each_is_compressed() {
+fn the_files_take_less_than_120_kb_when_each_is_compressed() {
     let compressed_size = |(_, content): &(&str, &[u8])| {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(content).unwrap();
         encoder.finish().unwrap().len()
     };
     let total: usize = FILES.iter().map(compressed_size).sum();
-    assert!(total < 100_000, "the files take {total} bytes");
+    assert!(total < 120_000, "the files take {total} bytes");
 }
 
 #[test]

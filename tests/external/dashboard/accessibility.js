@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
 import { scenario } from "./browser.js";
-import { connect } from "./cluster.js";
+import { api, connect } from "./cluster.js";
 import { inEveryAppearance, views } from "./views.js";
 
 async function findProblems() {
@@ -18,9 +18,16 @@ async function findProblems() {
 export async function checkAccessibility(tab) {
   const sensor = await connect(2, "thermometer");
   await sensor.subscribeAsync("hall/#");
+  await api("PUT", "connectors/hall", { type: "stream", from: ["hall/#"] });
   const timer = setInterval(() => sensor.publish("hall/temperature", '{"celsius":21.5}', { retain: true }), 500);
   await tab.page.evaluate(axe.source);
-  const subjects = { client: "thermometer", connector: "head-office", topic: "hall/temperature", filter: "hall/#" };
+  const subjects = {
+    client: "thermometer",
+    connector: "head-office",
+    stream: "hall",
+    topic: "hall/temperature",
+    filter: "hall/#",
+  };
   for (const [name, open] of Object.entries(views(tab, subjects))) {
     await scenario(`accessibility: ${name}`, async () => {
       await open();

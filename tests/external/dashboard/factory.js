@@ -58,6 +58,7 @@ export async function startFactory() {
     from: ["plant/+/+/state"],
     topic: "archive/{topic}",
   });
+  await api("PUT", "connectors/states", { type: "stream", from: ["plant/+/+/state"], readers: ["analytics"] });
   // This connector lacks its secret, so it raises an alarm until it is deleted.
   const webhook = { type: "webhook", from: ["orders/#"], url: dashboardUrl(1), secret_file: "absent" };
   await api("PUT", "connectors/erp-orders", webhook);

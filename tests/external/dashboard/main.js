@@ -12,6 +12,7 @@ import { checkConnectors, removeConnectors } from "./connectors.js";
 import { checkLogin } from "./login.js";
 import { checkMessages } from "./messages.js";
 import { checkOperations, checkOutage } from "./nodes.js";
+import { checkStreams } from "./streams.js";
 import { checkTopics } from "./topics.js";
 import { checkUntrustedText } from "./untrusted-text.js";
 
@@ -26,6 +27,7 @@ for (const group of [
   checkLogin,
   checkOperations,
   checkConnectors,
+  checkStreams,
   checkAccessibility,
   removeConnectors,
   checkOutage,

@@ -16,6 +16,7 @@ await startFactory();
 const subjects = {
   client: "historian",
   connector: "state-archive",
+  stream: "states",
   topic: "plant/line-1/oven/state",
   filter: "plant/line-1/+/state",
 };

@@ -2,9 +2,9 @@
 
 /**
  * Returns a function for each page that opens it. `client` and `connector` must exist, and `topic` must have a retained
- * message and regular traffic.
+ * message and regular traffic, which `stream` keeps.
  */
-export function views(tab, { client, connector, topic, filter }) {
+export function views(tab, { client, connector, stream, topic, filter }) {
   const plain = (route) => [route, () => tab.go(route)];
   return {
     ...Object.fromEntries(["overview", "clients", "cluster", "users", "tokens", "roles", "bans", "login"].map(plain)),
@@ -15,6 +15,14 @@ export function views(tab, { client, connector, topic, filter }) {
     },
     connectors: () => tab.go("connectors"),
     connector: () => tab.go(`connector?name=${connector}`),
+    async stream() {
+      await tab.go(`connector?name=${stream}`);
+      await tab.rows("Messages").first().waitFor();
+    },
+    async "message-dialog"() {
+      await tab.go(`connector?name=${stream}`);
+      await tab.rows("Messages").getByRole("button").first().click();
+    },
     async topics() {
       await tab.go(`topics?topic=${topic}`);
       await tab.rows("History").nth(4).waitFor();

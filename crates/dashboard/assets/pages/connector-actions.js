@@ -1,10 +1,11 @@
-// The buttons that pause, resume, test and delete a connector.
+// The buttons that pause, resume, test and delete a connector, and purge a stream.
 
 import { messageOf, post, remove } from "../api.js";
 import { h, render } from "../dom.js";
-import { plural } from "../format.js";
+import { duration, plural } from "../format.js";
 import { href } from "../route.js";
 import { can } from "../session.js";
+import { confirmBulk } from "../widgets/bulk-dialog.js";
 import { confirmAction, openDialog } from "../widgets/dialog.js";
 import { button, checkbox, field, input, textarea } from "../widgets/form.js";
 import { notice } from "../widgets/status.js";
@@ -16,16 +17,20 @@ export const pathOf = (name) => `connectors/${encodeURIComponent(name)}`;
 /**
  * @param {Api.ConnectorRow} connector
  * @param {() => unknown} done
+ * @param {() => unknown} purged
  */
-export function connectorActions(connector, done) {
+export function connectorActions(connector, done, purged) {
   if (!can("operate")) return null;
-  const { name, lag_messages: lag } = connector;
+  const { name, lag_messages: lag, stream } = connector;
+  const noun = stream ? "stream" : "connector";
   const pause = () =>
     confirmAction({
-      action: "Pause connector",
+      action: `Pause ${noun}`,
       target: name,
-      consequence: "It delivers nothing until it is resumed, and keeps queuing messages up to the queue's limit.",
-      run: () => post(`${pathOf(name)}/pause`).then(() => "The connector was paused."),
+      consequence: stream
+        ? "This only stops the removal of messages by age. It still stores new ones, can be read, and keeps to its limits on count and size."
+        : "It delivers nothing until it is resumed, and keeps queuing messages up to the queue's limit.",
+      run: () => post(`${pathOf(name)}/pause`).then(() => `The ${noun} was paused.`),
       done,
     });
   const resume = () =>
@@ -37,15 +42,39 @@ export function connectorActions(connector, done) {
       .then(done);
   const deleteConnector = () =>
     confirmAction({
-      action: "Delete connector",
+      action: `Delete ${noun}`,
       target: name,
-      consequence: `This permanently deletes its definition, its dead letters and ${plural(lag, "queued message")}.`,
-      run: () => remove(pathOf(name)).then(() => "The connector was deleted."),
+      consequence: stream
+        ? `This permanently deletes its definition and its history of ${plural(stream.usage.messages, "message")}, and disconnects its MQTT readers.`
+        : `This permanently deletes its definition, its dead letters and ${plural(lag, "queued message")}.`,
+      run: () => remove(pathOf(name)).then(() => `The ${noun} was deleted.`),
       done: () => location.replace(href("connectors")),
     });
+  const resumeStream = () =>
+    confirmAction({
+      action: "Resume stream",
+      target: name,
+      consequence: `This permanently deletes the messages that are older than ${duration(stream?.max_age_ms ?? 0)}.`,
+      run: () => post(`${pathOf(name)}/resume`).then(() => "The stream was resumed."),
+      done,
+    });
+  const purge = () =>
+    confirmBulk({
+      verb: "Purge",
+      past: "Purged",
+      noun: "message",
+      target: name,
+      consequence: "The history is permanently deleted. The stream is kept, and stores new messages.",
+      path: "clients/-/queue/purge",
+      query: { id: `$connector/${name}` },
+      done: purged,
+    });
   return [
-    button("Test", () => testConnector(connector)),
-    connector.state === "paused" ? button("Resume", resume, { kind: "primary" }) : button("Pause", pause),
+    !stream && button("Test", () => testConnector(connector)),
+    connector.state === "paused"
+      ? button("Resume", stream ? resumeStream : resume, { kind: "primary" })
+      : button("Pause", pause),
+    stream && button("Purge", purge, { kind: "danger" }),
     can("admin") && button("Delete", deleteConnector, { kind: "danger" }),
   ];
 }

@@ -1,6 +1,7 @@
-// What the list of connectors and the page of one connector share: states, totals and rates.
+// What the list of connectors and the page of one connector share: states, totals, rates and stream settings.
 
 import { sum, words } from "../format.js";
+import { chips, code, muted } from "../widgets/layout.js";
 import { badge } from "../widgets/status.js";
 
 /** @type {Record<string, import("../widgets/status.js").Tone>} */
@@ -13,6 +14,24 @@ export const stateBadge = ({ state }) => badge(TONES[state] ?? "idle", words(sta
 
 /** @param {Api.ConnectorRow} connector */
 export const skippedTotal = ({ workers }) => sum(workers.flatMap((worker) => Object.values(worker.skipped)));
+
+/** @type {(setting: unknown) => string[]} */
+const listOf = (setting) => (Array.isArray(setting) ? setting : []);
+
+/** @param {Api.ConnectorRow} connector */
+export const filtersOf = ({ definition }) => listOf(definition.from);
+
+/** @param {Api.ConnectorRow} stream */
+export function readersOf({ definition }) {
+  const roles = listOf(definition.readers);
+  return roles.length > 0 ? chips(roles) : muted("No role");
+}
+
+/**
+ * Names the limit that determines how far back a stream reaches.
+ * @param {Api.StreamStatus} stream
+ */
+export const limitOf = ({ limited_by: limit }) => (limit ? code(limit) : muted("None reached"));
 
 /** @typedef {{ delivered: number | null, received: number | null }} Rates Messages per second, if known. */
 

@@ -1,4 +1,4 @@
-// The page of one connector: its counters, workers, problems and definition.
+// The page of one connector: its counters, workers, problems and definition, or the contents of a stream.
 
 import { find } from "../api.js";
 import { h, render } from "../dom.js";
@@ -11,6 +11,7 @@ import { table } from "../widgets/table.js";
 import { connectorActions, pathOf } from "./connector-actions.js";
 import { deadLetterCard } from "./connector-dead-letters.js";
 import { rateMeter, skippedTotal, stateBadge } from "./connector-state.js";
+import { messageCard, streamSummary } from "./connector-stream.js";
 
 /** The share of its limit from which a queue raises an alarm. */
 const NEAR_LIMIT = 0.8;
@@ -19,22 +20,41 @@ const NEAR_LIMIT = 0.8;
  * @param {import("../widgets/layout.js").Context} context
  * @returns {import("../widgets/layout.js").Page}
  */
-export function connectorPage({ params, refresh }) {
+export function connectorPage(context) {
+  const { params, refresh } = context;
   const name = params.get("name") ?? "";
   const [content, measure] = [stack(heading(name), h("p", { class: "loading" }, "Loading…")), rateMeter()];
+  // The list of messages has a form, which `render` must not replace.
+  const [messages, below] = [messageCard(name, context), stack()];
+  messages.element.hidden = below.hidden = true;
+  /** @type {boolean | undefined} Whether the stream was empty at the last refresh. */
+  let wasEmpty;
+  const purged = () => refresh().then(messages.reload);
+  const back = h("a", { class: "back", href: href("connectors") }, "← All connectors");
   return {
-    element: stack(h("a", { class: "back", href: href("connectors") }, "← All connectors"), content),
+    element: stack(back, content, messages.element, below),
     async refresh() {
       /** @type {Api.ConnectorRow | null} */
       const connector = /^[\w-]+$/.test(name) ? await find(pathOf(name)) : null;
+      if (context.signal.aborted) return;
+      messages.element.hidden = below.hidden = !connector?.stream;
       if (!connector) {
         render(content, heading(name || "Connector"), card({}, empty("search", "There is no such connector")));
         return;
       }
       const subtitle = [stateBadge(connector), ` ${connector.type} · changed ${ago(connector.changed_ms)}`];
+      const title = heading(name, subtitle, connectorActions(connector, refresh, purged));
+      if (connector.stream) {
+        render(content, title, streamSummary(connector, connector.stream));
+        render(below, errorCard(connector), definitionCard(connector));
+        const isEmpty = connector.stream.usage.messages === 0;
+        if (isEmpty !== wasEmpty) messages.reload();
+        wasEmpty = isEmpty;
+        return;
+      }
       render(
         content,
-        heading(name, subtitle, connectorActions(connector, refresh)),
+        title,
         explanation(connector),
         counters(connector, measure(connector)),
         missingFiles(connector),

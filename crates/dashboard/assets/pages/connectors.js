@@ -1,13 +1,13 @@
-// The Connectors page: every connector with its state, node, lag and rates.
+// The Connectors page: every connector with its state, node, lag and rates, and every stream with what it holds.
 
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
-import { UNKNOWN, count, decimal } from "../format.js";
+import { UNKNOWN, age, bytes, count, decimal } from "../format.js";
 import { href } from "../route.js";
-import { card, code, empty, heading, muted, region, stack } from "../widgets/layout.js";
+import { card, chips, code, empty, heading, muted, region, stack } from "../widgets/layout.js";
 import { payloadView } from "../widgets/payload.js";
 import { table } from "../widgets/table.js";
-import { rateMeter, skippedTotal, stateBadge } from "./connector-state.js";
+import { filtersOf, limitOf, rateMeter, readersOf, skippedTotal, stateBadge } from "./connector-state.js";
 
 const EXAMPLE = `[[connector]]
 name = "alarms"
@@ -17,27 +17,54 @@ url = "https://hooks.example/zwerm"`;
 
 /** @returns {import("../widgets/layout.js").Page} */
 export function connectorsPage() {
-  const [list, measure] = [region(), rateMeter()];
+  const [content, measure] = [stack(card({}, region())), rateMeter()];
   return {
-    element: stack(heading("Connectors", "Bridges, webhooks and databases that exchange messages"), card({}, list)),
+    element: stack(heading("Connectors", "Bridges, webhooks and databases, and streams that keep messages"), content),
     async refresh() {
       /** @type {Api.PageConnectorRow} */
       const { items } = await get("connectors");
-      const rows = items.map((connector) => ({ ...connector, rates: measure(connector) }));
-      render(list, rows.length > 0 ? connectorTable(rows) : noConnectors());
+      const streams = items.flatMap(({ stream, ...connector }) => (stream ? [{ ...connector, stream }] : []));
+      const rows = items.flatMap((row) => (row.stream ? [] : [{ ...row, rates: measure(row) }]));
+      const list = rows.length > 0 ? connectorTable(rows) : items.length === 0 && noConnectors();
+      render(
+        content,
+        list && card({}, h("div", { class: "region" }, list)),
+        streams.length > 0 && card({ key: "streams", title: "Streams" }, streamTable(streams)),
+      );
     },
   };
 }
 
 function noConnectors() {
   const text = [
-    "A connector sends messages to another broker, a webhook, PostgreSQL or Kafka. Describe one in a file, and run ",
+    "A connector sends messages to another broker, a webhook, PostgreSQL or Kafka, or keeps them as a stream. Describe one in a file, and run ",
     code("zwerm ctl connector apply FILE"),
     ".",
   ];
   const example = payloadView({ text: EXAMPLE, base64: null, truncated: false }, "Text", "Example definition");
   return empty("connectors", "No connectors yet", text, example);
 }
+
+/** @param {Api.ConnectorRow} connector */
+const nameLink = ({ name }) => h("a", { class: "name", href: href("connector", { name }) }, name);
+
+/** @param {(Api.ConnectorRow & { stream: Api.StreamStatus })[]} streams */
+const streamTable = (streams) =>
+  table(
+    "Streams",
+    streams,
+    [
+      ["Name", nameLink, "literal"],
+      ["State", stateBadge],
+      ["Messages", ({ stream }) => count(stream.usage.messages), "number"],
+      ["Size", ({ stream }) => bytes(stream.usage.bytes), "number"],
+      ["Oldest", ({ stream }) => age(stream.usage.oldest_ms), "number"],
+      ["Limited by", ({ stream }) => limitOf(stream)],
+      ["Topics", (connector) => chips(filtersOf(connector))],
+      ["MQTT readers", readersOf],
+    ],
+    ({ name }) => name,
+  );
 
 /** @param {(Api.ConnectorRow & { rates: import("./connector-state.js").Rates })[]} connectors */
 function connectorTable(connectors) {
@@ -46,7 +73,7 @@ function connectorTable(connectors) {
     "Connectors",
     connectors,
     [
-      ["Name", ({ name }) => h("a", { class: "name", href: href("connector", { name }) }, name), "literal"],
+      ["Name", nameLink, "literal"],
       ["State", stateBadge],
       ["Lag", (connector) => emphasized(connector.lag_messages), "number"],
       ["Type", ({ type }) => type],

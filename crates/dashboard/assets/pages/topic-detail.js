@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
-import { ago, bytes, count, plural, preciseTime } from "../format.js";
+import { ago, bytes, count, dayPrefix, plural, preciseTime } from "../format.js";
 import { supersedes } from "../live-topics.js";
 import { href } from "../route.js";
 import { button, segments } from "../widgets/form.js";
@@ -12,6 +12,7 @@ import { changesView, formatsOf, payloadPreview, payloadView } from "../widgets/
 import { table } from "../widgets/table.js";
 import { payloadActions, readRetained, retainedCard } from "./topic-message.js";
 import { topicPlot } from "./topic-plot.js";
+import { topicStream } from "./topic-stream.js";
 import { watch } from "./topic-watch.js";
 
 /** @import { LiveMessage } from "../live-topics.js" */
@@ -22,29 +23,36 @@ const MAX_HISTORY_ROWS = 100;
 
 /**
  * @param {string} topic
+ * @param {AbortSignal} signal Aborted when the topic is no longer shown.
  * @param {object} handlers
  * @param {(filter: string) => void} handlers.watchOnly
  * @param {() => unknown} handlers.deleted
  */
-export function topicDetail(topic, { watchOnly, deleted }) {
+export function topicDetail(topic, signal, { watchOnly, deleted }) {
   const [choices, content, origin] = [actions(), h("div"), h("div", { class: "origin" })];
   const [value, records] = [padded(choices, content, origin), stack()];
   const plot = topicPlot(draw);
+  const stored = topicStream(topic, signal, draw, () => {
+    pinned = null;
+    draw();
+  });
   const subscribers = subscriberList(topic);
   /** @type {Api.RetainedMessage | null | undefined} It is undefined until it is read. */
   let retained;
-  /** @type {{ message: Message, history: LiveMessage[] } | null} What stays on the screen while the user reads it. */
+  /** @type {{ message: Message, history: LiveMessage[], sample: LiveMessage[] } | null} Held while the user reads. */
   let pinned = null;
   /** @type {Format | "Changes" | null} */
   let preferred = null;
   /** @type {{ message: Message, format: string } | null} A long payload is too expensive to draw again. */
   let drawn = null;
 
-  const history = () => pinned?.history ?? watch.live.topics.get(topic)?.messages ?? [];
+  const history = () => pinned?.history ?? stored.messages()?.newest ?? watch.live.topics.get(topic)?.messages ?? [];
+  /** The older messages that only the plot shows. */
+  const sample = () => pinned?.sample ?? stored.messages()?.sample ?? [];
 
   /** @param {Message | null} message */
   function pin(message) {
-    pinned = message && { message, history: [...history()] };
+    pinned = message && { message, history: [...history()], sample: sample() };
     draw();
     value.scrollIntoView({ block: "nearest" });
   }
@@ -81,10 +89,11 @@ export function topicDetail(topic, { watchOnly, deleted }) {
   /** @param {import("../widgets/table.js").Column<LiveMessage> | false} plotted */
   function historyCard(plotted) {
     const rows = history().slice(-MAX_HISTORY_ROWS).reverse();
-    const seen = watch.live.topics.get(topic)?.count ?? 0;
-    const hint = pinned
-      ? "Held while you read a message"
-      : [seen > rows.length && `The latest ${count(rows.length)} of `, plural(seen, "message"), ", newest first"];
+    const seen = stored.messages()?.newest.length ?? watch.live.topics.get(topic)?.count ?? 0;
+    const amount = sample().length
+      ? `The latest ${plural(rows.length, "message")}`
+      : [seen > rows.length && `The latest ${count(rows.length)} of `, plural(seen, "message")];
+    const hint = pinned ? "Held while you read a message" : [amount, ", newest first"];
     /** @param {LiveMessage} message */
     const opener = (message) =>
       h(
@@ -95,7 +104,7 @@ export function topicDetail(topic, { watchOnly, deleted }) {
           "aria-pressed": `${message === pinned?.message}`,
           onclick: () => pin(message),
         },
-        preciseTime(message.atMs * 1000),
+        dayPrefix(message.atMs) + preciseTime(message.atMs * 1000),
       );
     return card(
       { title: "History", hint, bounded: true, key: "history" },
@@ -116,11 +125,13 @@ export function topicDetail(topic, { watchOnly, deleted }) {
   function draw() {
     const latest = history().at(-1);
     const shown = pinned?.message ?? (retained && supersedes(retained, latest) ? retained : latest);
-    const absent = retained === undefined ? "Loading…" : "No message was seen or retained on this exact topic.";
+    const isLoading = retained === undefined || stored.isSearching();
+    const absent = isLoading ? "Loading…" : "No message was seen or retained on this exact topic.";
     choices.hidden = content.hidden = !shown;
     if (shown) drawValue(shown);
     else render(origin, muted(absent));
-    const plotted = plot.show(history());
+    stored.draw();
+    const plotted = plot.show([...sample(), ...history()]);
     render(
       records,
       latest && historyCard(plotted),
@@ -140,13 +151,13 @@ export function topicDetail(topic, { watchOnly, deleted }) {
   );
   return {
     element: stack(
-      card({}, h("div", { class: "card-header topic-name" }, h("h2", {}, code(topic)), tools), value),
+      card({}, h("div", { class: "card-header topic-name" }, h("h2", {}, code(topic)), tools), value, stored.element),
       plot.element,
       records,
       card({ title: "Subscribers", bounded: true }, subscribers.element),
     ),
     draw,
-    refresh: () => Promise.all([refreshRetained(), subscribers.refresh()]),
+    refresh: () => Promise.all([refreshRetained(), stored.refresh(), subscribers.refresh()]),
   };
 }
 

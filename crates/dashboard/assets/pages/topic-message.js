@@ -4,6 +4,7 @@ import { find, get, messageOf, remove } from "../api.js";
 import { download } from "../download.js";
 import { ago, bytes, dateTime, expiry } from "../format.js";
 import { can } from "../session.js";
+import { readPayload } from "../stream-history.js";
 import { confirmBulk } from "../widgets/bulk-dialog.js";
 import { confirmAction, openDialog } from "../widgets/dialog.js";
 import { button, field, input } from "../widgets/form.js";
@@ -14,6 +15,7 @@ import { versionOf } from "./topic-retained.js";
 
 /** @typedef {import("../live-topics.js").LiveMessage | Api.RetainedMessage} Message */
 
+const BINARY = "application/octet-stream";
 const EXTENSIONS = { JSON: "json", Text: "txt", Hex: "bin" };
 
 /**
@@ -29,10 +31,12 @@ export async function readRetained(topic, known) {
 }
 
 /**
- * Returns a whole payload, and reads the remaining parts of a retained one for that.
+ * Returns a whole payload, and reads the rest of a retained or stored one for that.
  * @param {Message} message
  */
 async function wholePayload(message) {
+  if ("atMs" in message && message.payload.truncated)
+    return new Blob([bytesOf(await readPayload(message, message.size))], { type: BINARY });
   const parts = [bytesOf(message.payload)];
   for (let offset = parts[0].length, { payload } = message; payload.truncated; ) {
     /** @type {Api.RetainedMessage | null} */
@@ -45,7 +49,7 @@ async function wholePayload(message) {
     // A node of an older version ignores the offset.
     if (offset > message.size) throw new Error("The node cannot send the rest of the payload.");
   }
-  return new Blob(parts, { type: "application/octet-stream" });
+  return new Blob(parts, { type: BINARY });
 }
 
 /** @param {Blob} payload */
@@ -67,7 +71,8 @@ async function copy(payload) {
  * @param {Message} message
  */
 export function payloadActions(message) {
-  if ("atMs" in message && message.payload.truncated) return muted("Truncated, so it cannot be copied or downloaded");
+  if ("atMs" in message && !message.stream && message.payload.truncated)
+    return muted("Truncated, so it cannot be copied or downloaded");
   /** @type {(verb: string, use: (payload: Blob) => unknown) => () => unknown} */
   const withPayload = (verb, use) => () =>
     wholePayload(message)
@@ -114,13 +119,22 @@ export function deleteByFilter(suggested, done) {
 }
 
 /**
+ * @param {Api.Properties} properties
+ * @returns {[string, import("../dom.js").Child][]}
+ */
+export const propertyFacts = ({ content_type: type, response_topic: topic, user_properties: pairs = [] }) => [
+  ["Content type", type],
+  ["Response topic", topic && code(topic)],
+  ["User properties", pairs.length > 0 && chips(pairs.map(({ name, value }) => `${name}: ${value}`))],
+];
+
+/**
  * @param {Api.RetainedMessage} message
  * @param {() => unknown} show Displays its payload.
  * @param {() => unknown} deleted
  */
 export function retainedCard(message, show, deleted) {
   const { topic, publisher, received_ms: received, expires_ms: expires, size, qos, properties } = message;
-  const pairs = properties.user_properties ?? [];
   const confirmDelete = () =>
     confirmAction({
       action: "Delete retained message",
@@ -139,9 +153,7 @@ export function retainedCard(message, show, deleted) {
         ["Size", bytes(size)],
         ["QoS", `${qos}`],
         ["Expires", expires != null && expiry(expires)],
-        ["Content type", properties.content_type],
-        ["Response topic", properties.response_topic && code(properties.response_topic)],
-        ["User properties", pairs.length > 0 && chips(pairs.map(({ name, value }) => `${name}: ${value}`))],
+        ...propertyFacts(properties),
       ]),
     ),
   );

@@ -10,19 +10,24 @@ const REPEAT_MS_PER_PAGE = 4000;
 const isFilter = (text) => /[+#]/.test(text) && /^((\+|[^+#/]*)\/)*(\+|#|[^+#/]*)$/.test(text);
 
 /**
+ * Compares only the levels, so a leading wildcard also matches `$`.
+ * @param {string} filter
+ * @param {string} topic
+ */
+export function matchesFilter(filter, topic) {
+  const [levels, names] = [filter.split("/"), topic.split("/")];
+  const fits = levels.at(-1) === "#" ? names.length >= levels.length - 1 : names.length === levels.length;
+  return fits && levels.every((level, index) => level === "#" || level === "+" || level === names[index]);
+}
+
+/**
  * Selects the live topics, which only the browser knows.
  * @param {string} text
  * @returns {(topic: string) => boolean}
  */
 function matcher(text) {
   if (!isFilter(text)) return (topic) => topic.toLowerCase().includes(text.toLowerCase());
-  const levels = text.split("/");
-  const fixed = levels.filter((level) => level !== "#");
-  return (topic) => {
-    const names = topic.split("/");
-    const fits = fixed.length < levels.length ? names.length >= fixed.length : names.length === fixed.length;
-    return fits && fixed.every((level, index) => level === "+" || level === names[index]);
-  };
+  return (topic) => matchesFilter(text, topic);
 }
 
 export class TopicSearch {

@@ -205,9 +205,10 @@ export function topicTree(onSelect, signal) {
     drawn = [];
     const rows = list(null, [...live.map((topic) => ({ topic })), ...found]);
     const isLoaded = search ? search.state !== "searching" : retained.levels.has(null);
+    const hint = "A topic appears here when a message is published or retained. The page of a stream has earlier ones.";
     const nothing = search
       ? empty("search", "No topic matches")
-      : empty("topics", "No topics yet", "A topic appears here when a message is published or retained.");
+      : empty("topics", "No topics yet", hint);
     render(
       element,
       search?.state === "limited" &&

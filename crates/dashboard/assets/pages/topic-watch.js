@@ -22,9 +22,9 @@ class Watch {
   filter = "#";
   live = new LiveTopics();
   changed = () => {};
+  paused = false;
   /** @type {TraceStream | null} */
   #trace = null;
-  #paused = false;
   #sinceMs = 0;
   /** The messages that earlier traces of this filter have skipped. */
   #skipped = 0;
@@ -39,7 +39,7 @@ class Watch {
   reset(filter) {
     this.#trace?.stop();
     this.#trace = null;
-    this.#paused = false;
+    this.paused = false;
     this.#skipped = 0;
     this.filter = filter;
     this.live = Object.assign(new LiveTopics(), { selected: this.live.selected });
@@ -49,7 +49,7 @@ class Watch {
   attend() {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#trace?.stop(), UNATTENDED_MS);
-    if (!this.#paused && !this.#trace?.active && !this.#trace?.isInvalid) this.#start();
+    if (!this.paused && !this.#trace?.active && !this.#trace?.isInvalid) this.#start();
   }
 
   /**
@@ -83,7 +83,7 @@ class Watch {
   }
 
   #togglePause() {
-    this.#paused = !this.#paused;
+    this.paused = !this.paused;
     this.#trace?.stop();
     this.attend();
     this.changed();
@@ -96,7 +96,7 @@ class Watch {
     const isRunning = this.#trace?.state === "running";
     const state = isRunning
       ? badge(skipped > 0 ? "warn" : "ok", skipped > 0 ? "Sampled" : "Live")
-      : badge("idle", this.#paused ? "Paused" : this.#trace?.error ? "Failed" : "Starting");
+      : badge("idle", this.paused ? "Paused" : this.#trace?.error ? "Failed" : "Starting");
     const problems = [
       this.#trace?.error && notice("bad", "Live messages are not shown.", this.#trace.error),
       skipped > 0 &&
@@ -119,7 +119,7 @@ class Watch {
         "div",
         { class: "trace-bar" },
         h("div", { class: "progress" }, state, figures),
-        actions(button(this.#paused ? "Resume" : "Pause", () => this.#togglePause())),
+        actions(button(this.paused ? "Resume" : "Pause", () => this.#togglePause())),
       ),
       problems.some(Boolean) && padded(problems),
     ];

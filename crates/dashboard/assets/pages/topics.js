@@ -34,12 +34,16 @@ export function topicsPage({ params, signal, refresh }) {
   const publisher = publishCard(reload);
   /** @type {ReturnType<typeof topicDetail> | null} */
   let detail = null;
+  let leaveTopic = new AbortController();
 
   /** @param {string | null} topic */
   function show(topic) {
     publisher.suggest(topic ?? "");
     watch.live.selected = topic;
-    detail = topic ? topicDetail(topic, { watchOnly, deleted: reload }) : null;
+    leaveTopic.abort();
+    leaveTopic = new AbortController();
+    const stop = AbortSignal.any([signal, leaveTopic.signal]);
+    detail = topic ? topicDetail(topic, stop, { watchOnly, deleted: reload }) : null;
     const hint = "Select one to see its value, history and subscribers.";
     pane.replaceChildren(detail?.element ?? card({}, empty("message", "No topic is selected", hint)));
     detail?.draw();

@@ -1,17 +1,18 @@
 // A line chart over time, drawn as SVG. The legend shows the latest values, or those under the pointer.
 
 import { h, render, svg } from "../dom.js";
-import { compact, decimal, time } from "../format.js";
+import { compact, day, dayPrefix, decimal, recentTime, time } from "../format.js";
 
 /** @typedef {{ atMs: number, values: number[] }} Point One value per line. */
 
 const HEIGHT = 168;
 const MARGIN = { top: 10, right: 10, bottom: 24, left: 42 };
 const MINUTE_MS = 60_000;
+const HOUR_MS = 60 * MINUTE_MS;
 const MAX_SPAN_MS = 15 * MINUTE_MS;
 const MIN_LABEL_DISTANCE = 64;
 const CHARACTER_WIDTH = 7;
-const TIME_STEPS_S = [2, 5, 10, 15, 30, 60, 120, 180, 300, 600, 900, 1800];
+const TIME_STEPS_S = [2, 5, 10, 15, 30, 60, 120, 180, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200];
 
 /**
  * Returns round values that enclose a range.
@@ -37,17 +38,25 @@ function readingTicks(values) {
 }
 
 /**
- * Returns round times with labels that do not overlap.
+ * Returns round local times with labels that do not overlap. Midnight is labeled with its date.
  * @param {number} startMs
  * @param {number} endMs
  * @param {number} width
  */
 function timeTicks(startMs, endMs, width) {
-  const needed = ((endMs - startMs) / 1000 / Math.max(width, 1)) * MIN_LABEL_DISTANCE;
-  const step = 1000 * (TIME_STEPS_S.find((seconds) => seconds >= needed) ?? 3600 * Math.ceil(needed / 3600));
-  const first = Math.ceil(startMs / step);
-  const times = Array.from({ length: Math.floor(endMs / step) - first + 1 }, (_, index) => (first + index) * step);
-  return times.map((atMs) => ({ atMs, label: time(atMs).slice(0, step < MINUTE_MS ? 8 : 5) }));
+  const needed = ((endMs - startMs) / 1000 / Math.max(width, 1)) * (MIN_LABEL_DISTANCE + (dayPrefix(endMs) ? 16 : 0));
+  const step = 1000 * (TIME_STEPS_S.find((seconds) => seconds >= needed) ?? 86_400 * Math.ceil(needed / 86_400));
+  const zoneMs = (/** @type {number} */ atMs) => new Date(atMs).getTimezoneOffset() * MINUTE_MS;
+  const first = Math.ceil((startMs - zoneMs(startMs)) / step) * step + zoneMs(startMs);
+  const times = Array.from({ length: Math.floor((endMs - first) / step) + 1 }, (_, index) => first + index * step)
+    // Long steps stay round when daylight saving time begins or ends.
+    .map((atMs) => (step > HOUR_MS ? atMs + zoneMs(atMs) - zoneMs(startMs) : atMs));
+  const isMidnight = (/** @type {number} */ atMs) => time(atMs) === "00:00:00";
+  const hasDate = times.some(isMidnight);
+  return times.map((atMs, index) => {
+    const date = index === 0 && !hasDate ? dayPrefix(atMs) : "";
+    return { atMs, label: isMidnight(atMs) ? day(atMs) : date + time(atMs).slice(0, step < MINUTE_MS ? 8 : 5) };
+  });
 }
 
 /**
@@ -123,7 +132,7 @@ export function lineChart(title, lines, { readings } = {}) {
           h("strong", {}, readings && shown ? `${shown.values[index]}` : decimal(shown?.values[index])),
         ),
       ),
-      h("span", { class: "moment" }, cursor && time(cursor.atMs)),
+      h("span", { class: "moment" }, cursor && recentTime(cursor.atMs)),
     );
     if (plot.clientWidth === 0) return;
     render(plot, points.length < 2 ? h("p", { class: "loading" }, "Collecting the first samples…") : picture(cursor));

@@ -25,8 +25,9 @@ const MAX_EMPTY_PAGES = 10;
  * @param {(after: string | null) => Promise<Page<T>>} options.read
  * @param {(items: T[], version: number | undefined) => Child} options.view
  * @param {() => Child} options.whenEmpty
+ * @param {boolean} [options.updates] Whether its owner refreshes it regularly.
  */
-export function pagedList({ noun, read, view, whenEmpty }) {
+export function pagedList({ noun, read, view, whenEmpty, updates = true }) {
   const element = region();
   /** @type {Page<T>[]} */
   let pages = [];
@@ -66,7 +67,7 @@ export function pagedList({ noun, read, view, whenEmpty }) {
   function draw() {
     const items = pages.flatMap((page) => page.items);
     const hasMore = pages.at(-1)?.next != null;
-    const paused = pages.length > MAX_REFRESHED_PAGES;
+    const paused = updates && pages.length > MAX_REFRESHED_PAGES;
     const none = () =>
       hasMore ? empty("search", "No match so far", "Load more to continue the search.") : whenEmpty();
     render(
