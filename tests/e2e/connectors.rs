@@ -15,5 +15,6 @@ pub(crate) mod postgres;
 mod presence;
 mod ring;
 mod runtime;
+mod streams;
 mod strict;
 mod webhook;
