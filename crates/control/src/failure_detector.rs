@@ -259,7 +259,7 @@ impl<'a> Survey<'a> {
         let mut decisions: Vec<Decision> =
             self.up.values().filter_map(|(node, seen)| self.decide_for(node, seen)).collect();
         // One at a time, because suspending a node may remove the symptoms of others.
-        if decisions.is_empty() && self.control.level() >= SUSPENSION && self.can_spare(1) {
+        if decisions.is_empty() && self.control.level() >= SUSPENSION {
             decisions.extend(self.stalled_node().or_else(|| self.end_of_broken_link()));
         }
         decisions
@@ -304,7 +304,7 @@ impl<'a> Survey<'a> {
         let stalling =
             self.active().filter(|(_, seen)| seen.disk_stall() >= self.timing.expiry() / 2).count();
         let (id, symptom) = self.active().find_map(|(id, seen)| Some((id, self.local_symptom(seen)?)))?;
-        self.suspend(id, symptom, 0).filter(|_| self.can_spare(stalling))
+        self.suspend(id, symptom, 0).filter(|_| self.can_spare(stalling.max(1)))
     }
 
     /// Chooses the node with the most broken links, and then the one with the higher ID, but never the leader.
@@ -326,7 +326,19 @@ impl<'a> Survey<'a> {
             Some((peers.count(), id, peer))
         });
         let (_, id, peer) = ranked.max()?;
-        self.suspend(id, Symptom::Link, peer)
+        self.suspend(id, Symptom::Link, peer).filter(|_| self.can_spare(1) || self.has_substitute(id))
+    }
+
+    /// Returns whether suspending a node lets another one resume in its place. The reports about its links do not all arrive
+    /// at once, so the wrong end of the first one may have been suspended.
+    fn has_substitute(&self, id: NodeId) -> bool {
+        self.can_spare(0)
+            && self.up.iter().any(|(other, (_, seen))| {
+                seen.suspended.is_some()
+                    && self.is_heard(seen)
+                    && self.local_symptom(seen).is_none()
+                    && self.broken_links(*other, seen).map(|(peer, _)| peer).eq([id])
+            })
     }
 
     fn suspend(&self, id: NodeId, symptom: Symptom, peer: NodeId) -> Option<Decision> {

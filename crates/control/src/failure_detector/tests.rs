@@ -142,6 +142,20 @@ async fn node_resumes_even_if_it_returns_at_the_last_moment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_report_corrects_which_end_of_a_link_is_suspended() {
+    let mut leader = Leader::new(3, SUSPENSION);
+    let first = [Healthy, Healthy, Unreachable(&[2])];
+    assert_eq!(leader.run(20, &first).await, log(&[(19, "suspend 3 Link")]));
+    let both = [Unreachable(&[2]), Healthy, Unreachable(&[2])];
+    assert_eq!(leader.run(90, &both).await, log(&[(0, "suspend 2 Link"), (6, "resume 3")]));
+
+    // A node that cannot reach the leader either is no substitute.
+    let mut leader = Leader::new(3, SUSPENSION);
+    leader.run(20, &first).await;
+    assert_eq!(leader.run(90, &[Unreachable(&[2, 3]), Healthy, Unreachable(&[2])]).await, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn pause_of_the_leader_is_not_blamed_on_others() {
     let mut leader = Leader::new(3, SUSPENSION);
     leader.run(10, &[Healthy; 3]).await;
