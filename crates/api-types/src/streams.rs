@@ -136,6 +136,8 @@ pub struct ReplayStep {
     pub messages: u64,
     /// The number of the stream's messages that were removed before the replay reached them.
     pub skipped: u64,
+    /// The number of messages after `last` that may have been copied too, so that the next step can repeat them.
+    pub in_doubt: u64,
     /// Whether `from` is a time to which the stream may no longer reach back.
     pub truncated: bool,
     /// The ID after which this step began.

@@ -77,6 +77,8 @@ pub struct StreamCursor {
     ids: QueueIds,
     /// The last position that is known to be removed.
     removed: u64,
+    /// When it was opened.
+    opened_ms: u64,
     /// The last position when it was opened.
     newest: u64,
     /// The last position that was read or passed.
@@ -126,6 +128,7 @@ impl Cluster {
             || self.control.state().connectors().stream(name).cloned().ok_or(StreamError::NotFound);
         find_settings()?;
         let client_id = format!("{CONNECTOR_PREFIX}{name}");
+        let opened_ms = self.now_ms();
         let listing = self.describe_queue(&client_id, 0).await;
         let cluster_id = self.cluster_id().await;
         // They may have changed during the wait.
@@ -142,6 +145,7 @@ impl Cluster {
             details: details.ok_or(StreamError::Unavailable)?,
             ids: QueueIds::new(&cluster_id, &client_id, session, kept_ids),
             removed,
+            opened_ms,
             newest: last_position,
             position: removed,
             wants_oldest: true,
@@ -210,8 +214,9 @@ impl StreamCursor {
     pub async fn seek(&mut self, start: StreamStart) -> Result<bool, StreamError> {
         self.check(start)?;
         self.position = self.locate(start).await?;
-        let is_truncated =
-            matches!(start, StreamStart::Time(_)) && (1..=self.removed).contains(&self.position);
+        // Ages are whole seconds, so anything less stands for `-0s`, which asks for no history.
+        let wants_history = matches!(start, StreamStart::Time(at_ms) if at_ms + 1_000 <= self.opened_ms);
+        let is_truncated = wants_history && (1..=self.removed).contains(&self.position);
         self.wants_oldest = is_truncated || start == StreamStart::Earliest;
         #[cfg(feature = "sabotage")]
         if !self.wants_oldest && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ResumeStreamExactly) {

@@ -31,6 +31,8 @@ use super::unsupported;
 const REMOVAL_IDLE_TIME: Duration = Duration::from_secs(2);
 /// How long an exiting subscriber waits for the next acknowledgment of a deletion.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The beginning of the filters that read zwerm's streams.
+const STREAM_PREFIX: &str = "$SYS/stream/";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -184,6 +186,8 @@ impl Arguments {
 /// time.
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let settings = arguments.subscriber_options()?;
+    let reads_stream =
+        settings.subscribe.filters.iter().any(|it| it.filter.as_str().starts_with(STREAM_PREFIX));
     let connect = arguments.connect.connect("sub", &arguments.connect.properties()?)?;
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
@@ -207,6 +211,12 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
             // Another connection would begin the retained messages again.
             if arguments.retained_only || arguments.remove_retained {
                 return Err(error);
+            }
+            if reads_stream && error.is::<ClientError>() {
+                bail!(
+                    "{error:#}; reconnecting would repeat or skip messages of the stream, so subscribe again from a time, \
+                     or from the last zwerm-id, which -V 5 -F '%P %p' prints"
+                );
             }
             is_connected = false;
             let (client, connack) = dialer.reopen(error).await?;

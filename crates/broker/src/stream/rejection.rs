@@ -26,15 +26,13 @@ pub(crate) enum Rejection {
          ctl connector replay`"
     )]
     Persistent,
-    #[error("Socket.IO clients cannot read a stream; connect with MQTT")]
-    SocketIo,
     #[error("invalid start: {0}")]
     Start(#[from] InvalidStart),
     #[error(transparent)]
     Stream(#[from] StreamError),
     #[error(transparent)]
     Mount(MountError),
-    #[error("none of the client's roles is among the readers of the stream; add one to its setting readers")]
+    #[error("none of the client's roles is among the readers of the stream; add one to `readers`")]
     NotReader,
     #[error("the ACL does not allow the client to subscribe to the filter after the start")]
     Denied,
@@ -55,7 +53,7 @@ impl Rejection {
     pub(crate) fn reason(self) -> ReasonCode {
         match self {
             Self::Undecided | Self::Stream(StreamError::Unavailable) => ReasonCode::UnspecifiedError,
-            Self::Malformed | Self::Persistent | Self::SocketIo | Self::Start(_) | Self::Stream(_) => {
+            Self::Malformed | Self::Persistent | Self::Start(_) | Self::Stream(_) => {
                 ReasonCode::TopicFilterInvalid
             }
             Self::Shared => ReasonCode::SharedSubscriptionsNotSupported,

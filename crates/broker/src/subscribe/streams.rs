@@ -12,7 +12,6 @@ use zwerm_state_machine::StreamStart;
 use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, SubscribeOptions, TopicFilter};
 
 use super::subscribing::Subscribing;
-use crate::message::is_socket;
 use crate::stream::{Reader, Reading, Rejection, StreamFilter, check_role, is_stream_filter};
 
 impl Subscribing {
@@ -31,9 +30,6 @@ impl Subscribing {
         }
         if [&entry.filter, &filter].iter().any(|filter| filter.is_exclusive()) || is_stream_filter(&filter) {
             return Err(Rejection::Malformed);
-        }
-        if is_socket(self.client_id()) {
-            return Err(Rejection::SocketIo);
         }
         if self.is_durable {
             return Err(Rejection::Persistent);

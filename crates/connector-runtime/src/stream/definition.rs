@@ -72,7 +72,7 @@ fn parse(common: &Common, settings: Map<String, Value>) -> Result<Arc<dyn Endpoi
     }
     let Settings { max_age, max_messages, max_bytes, readers } = parse_settings(settings)?;
     let limit = |key, parsed: Option<u64>, expected| {
-        let problem = || Invalid::new(key, format!("expected {expected}; the limit cannot be disabled"));
+        let problem = || Invalid::new(key, format!("expected {expected}"));
         parsed.filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(problem)
     };
     let max_age_s = max_age.map_or(Some(DEFAULT_MAX_AGE_S), |age| parse_duration(age.as_str()?));
@@ -84,10 +84,14 @@ fn parse(common: &Common, settings: Map<String, Value>) -> Result<Arc<dyn Endpoi
         max_age_ms: limit(
             "max_age",
             max_age_ms,
-            "a duration with a unit, such as \"90s\", \"1h30m\" or \"7d\"",
+            "a duration of at least a second, such as \"90s\", \"1h30m\" or \"7d\"",
         )?,
         max_messages: limit("max_messages", max_messages, "a whole number above 0")?,
-        max_bytes: limit("max_bytes", max_bytes, "a size above 0, such as \"256MiB\" or \"1GB\"")?,
+        max_bytes: limit(
+            "max_bytes",
+            max_bytes,
+            "a size above 0 in a unit up to GiB, such as \"256MiB\" or \"1GB\"",
+        )?,
         readers,
     })))
 }

@@ -110,6 +110,8 @@ impl Replay {
             }
             planned.push(copy);
         }
+        // Each copy is in doubt until it is done, or known to be refused.
+        step.in_doubt = if *is_confirmed { planned.iter().flatten().count() as u64 } else { 0 };
         // Requests take effect in the order of their first poll.
         let appends = planned.into_iter().map(async |copy| match copy {
             Some(copy) if *is_confirmed => queue.request(Command::Deliver(copy)).await.map(|_| 1),
@@ -118,9 +120,13 @@ impl Replay {
         let Ok(outcomes) = timeout(APPEND_TIMEOUT, join_all(appends)).await else {
             return Ok(Some(SLOW_SHARD));
         };
+        step.in_doubt -= outcomes.iter().filter(|it| matches!(it, Err(QueueError::Full))).count() as u64;
         for (entry, outcome) in entries.iter().zip(outcomes) {
             match outcome {
-                Ok(copies) => step.messages += copies,
+                Ok(copies) => {
+                    step.messages += copies;
+                    step.in_doubt = step.in_doubt.saturating_sub(copies);
+                }
                 Err(QueueError::Full) => return Ok(Some(HALF_FULL)),
                 Err(QueueError::Missing) => return Err(no_session(&queue.client_id)),
                 Err(_) => return Err(StreamError::Unavailable.into()),

@@ -54,6 +54,12 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     let reachable = detail.filter(|_| !mount_point::excludes_topic(facts));
     let reader = stream::reader(facts);
     let live = reachable.filter(|_| reader.is_empty());
+    let mut drops = detail.map(|detail| drops::check(facts, detail)).unwrap_or_default();
+    let mut queue = Vec::from_iter(detail.map(|detail| backlog::check(facts, &detail.client)));
+    // These checks see neither what a reader has missed, nor what it has yet to read.
+    for findings in [&mut drops, &mut queue] {
+        findings.retain(|finding| reader.is_empty() || finding.weight > Weight::Fine);
+    }
     // A client that a stream has rejected often leaves, and the rejection explains more than its missing session.
     let (before_session, after_session) =
         if detail.is_none() { (reader, Vec::new()) } else { (Vec::new(), reader) };
@@ -75,8 +81,8 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
         ),
         ("nodes", availability::check(facts)),
         ("publisher", publishers::check(facts)),
-        ("queue", Vec::from_iter(detail.map(|detail| backlog::check(facts, &detail.client)))),
-        ("drops", detail.map(|detail| drops::check(facts, detail)).unwrap_or_default()),
+        ("queue", queue),
+        ("drops", drops),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! The checks for a client that reads a stream, and for a stream itself. Start at [`reader`].
 
-use zwerm_api_types::{Cause, ClientDetail, ConnectorRow, EventCause, StreamStatus};
+use zwerm_api_types::{Cause, ClientDetail, ConnectorRow, EventCause, StreamStatus, Subscription};
 use zwerm_broker::{StreamFilter, is_stream_filter};
 use zwerm_wire::{TopicFilter, TopicName};
 
@@ -41,8 +41,22 @@ pub(super) fn reader(facts: &Facts) -> Vec<Finding> {
     // The subscription that delivers the most decides.
     match readings.iter().filter_map(with_stream).min_by_key(|finding| finding.weight) {
         Some(finding) => [finding].into_iter().chain(gap(facts)).collect(),
-        None => Vec::from_iter(rejected(facts)),
+        None => Vec::from_iter(rejected(facts).or_else(|| unmatched(facts, detail?))),
     }
+}
+
+/// Reports a client that only reads streams, none of them with a filter for the topic.
+fn unmatched(facts: &Facts, detail: &ClientDetail) -> Option<Finding> {
+    let inner = |subscription: &Subscription| Some(quote(StreamFilter::parse(&subscription.filter)?.filter));
+    let filters: Vec<_> = detail.subscriptions.iter().map(inner).collect::<Option<_>>()?;
+    let summary = format!(
+        "{} reads streams only with {}, which {} does not match.",
+        facts.quoted_client(),
+        list(&filters),
+        facts.quoted_topic()
+    );
+    let finding = Finding::new(Weight::Blocking, Cause::NoMatchingFilter, summary);
+    (!filters.is_empty()).then(|| finding.remedy("Correct the filter after `$SYS/stream/NAME/START/`."))
 }
 
 fn rejected(facts: &Facts) -> Option<Finding> {

@@ -70,6 +70,11 @@ impl Target {
 #[error("{0} runs an older version that does not support this command; upgrade the node")]
 pub(super) struct UnknownRoute(String);
 
+/// The node has found a mistake in a request, which therefore had no effect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Rejected(String);
+
 /// Appends the fields of `query` that are set to a path, which may already have parameters.
 pub(super) fn with_query(path: &str, query: &impl Serialize) -> anyhow::Result<String> {
     let query = serde_urlencoded::to_string(query)?;
@@ -167,9 +172,12 @@ impl NodeClient {
         let node = format!("the node at {}", self.address);
         match reason.map(one_line) {
             Some(_) if is_unknown_route => UnknownRoute(node).into(),
-            Some(reason) if code == StatusCode::NOT_FOUND => anyhow!(reason),
+            Some(reason) if code == StatusCode::NOT_FOUND => Rejected(reason).into(),
             Some(_) if code == StatusCode::UNAUTHORIZED && self.token.is_none() => {
                 anyhow!("{node} requires a token; pass a file that contains one with --token-file")
+            }
+            Some(reason) if code.is_client_error() => {
+                Rejected(format!("{node} rejected the request: {reason}")).into()
             }
             Some(reason) => anyhow!("{node} rejected the request: {reason}"),
             None => anyhow!("{node} responded with {code}"),

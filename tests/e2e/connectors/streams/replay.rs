@@ -282,10 +282,10 @@ impl Replay {
 
     /// Waits until it has stopped early, and returns the options that continue it.
     async fn continuation(mut self) -> Result<String> {
-        let line = self.note("to continue it, use ").await?;
+        let line = self.note("to continue it, ").await?;
         self.finish(1).await?;
-        let options = line.split_once("to continue it, use ").context("no options")?.1;
-        Ok(options.split(':').next().unwrap_or_default().to_owned())
+        let options = line.rsplit_once(", use ").context("no options")?.1;
+        Ok(options.to_owned())
     }
 
     /// Checks the exit code, and returns the standard output.

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 use zwerm_api_types::{ReplayRequest, ReplayStep};
 use zwerm_terminal::{TerminationSignals, note, one_line, print, print_json};
 
 use super::super::bulk::{Confirmation, PROGRESS_INTERVAL, ask};
+use super::super::target::Rejected;
 use super::super::values::count;
 use super::Named;
 use super::requests::Connectors;
@@ -87,11 +88,25 @@ pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         signal = signals.next() => Err(anyhow!("received {signal}")),
     };
     if total.last.is_empty() {
-        return outcome.context("the replay has stopped at its beginning, and can be started again");
+        // Without an answer, the node may have copied the first messages.
+        return outcome.map_err(|error| match error.is::<Rejected>() {
+            true => error,
+            false => anyhow!("{error:#}; starting the replay again can repeat its first messages"),
+        });
+    }
+    if total.in_doubt > 0 {
+        note(&format!(
+            "warning: up to {} may be copied twice, because the target's shard did not confirm the first attempt",
+            count(total.in_doubt, "message")
+        ));
     }
     report(&total, format!("copied {} to {destination}\n", count(total.messages, "message")))?;
-    outcome
-        .with_context(|| format!("the replay has stopped; to continue it, use {}", continuation(&total)))?;
+    outcome.map_err(|error| {
+        anyhow!(
+            "the replay has stopped: {error:#}; to continue it, which can repeat a few messages, use {}",
+            continuation(&total)
+        )
+    })?;
     ensure_complete(&total)
 }
 
@@ -114,6 +129,7 @@ async fn follow(
         *total = ReplayStep {
             messages: total.messages + step.messages,
             skipped: total.skipped + step.skipped,
+            in_doubt: total.in_doubt + step.in_doubt,
             truncated: total.truncated || step.truncated,
             start: if total.start.is_empty() { step.start } else { std::mem::take(&mut total.start) },
             ..step
@@ -155,6 +171,6 @@ fn describe_gap(total: &ReplayStep) -> String {
 }
 
 fn ensure_complete(total: &ReplayStep) -> anyhow::Result<()> {
-    ensure!(total.skipped == 0, "{}; to keep messages longer, raise its limits", describe_gap(total));
+    ensure!(total.skipped == 0, "{}; unless it was purged, raise its limits", describe_gap(total));
     Ok(())
 }

@@ -114,7 +114,7 @@ fn describe_stream(
         ("Messages", format!("{} of {max_messages}", usage.messages)),
         ("Size", format!("{} of {}", size(usage.bytes), size(max_bytes))),
         ("Oldest", format!("{}, kept for {}", or_dash(oldest), between(0, max_age_ms))),
-        ("Limited by", limited_by.map_or("nothing yet", StreamLimit::name).to_owned()),
+        ("Limited by", limited_by.map_or("nothing at the moment", StreamLimit::name).to_owned()),
     ];
     let lost = workers.iter().filter_map(|worker| worker.dropped).max().filter(|lost| *lost > 0);
     fields.extend(
