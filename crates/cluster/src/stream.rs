@@ -24,6 +24,8 @@ use crate::cluster::Cluster;
 
 /// The most messages of one read. The queue's reader also limits their size.
 const MAX_READ: u64 = 256;
+/// The same for a cursor without an end. There are many of those, and publishers wait behind their turns.
+const MAX_FOLLOWED: u64 = 64;
 /// How long a shard may take to answer. It covers an election.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for messages that should exist, before asking whether they were removed.
@@ -274,7 +276,7 @@ impl StreamCursor {
     pub async fn next(&mut self) -> Result<Vec<StreamEntry>, StreamError> {
         let found = match self.end {
             Some(end) => self.read_range(self.position, end, MAX_READ).await?,
-            None => self.read(self.position.max(self.removed), MAX_READ).await?,
+            None => self.read(self.position.max(self.removed), MAX_FOLLOWED).await?,
         };
         let entry = |QueuedMessage { position, message, .. }| {
             if std::mem::take(&mut self.wants_oldest) {
@@ -310,7 +312,10 @@ impl StreamCursor {
         max: u64,
     ) -> Result<Vec<QueuedMessage>, StreamError> {
         let after = after.max(self.removed);
-        while after < last {
+        if after >= last {
+            return Ok(Vec::new());
+        }
+        loop {
             if let Ok(found) = timeout(RECHECK_INTERVAL, self.read(after, max.min(last - after))).await {
                 return Ok(found?.into_iter().take_while(|queued| queued.position <= last).collect());
             }
@@ -320,10 +325,9 @@ impl StreamCursor {
                 return Err(StreamError::Deleted);
             }
             if listing.positions.first().is_none_or(|next| *next > last) {
-                break;
+                return Ok(Vec::new());
             }
         }
-        Ok(Vec::new())
     }
 
     /// Removes the messages before the cursor, and those that exceed the limits on size. Returns their number.

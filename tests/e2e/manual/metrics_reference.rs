@@ -37,7 +37,7 @@ const SUBJECTS: [(&str, &str); 13] = [
     ("Messages", "packets received sent messages publish_ack retained delayed outbox shared"),
     ("Persistent sessions", "durable_sessions session_queue"),
     ("Socket.IO", "socketio"),
-    ("Connectors", "connector"),
+    ("Connectors and streams", "connector stream"),
     ("Cluster and replication", "cluster node lease shard raft clients_led peer"),
     ("Forwarding between nodes", "lanes messages_forwarded"),
     ("Storage and disk space", "disk store storage scrub shards_full messages_rejected_no_space"),
@@ -46,11 +46,15 @@ const SUBJECTS: [(&str, &str); 13] = [
 ];
 
 /// The metrics that have no samples unless a condition holds, by prefix.
-const CONDITIONS: [(&str, &str); 16] = [
+const CONDITIONS: [(&str, &str); 20] = [
     ("auth_backend", "that backend is configured"),
     ("crl", "a listener has a revocation list"),
     ("connector_dead_letters", "the node stores the dead letters of that connector"),
     ("connector", "the node runs a worker of that connector"),
+    ("stream_messages", RUNS_STREAM),
+    ("stream_bytes", RUNS_STREAM),
+    ("stream_oldest", RUNS_STREAM),
+    ("stream_readers", "that stream has a reader on the node"),
     ("certificate_expiry", "a certificate is configured"),
     ("malformed_packets", "a packet was rejected for that reason"),
     ("memory", "the memory limit is set or was detected"),
@@ -64,11 +68,12 @@ const CONDITIONS: [(&str, &str); 16] = [
     ("storage_low", MEASURED),
     ("storage_full", MEASURED),
 ];
+const RUNS_STREAM: &str = "the node runs that stream";
 const MEASURED: &str = "the volume has been measured";
 
 /// Returns whether the values of a label depend on the node, so that the page cannot list them.
 fn has_variable_values(metric: &str, label: &str) -> bool {
-    ["shard", "key", "le", "connector", "backend", "file"].contains(&label)
+    ["shard", "key", "le", "connector", "stream", "backend", "file"].contains(&label)
         || ["zwerm_connector_skipped_total", "zwerm_connector_events_total"].contains(&metric)
         || metric.ends_with("_info")
         || metric == "zwerm_malformed_packets_total"
@@ -168,6 +173,16 @@ async fn exercise_connector(cluster: &Cluster) -> Result<()> {
     client.publish_all("in", [b"{}".to_vec(), b"text".to_vec()], QoS::One).await
 }
 
+/// Creates a stream, and returns a client that reads it.
+async fn read_stream(cluster: &Cluster) -> Result<Client> {
+    let definition = r#"{"type":"stream","from":["in"],"readers":["everyone"]}"#;
+    let response = cluster.node(1).api("PUT", "/connectors/s", definition).await?;
+    ensure!(response.status < 300, "{}", response.body);
+    let mut client = Client::connect(Options::new(cluster.mqtt(1), "reader", Version::V5)).await?;
+    client.subscribe("$SYS/stream/s/earliest/#", QoS::One).await?;
+    Ok(client)
+}
+
 #[tokio::test]
 async fn the_metrics_reference_is_up_to_date() -> Result<()> {
     let secret = tempfile::NamedTempFile::new()?;
@@ -179,12 +194,13 @@ async fn the_metrics_reference_is_up_to_date() -> Result<()> {
     let mut client = Connection::open(cluster.mqtt(1)).await?;
     client.send(&[CONNECT | 0x0f, 0]).await?;
     exercise_connector(&cluster).await?;
+    let reader = read_stream(&cluster).await?;
     let (exposition, _) = until("the export of every metric", DEADLINE, async || {
         let exposition = get(cluster.node(1).http(), "/metrics").await.ok()?.body;
         is_complete(&parse(&exposition)).then_some(exposition)
     })
     .await?;
-    drop(client);
+    drop((client, reader));
     cluster.finish().await?;
 
     let path = repository().join("docs/reference/metrics.md");

@@ -27,6 +27,8 @@ pub const TIME_PROPERTY: &str = "zwerm-time";
 
 /// How often a reader that delivers nothing checks its permission, and how long it waits for an unavailable shard.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The age of a message from which its reader is catching up, instead of following new messages.
+const COLD_AGE_MS: u64 = 1_000;
 
 /// The reader of one subscription. Dropping it frees its place among the node's readers.
 #[derive(Debug)]
@@ -105,16 +107,22 @@ impl Reader {
         };
         self.reading.is_truncated.store(is_truncated, Ordering::Relaxed);
         loop {
+            let began = Instant::now();
             let entries = self.cursor.next().await?;
             let (now_ms, now) = (self.cluster.now_ms(), Instant::now());
             let candidates: Vec<_> =
                 entries.iter().filter_map(|entry| self.select(entry, now_ms, now)).collect();
+            let is_cold = entries.last().is_some_and(|last| last.message.received_ms + COLD_AGE_MS < now_ms);
             drop(entries);
+            let turn = began.elapsed();
             if candidates.is_empty() {
                 // Messages in memory are read without waiting.
                 yield_now().await;
             } else if inbox.send(Batch::new(Arc::clone(&self.reading), candidates)).await.is_ok() {
                 self.mailbox.notifier().notify();
+            }
+            if is_cold {
+                self.local.stream_readers.rest(&self.reading, turn).await;
             }
         }
     }

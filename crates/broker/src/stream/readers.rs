@@ -2,15 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use zwerm_wire::{SubscribeOptions, TopicFilter};
 
 use super::filter::StreamFilter;
 use super::rejection::{MAX_READERS_PER_CONNECTION, Rejection};
+
+/// How many times as long as its turn a reader pauses, while several are catching up.
+const REST_PER_TURN: u32 = 3;
+/// The remainder of a longer turn was spent waiting for a disk or a peer, for which other readers must not pay.
+const MAX_COUNTED_TURN: Duration = Duration::from_millis(5);
 
 /// One subscription to a stream, as its reader and its connection share it.
 #[derive(Debug)]
@@ -63,11 +70,27 @@ impl Reading {
 pub(crate) struct StreamReaders {
     limit: usize,
     readings: Mutex<Vec<Arc<Reading>>>,
+    /// The reader that has last taken a turn to catch up, and when the last pause of such readers ends.
+    last_turn: Mutex<(Weak<Reading>, Instant)>,
 }
 
 impl StreamReaders {
     pub(crate) fn new(limit: usize) -> Self {
-        Self { limit, readings: Mutex::default() }
+        Self { limit, readings: Mutex::default(), last_turn: Mutex::new((Weak::new(), Instant::now())) }
+    }
+
+    /// Pauses a reader after a turn of catching up, unless it is the only one. The pauses of all readers add up, so that
+    /// together they scan for a third of the time, and do not delay publishers.
+    pub(super) async fn rest(&self, reading: &Arc<Reading>, turn: Duration) {
+        let until = {
+            let (last, rested_at) = &mut *self.last_turn.lock();
+            if std::mem::replace(last, Arc::downgrade(reading)).ptr_eq(last) {
+                return;
+            }
+            *rested_at = Instant::now().max(*rested_at) + turn.min(MAX_COUNTED_TURN) * REST_PER_TURN;
+            *rested_at
+        };
+        sleep_until(until).await;
     }
 
     /// Adds a subscription. If the connection has it already, the old reader stops, so that reading starts again.
