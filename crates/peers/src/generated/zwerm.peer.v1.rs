@@ -19,7 +19,17 @@ pub struct InspectReply {
 }
 /// Nested message and enum types in `InspectReply`.
 pub mod inspect_reply {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Outcome {
         /// `body` is the answer, or one item of a stream, as JSON.
@@ -123,7 +133,17 @@ pub struct RelayRequest {
 }
 /// Nested message and enum types in `RelayRequest`.
 pub mod relay_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// A long-polling request that waits for packets.
@@ -486,7 +506,17 @@ pub struct ProposeReply {
 }
 /// Nested message and enum types in `ProposeReply`.
 pub mod propose_reply {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Outcome {
         Committed = 0,
@@ -731,7 +761,17 @@ pub struct KickReply {
 }
 /// Nested message and enum types in `KickReply`.
 pub mod kick_reply {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Outcome {
         /// The connection is closed.
@@ -895,10 +935,10 @@ pub mod peer_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct PeerClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -929,18 +969,22 @@ pub mod peer_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> PeerClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PeerClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PeerClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -984,7 +1028,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Hello");
             let mut req = request.into_request();
@@ -999,7 +1047,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Form");
             let mut req = request.into_request();
@@ -1014,7 +1066,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Join");
             let mut req = request.into_request();
@@ -1025,12 +1081,18 @@ pub mod peer_client {
         pub async fn raft(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Raft");
             let mut req = request.into_streaming_request();
@@ -1041,12 +1103,18 @@ pub mod peer_client {
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Heartbeat>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::Grant>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Grant>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Lease");
             let mut req = request.into_streaming_request();
@@ -1061,11 +1129,18 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Propose");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Propose",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Propose"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Propose"));
             self.inner.unary(req, path, codec).await
         }
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
@@ -1073,16 +1148,25 @@ pub mod peer_client {
         pub async fn batches(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Batches");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Batches",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Batches"));
             self.inner.streaming(req, path, codec).await
         }
         /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
@@ -1090,32 +1174,50 @@ pub mod peer_client {
         pub async fn proposals(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Proposals");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Proposals",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Proposals"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Proposals"));
             self.inner.streaming(req, path, codec).await
         }
         /// Forwards published messages, in order, from one node to another (one lane).
         pub async fn forward(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ForwardBatch>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::ForwardAck>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ForwardAck>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Forward");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Forward",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
@@ -1127,43 +1229,68 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/ReadIndex");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/ReadIndex",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndex"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
         /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
         pub async fn read_indices(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/ReadIndices");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/ReadIndices",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndices"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "ReadIndices"));
             self.inner.streaming(req, path, codec).await
         }
         /// Performs a linearizable read of the retained messages in shards that the callee leads.
         pub async fn retained(
             &mut self,
             request: impl tonic::IntoRequest<super::RetainedRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RetainedBatch>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RetainedBatch>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Retained");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Retained",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Retained"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Retained"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
@@ -1171,32 +1298,50 @@ pub mod peer_client {
         pub async fn lookups(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftCall>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RaftReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RaftReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Lookups");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Lookups",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Lookups"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Lookups"));
             self.inner.streaming(req, path, codec).await
         }
         /// Reads the queues of one shard's persistent sessions from a replica of that shard.
         pub async fn deliver(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::DeliverRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::DeliverReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DeliverReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Deliver");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Deliver",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Deliver"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Deliver"));
             self.inner.streaming(req, path, codec).await
         }
         /// Resolves in-doubt deliveries: reports which messages sent to an ended incarnation the node did not accept and never
@@ -1208,9 +1353,15 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Settle");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Settle",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Settle"));
             self.inner.unary(req, path, codec).await
@@ -1223,7 +1374,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Kick");
             let mut req = request.into_request();
@@ -1238,7 +1393,11 @@ pub mod peer_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Probe");
             let mut req = request.into_request();
@@ -1250,14 +1409,22 @@ pub mod peer_client {
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BackupRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::BackupReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BackupReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Backup");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Backup",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Backup"));
             self.inner.streaming(req, path, codec).await
@@ -1267,12 +1434,18 @@ pub mod peer_client {
         pub async fn relay(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RelayPiece>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::RelayPiece>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RelayPiece>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Relay");
             let mut req = request.into_streaming_request();
@@ -1284,16 +1457,25 @@ pub mod peer_client {
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::InspectReply>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::InspectReply>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Inspect");
+            let path = http::uri::PathAndQuery::from_static(
+                "/zwerm.peer.v1.Peer/Inspect",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Inspect"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Inspect"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
@@ -1306,7 +1488,7 @@ pub mod peer_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
@@ -1329,7 +1511,9 @@ pub mod peer_server {
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
         /// Server streaming response type for the Raft method.
-        type RaftStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
+        type RaftStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Carries the Raft traffic of all groups between two nodes. Many calls are in flight, and replies are matched by ID.
@@ -1338,7 +1522,9 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::RaftStream>, tonic::Status>;
         /// Server streaming response type for the Lease method.
-        type LeaseStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::Grant, tonic::Status>>
+        type LeaseStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Grant, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Renews the caller's lease with the leader of the control group.
@@ -1352,7 +1538,9 @@ pub mod peer_server {
             request: tonic::Request<super::ProposeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status>;
         /// Server streaming response type for the Batches method.
-        type BatchesStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
+        type BatchesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Proposes shard batches over one stream instead of one call each. The payloads are a ShardBatch and a ProposeReply.
@@ -1362,7 +1550,9 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::BatchesStream>, tonic::Status>;
         /// Server streaming response type for the Proposals method.
-        type ProposalsStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
+        type ProposalsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Like Propose, for the control group and over one stream. The payloads are a ProposeRequest and a ProposeReply. From
@@ -1372,7 +1562,9 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
         ) -> std::result::Result<tonic::Response<Self::ProposalsStream>, tonic::Status>;
         /// Server streaming response type for the Forward method.
-        type ForwardStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::ForwardAck, tonic::Status>>
+        type ForwardStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ForwardAck, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Forwards published messages, in order, from one node to another (one lane).
@@ -1387,18 +1579,24 @@ pub mod peer_server {
             request: tonic::Request<super::ReadIndexRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadIndexReply>, tonic::Status>;
         /// Server streaming response type for the ReadIndices method.
-        type ReadIndicesStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
+        type ReadIndicesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Like ReadIndex, over one stream. The payloads are a ReadIndexRequest and a ReadIndexReply. From feature level 4 on.
         async fn read_indices(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
-        ) -> std::result::Result<tonic::Response<Self::ReadIndicesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadIndicesStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Retained method.
         type RetainedStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RetainedBatch, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Performs a linearizable read of the retained messages in shards that the callee leads.
         async fn retained(
@@ -1406,7 +1604,9 @@ pub mod peer_server {
             request: tonic::Request<super::RetainedRequest>,
         ) -> std::result::Result<tonic::Response<Self::RetainedStream>, tonic::Status>;
         /// Server streaming response type for the Lookups method.
-        type LookupsStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RaftReply, tonic::Status>>
+        type LookupsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RaftReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Looks up the retained messages for a batch of filters, linearizably, in shards that the callee leads. The payloads
@@ -1418,7 +1618,8 @@ pub mod peer_server {
         /// Server streaming response type for the Deliver method.
         type DeliverStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::DeliverReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Reads the queues of one shard's persistent sessions from a replica of that shard.
         async fn deliver(
@@ -1444,7 +1645,8 @@ pub mod peer_server {
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Backs up shards that the callee leads: pauses their writes, takes snapshots and resumes, then streams the
         /// snapshots. Messages that the snapshots refer to are kept until the stream ends.
@@ -1453,7 +1655,9 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::BackupRequest>>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
         /// Server streaming response type for the Relay method.
-        type RelayStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::RelayPiece, tonic::Status>>
+        type RelayStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RelayPiece, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Relays a Socket.IO request to the gateway that has the client's connection, or lists that gateway's sockets. From
@@ -1465,7 +1669,8 @@ pub mod peer_server {
         /// Server streaming response type for the Inspect method.
         type InspectStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::InspectReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Answers a query of the admin API from the callee's own state. It writes to no log, so it needs no feature level: a
         /// callee that does not implement it is reported as running an older version.
@@ -1495,7 +1700,10 @@ pub mod peer_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1539,7 +1747,10 @@ pub mod peer_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1547,12 +1758,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Hello" => {
                     #[allow(non_camel_case_types)]
                     struct HelloSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::NodeInfo> for HelloSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::NodeInfo>
+                    for HelloSvc<T> {
                         type Response = super::NodeInfo;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::NodeInfo>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NodeInfo>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::hello(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::hello(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1581,12 +1801,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Form" => {
                     #[allow(non_camel_case_types)]
                     struct FormSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::BootstrapInfo> for FormSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::BootstrapInfo>
+                    for FormSvc<T> {
                         type Response = super::FormReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::BootstrapInfo>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BootstrapInfo>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::form(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::form(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1615,12 +1844,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::JoinRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1649,16 +1887,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Raft" => {
                     #[allow(non_camel_case_types)]
                     struct RaftSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for RaftSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for RaftSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::RaftStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::raft(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::raft(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1687,16 +1931,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Lease" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::Heartbeat> for LeaseSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::Heartbeat>
+                    for LeaseSvc<T> {
                         type Response = super::Grant;
                         type ResponseStream = T::LeaseStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::Heartbeat>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::lease(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::lease(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1725,12 +1975,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Propose" => {
                     #[allow(non_camel_case_types)]
                     struct ProposeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ProposeRequest> for ProposeSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ProposeRequest>
+                    for ProposeSvc<T> {
                         type Response = super::ProposeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ProposeRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProposeRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::propose(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::propose(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1759,16 +2018,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Batches" => {
                     #[allow(non_camel_case_types)]
                     struct BatchesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for BatchesSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for BatchesSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::BatchesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::batches(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::batches(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1797,16 +2062,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Proposals" => {
                     #[allow(non_camel_case_types)]
                     struct ProposalsSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for ProposalsSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for ProposalsSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::ProposalsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::proposals(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::proposals(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1835,16 +2106,24 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::ForwardBatch> for ForwardSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::ForwardBatch>
+                    for ForwardSvc<T> {
                         type Response = super::ForwardAck;
                         type ResponseStream = T::ForwardStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ForwardBatch>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ForwardBatch>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::forward(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::forward(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1873,12 +2152,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/ReadIndex" => {
                     #[allow(non_camel_case_types)]
                     struct ReadIndexSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexRequest> for ReadIndexSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexRequest>
+                    for ReadIndexSvc<T> {
                         type Response = super::ReadIndexReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ReadIndexRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadIndexRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::read_index(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::read_index(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1907,16 +2195,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/ReadIndices" => {
                     #[allow(non_camel_case_types)]
                     struct ReadIndicesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for ReadIndicesSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for ReadIndicesSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::ReadIndicesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::read_indices(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::read_indices(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1945,13 +2239,24 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Retained" => {
                     #[allow(non_camel_case_types)]
                     struct RetainedSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::ServerStreamingService<super::RetainedRequest> for RetainedSvc<T> {
+                    impl<
+                        T: Peer,
+                    > tonic::server::ServerStreamingService<super::RetainedRequest>
+                    for RetainedSvc<T> {
                         type Response = super::RetainedBatch;
                         type ResponseStream = T::RetainedStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::RetainedRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RetainedRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::retained(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::retained(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1980,16 +2285,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Lookups" => {
                     #[allow(non_camel_case_types)]
                     struct LookupsSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall> for LookupsSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RaftCall>
+                    for LookupsSvc<T> {
                         type Response = super::RaftReply;
                         type ResponseStream = T::LookupsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RaftCall>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::lookups(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::lookups(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2018,16 +2329,24 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Deliver" => {
                     #[allow(non_camel_case_types)]
                     struct DeliverSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::DeliverRequest> for DeliverSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::DeliverRequest>
+                    for DeliverSvc<T> {
                         type Response = super::DeliverReply;
                         type ResponseStream = T::DeliverStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::DeliverRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::DeliverRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::deliver(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::deliver(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2056,12 +2375,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Settle" => {
                     #[allow(non_camel_case_types)]
                     struct SettleSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::SettleRequest> for SettleSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::SettleRequest>
+                    for SettleSvc<T> {
                         type Response = super::SettleReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::SettleRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SettleRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::settle(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::settle(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2090,12 +2418,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Kick" => {
                     #[allow(non_camel_case_types)]
                     struct KickSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::KickRequest> for KickSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::KickRequest>
+                    for KickSvc<T> {
                         type Response = super::KickReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::KickRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KickRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::kick(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::kick(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2124,12 +2461,21 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Probe" => {
                     #[allow(non_camel_case_types)]
                     struct ProbeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest> for ProbeSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
                         type Response = super::ProbeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ProbeRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbeRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::probe(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::probe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2158,16 +2504,24 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Backup" => {
                     #[allow(non_camel_case_types)]
                     struct BackupSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::BackupRequest> for BackupSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::BackupRequest>
+                    for BackupSvc<T> {
                         type Response = super::BackupReply;
                         type ResponseStream = T::BackupStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::BackupRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::BackupRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::backup(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::backup(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2196,16 +2550,22 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Relay" => {
                     #[allow(non_camel_case_types)]
                     struct RelaySvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::RelayPiece> for RelaySvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::RelayPiece>
+                    for RelaySvc<T> {
                         type Response = super::RelayPiece;
                         type ResponseStream = T::RelayStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::RelayPiece>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::relay(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::relay(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2234,13 +2594,24 @@ pub mod peer_server {
                 "/zwerm.peer.v1.Peer/Inspect" => {
                     #[allow(non_camel_case_types)]
                     struct InspectSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::ServerStreamingService<super::InspectRequest> for InspectSvc<T> {
+                    impl<
+                        T: Peer,
+                    > tonic::server::ServerStreamingService<super::InspectRequest>
+                    for InspectSvc<T> {
                         type Response = super::InspectReply;
                         type ResponseStream = T::InspectStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::InspectRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::inspect(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::inspect(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2266,13 +2637,25 @@ pub mod peer_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
