@@ -111,7 +111,7 @@ impl Session {
             wildcard_subscriptions: false_if_unavailable(limits.wildcard_subscriptions),
             subscription_identifiers: false_if_unavailable(limits.subscription_identifiers),
             shared_subscriptions: false_if_unavailable(limits.shared_subscriptions),
-            server_keep_alive: self.client.server_keep_alive,
+            server_keep_alive: self.client.is_keep_alive_imposed.then_some(self.client.keep_alive),
             response_information: attached.response_information,
             authentication_method,
             authentication_data,
@@ -224,7 +224,7 @@ fn negotiate(connect: &Connect, limits: &Limits) -> Client {
         protocol: Some(connect.protocol),
         bridge: connect.bridge,
         keep_alive: overridden.unwrap_or(connect.keep_alive),
-        server_keep_alive: overridden,
+        is_keep_alive_imposed: overridden.is_some(),
         maximum_packet_size: connect.properties.maximum_packet_size,
         accepts_reason_strings: connect.protocol == Protocol::V5
             && connect.properties.request_problem_information != Some(false),

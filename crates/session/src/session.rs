@@ -89,8 +89,8 @@ pub(crate) struct Client {
     pub(crate) bridge: bool,
     /// The effective keep-alive in seconds; 0 disables it.
     pub(crate) keep_alive: u16,
-    /// The keep-alive imposed by the server, if it overrode the client's.
-    pub(crate) server_keep_alive: Option<u16>,
+    /// Whether the server has overridden the client's keep-alive.
+    pub(crate) is_keep_alive_imposed: bool,
     /// The session expiry that the client requested, in seconds.
     pub(crate) requested_expiry: u32,
     pub(crate) maximum_packet_size: Option<NonZeroU32>,

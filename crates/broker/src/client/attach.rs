@@ -139,7 +139,7 @@ impl Claims {
             properties: ConnectProperties { session_expiry: Some(u32::MAX), ..ConnectProperties::default() },
         };
         let mut attached = self.attach_any(&connect, Identity::default(), &Attempt::now(), false).await?;
-        attached.attachment.wants_qos0_queued = queue_qos0;
+        attached.attachment.ownership.wants_qos0_queued = queue_qos0;
         Ok(attached)
     }
 
@@ -257,8 +257,8 @@ impl Claims {
             Box::new(durable.within(attempt.window))
         });
         let is_durable = durable.is_some();
-        let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable);
-        let mut attachment = Attachment::new(ownership, durable, when_full(connect));
+        let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable, when_full(connect));
+        let mut attachment = Attachment::new(ownership, durable);
         if let Some(shard) = shard.filter(|_| !claimed.unpublished.is_empty()) {
             attachment.follow(shard, claimed.unpublished);
         }

@@ -36,7 +36,7 @@ use crate::error::AttachError;
 use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, is_socket};
 use crate::presence::PendingChange;
-use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
+use crate::publish::{BarrierGuard, Change, Pipeline};
 use crate::stream::is_stream_filter;
 use crate::subscribe::Subscribing;
 use crate::trace::Step;
@@ -70,7 +70,7 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_millis(600);
 /// The broker's side of one connection.
 #[derive(Debug)]
 pub struct Attachment {
-    ownership: Ownership,
+    pub(super) ownership: Ownership,
     /// `None` if the client has never published and no subscription change is pending. Many clients never publish.
     pipeline: Option<Box<Pipeline<PacketId>>>,
     /// `None` until the first publish.
@@ -80,9 +80,6 @@ pub struct Attachment {
     streams: Option<Box<Streams>>,
     /// Limits concurrent replays of retained messages. `None` until the first subscription change.
     replays: Option<Arc<Semaphore>>,
-    when_full: WhenFull,
-    /// Whether new subscriptions should also queue QoS 0 messages.
-    pub(super) wants_qos0_queued: bool,
 }
 
 /// The state that only a client that publishes needs.
@@ -98,18 +95,8 @@ struct Publisher {
 }
 
 impl Attachment {
-    pub(super) fn new(ownership: Ownership, durable: Option<Box<Durable>>, when_full: WhenFull) -> Self {
-        let wants_qos0_queued = ownership.context.queue_qos0;
-        Self {
-            ownership,
-            pipeline: None,
-            publisher: None,
-            durable,
-            streams: None,
-            replays: None,
-            when_full,
-            wants_qos0_queued,
-        }
+    pub(super) fn new(ownership: Ownership, durable: Option<Box<Durable>>) -> Self {
+        Self { ownership, pipeline: None, publisher: None, durable, streams: None, replays: None }
     }
 
     /// Orders the client's messages after these entries of its shard's outbox.
@@ -263,7 +250,7 @@ impl Attachment {
         }
         match (&mut self.durable, qos, token) {
             (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
-                let when_full = self.when_full.for_message(is_resent);
+                let when_full = self.ownership.when_full.for_message(is_resent);
                 durable.receive(packet_id, Ok(Arc::new(message)), &self.ownership.context.local, when_full);
             }
             (_, _, token) => match lease {
@@ -296,7 +283,12 @@ impl Attachment {
         self.record_rejection(message, reason);
         match (&mut self.durable, message.qos(), token) {
             (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
-                durable.receive(packet_id, Err(reason), &self.ownership.context.local, self.when_full);
+                durable.receive(
+                    packet_id,
+                    Err(reason),
+                    &self.ownership.context.local,
+                    self.ownership.when_full,
+                );
             }
             (_, _, token) => self.pipeline().reject(reason, token),
         }
@@ -340,7 +332,7 @@ impl Attachment {
             Box::new(pipeline.fenced_by(Arc::clone(mailbox)).for_connection(
                 *epoch,
                 mailbox.permissions().identity().user.clone(),
-                self.when_full,
+                self.ownership.when_full,
             ))
         })
     }
@@ -789,7 +781,7 @@ impl Attachment {
         let Ownership { context, epoch, mailbox, .. } = &self.ownership;
         let replays = self.replays.get_or_insert_with(|| Arc::new(Semaphore::new(Subscribing::MAX_REPLAYS)));
         let subscribing = context.subscribing(mailbox, *epoch, self.durable.is_some(), Arc::clone(replays));
-        Subscribing { wants_qos0_queued: self.wants_qos0_queued, ..subscribing }
+        Subscribing { wants_qos0_queued: self.ownership.wants_qos0_queued, ..subscribing }
     }
 
     /// Returns to the broker the deliveries that were unacknowledged when the connection closed. Those of shared

@@ -13,6 +13,7 @@ use super::context::ClientContext;
 use crate::access::UserConnections;
 use crate::delivery::{Delivery, Mailbox, Redispatch};
 use crate::presence::release_details;
+use crate::publish::WhenFull;
 use crate::subscribe::{holder, release_exclusive, remove_revoked, revoked, route};
 
 /// How a connection ended.
@@ -54,6 +55,10 @@ pub(super) struct Ownership {
     pub(super) sent: u64,
     /// Unacknowledged messages of shared subscriptions. Boxed because it is set only at teardown.
     pub(super) unacknowledged: Option<Box<Deliveries>>,
+    /// This and the next setting fill the padding here, which keeps an idle connection within its size class.
+    pub(super) when_full: WhenFull,
+    /// Whether new subscriptions should also queue QoS 0 messages.
+    pub(super) wants_qos0_queued: bool,
     /// Whether the session ends with the connection.
     is_transient: bool,
     is_announced: bool,
@@ -61,9 +66,16 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    pub(super) fn new(context: Arc<ClientContext>, owned: ConnectionIds, is_transient: bool) -> Self {
+    pub(super) fn new(
+        context: Arc<ClientContext>,
+        owned: ConnectionIds,
+        is_transient: bool,
+        when_full: WhenFull,
+    ) -> Self {
         let ConnectionIds { epoch, incarnation, mailbox, is_announced } = owned;
         Self {
+            when_full,
+            wants_qos0_queued: context.queue_qos0,
             context,
             epoch,
             incarnation,

@@ -76,7 +76,7 @@ impl Attachment {
         Poll::Ready(match (&mut self.durable, message.qos(), token) {
             (Some(durable), QoS::ExactlyOnce, Some(packet_id)) => {
                 let arrival = result.map(|()| Arc::clone(message));
-                let when_full = self.when_full.for_message(is_resent);
+                let when_full = self.ownership.when_full.for_message(is_resent);
                 durable.receive(packet_id, arrival, &self.ownership.context.local, when_full);
                 None
             }
@@ -113,7 +113,7 @@ impl Attachment {
         let (reason, closes) = if decision == PublishDecision::Undecided {
             self.ownership.context.local.counters.undecided.add(1);
             // MQTT 3 has no negative acknowledgement. The client resends the message, which later ones must not overtake.
-            let is_v3 = self.when_full == WhenFull::Wait && !is_socket(self.client_id());
+            let is_v3 = self.ownership.when_full == WhenFull::Wait && !is_socket(self.client_id());
             (ReasonCode::UnspecifiedError, is_v3 && message.qos() != QoS::AtMostOnce)
         } else {
             (ReasonCode::NotAuthorized, decision == PublishDecision::Disconnect)
