@@ -165,10 +165,10 @@ async function retention(tab, publish) {
   await define("small", ["valve/#"], { max_messages: 5 });
   await publish("valve/1", range(0, 8));
   await openTopic(tab, "valve/1");
-  await tab.sees("its limits have removed older messages", source(tab));
+  await tab.sees("does not reach back to the start time", source(tab));
   assert.deepEqual((await payloadsIn(tab, "History")).reverse(), range(3, 8));
   await source(tab).getByRole("link", { name: "small" }).click();
-  await tab.sees("its limits have removed older messages", tab.card("Messages"));
+  await tab.sees("does not reach back to the start time", tab.card("Messages"));
   await tab.sees(/^5$/, figure(tab, "Messages"));
   await tab.go("connectors");
   await tab.rows("Streams", "small", "max_messages", "valve/#").waitFor();

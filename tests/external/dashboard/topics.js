@@ -353,6 +353,7 @@ async function overload(tab) {
   const message = { publisher: "meter", size: 1, payload: { text: "1" } };
   const records = Array.from({ length: 10_005 }, (_, index) => ({
     type: "record",
+    at_us: Date.now() * 1000,
     message: { ...message, topic: `meters/${index}` },
   }));
   await simulateTrace(tab, [...records, { type: "skipped", count: 1234 }]);

@@ -133,7 +133,7 @@ export function messageCard(name, { params, signal }) {
       updates: false,
       async read(after) {
         const page = await readPage(name, { ...query, payload_bytes: LISTED_PAYLOAD_BYTES, after }, stop);
-        for (const { message } of page.missing) gaps.append(notice("info", "The list is incomplete.", [message]));
+        for (const { message } of page.missing) gaps.append(notice("info", "The list may be incomplete.", [message]));
         gaps.hidden = !gaps.firstChild;
         return page;
       },

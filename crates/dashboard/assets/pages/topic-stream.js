@@ -105,7 +105,7 @@ export function topicStream(topic, signal, changed, periodChosen) {
         segments("Period", CHOICES, period, choose),
         h("p", {}, describe(stream)),
         history?.error && notice("bad", "The stream cannot be read.", [history.error]),
-        history?.gap && notice("info", "The history is incomplete.", [history.gap]),
+        history?.gap && notice("info", "The history may be incomplete.", [history.gap]),
       );
     },
     async refresh() {
