@@ -152,8 +152,7 @@ impl Broker {
         identity: Identity,
         attempt: Attempt,
     ) -> Result<Attached, AttachError> {
-        #[cfg(feature = "sabotage")]
-        zwerm_sabotage::crash::inject("connection");
+        zwerm_sabotage::test_hook!(zwerm_sabotage::crash::inject("connection"));
         self.claims.attach(connect, identity, &attempt, false).await
     }
 

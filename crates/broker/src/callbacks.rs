@@ -10,6 +10,7 @@ use tokio::time::{Duration, Instant};
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{GroupTarget, Inbound, Origin, Receiver, Record, Target, Times};
 use zwerm_cluster::{BrokerCallbacks, Connections};
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use crate::client::Clients;
@@ -31,23 +32,14 @@ pub(crate) struct ClusterCallbacks {
 
 impl Connections for ClusterCallbacks {
     fn kick(&self, client_id: &str, epoch: u64) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::OneOwner) {
-            return;
-        }
+        inject_bug!(OneOwner, return);
         if self.clients.kick(client_id, epoch, self.local.has_lease()) {
             self.local.counters.kicked_taken_over.add(1);
         }
     }
 
     fn fence(&self, client_id: &str, epoch: u64) {
-        #[cfg(feature = "sabotage")]
-        if [zwerm_sabotage::Rule::FenceSlowTakeover, zwerm_sabotage::Rule::OneOwner]
-            .into_iter()
-            .any(zwerm_sabotage::is_broken)
-        {
-            return;
-        }
+        inject_bug!(FenceSlowTakeover | OneOwner, return);
         self.clients.fence(client_id, epoch);
     }
 

@@ -14,6 +14,7 @@ use tokio::time::{Duration, Instant};
 use zwerm_cluster::Cluster;
 use zwerm_cluster::level::WORK_QUEUES;
 use zwerm_routing::{Destination, RouteTable};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::is_connector;
 use zwerm_state_machine::records::Reassign;
 use zwerm_wire::TopicFilter;
@@ -42,10 +43,7 @@ pub(crate) async fn rebalance(cluster: &Cluster, local: &LocalSessions) {
         if cluster.control.level() < WORK_QUEUES || !cluster.lease.is_valid() {
             continue;
         }
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Rebalance) {
-            continue;
-        }
+        inject_bug!(Rebalance, continue);
         let groups = local.subscriptions.listed_groups();
         publish_load(cluster, local, &groups).await;
         if Instant::now() >= next_batch {

@@ -52,25 +52,6 @@ impl Cluster {
     }
 }
 
-/// Runs a task until a test makes it panic or return.
-#[cfg(feature = "sabotage")]
-pub(crate) async fn with_injected_crash(name: &str, task: impl Future<Output = ()>) {
-    use zwerm_sabotage::crash;
-
-    if !crash::is_enabled() {
-        return task.await;
-    }
-    let injected = async {
-        while !crash::inject(name) {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    };
-    tokio::select! {
-        () = task => {}
-        () = injected => {}
-    }
-}
-
 /// Asks the cluster of a damaged node, which is not running, for permission to rebuild it.
 #[derive(Debug)]
 pub struct RebuildClient {

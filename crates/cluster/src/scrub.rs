@@ -4,6 +4,7 @@
 //! Reading verifies checksums, and whatever fails is reported to the node's health. The first pass runs at startup, so a
 //! node that restarts more often than the interval is scrubbed too. Start at [`Scrub::run`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zwerm_control::NodeContext;
 use zwerm_raft::DiskWork;
+use zwerm_sabotage::inject_bug;
 use zwerm_shards::{Auditor, Replicas, ShardView, audit_page};
 use zwerm_store::keyspace::{KeySpace, LogKey, RaftLog, ShardMessage, key_after};
 use zwerm_store::{Engine, StoreError, Stores};
@@ -145,20 +147,19 @@ impl Scrub {
                 ..*progress
             };
         }
-        #[cfg(feature = "sabotage")]
-        let skips = zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Scrub);
-        #[cfg(not(feature = "sabotage"))]
-        let skips = false;
-        if !skips {
-            self.verify_records(&self.stores.log).await;
-            self.verify_records(&self.stores.state).await;
-            for (shard, view) in replicas.iter() {
-                view.retired().run_until_cancelled(self.verify_messages(*shard, view)).await;
-            }
-        }
+        self.verify(&replicas).await;
         let mut progress = self.progress.lock();
         (progress.completed, progress.completed_at_ms) = (progress.started, self.ctx.now_ms());
         tracing::info!(bytes = progress.bytes, messages = progress.messages, "storage scrub finished");
+    }
+
+    async fn verify(&self, replicas: &BTreeMap<u32, Arc<ShardView>>) {
+        inject_bug!(Scrub, return);
+        self.verify_records(&self.stores.log).await;
+        self.verify_records(&self.stores.state).await;
+        for (shard, view) in replicas {
+            view.retired().run_until_cancelled(self.verify_messages(*shard, view)).await;
+        }
     }
 
     /// Checks the files of a store, and reads everything in it except messages. It stops at the first damage.

@@ -423,8 +423,9 @@ impl BaseServices {
         let grantor = Arc::clone(&control_plane.grantor);
         tasks.spawn("bootstrap", async move { bootstrap.run().await });
         let granting = async move { grantor.run().await };
-        #[cfg(feature = "sabotage")]
-        let granting = crate::failure::with_injected_crash("lease grantor", granting);
+        zwerm_sabotage::test_hook! {
+            let granting = zwerm_sabotage::crash::inject_into("lease grantor", granting, tokio::time::sleep);
+        }
         tasks.spawn_essential("lease grantor", granting);
         let reconciling = ctx.clone();
         let led = Arc::clone(groups);

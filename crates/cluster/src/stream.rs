@@ -10,6 +10,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::timeout;
 use zwerm_lanes::ack::Notifier;
+use zwerm_sabotage::inject_bug;
 use zwerm_shards::{Fence, QueueReader, QueuedMessage, ShardError};
 use zwerm_state_machine::level::STREAMS;
 use zwerm_state_machine::limits::MAX_TRIMMED;
@@ -220,10 +221,7 @@ impl StreamCursor {
         let wants_history = matches!(start, StreamStart::Time(at_ms) if at_ms + 1_000 <= self.opened_ms);
         let is_truncated = wants_history && (1..=self.removed).contains(&self.position);
         self.wants_oldest = is_truncated || start == StreamStart::Earliest;
-        #[cfg(feature = "sabotage")]
-        if !self.wants_oldest && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ResumeStreamExactly) {
-            self.position += 1;
-        }
+        inject_bug!(ResumeStreamExactly, self.position += u64::from(!self.wants_oldest));
         Ok(is_truncated)
     }
 

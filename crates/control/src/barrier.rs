@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::ROUTE_ROUNDS;
 
 use crate::proposal_router::{ProposalRouter, barrier_request};
@@ -52,10 +53,7 @@ impl Barrier {
             let (passed, waiting) = oneshot::channel();
             return self.requests.send(passed).await.is_ok() && waiting.await.is_ok();
         }
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RouteBarrier) {
-            return true;
-        }
+        inject_bug!(RouteBarrier, return true);
         let index = self.control.latest_index();
         if *self.applied.borrow() < index {
             raise(&self.awaited, index);

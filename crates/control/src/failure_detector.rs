@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use zwerm_peers::proto::NodeCondition;
 use zwerm_raft::NodeId;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::SUSPENSION;
 use zwerm_state_machine::records::{Node, Resume, Suspend, Symptom};
@@ -147,10 +148,7 @@ impl FailureDetector {
         is_voter: impl Fn(NodeId) -> bool,
         responds: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::YieldWhenUnreachable) {
-            return None;
-        }
+        inject_bug!(YieldWhenUnreachable, return None);
         let survey = Survey::new(self, control, self.clock.now());
         // A node that has restarted is heard under a new incarnation.
         let observations = |id: NodeId| self.observed.range((id, 0)..=(id, u64::MAX)).map(|(_, seen)| seen);
@@ -213,10 +211,7 @@ impl<'a> Survey<'a> {
     }
 
     fn is_silent(&self, id: NodeId, seen: &Observation) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ObservedSilence) {
-            return self.has_expired(seen.heard_at);
-        }
+        inject_bug!(ObservedSilence, return self.has_expired(seen.heard_at));
         id != self.detector.leader && self.has_expired(seen.heard_at)
     }
 
@@ -309,10 +304,7 @@ impl<'a> Survey<'a> {
 
     /// Chooses the node with the most broken links, and then the one with the higher ID, but never the leader.
     fn end_of_broken_link(&self) -> Option<Decision> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SuspendBrokenLink) {
-            return None;
-        }
+        inject_bug!(SuspendBrokenLink, return None);
         let is_reported = |peer: &NodeId| self.control.is_active(*peer);
         if !self.active().any(|(_, seen)| seen.condition.unreachable.iter().any(is_reported)) {
             return None;

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use zwerm_raft::{Group, LeaderConfirmation, NodeId};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::records::Node;
 
@@ -95,10 +96,7 @@ impl Seen {
 
     /// Returns the index that a node has reported, or 0.
     fn applied_by(&self, node: &Node) -> u64 {
-        #[cfg(feature = "sabotage")]
-        if node.id == 2 && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::BarrierCoversAllNodes) {
-            return u64::MAX;
-        }
+        inject_bug!(BarrierCoversAllNodes if node.id == 2, return u64::MAX);
         self.last(node).map_or(0, |seen| seen.applied)
     }
 
@@ -166,8 +164,7 @@ impl HeartbeatTable {
         let fenced = control.nodes().filter_map(|node| {
             let suspension = control.suspension(node.id)?;
             let has_expired = seen.has_expired(node, since, lease);
-            #[cfg(feature = "sabotage")]
-            let has_expired = has_expired || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SkipOnlyExpired);
+            inject_bug!(SkipOnlyExpired, has_expired = true);
             has_expired.then_some((node.id, (node.incarnation, suspension.version)))
         });
         seen.fenced = fenced.collect();
@@ -235,10 +232,7 @@ impl HeartbeatTable {
     /// Waits until every node that is up has applied `index` of the control group, rechecking at least every `poll_interval`.
     /// Returns `false` if this node loses leadership, which leaves the result unknown.
     pub(crate) async fn wait_applied(&self, group: &Group, index: u64, poll_interval: Duration) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RouteBarrier) {
-            return group.is_leader();
-        }
+        inject_bug!(RouteBarrier, return group.is_leader());
         let mut applied = self.applied.subscribe();
         let mut role = group.role();
         role.mark_unchanged();

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zwerm_raft::{Group, GroupStatus, Health, NodeId};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::records::{NodeDown, control_command::Command};
 
@@ -100,10 +101,7 @@ pub async fn yield_while_full(ctx: &NodeContext, groups: &Groups) {
 /// a lease, nothing moves. If a probe reveals that it is suspended, it does not wait for the end of its lease (P15). Such
 /// an answer may be stale too, but a leadership transfer is safe at any time.
 pub async fn yield_without_lease(ctx: &NodeContext, groups: &Groups, lease: &Lease, symptoms: &Symptoms) {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::YieldWithoutLease) {
-        return std::future::pending().await;
-    }
+    inject_bug!(YieldWithoutLease, return std::future::pending().await);
     let mut watched = symptoms.watch_lease_holders();
     loop {
         let Ok(holders) = watched.wait_for(|holders| !holders.is_empty()).await.map(|it| it.clone()) else {

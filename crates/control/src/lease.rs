@@ -38,6 +38,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use zwerm_peers::LocalNode;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::records::DeferredKick;
 
@@ -142,12 +143,11 @@ impl Lease {
     pub fn follow(&self, control: &Control, own: &LocalNode, kick: impl FnMut(&DeferredKick)) {
         let incarnation = own.incarnation();
         let node = control.node(own.id).filter(|node| node.incarnation == incarnation);
-        self.set_suspended(node.is_some() && control.suspension(own.id).is_some());
-        if node.is_some() {
-            let kicks = control.deferred_kicks(own.id, self.suspension_version());
-            #[cfg(feature = "sabotage")]
-            let kicks = kicks.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::KickBeforeResume));
-            kicks.for_each(kick);
+        let is_current = node.is_some();
+        self.set_suspended(is_current && control.suspension(own.id).is_some());
+        inject_bug!(KickBeforeResume, is_current = false);
+        if is_current {
+            control.deferred_kicks(own.id, self.suspension_version()).for_each(kick);
         }
         let version = node.map_or(0, |_| control.suspension_version(own.id));
         self.suspension_version.store(version, Ordering::Release);
@@ -159,9 +159,7 @@ impl Lease {
     }
 
     fn set_suspended(&self, is_suspended: bool) {
-        #[cfg(feature = "sabotage")]
-        let is_suspended =
-            is_suspended && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ApplyResumeBeforeLease);
+        inject_bug!(ApplyResumeBeforeLease, is_suspended = false);
         self.held.send_modify(|held| {
             held.is_suspended = is_suspended;
             held.until = held.until.filter(|_| !is_suspended);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use zwerm_sabotage::inject_bug;
 
 /// The time observed since its creation.
 #[derive(Debug)]
@@ -27,12 +28,7 @@ impl ObservedClock {
 
     /// Lets the clock run for at most `limit` from now. It then stands still until the next call.
     pub(crate) fn allow(&mut self, limit: Duration) {
-        #[cfg(feature = "sabotage")]
-        let limit = if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ObservedSilence) {
-            Duration::MAX
-        } else {
-            limit
-        };
+        inject_bug!(ObservedSilence, limit = Duration::MAX);
         *self = Self { before_step: self.now(), step_began: Instant::now(), step_limit: limit };
     }
 }

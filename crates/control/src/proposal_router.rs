@@ -15,6 +15,7 @@ use zwerm_peers::Peers;
 use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::{BATCHES, SUSPENSION};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
@@ -195,8 +196,7 @@ impl ProposalRouter {
         is_stamped: bool,
     ) -> Result<ProposeReply, ProposalError> {
         let is_short = !request.barrier && self.ctx.control.level() < SUSPENSION;
-        #[cfg(feature = "sabotage")]
-        let is_short = is_short || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AwaitSlowCommit);
+        inject_bug!(AwaitSlowCommit, is_short = true);
         let time_limit = if is_short { SHORT_ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT };
         let time_limit = time_limit + transfer_time(request.command.len());
         if node == self.ctx.own.id {

@@ -2,6 +2,7 @@
 //! Start at [`rejoin_when_fenced`].
 
 use zwerm_raft::{FaultKind, Health};
+use zwerm_sabotage::inject_bug;
 
 use crate::context::NodeContext;
 
@@ -20,10 +21,7 @@ pub async fn rejoin_when_fenced(ctx: &NodeContext, health: &Health, fenced: impl
 
 /// Incarnations only grow, so a later one in the control group means that this node's data directory was rolled back.
 fn check_incarnation(ctx: &NodeContext, health: &Health) {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LaterIncarnation) {
-        return;
-    }
+    inject_bug!(LaterIncarnation, return);
     let known = ctx.control.state().node(ctx.own.id).map_or(0, |node| node.incarnation);
     let own = ctx.own.incarnation();
     if known > own {

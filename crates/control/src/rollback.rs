@@ -17,6 +17,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use zwerm_peers::proto::SyncProgress;
 use zwerm_raft::{FaultKind, Health, NodeId};
+use zwerm_sabotage::inject_bug;
 use zwerm_store::{Engine, SyncPosition};
 
 /// Compares the sync positions of this node and its peers with what they reported before.
@@ -63,10 +64,7 @@ impl RollbackDetector {
     /// Checks what a peer has sent; older versions send nothing. Returns false if either node was rolled back, in which case
     /// the message that came with it must be ignored.
     pub fn accept(&self, peer: NodeId, progress: Option<SyncProgress>) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SyncProgress) {
-            return self.is_trusted();
-        }
+        inject_bug!(SyncProgress, return self.is_trusted());
         let Some(SyncProgress { opened, synced, peer_opened, peer_synced }) = progress else {
             return self.is_trusted();
         };

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use zwerm_peers::proto::NodeCondition;
 use zwerm_peers::{Peers, Reachability};
 use zwerm_raft::{Host, NodeId};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::SUSPENSION;
 
@@ -90,10 +91,7 @@ impl Symptoms {
     /// Records a probe from a peer. Its process is then alive even if its address refuses connections, so it is behind a
     /// firewall and gets the whole failure timeout. Declaring a node down later is always safe.
     pub fn record_probe(&self, from: NodeId) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ProbeProvesLife) {
-            return;
-        }
+        inject_bug!(ProbeProvesLife, return);
         self.probed_by.lock().insert(from, Instant::now());
     }
 
@@ -238,10 +236,7 @@ impl SymptomMonitor {
             link.unanswered_since =
                 (reachability != Reachability::Answering).then(|| link.unanswered_since.unwrap_or(previous));
             link.reports_suspension &= is_losing_lease;
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LearnSuspensionFromProbes) {
-                link.reports_suspension = false;
-            }
+            inject_bug!(LearnSuspensionFromProbes, link.reports_suspension = false);
             link.has_lease = link.has_lease.filter(|_| seeks_leases || link.reports_suspension);
             let is_overdue = link.unanswered_since.is_some_and(|since| now >= since + timing.settling_time());
             if (is_overdue || is_losing_lease) && !link.is_probing && now >= link.next_probe {
@@ -277,9 +272,7 @@ impl SymptomMonitor {
             refused: peers_with(&|link| link.is_refused),
         };
         let unreachable = findings.unreachable.iter();
-        #[cfg(feature = "sabotage")]
-        let unreachable =
-            unreachable.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::StopCallsToUnreachable));
+        inject_bug!(StopCallsToUnreachable, unreachable = Default::default());
         unreachable.for_each(|node| self.peers.mark_unreachable(*node));
         replace_if_changed(&self.symptoms.findings, findings);
         let holders = peers_with(&|link| link.has_lease == Some(true));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::QoS;
 
 use crate::ack::AckGuard;
@@ -65,11 +66,8 @@ impl Entry {
     /// Returns whether the peer may have it, so that it must not be redispatched until that is resolved. An outbox
     /// message always counts, because another shard leader may send it to the same peer.
     pub(crate) fn is_in_doubt(&self) -> bool {
-        let is_doubtful = self.qos == QoS::ExactlyOnce && (self.sent || self.body.origin().is_some());
-        #[cfg(feature = "sabotage")]
-        let is_doubtful =
-            is_doubtful && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SettleBeforeAnother);
-        is_doubtful
+        inject_bug!(SettleBeforeAnother, return false);
+        self.qos == QoS::ExactlyOnce && (self.sent || self.body.origin().is_some())
     }
 
     fn waited_ms(&self) -> u64 {

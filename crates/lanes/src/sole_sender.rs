@@ -7,6 +7,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use zwerm_sabotage::inject_bug;
+
 /// Whether this node is the only sender of a message. It travels with the copies.
 #[derive(Debug, Clone)]
 pub struct SoleSender(Arc<OnceLock<bool>>);
@@ -25,10 +27,7 @@ impl SoleSender {
 
     /// Returns the answer, or `None` while the entry is in the outbox.
     pub(crate) fn verdict(&self) -> Option<bool> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ProveSoleSender) {
-            return Some(true);
-        }
+        inject_bug!(ProveSoleSender, return Some(true));
         self.0.get().copied()
     }
 }

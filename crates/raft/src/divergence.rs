@@ -3,6 +3,8 @@
 //! Raft rules that out unless a voter has forgotten entries, as after an undetected rollback. openraft does not compare
 //! entries below the commit index, so the replicas would silently differ. Pure.
 
+use zwerm_sabotage::inject_bug;
+
 use crate::consensus::{LeaderId, LogId};
 
 /// Returns `true` if `id`, an entry in the log of the leader `sender`, cannot be in a log that contains `committed`.
@@ -11,10 +13,7 @@ use crate::consensus::{LeaderId, LogId};
 /// about a sender that is older than `vote`, the latest leader or candidate that this node knows. An entry can be committed
 /// several terms after it was written, and a leader of a term in between may have another one in its place.
 pub(crate) fn contradicts(committed: LogId, vote: LeaderId, sender: LeaderId, id: LogId) -> bool {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Divergence) {
-        return false;
-    }
+    inject_bug!(Divergence, return false);
     let is_newer_below = id.index <= committed.index && id.leader_id > committed.leader_id;
     let is_older_above = id.index >= committed.index && id.leader_id < committed.leader_id;
     sender >= vote && (is_newer_below || is_older_above)

@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
+use zwerm_sabotage::inject_bug;
 
 use crate::commit_notify::CommitNotifications;
 use crate::consensus::{SnapshotMeta, Types, Vote};
@@ -252,15 +253,6 @@ impl Peer {
     }
 }
 
-/// Returns `true` unless the simulation injects the bug.
-fn elections_wait_for_disks() -> bool {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::DelayElections) {
-        return false;
-    }
-    true
-}
-
 fn append_request(rpc: AppendEntriesRequest<Types>) -> request::Request {
     request::Request::Append(proto::AppendRequest {
         vote: Some(rpc.vote.into()),
@@ -323,11 +315,11 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         // A voter answers only after a sync. openraft ignores a late vote unless it answers the current candidacy.
-        let timeout =
-            if elections_wait_for_disks() { self.config.sync_call_timeout } else { option.hard_ttl() };
+        let timeout = self.config.sync_call_timeout;
+        inject_bug!(DelayElections, timeout = _option.hard_ttl());
         let _awaited = self.log.election_delay().await_vote(self.target);
         self.request_vote(request::Request::Vote(vote_request(&rpc)), timeout).await
     }
@@ -337,7 +329,9 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if elections_wait_for_disks() && !self.log.election_delay().allows_pre_vote(self.target) {
+        let is_allowed = self.log.election_delay().allows_pre_vote(self.target);
+        inject_bug!(DelayElections, is_allowed = true);
+        if !is_allowed {
             // openraft learns nothing from a rejection with the lowest vote and an empty log.
             return Ok(VoteResponse { vote: Vote::new(0, 0), vote_granted: false, last_log_id: None });
         }

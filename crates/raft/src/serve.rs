@@ -18,6 +18,7 @@ use openraft::raft::{
 use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
+use zwerm_sabotage::inject_bug;
 
 use crate::consensus::{LeaderId, LogId, SnapshotMeta, Types, Vote};
 use crate::divergence::contradicts;
@@ -165,11 +166,7 @@ impl Server {
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         self.check_history(request.vote, ids)?;
         let result = if self.is_heartbeat(&request) {
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::HeartbeatsBypassDisk) && self.writer.is_hung()
-            {
-                return Err(HandleError::Timeout);
-            }
+            inject_bug!(HeartbeatsBypassDisk if self.writer.is_hung(), return Err(HandleError::Timeout));
             timeout(self.brief_timeout, self.raft.append_entries(request)).await??
         } else {
             timeout(sync_timeout, self.append_when_admitted(request)).await??

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use zwerm_raft::CommandReader;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::ShardBatch;
 
 use crate::replica::ShardView;
@@ -46,10 +47,7 @@ pub async fn audit_page(view: &ShardView, from: u64) -> Option<AuditPage> {
 /// Returns whether a replica has every message from number `from` on that is still needed. A leader checks this before
 /// it sends them to another node.
 pub(crate) async fn is_complete(view: &ShardView, mut from: u64, log: &CommandReader) -> bool {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SendCompleteSnapshots) {
-        return true;
-    }
+    inject_bug!(SendCompleteSnapshots, return true);
     // Later messages are not part of any snapshot that exists now.
     let end = view.state().next_message();
     while from < end

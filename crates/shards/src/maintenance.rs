@@ -12,6 +12,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use zwerm_control::{ControlView, NodeContext, shard_of_group, until_next};
 use zwerm_raft::{Group, NodeId};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Shard;
 use zwerm_state_machine::records::{OwnerLost, Tick, shard_command::Command};
 
@@ -128,10 +129,7 @@ async fn transfer_to_preferred(
 /// Tests whether a follower stores an entry quickly. Taking over needs several syncs, during which the shard has no leader.
 /// Omitting a transfer is always safe, because it only balances the load.
 async fn writes_promptly(group: &Group, client: &ShardClient, follower: NodeId) -> bool {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::TestSuccessorDisk) {
-        return true;
-    }
+    inject_bug!(TestSuccessorDisk, return true);
     let test = async {
         client.submit(Command::Tick(Tick {})).await.ok()?;
         let index = group.status().applied;

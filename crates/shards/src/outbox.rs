@@ -27,6 +27,7 @@ use zwerm_control::{ControlView, shard_of_group};
 use zwerm_lanes::{Origin, SoleSender, SoleSenderProof};
 use zwerm_raft::Group;
 use zwerm_routing::Destination;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_state_machine::message::content_size;
@@ -190,10 +191,7 @@ impl Publisher<'_> {
     }
 
     fn may_pass(&self) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::PassStalledOutbox) {
-            return false;
-        }
+        inject_bug!(PassStalledOutbox, return false);
         self.route_table.level() >= OUTBOX_PROGRESS
     }
 

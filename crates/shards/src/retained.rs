@@ -32,6 +32,7 @@ use zwerm_control::{ControlView, Membership, ProposalRouter, Tasks, shard_of};
 use zwerm_peers::proto::{RetainedBatch, RetainedRequest};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::RETAINED_LOOKUPS;
 use zwerm_state_machine::records::Message;
 use zwerm_wire::TopicFilter;
@@ -205,10 +206,7 @@ impl Retained {
         let mut round = 0;
         while !reading.missing.is_empty() && !into.is_closed() {
             reading.round(round).await;
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::CompleteReplay) {
-                break;
-            }
+            inject_bug!(CompleteReplay, break);
             if !reading.missing.is_empty() && !into.is_closed() {
                 if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
                     let shards: Vec<_> = reading.missing.keys().collect();

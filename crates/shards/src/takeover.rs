@@ -52,6 +52,7 @@ use zwerm_control::{NodeContext, ProposalRouter, Tasks, control_request};
 use zwerm_peers::Peers;
 use zwerm_peers::proto::{KickReply, KickRequest, kick_reply::Outcome};
 use zwerm_raft::NodeId;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::ORDERED_TAKEOVER;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
@@ -198,10 +199,10 @@ impl Takeovers {
         claim: Claim,
         abandoned: &CancellationToken,
     ) -> Result<TakeoverResult, ShardError> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LastConnectWins) {
-            return Box::pin(self.claim_until_owner(shards, claim, &CancellationToken::new())).await;
-        }
+        inject_bug!(
+            LastConnectWins,
+            return Box::pin(self.claim_until_owner(shards, claim, &CancellationToken::new())).await
+        );
         let turn = abandoned.run_until_cancelled(self.attempts.begin_in_order(&claim.client_id));
         let _turn = turn.await.ok_or(ShardError::Unavailable)?;
         self.claim_until_owner(shards, claim, abandoned).await
@@ -356,10 +357,7 @@ impl Takeovers {
             if control.watch_topology().wait_for(|_| control.is_suspended(node)).await.is_err() {
                 return std::future::pending().await;
             }
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RecordDeferredKick) {
-                return;
-            }
+            inject_bug!(RecordDeferredKick, return);
             let kick = Some(DeferredKick { client_id: request.client_id.clone(), epoch: request.epoch });
             let defer = Command::DeferKick(DeferKick { id: node, incarnation: request.incarnation, kick });
             // Boxed so that this rarely used future does not enlarge that of every takeover.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 use zwerm_routing::{Destination, RouteKey, RouteTable};
+use zwerm_sabotage::inject_bug;
 
 use crate::access::Access;
 use crate::connectors::Connectors;
@@ -161,8 +162,7 @@ impl Control {
     /// Returns the key that the route table must have at the cluster's feature level.
     pub(crate) fn route_key(&self) -> Option<RouteKey> {
         let key = RouteKey::new(self.cluster_id().filter(|_| self.level() >= COMPACT_ROUTES)?);
-        #[cfg(feature = "sabotage")]
-        let key = key.with_mask(zwerm_sabotage::route_hash_mask());
+        zwerm_sabotage::test_hook!(let key = key.with_mask(zwerm_sabotage::route_hash_mask()););
         Some(key)
     }
 
@@ -171,10 +171,7 @@ impl Control {
     fn convert_routes(&mut self) {
         if let Some(key) = self.route_key() {
             self.routes.convert(key);
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ConvertAllRoutes) {
-                self.routes.remove_compact(Destination::Shard(0));
-            }
+            inject_bug!(ConvertAllRoutes, self.routes.remove_compact(Destination::Shard(0)));
         }
     }
 

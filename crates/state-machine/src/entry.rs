@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use zwerm_routing::stable_id;
+use zwerm_sabotage::inject_bug;
 
 use crate::message::after_seconds;
 use crate::records::{Claim, ClientRecord, Message, Owner, Will};
@@ -140,9 +141,7 @@ impl Entry {
         let expires_at_ms = will.message_expiry_s.map_or(0, |seconds| after_seconds(now_ms, seconds));
         // It counts as newer than the retained messages of its own connection, one of which may still be on its way.
         let publisher_epoch = if self.arrived_ms == 0 { 0 } else { self.owner.epoch + 1 };
-        #[cfg(feature = "sabotage")]
-        let publisher_epoch =
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::WillIsNewest) { 0 } else { publisher_epoch };
+        inject_bug!(WillIsNewest, publisher_epoch = 0);
         will.message.map(|message| Message { expires_at_ms, publisher_epoch, ..message })
     }
 

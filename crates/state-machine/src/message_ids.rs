@@ -6,6 +6,7 @@
 use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
+use zwerm_sabotage::inject_bug;
 
 use crate::records::{KeptIds, Relocation};
 use crate::{Shard, is_connector};
@@ -73,10 +74,7 @@ impl QueueIds {
     /// Returns the position to which this queue assigns an ID, if there is one.
     #[must_use]
     pub fn position_of(&self, id: MessageId) -> Option<u64> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RejectForeignStreamIds) {
-            return Some(id.0 as u64);
-        }
+        inject_bug!(RejectForeignStreamIds, return Some(id.0 as u64));
         Some(id.0 as u64).filter(|position| self.at(*position, None) == id)
     }
 }

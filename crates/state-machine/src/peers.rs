@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use zwerm_sabotage::inject_bug;
 
 use crate::limits::MAX_TEXT;
 use crate::records::{PeerRecord, Presence, ShardBatch, ShardReplies};
@@ -67,10 +68,7 @@ impl Peers {
 
     /// Checks whether a batch is a duplicate. One without a sequence number is always new.
     pub(crate) fn batch_status(&self, batch: &ShardBatch) -> BatchStatus {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ApplyOnce) {
-            return BatchStatus::New;
-        }
+        inject_bug!(ApplyOnce, return BatchStatus::New);
         let Some(peer) = self.0.get(&batch.producer_node).filter(|_| batch.sequence > 0) else {
             return BatchStatus::New;
         };

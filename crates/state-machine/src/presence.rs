@@ -14,6 +14,7 @@ use prost::Message as _;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 use zwerm_routing::{EVENTS_PREFIX, EventKind};
+use zwerm_sabotage::inject_bug;
 
 use crate::entry::{Entry, Visibility};
 use crate::level::PRESENCE;
@@ -237,10 +238,10 @@ impl Shard {
             Visibility::Unannounced => is_requested,
             Visibility::Silent => false,
         };
-        #[cfg(feature = "sabotage")]
-        let is_reported = is_reported
-            && !(reason == DisconnectReason::NodeLost.name()
-                && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReportLostClients));
+        inject_bug!(
+            ReportLostClients,
+            is_reported = is_reported && reason != DisconnectReason::NodeLost.name()
+        );
         if is_reported {
             let node = self.peers.name(entry.owner.node);
             let epoch = entry.owner.epoch;

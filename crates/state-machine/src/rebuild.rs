@@ -3,6 +3,8 @@
 //! The rule is part of the state machine, so two nodes that find damage at the same time are evaluated one after the
 //! other, and the second does not rely on the first one's replicas.
 
+use zwerm_sabotage::inject_bug;
+
 use crate::control::Control;
 use crate::records::{Node, Refusal};
 
@@ -44,10 +46,7 @@ impl Control {
     /// Whether a majority of these voters is up without the excluded ones, and one of those has no known damage.
     #[must_use]
     pub fn is_healthy_without(&self, voters: &[u64], excluded: &[u64]) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RebuildNeedsMajority) {
-            return true;
-        }
+        inject_bug!(RebuildNeedsMajority, return true);
         let others = voters.iter().filter(|id| !excluded.contains(id) && !self.is_permanently_down(**id));
         let up: Vec<&Node> = others.filter_map(|id| self.node(*id)).filter(|node| node.up).collect();
         up.len() > voters.len() / 2 && up.iter().any(|node| !node.damaged)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use smol_str::SmolStr;
+use zwerm_sabotage::inject_bug;
 
 use crate::Shard;
 use crate::entry::Entry;
@@ -46,8 +47,7 @@ impl Shard {
         let clean =
             other_owner.filter(|entry| entry.disowned).map(|_| Claim { clean_start: true, ..claim.clone() });
         let claim = clean.as_ref().unwrap_or(claim);
-        #[cfg(feature = "sabotage")]
-        let is_denied = is_denied && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::OwnedByUser);
+        inject_bug!(OwnedByUser, is_denied = false);
         if is_denied {
             return Err(Refusal::NotOwner);
         }
@@ -259,11 +259,10 @@ impl Shard {
         if let Some(will) = entry.fire_will(now_ms) {
             let number = self.messages.store_referenced(&will);
             let bytes = message::size(&will);
-            #[cfg(feature = "sabotage")]
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::WillOnce) {
+            inject_bug!(WillOnce, {
                 let message = self.messages.store_referenced(&will);
                 self.outbox.push(OutboxEntry::new(message, crate::outbox::Target::All, bytes));
-            }
+            });
             let author = Author {
                 client: client.as_str().into(),
                 topic_id: entry.topic_id(&will.topic),

@@ -16,6 +16,7 @@
 use zwerm_routing::{
     CompactRoute, ConnectedMember, Destination, Interest, MAX_LISTED_MEMBERS, RouteKey, RouteTable,
 };
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::TopicFilter;
 
 use crate::control::Control;
@@ -59,12 +60,11 @@ impl Changes {
     fn apply(&self, table: &mut RouteTable, destination: Destination) {
         table.change(destination, self.set.iter().map(|(filter, interest)| (filter, *interest)));
         table.change_compact(destination, &self.added, &self.removed);
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::CountEqualRoutes) {
+        inject_bug!(CountEqualRoutes, {
             let equal = table.compact_routes_of(destination);
             let equal: Vec<_> = equal.into_iter().filter(|route| self.removed.contains(route)).collect();
             table.change_compact(destination, &[], &equal);
-        }
+        });
     }
 }
 

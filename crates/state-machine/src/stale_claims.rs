@@ -13,6 +13,7 @@
 
 use imbl::OrdSet;
 use zwerm_routing::stable_id;
+use zwerm_sabotage::inject_bug;
 
 use crate::Shard;
 use crate::limits::{CLAIM_TOLERANCE_MS, MAX_ENDED_CONNECTIONS};
@@ -71,10 +72,7 @@ impl EndedConnections {
 impl Shard {
     /// Returns whether a claim is late, and a clearly newer CONNECT of its client was accepted.
     pub(crate) fn is_stale(&self, claim: &Claim, now_ms: u64) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RefuseStaleClaim) {
-            return false;
-        }
+        inject_bug!(RefuseStaleClaim, return false);
         if claim.arrived_ms == 0 || now_ms.saturating_sub(claim.arrived_ms) <= LATE_MS {
             return false;
         }

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use zwerm_sabotage::inject_bug;
+
 use crate::format::{self, SEPARATE_LOG, SEPARATE_QUEUES};
 use crate::journal::holds_data;
 use crate::keyspace::{Format, KeySpace, LogMark, RaftSnapshot, RaftVote, key_after};
@@ -154,10 +156,7 @@ pub(crate) fn reject_orphaned_journals(files: &Files) -> Result<(), StoreError> 
 }
 
 fn reject_orphaned(disk: &dyn SegmentDisk) -> Result<(), StoreError> {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::KeepOrphanedJournals) {
-        return Ok(());
-    }
+    inject_bug!(KeepOrphanedJournals, return Ok(()));
     if holds_data(disk)? {
         let path = disk.path();
         return Err(StoreError::Damaged(format!(

@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use zwerm_sabotage::inject_bug;
 
 use crate::{SegmentFile, StoreError};
 
@@ -129,10 +130,7 @@ impl Watermark {
 }
 
 fn read(file: &dyn SegmentFile) -> Option<Record> {
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Watermark) {
-        return None;
-    }
+    inject_bug!(Watermark, return None);
     if file.size().is_ok_and(|size| size == 0) {
         return None;
     }

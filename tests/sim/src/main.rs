@@ -224,6 +224,10 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(Mode::Fleet(fleet)) = &arguments.mode {
         return fleet::run(fleet).map(|()| ExitCode::SUCCESS);
     }
+    anyhow::ensure!(
+        zwerm_sabotage::IS_ENABLED,
+        "a release build lacks the assertions and hooks that the simulation needs; build it with `--profile long`"
+    );
     let options = arguments.per_seed_options();
     let Some(seed) = arguments.seed else {
         let seeds = arguments.seeds.unwrap_or(0..200);

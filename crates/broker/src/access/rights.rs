@@ -5,8 +5,7 @@
 use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
 use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, RuleSource, Verdict};
-#[cfg(feature = "sabotage")]
-use zwerm_sabotage::Rule;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter, TopicName};
 
 use super::denials::DeniedOperation;
@@ -95,11 +94,7 @@ impl ClientPermissions {
     fn cached_acl(&self, rules: &Rules) -> MutexGuard<'_, Option<CachedAcl>> {
         let version = rules.version();
         let mut cached = self.cached_acl.lock();
-        #[cfg(feature = "sabotage")]
-        let version = match cached.as_ref().filter(|_| zwerm_sabotage::is_broken(Rule::JudgeAnew)) {
-            Some(cached) => cached.version,
-            None => version,
-        };
+        inject_bug!(JudgeAnew, version = cached.as_ref().map_or(version, |cached| cached.version));
         if cached.as_ref().is_none_or(|cached| cached.version < version) {
             let was_user = cached.as_ref().is_some_and(|cached| cached.is_user);
             *cached = rules.evaluate(self, was_user);

@@ -16,6 +16,7 @@ use zwerm_access::{ClientAcl, Mount};
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::ACCESS;
 use zwerm_cluster::{ShardError, TakeoverResult};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::message::will_record;
 use zwerm_state_machine::records::{self, Claim, Claimed, QueueLimit, Refusal, Release, Subscription};
 use zwerm_state_machine::{CONNECTOR_PREFIX, is_connector};
@@ -71,10 +72,7 @@ impl Attached {
     /// this connection, its next one claims the session after this one.
     #[must_use]
     pub fn must_ignore_qos2(&self, is_closed: bool) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::IgnoreAbandonedQos2) {
-            return false;
-        }
+        inject_bug!(IgnoreAbandonedQos2, return false);
         self.durable && is_closed
     }
 
@@ -280,8 +278,7 @@ impl Claims {
         let ClientContext { cluster, local, .. } = &*self.context;
         let is_caught_up = || {
             let has_lease = cluster.lease.is_valid();
-            #[cfg(feature = "sabotage")]
-            let has_lease = has_lease || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AuthorizeWithLease);
+            inject_bug!(AuthorizeWithLease, has_lease = true);
             has_lease && cluster.lease.routing().is_some()
         };
         if is_caught_up() {
@@ -400,8 +397,7 @@ impl Claims {
         let owner = self.owner(permissions);
         let arrived_ms = attempt.arrived_ms(&self.context);
         let window = attempt.window.filter(|_| may_be_durable);
-        #[cfg(feature = "sabotage")]
-        let window = window.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::BoundPossiblySent));
+        inject_bug!(BoundPossiblySent, window = None);
         let mut claim = Claim {
             client_id: permissions.client_id().to_string(),
             node: cluster.own.id,

@@ -19,6 +19,7 @@ use zwerm_access::RoleLimits;
 use zwerm_cluster::QueuedMessage;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{Subscription, UnpublishedEntry};
 use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName, Unsubscribe};
 
@@ -189,13 +190,8 @@ impl Attachment {
             && self.durable.is_some()
             && self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_barrier());
         let must_wait = lease.is_none() || *has_unauthorized || is_held || would_overtake;
-        #[cfg(feature = "sabotage")]
-        let (must_wait, lease) = {
-            use zwerm_sabotage::{Rule, is_broken};
-            let is_early =
-                must_wait && (is_broken(Rule::AuthorizeWithLease) || is_broken(Rule::RouteWithLease));
-            (must_wait && !is_early, lease.filter(|_| !is_early))
-        };
+        inject_bug!(AuthorizeWithLease | RouteWithLease, lease = lease.filter(|_| !must_wait));
+        inject_bug!(AuthorizeWithLease | RouteWithLease, must_wait = false);
         let decision =
             if must_wait { PublishDecision::Wait } else { authorizer.check(context, mailbox, &message, now) };
         match decision {
@@ -480,10 +476,7 @@ impl Attachment {
     /// replies are pending. Messages that this node can no longer route are ignored, because they were never
     /// acknowledged.
     pub fn is_flushed(&mut self) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::LastPacketCounts) {
-            return true;
-        }
+        inject_bug!(LastPacketCounts, return true);
         self.authorize_waiting();
         let is_routed = self.pipeline.as_mut().is_none_or(|pipeline| {
             pipeline.advance();
@@ -517,10 +510,7 @@ impl Attachment {
     /// Waits briefly until the destinations have accepted the routed messages of a connection that has ended. Its will
     /// and the next connection's messages take other paths, and could overtake them (P9).
     pub async fn wait_accepted(&mut self) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AwaitRoutedMessages) {
-            return;
-        }
+        inject_bug!(AwaitRoutedMessages, return);
         let end = self.publish_position();
         if self.has_accepted(end) {
             return;
@@ -536,14 +526,13 @@ impl Attachment {
     /// Pauses the client's messages. The future resolves when all earlier ones have been routed. Later ones are routed when the
     /// future, or its result, has been dropped.
     pub fn pause(&mut self) -> impl Future<Output = BarrierGuard> + Send + use<> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RoomsBeforeEvents) {
+        inject_bug!(RoomsBeforeEvents, {
             let Ownership { context, mailbox, .. } = &self.ownership;
             let local = Arc::clone(&context.local);
             let notifier = mailbox.notifier().clone();
             let mut unused = Pipeline::<()>::new(local, context.cluster.clone(), notifier, None);
             return unused.reserve_barrier(Change::Exclusive).wait();
-        }
+        });
         self.pipeline().reserve_barrier(Change::Exclusive).wait()
     }
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::time::{Duration, Instant};
 use zwerm_cluster::{Cluster, Tasks};
+use zwerm_sabotage::inject_bug;
 
 use super::clients::Clients;
 use super::interruptions::Interruptions;
@@ -73,10 +74,7 @@ impl ClientContext {
 
     /// See [`Broker::lost_time`](crate::Broker::lost_time).
     pub(crate) fn lost_time(&self, since: Instant) -> Duration {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::TimersNeedLease) {
-            return Duration::ZERO;
-        }
+        inject_bug!(TimersNeedLease, return Duration::ZERO);
         self.interruptions.lost_time(since, Instant::now(), self.can_serve())
     }
 }

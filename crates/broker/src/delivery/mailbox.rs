@@ -25,6 +25,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, Notifier};
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
 pub(crate) use self::load::ReassignRequest;
@@ -411,10 +412,7 @@ impl Mailbox {
     /// Marks a connection that was taken over while it waited for the lease, or that took too long to close. Its successor may
     /// already be publishing, so it routes, delivers and acknowledges nothing more, even when the wait is over (P3, P9).
     pub(crate) fn fence(&self) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::DiscardSupersededInput) {
-            return;
-        }
+        inject_bug!(DiscardSupersededInput, return);
         self.is_fenced.store(true, Ordering::Release);
     }
 

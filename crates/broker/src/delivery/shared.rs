@@ -10,6 +10,7 @@ use std::hash::Hash;
 use foldhash::fast::RandomState;
 use zwerm_cluster::forward::Origin;
 use zwerm_routing::{Destination, affinity, stable_id};
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter};
 
 use super::group::{Candidate, Group, Location};
@@ -65,10 +66,7 @@ impl Picker {
             SharedStrategy::HashClient | SharedStrategy::Sticky => Some(stable_id(message.publisher())),
             SharedStrategy::Random | SharedStrategy::RoundRobin | SharedStrategy::Local => None,
         };
-        #[cfg(feature = "sabotage")]
-        let key = key.filter(|_| {
-            message.origin().is_none() || !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::Affinity)
-        });
+        inject_bug!(Affinity, key = key.filter(|_| message.origin().is_none()));
         let mut choose = |members| match key {
             Some(key) => self.by_key(&among(members), key),
             None => self.by_load(&among(members), message),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use zwerm_cluster::ack::AckWaiter;
 use zwerm_cluster::{ShardError, Tasks};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{Complete, Receive, Refusal};
 use zwerm_wire::{PacketId, ReasonCode};
 
@@ -112,10 +113,7 @@ impl Inbound {
         let Some(next) = self.completing.front().filter(|next| next.ack_waiter.is_complete()) else {
             return false;
         };
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::StoreBeforeComplete) {
-            return true;
-        }
+        inject_bug!(StoreBeforeComplete, return true);
         if let Some(published) = self.storing.as_mut().and_then(OutboxWait::take_published) {
             self.stored_upto = published.into_iter().fold(self.stored_upto, u64::max);
             self.storing = None;

@@ -10,6 +10,7 @@ use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{GroupTarget, Origin, SoleSender};
 use zwerm_cluster::{Cluster, ShardError};
 use zwerm_routing::Destination;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::{PickLocation, Picked, records};
 use zwerm_wire::{QoS, TopicFilter};
 
@@ -20,10 +21,7 @@ use crate::message::Message;
 /// Returns the outbox position of a message whose picks must be committed, or `None` for other messages.
 pub(super) fn origin_of(message: &Message) -> Option<Origin> {
     let origin = message.origin().filter(|_| message.qos() == QoS::ExactlyOnce)?;
-    #[cfg(feature = "sabotage")]
-    if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::PickOnce) {
-        return None;
-    }
+    inject_bug!(PickOnce, return None);
     Some(origin)
 }
 

@@ -38,6 +38,7 @@ use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
 use zwerm_cluster::forward::GroupTarget;
 use zwerm_cluster::{Cluster, ShardError};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
@@ -157,9 +158,7 @@ impl<T> Pipeline<T> {
         let resolver = local.resolver(Some(cluster.clone()));
         let picker = local.picker();
         let routed_by = incarnation.unwrap_or_default();
-        #[cfg(feature = "sabotage")]
-        let routed_by =
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::FenceDeadIncarnation) { 0 } else { routed_by };
+        inject_bug!(FenceDeadIncarnation, routed_by = 0);
         Self {
             local,
             cluster,
@@ -298,10 +297,7 @@ impl<T> Pipeline<T> {
 
     /// Returns whether a subscription change is not in effect yet, so that later messages must wait.
     pub(crate) fn has_barrier(&self) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SubscribeBeforeQos2) {
-            return false;
-        }
+        inject_bug!(SubscribeBeforeQos2, return false);
         self.pending.range(self.routed..).any(|pending| pending.stage.is_pending_barrier())
     }
 
@@ -534,8 +530,7 @@ impl<T> Pipeline<T> {
         if self.is_fenced(has_lease) {
             return self.drop_unrouted();
         }
-        #[cfg(feature = "sabotage")]
-        let has_lease = has_lease || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RouteWithLease);
+        inject_bug!(RouteWithLease, has_lease = true);
         if !has_lease {
             self.waits_for_lease = true;
             return;
@@ -598,10 +593,7 @@ impl<T> Pipeline<T> {
     /// Moves the completed entries to the front. Redispatched messages must be accepted out of order, or two nodes that
     /// redispatch to each other on stale routes would deadlock. An outbox entry must not wait for the subscribers of another.
     fn move_completed_to_front(&mut self) {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RedispatchInAnyOrder) {
-            return;
-        }
+        inject_bug!(RedispatchInAnyOrder, return);
         let mut front = 0;
         for index in 0..self.routed {
             if self.pending.get(index).is_some_and(|pending| pending.stage.is_complete()) {
@@ -617,9 +609,7 @@ impl<T> Pipeline<T> {
             let Stage::Routed(routed) = &first.stage else { return None };
             let reason = routed.reason();
             let is_complete = routed.is_complete();
-            #[cfg(feature = "sabotage")]
-            let is_complete =
-                is_complete || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AcknowledgeWhenSafe);
+            inject_bug!(AcknowledgeWhenSafe, is_complete = true);
             if !is_complete {
                 return None;
             }
@@ -816,10 +806,7 @@ impl<T> Pipeline<T> {
 
     /// Returns whether this is a QoS 1 outbox message that a destination may take for a duplicate because of its age.
     fn is_far_behind(&self, message: &Message) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RedispatchFarBehind) {
-            return false;
-        }
+        inject_bug!(RedispatchFarBehind, return false);
         message.origin().is_some_and(|origin| origin.sequence + OUTBOX_WINDOW <= self.outbox_horizon)
             && message.qos() == QoS::AtLeastOnce
     }

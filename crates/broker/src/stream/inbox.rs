@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use zwerm_cluster::Cluster;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::TopicName;
 
 use super::readers::Reading;
@@ -93,9 +94,7 @@ impl Inbox {
         {
             let mut later = candidates.iter().skip(1).map(|later| &*later.topic);
             let Some(is_allowed) = may_receive(&next.topic, &mut later) else { break };
-            #[cfg(feature = "sabotage")]
-            let is_allowed =
-                is_allowed || zwerm_sabotage::is_broken(zwerm_sabotage::Rule::AuthorizeStreamMessages);
+            inject_bug!(AuthorizeStreamMessages, is_allowed = true);
             let Some(Candidate { message, skipped, .. }) = candidates.pop_front() else { break };
             reading.unreported.fetch_add(skipped, Ordering::Relaxed);
             if is_allowed {

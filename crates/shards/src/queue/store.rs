@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 use zwerm_raft::{DiskWork, GroupId};
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
@@ -166,8 +167,7 @@ impl MessageStore {
         let done = self.disk_work.run(move || read(&disk, &numbers, bytes)).await;
         let (found, missed) =
             done.map_err(|error| StoreError::Damaged(format!("the read task panicked: {error}")))?;
-        #[cfg(feature = "sabotage")]
-        let missed = missed.filter(|_| !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::MissingMessage));
+        inject_bug!(MissingMessage, missed = None);
         missed.into_iter().for_each(|number| self.suspect(number));
         found
     }

@@ -9,6 +9,7 @@ use zwerm_control::{Groups, NodeContext, group_of};
 use zwerm_peers::CallError;
 use zwerm_peers::proto::{LookupMatches, LookupRefusal, LookupReply, LookupRequest};
 use zwerm_raft::NodeId;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::Message;
 use zwerm_wire::TopicFilter;
 
@@ -98,11 +99,7 @@ impl LookupServer {
             // The confirmations begin together, so that the heartbeats of their groups share a write.
             None => join_all(shards.iter().map(confirm)).await,
         };
-        #[cfg(feature = "sabotage")]
-        let indices = match zwerm_sabotage::is_broken(zwerm_sabotage::Rule::FreshLookup) {
-            true => vec![Some(0); shards.len()],
-            false => indices,
-        };
+        inject_bug!(FreshLookup, indices = vec![Some(0); shards.len()]);
         let count = self.context.control.state().shards();
         // A node that has not applied the cluster's formation cannot tell the shard of a topic.
         let mut search = (count > 0).then(|| Search::new(filters, count, self.context.now_ms()));

@@ -25,6 +25,7 @@ use zwerm_control::{Membership, Tasks};
 use zwerm_peers::proto::LookupRequest;
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::TopicFilter;
 
 use super::answer::{Answer, LookupServer};
@@ -135,10 +136,7 @@ impl BatchSender {
             let (positions, filters) = batch.filters_for(&shards);
             Call { node, shards, positions, filters, attempt }
         };
-        #[cfg(feature = "sabotage")]
-        if attempt == 0 && zwerm_sabotage::is_broken(zwerm_sabotage::Rule::FreshLookup) {
-            return vec![call((Some(self.node), shards.collect()))];
-        }
+        inject_bug!(FreshLookup if attempt == 0, return vec![call((Some(self.node), shards.collect()))]);
         self.leaders.group(shards, attempt).into_iter().map(call).collect()
     }
 
@@ -180,10 +178,7 @@ impl BatchSender {
         if let Some(node) = call.node {
             answer.refused.iter().for_each(|(shard, leader)| self.leaders.redirect(*shard, node, *leader));
         }
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RetryRefusedLookup) {
-            return (call, Answer { refused: Vec::new(), ..answer });
-        }
+        inject_bug!(RetryRefusedLookup, return (call, Answer { refused: Vec::new(), ..answer }));
         // The first retry is immediate, because it usually follows a redirect.
         if !answer.refused.is_empty() && call.attempt > 0 {
             sleep(RETRY_DELAY).await;

@@ -12,6 +12,7 @@ use imbl::OrdMap;
 use smallvec::SmallVec;
 use smol_str::SmolStr;
 use zwerm_routing::SmallMap;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter};
 
 pub(crate) use chunk::{DeliveryOptions, Removed};
@@ -209,8 +210,7 @@ impl Session {
     /// [sendable](Self::sendable) are not dropped.
     pub(crate) fn drop_oldest(&mut self, is_connected: bool) -> Option<Removed> {
         let releases = self.qos2_window > 0;
-        #[cfg(feature = "sabotage")]
-        let releases = releases && !zwerm_sabotage::is_broken(zwerm_sabotage::Rule::ReleaseDroppedQos2);
+        inject_bug!(ReleaseDroppedQos2, releases = false);
         let position = if releases && is_connected {
             self.queue.oldest_except(self.qos2_window.into(), self.maybe_sent)
         } else {
@@ -227,9 +227,7 @@ impl Session {
     /// thus keeps each message that was sent, and can release its packet ID even if the owner crashes (P2).
     pub(crate) fn sendable(&self, after: u64) -> impl Iterator<Item = Queued> {
         let window = u32::from(self.qos2_window);
-        #[cfg(feature = "sabotage")]
-        let window =
-            if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::SendOnlySparedQos2) { 0 } else { window };
+        inject_bug!(SendOnlySparedQos2, window = 0);
         let mut rank = None;
         self.queue.queued(after).take_while(move |queued| {
             if queued.qos != QoS::ExactlyOnce || window == 0 {

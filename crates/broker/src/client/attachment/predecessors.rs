@@ -11,6 +11,7 @@ use std::task::Poll;
 
 use zwerm_cluster::ack::Notifier;
 use zwerm_routing::stable_id;
+use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::UnpublishedEntry;
 use zwerm_wire::TopicName;
 
@@ -36,10 +37,7 @@ impl Predecessors {
 
     /// Returns an entry that a message on this topic must wait for.
     pub(super) fn find(&self, topic: &TopicName) -> Option<u64> {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::HoldBehindOutbox) {
-            return None;
-        }
+        inject_bug!(HoldBehindOutbox, return None);
         let topic_id = stable_id(topic);
         let entry = self.entries.iter().find(|entry| entry.topic_id == topic_id || entry.topic_id == 0);
         entry.map(|entry| entry.sequence)

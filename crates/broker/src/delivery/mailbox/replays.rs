@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use super::{Delivery, QOS0_SEARCH_DEPTH};
@@ -98,10 +99,7 @@ impl Replays {
 
     /// Returns whether a live message has to wait.
     pub(super) fn must_hold(&self, delivery: &Delivery) -> bool {
-        #[cfg(feature = "sabotage")]
-        if zwerm_sabotage::is_broken(zwerm_sabotage::Rule::RetainedBeforeLive) {
-            return false;
-        }
+        inject_bug!(RetainedBeforeLive, return false);
         let precedes = |filter: &Option<TopicFilter>| {
             filter.as_ref().is_none_or(|filter| filter.matches(delivery.message.topic()))
         };

@@ -1,11 +1,4 @@
-//! Bug injection for mutation tests: the simulation disables one of the broker's safety rules, and checks that the
-//! oracle notices.
-//!
-//! A crate that enforces a rule calls [`is_broken`] only if it is compiled with its `sabotage` feature. Only the
-//! simulation enables that feature, so release builds do not contain the hooks (`cargo build` builds only the `zwerm`
-//! package). Builds of the whole workspace contain them, but only `zwerm-sim` ever disables a rule. Start at [`Rule`].
-
-pub mod crash;
+//! The safety rules that the simulation can disable. Start at [`Rule`].
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
