@@ -14,10 +14,10 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use zwerm_access::Policy;
-use zwerm_auth::{
+use zwerm_broker::{Fingerprint, LocalUsers, Proof};
+use zwerm_credentials::{
     Credential, Exchange, LoginAttempt, Mechanism, PasswordVerifier, ScramError, Step, prepared_name,
 };
-use zwerm_broker::{Fingerprint, LocalUsers, Proof};
 use zwerm_session::Input;
 use zwerm_wire::{Connect, ReasonCode};
 

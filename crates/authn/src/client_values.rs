@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use zwerm_auth::backend::Variable;
 use zwerm_broker::Grant;
+use zwerm_credentials::backend::Variable;
 use zwerm_transport::Peer;
 
 /// What a backend may be told about a client.

@@ -1,6 +1,6 @@
 //! Client authentication: the users file, the cluster's users, JWTs, the PostgreSQL and HTTP backends, and the login throttle.
 //!
-//! `zwerm_auth` has the algorithms and formats, and performs no I/O. This crate loads and reloads the credentials, decides
+//! `zwerm_credentials` has the algorithms and formats, and performs no I/O. This crate loads and reloads the credentials, decides
 //! which method applies to a client, and disconnects clients whose credentials are withdrawn. MQTT and Socket.IO clients pass
 //! through the same chain. Start at [`LoginChain::log_in`].
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
-use zwerm_auth::Users;
 use zwerm_broker::Broker;
+use zwerm_credentials::Users;
 
 use crate::user_file::UserFile;
 

@@ -1,6 +1,6 @@
 //! A users file, which is reloaded when it changes.
 //!
-//! `zwerm_auth` parses it. Start at [`UserFile::load`].
+//! `zwerm_credentials` parses it. Start at [`UserFile::load`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use thiserror::Error;
 use tokio::sync::watch;
-use zwerm_auth::{Credential, Users, UsersError, prepared_name};
 use zwerm_broker::{Fingerprint, LocalUsers};
+use zwerm_credentials::{Credential, Users, UsersError, prepared_name};
 use zwerm_transport::{FileStamp, Reloadable, file_stamp};
 
 /// How long a changed file must stay the same before it is used. A file that is rewritten in place is valid but incomplete for a

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use zwerm_auth::backend::{
+use zwerm_credentials::backend::{
     Encoding, Method, Purpose, Query, QueryFormat, RequestSettings, RequestTemplate, ResponseMode,
 };
-use zwerm_auth::{HashAlgorithm, HashFormat, HashFunction, SaltEncoding, SaltPosition};
+use zwerm_credentials::{HashAlgorithm, HashFormat, HashFunction, SaltEncoding, SaltPosition};
 use zwerm_http_client::Url;
 
 use crate::entries::Entries;

@@ -1,6 +1,6 @@
 //! Validates `[auth.http]` and `[auth.postgres]`. Their files are read at startup. Start at [`check`].
 
-use zwerm_auth::backend::{Purpose, QueryFormat, ResponseMode};
+use zwerm_credentials::backend::{Purpose, QueryFormat, ResponseMode};
 
 use crate::keys::SECTIONS;
 use crate::{Config, HttpAuthConfig, InvalidKey, PostgresAuthConfig};
@@ -105,9 +105,10 @@ fn missing_for_postgres(postgres: &PostgresAuthConfig, name: &str) -> Option<&'s
         }
         "cert" => (postgres.key.is_some(), "auth.postgres.key"),
         "key" => (postgres.cert.is_some(), "auth.postgres.cert"),
-        "pbkdf2_mac" | "pbkdf2_iterations" | "pbkdf2_length" => {
-            (postgres.hash.algorithm == zwerm_auth::HashAlgorithm::Pbkdf2, "password_hash = \"pbkdf2\"")
-        }
+        "pbkdf2_mac" | "pbkdf2_iterations" | "pbkdf2_length" => (
+            postgres.hash.algorithm == zwerm_credentials::HashAlgorithm::Pbkdf2,
+            "password_hash = \"pbkdf2\"",
+        ),
         _ => return None,
     };
     (!is_present).then_some(prerequisite)

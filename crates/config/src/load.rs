@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use zwerm_auth::text;
+use zwerm_credentials::text;
 
 use super::keys::{Key, LISTENER, LISTENER_KEYS, SECTIONS};
 use super::{Config, ConfigError, ListenerConfig, Origin, Value, aliases, check};

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use zwerm_auth::backend::{Encoding, Method, QueryFormat, ResponseMode};
-use zwerm_auth::{HashAlgorithm, HashFormat, HashFunction, SaltEncoding, SaltPosition};
+use zwerm_credentials::backend::{Encoding, Method, QueryFormat, ResponseMode};
+use zwerm_credentials::{HashAlgorithm, HashFormat, HashFunction, SaltEncoding, SaltPosition};
 
 use super::*;
 

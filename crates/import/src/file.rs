@@ -40,7 +40,7 @@ pub(super) fn load(file: &Path) -> Result<Vec<u8>, ImportError> {
 /// # Errors
 /// Fails if it is unreadable, too large or not text.
 pub(super) fn load_text(file: &Path) -> Result<String, ImportError> {
-    let text = zwerm_auth::text::read(&load(file)?).filter(|text| !text.contains('\0'));
+    let text = zwerm_credentials::text::read(&load(file)?).filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| Location::from_file(file).error("is not UTF-8 text; save it as UTF-8"))?;
     // Convert classic Mac line endings. Otherwise a comment would extend to the end of the file.
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 use zwerm_access::{AclCompiler, Client, File, Policy, Verdict};
-use zwerm_auth::Credential;
 use zwerm_config::{Config, Sources};
+use zwerm_credentials::Credential;
 use zwerm_wire::{TopicFilter, TopicName};
 
 /// A temporary directory with an import's output in its subdirectory `new`.

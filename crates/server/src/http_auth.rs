@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use zwerm_auth::backend::{Method, Purpose, Request};
 use zwerm_authn::{AuthBackend, AuthTransport, HttpSettings, ServiceResponse};
 use zwerm_config::HttpAuthConfig;
+use zwerm_credentials::backend::{Method, Purpose, Request};
 use zwerm_http_client::{Endpoint, Url};
 
 /// The HTTP client for the backend.

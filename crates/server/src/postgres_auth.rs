@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::BoxFuture;
-use zwerm_auth::backend::Purpose;
 use zwerm_authn::{BackendError, Database, PostgresBackend, PostgresSettings, Row};
 use zwerm_config::{AclNoMatch, PostgresAuthConfig};
 use zwerm_connector_postgres::{Pool, PoolSettings, QueryError};
+use zwerm_credentials::backend::Purpose;
 use zwerm_transport::{ClientIdentity, certificates, private_key};
 
 #[derive(Debug)]

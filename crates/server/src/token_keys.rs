@@ -11,7 +11,6 @@ use futures::future::join_all;
 use reqwest::Method;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-use zwerm_auth::token::{Audience, JwtValidation};
 use zwerm_authn::FetchedKeys;
 use zwerm_authn::KeyFile;
 use zwerm_authn::KeySource;
@@ -19,6 +18,7 @@ use zwerm_authn::Tokens;
 use zwerm_config::ANY_AUDIENCE;
 use zwerm_config::JwtConfig;
 use zwerm_config::jwks_url;
+use zwerm_credentials::token::{Audience, JwtValidation};
 use zwerm_http_client::Endpoint;
 use zwerm_http_client::Url;
 

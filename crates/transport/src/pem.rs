@@ -29,7 +29,7 @@ impl Pem {
 
     /// Normalizes the contents of a file.
     pub(crate) fn new(bytes: &[u8]) -> Self {
-        let decoded = zwerm_auth::text::read(bytes);
+        let decoded = zwerm_credentials::text::read(bytes);
         // Keep bytes that are not text, because they may be DER.
         let text = decoded.as_ref().map_or(bytes, String::as_bytes);
         let mut lines = Vec::with_capacity(text.len() + 1);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use zwerm_auth::{
+use zwerm_credentials::{
     Credential, ITERATIONS, MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, SALT_BYTES, Users, same_name, text,
 };
 
@@ -62,7 +62,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     } else {
         for credential in credentials(name, arguments.iterations)? {
             lines.push(
-                zwerm_auth::line(name, &credential).with_context(|| format!("invalid user name {name:?}"))?,
+                zwerm_credentials::line(name, &credential)
+                    .with_context(|| format!("invalid user name {name:?}"))?,
             );
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use zwerm_auth::backend::{RequestTemplate, ResponseMode, Variable};
 use zwerm_broker::{AuthorizationService, Decision, Operation, Question, Ruling, ServiceSettings};
+use zwerm_credentials::backend::{RequestTemplate, ResponseMode, Variable};
 use zwerm_wire::QoS;
 
 use super::AuthBackend;
@@ -151,7 +151,7 @@ impl AuthorizationService for ClientService {
 
 #[cfg(test)]
 mod tests {
-    use zwerm_auth::backend::{Purpose, Request, RequestSettings};
+    use zwerm_credentials::backend::{Purpose, Request, RequestSettings};
 
     use super::*;
     use crate::{AuthTransport, HttpSettings, ServiceResponse};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use zwerm_access::{Action, Effect, Rule};
-use zwerm_auth::backend::ResponseMode;
 use zwerm_broker::{Decision, Grant};
+use zwerm_credentials::backend::ResponseMode;
 
 use crate::tokens::rules_of;
 

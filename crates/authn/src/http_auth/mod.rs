@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use zwerm_auth::backend::{Request, RequestTemplate, ResponseMode};
+use zwerm_credentials::backend::{Request, RequestTemplate, ResponseMode};
 
 pub(crate) use self::authorization::ClientService;
 use self::cache::ResponseCache;

@@ -14,8 +14,8 @@ use bytestring::ByteString;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 use zwerm_access::{MountPoint, Policy};
-use zwerm_auth::token::is_token;
 use zwerm_broker::{Broker, Grant, Identity, Proof};
+use zwerm_credentials::token::is_token;
 use zwerm_transport::Peer;
 use zwerm_wire::Connect;
 

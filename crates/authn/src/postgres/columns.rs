@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use zwerm_access::{Action, Effect, ImportedTopic, Rule};
-use zwerm_auth::backend::QueryFormat;
-use zwerm_auth::{Credential, HashAlgorithm};
+use zwerm_credentials::backend::QueryFormat;
+use zwerm_credentials::{Credential, HashAlgorithm};
 
 use super::{ACL, LOGIN, PostgresSettings, Row, SUPERUSER};
 use crate::http_auth::is_true;

@@ -15,9 +15,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value};
 use zwerm_access::{Action, Effect, Rule};
-use zwerm_auth::HashFormat;
-use zwerm_auth::backend::{Query, QueryFormat, Variable};
 use zwerm_broker::AclRows;
+use zwerm_credentials::HashFormat;
+use zwerm_credentials::backend::{Query, QueryFormat, Variable};
 
 use self::columns::Acc;
 pub(crate) use self::columns::Account;

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use zwerm_auth::HashAlgorithm;
-use zwerm_auth::backend::Purpose;
 use zwerm_broker::RowSource as _;
+use zwerm_credentials::HashAlgorithm;
+use zwerm_credentials::backend::Purpose;
 
 use super::*;
 

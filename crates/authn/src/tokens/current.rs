@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use zwerm_auth::token::{Keys, KeysError};
+use zwerm_credentials::token::{Keys, KeysError};
 
 #[derive(Debug, Default)]
 pub(super) struct CurrentKeys(watch::Sender<Arc<Keys>>);

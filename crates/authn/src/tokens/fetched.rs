@@ -12,7 +12,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
-use zwerm_auth::token::Keys;
+use zwerm_credentials::token::Keys;
 use zwerm_transport::ReloadHandle;
 
 use super::current::CurrentKeys;

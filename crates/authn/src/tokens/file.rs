@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use tracing::warn;
-use zwerm_auth::token::{Keys, KeysError};
+use zwerm_credentials::token::{Keys, KeysError};
 use zwerm_transport::{FileStamp, Reloadable, file_stamp};
 
 use super::current::CurrentKeys;

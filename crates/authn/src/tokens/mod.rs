@@ -1,6 +1,6 @@
 //! JWT authentication, for clients that send a token as their password.
 //!
-//! `zwerm_auth` verifies tokens. This module manages the keys and converts the ACL claim. Start at [`Tokens::login`].
+//! `zwerm_credentials` verifies tokens. This module manages the keys and converts the ACL claim. Start at [`Tokens::login`].
 
 mod current;
 mod fetched;
@@ -11,8 +11,8 @@ mod withdrawal;
 use std::sync::Arc;
 
 use thiserror::Error;
-use zwerm_auth::token::{JwtValidation, Keys, Login, TokenError, unverified_issuer};
 use zwerm_broker::Grant;
+use zwerm_credentials::token::{JwtValidation, Keys, Login, TokenError, unverified_issuer};
 
 use self::current::CurrentKeys;
 pub use self::fetched::FetchedKeys;

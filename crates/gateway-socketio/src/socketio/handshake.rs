@@ -3,7 +3,7 @@
 
 use bytestring::ByteString;
 use serde_json::json;
-use zwerm_auth::token::is_token;
+use zwerm_credentials::token::is_token;
 use zwerm_socketio::engine::Revision;
 use zwerm_socketio::json::Object;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use zwerm_auth::backend::{Purpose, Query, QueryFormat, Request, RequestSettings, RequestTemplate};
-use zwerm_auth::{HashAlgorithm, HashFormat};
 use zwerm_authn::{
     AuthBackend, AuthTransport, Authenticator, BackendError, Backends, Database, HttpSettings, LoginChain,
     PostgresBackend, PostgresSettings, Row, ServiceResponse,
 };
+use zwerm_credentials::backend::{Purpose, Query, QueryFormat, Request, RequestSettings, RequestTemplate};
+use zwerm_credentials::{HashAlgorithm, HashFormat};
 use zwerm_gateway::Config;
 use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode};
 

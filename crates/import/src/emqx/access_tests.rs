@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use zwerm_access::{AclCompiler, Client};
-use zwerm_auth::Users;
+use zwerm_credentials::Users;
 use zwerm_wire::TopicName;
 
 use super::super::imported::Imported;

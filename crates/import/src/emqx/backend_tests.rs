@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use zwerm_access::{AclCompiler, Client};
-use zwerm_auth::backend::Encoding;
+use zwerm_credentials::backend::Encoding;
 use zwerm_wire::TopicName;
 
 use super::super::imported::Imported;

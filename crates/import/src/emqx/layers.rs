@@ -110,7 +110,8 @@ fn read_export(archive: &Archive) -> Result<Export, ImportError> {
             if read.map_err(|error| location.error(format!("cannot be read: {error}")))? as u64 > MAX_BYTES {
                 return Err(location.error("is larger than 64 MiB"));
             }
-            let text = zwerm_auth::text::read(&bytes).ok_or_else(|| location.error("is not UTF-8 text"))?;
+            let text =
+                zwerm_credentials::text::read(&bytes).ok_or_else(|| location.error("is not UTF-8 text"))?;
             texts.insert(name.to_owned(), text);
         }
         Ok(())

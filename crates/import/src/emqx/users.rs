@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use zwerm_access::{Action, Effect, Subject};
-use zwerm_auth::{Credential, HashFormat, Mechanism};
+use zwerm_credentials::{Credential, HashFormat, Mechanism};
 
 use super::super::draft::{Draft, is_valid_name};
 use super::super::report::{ImportError, Report, Severity};
@@ -110,7 +110,7 @@ impl<'a> Import<'a> {
         }
         let credential = credential(user, mode, authenticator)?;
         if self.has_several_groups {
-            let line = zwerm_auth::line(&user.name, &credential)
+            let line = zwerm_credentials::line(&user.name, &credential)
                 .map_err(|error| format!("The name is invalid in a users file: {error}."))?;
             self.files.entry(user.group.clone()).or_default().push_str(&format!("{line}\n"));
             let explanation = "These users can log in only at some listeners, so their passwords are in the users_file of those \
@@ -203,7 +203,7 @@ fn read(row: &[Term]) -> Option<Record<'_>> {
 
 /// Converts the stored password to a credential, or returns the reason why that is impossible.
 fn credential(user: &Record<'_>, mode: Mode, method: Option<&Value>) -> Result<Credential, String> {
-    let unreadable = |error: zwerm_auth::CredentialError| {
+    let unreadable = |error: zwerm_credentials::CredentialError| {
         format!("The password hash is invalid, so the password must be reset: {error}.")
     };
     let unknown_format = || "The password is not stored in an EMQX 5 format.".to_owned();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 use super::super::draft::Draft;
 use super::super::report::{Report, Severity};
@@ -91,7 +91,7 @@ fn users_file(
 ) -> String {
     let mut text = String::new();
     for (name, credential) in passwords {
-        match zwerm_auth::line(name, credential) {
+        match zwerm_credentials::line(name, credential) {
             Ok(line) => text.push_str(&format!("{line}\n")),
             Err(error) => {
                 let explanation = format!("This user is omitted from the listener's users file: {error}.");

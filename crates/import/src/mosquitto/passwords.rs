@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 use super::super::draft::is_valid_name;
 use super::super::report::{ImportError, Location, Report, Severity};

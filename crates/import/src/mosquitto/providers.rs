@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 use super::super::report::{ImportError, Location, Report, Severity};
 use super::acl::Acl;

@@ -31,7 +31,7 @@ pub(super) fn read(file: &Path) -> Result<Vec<Line>, ImportError> {
 fn lines(source: &Location, bytes: &[u8]) -> Option<Vec<Line>> {
     let location = |line| Location { line, ..source.clone() };
     let end = ['\r', '\n'];
-    if let Some(text) = zwerm_auth::text::read(bytes) {
+    if let Some(text) = zwerm_credentials::text::read(bytes) {
         // Classic Mac files end their lines with CR only.
         let is_classic_mac = text.contains('\r') && !text.contains('\n');
         let lines = (1..).zip(text.split(if is_classic_mac { '\r' } else { '\n' })).map(|(line, text)| {

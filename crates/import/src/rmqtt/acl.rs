@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use zwerm_access::{Action, Effect, ImportedTopic, Subject};
-use zwerm_auth::{Credential, ITERATIONS, Mechanism, SALT_BYTES};
+use zwerm_credentials::{Credential, ITERATIONS, Mechanism, SALT_BYTES};
 
 use super::super::draft::{Draft, is_valid_name};
 use super::super::entry::Entry;

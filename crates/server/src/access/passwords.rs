@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zwerm_admin::ControlError;
 use zwerm_api_types::{PolicyChange, Redacted, UserChange};
-use zwerm_auth::{Credential, CredentialError, ITERATIONS, Mechanism, SALT_BYTES};
+use zwerm_credentials::{Credential, CredentialError, ITERATIONS, Mechanism, SALT_BYTES};
 
 use super::blocking::run_blocking;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use zwerm_access::{Change, EVERYONE, Lint, NamePattern, Policy, Role, User};
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 /// Returns warnings about the changes that turn `old` into `new`. `listeners` are the names of this node's listeners.
 ///

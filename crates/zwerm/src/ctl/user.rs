@@ -146,7 +146,7 @@ fn prompt_credentials(name: &str, no_password: bool) -> anyhow::Result<Redacted<
     if no_password {
         return Ok(Redacted(Vec::new()));
     }
-    let credentials = credentials(name, zwerm_auth::ITERATIONS)?;
+    let credentials = credentials(name, zwerm_credentials::ITERATIONS)?;
     Ok(Redacted(credentials.iter().map(ToString::to_string).collect()))
 }
 

@@ -33,7 +33,7 @@ impl Key {
 
     /// Always the same key, because `ring` cannot generate RSA keys.
     pub(super) fn rsa(id: &str) -> Result<Self> {
-        let pair = KeyPair::from_pem(include_str!("../../../../crates/auth/tests/keys/rsa.key"))?;
+        let pair = KeyPair::from_pem(include_str!("../../../../crates/credentials/tests/keys/rsa.key"))?;
         // In DER, a 2048-bit modulus follows two headers and a zero byte.
         let n =
             URL_SAFE_NO_PAD.encode(pair.public_key_raw().get(9..9 + 256).context("the key is too short")?);

@@ -2,7 +2,7 @@
 //!
 //! Each function fails with the reason why it cannot be imported. Start at [`login`] and [`acl`].
 
-use zwerm_auth::backend::{Purpose, RequestSettings, RequestTemplate};
+use zwerm_credentials::backend::{Purpose, RequestSettings, RequestTemplate};
 
 use super::part::Part;
 use super::tls;

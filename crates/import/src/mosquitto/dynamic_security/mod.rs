@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use zwerm_access::{Action, Effect, MAX_ROLES, Subject};
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 use self::acls::{Converter, RoleAcls};
 use self::file::{Acl, Client, File, by_priority};

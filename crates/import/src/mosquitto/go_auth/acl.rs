@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use zwerm_access::{Action, Effect, Subject};
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 use crate::draft::Draft;
 use crate::mosquitto::closure::{Conditional, append, expressible, multi_level_denials, unconditional};

@@ -12,7 +12,7 @@ mod postgres;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use zwerm_auth::Credential;
+use zwerm_credentials::Credential;
 
 pub(super) use self::acl::Rules;
 use self::options::{Checks, Options};

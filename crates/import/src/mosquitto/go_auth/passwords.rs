@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use zwerm_auth::{Credential, HashFormat, SaltEncoding};
+use zwerm_credentials::{Credential, HashFormat, SaltEncoding};
 
 use super::options::Options;
 use crate::draft::is_valid_name;

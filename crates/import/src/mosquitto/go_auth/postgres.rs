@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use zwerm_auth::backend::{Purpose, Query, QueryFormat};
+use zwerm_credentials::backend::{Purpose, Query, QueryFormat};
 
 use super::options::{Checks, Options};
 use crate::backends::{Backends, Database, FileSource, address};

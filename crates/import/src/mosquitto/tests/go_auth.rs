@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use zwerm_auth::SaltEncoding;
-use zwerm_auth::backend::{Encoding, Method, ResponseMode};
 use zwerm_config::{AclNoMatch, Config};
+use zwerm_credentials::SaltEncoding;
+use zwerm_credentials::backend::{Encoding, Method, ResponseMode};
 
 use super::import_from;
 use crate::imported::Imported;

@@ -82,7 +82,7 @@ impl Source {
 
     /// Decodes a file however an editor saved it. Line endings are normalized, so that they do not change a template.
     pub(super) fn decode(name: String, bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = zwerm_auth::text::read(bytes).filter(|text| !text.contains('\0'));
+        let text = zwerm_credentials::text::read(bytes).filter(|text| !text.contains('\0'));
         let text = text.with_context(|| format!("{name} is not UTF-8 text; save it as UTF-8"))?;
         Ok(Self { name, text: text.replace("\r\n", "\n").replace('\r', "\n") })
     }
