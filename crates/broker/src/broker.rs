@@ -11,8 +11,9 @@ use tokio::time::{Duration, Instant, sleep, sleep_until};
 use zwerm_access::{Change, RoleLimits};
 use zwerm_cluster::level::RESUME_ONLY;
 use zwerm_cluster::{
-    AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, OutboxMessage, ShardError, Tasks,
+    AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, OutboxMessage, ShardError,
 };
+use zwerm_runtime::Tasks;
 use zwerm_wire::{Connect, ReasonCode};
 
 use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};

@@ -115,7 +115,7 @@ pub struct Counters {
     /// Messages of a stream that a reader skipped because their topic is too long with its prefix.
     pub stream_unencodable: Counter,
     /// The time from reading a PUBLISH until its acknowledgment is ready, for QoS 1 and QoS 2.
-    pub publish_ack: [zwerm_cluster::Histogram; 2],
+    pub publish_ack: [zwerm_runtime::Histogram; 2],
 }
 
 #[cfg(test)]

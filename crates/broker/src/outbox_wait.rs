@@ -1,8 +1,9 @@
 //! Lets a connection wait until entries of its shard's outbox are published, without blocking its task.
 
 use tokio::sync::oneshot;
+use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::{Cluster, Tasks};
+use zwerm_runtime::Tasks;
 
 /// A wait for the first of some outbox entries. Dropping it ends the wait.
 #[derive(Debug)]

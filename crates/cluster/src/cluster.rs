@@ -12,12 +12,13 @@ use tokio_util::sync::CancellationToken;
 use zwerm_control::{
     AccessError, Bootstrap, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, FeatureGate,
     Groups, Lease, LeaveError, Membership, NodeContext, ProposalRouter, Rebuild, ReplicasError, RouteClient,
-    Symptoms, Tasks, can_take_over, change_access, change_connector, change_credentials, decommission,
-    set_replicas, step_down, until_next, wait_safe_to_stop,
+    Symptoms, can_take_over, change_access, change_connector, change_credentials, decommission, set_replicas,
+    step_down, until_next, wait_safe_to_stop,
 };
 use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, Lanes};
 use zwerm_peers::{LocalNode, Traffic};
-use zwerm_raft::{Health, NodeId, Watchdog};
+use zwerm_raft::{Health, NodeId};
+use zwerm_runtime::{Tasks, Watchdog};
 use zwerm_shards::{Connections, Exclusives, Queues, Replicas, Retained, RoutedShards, Shards, Takeovers};
 use zwerm_state_machine::records::{Node, Presence, set_connector, set_credentials};
 

@@ -36,7 +36,7 @@ pub use stream::{StreamCursor, StreamEntry, StreamError};
 pub use zwerm_control::{
     AccessError, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, Lease, LeaseConfig,
     LeaveError, LevelError, LevelTooLow, NodeContext, Pause, RebuildError, ReplicasError, RouteClient,
-    RoutePermit, Routed, Symptoms, Tasks, WallClock, ZoneLoss, load as load_formation, log_may_move,
+    RoutePermit, Routed, Symptoms, WallClock, ZoneLoss, load as load_formation, log_may_move,
 };
 pub use zwerm_lanes::{self as forward, Lanes, ack};
 pub use zwerm_peers::proto::{
@@ -48,7 +48,7 @@ pub use zwerm_peers::{
     PeerStream, PeerTls, PlaintextPolicy, TcpDial, TlsDial, TlsError, TlsProblem, Traffic, TrafficSnapshot,
     tcp_incoming, tls_incoming,
 };
-pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role, Watchdog};
+pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
 pub use zwerm_shards::{
     CaughtUp, Connections, Fence, Found, OUTBOX_LEAD, OutboxMessage, OutboxTarget, QueueReader,
     QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict,
@@ -57,4 +57,3 @@ pub use zwerm_shards::{
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;
 pub use zwerm_state_machine::records::{AccessChanged, Node};
-pub use zwerm_store::{Histogram, HistogramSnapshot};

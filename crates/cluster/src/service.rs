@@ -12,7 +12,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use zwerm_control::{
     Admission, Bootstrap, ControlView, Groups, Lease, LeaseGrantor, Membership, NodeContext, NodeInfoSource,
-    RollbackDetector, Symptoms, Tasks,
+    RollbackDetector, Symptoms,
 };
 use zwerm_lanes::{Inbound, InboundState, accept_lane};
 use zwerm_peers::proto::peer_server::Peer;
@@ -25,6 +25,7 @@ use zwerm_peers::proto::{
 };
 use zwerm_peers::{CallerCheck, Coalesced, with_incarnation};
 use zwerm_raft::{GroupId, NodeId};
+use zwerm_runtime::Tasks;
 use zwerm_shards::{LocalRetained, LookupServer, QueueServer, ReadIndex, RetainedMessages, Takeovers};
 use zwerm_wire::TopicFilter;
 

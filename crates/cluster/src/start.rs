@@ -11,13 +11,14 @@ use zwerm_control::{
     Addresses, Admission, Barrier, Bootstrap, BootstrapConfig, Clock, ControlReplica, ControlView,
     FeatureGate, GrantTargets, GroupOpener, Groups, HeartbeatTable, Lease, LeaseGrantor, LeaseRenewer,
     LivenessLog, Membership, NodeContext, NodeInfoSource, ProposalRouter, RaftTransport, Rebuild,
-    RollbackDetector, RouteClient, RoutePublisher, RouteWatermarks, SymptomMonitor, Symptoms, Tasks, Volume,
+    RollbackDetector, RouteClient, RoutePublisher, RouteWatermarks, SymptomMonitor, Symptoms, Volume,
     await_departure, check, load, persist_level, reconcile_members, rejoin_when_fenced, run_barrier,
     until_next, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
 };
 use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
-use zwerm_raft::{Health, Host, Watchdog};
+use zwerm_raft::{Health, Host};
+use zwerm_runtime::{Tasks, Watchdog};
 use zwerm_shards::{
     Auditor, Batches, Exclusives, LeaderTasks, LocalRetained, LookupServer, OutboxMessage, QueueServer,
     Queues, ReadIndex, ReadIndexClient, RemoteQueues, ReplicaOpener, ReplicaReconciler, Replicas, Retained,

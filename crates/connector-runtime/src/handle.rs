@@ -7,8 +7,9 @@ use zwerm_api_types::{
     QueueAction, ReplayRequest, ReplayStep, dead_letters_id,
 };
 use zwerm_broker::Broker;
-use zwerm_cluster::{Node, Tasks};
+use zwerm_cluster::Node;
 use zwerm_connector::{Context, Failure, Secrets, TestReport};
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::{Connector, Message, StreamSettings};
 use zwerm_state_machine::{Control, Session};
 

@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 use zwerm_peers::LocalNode;
 use zwerm_peers::proto::BootstrapInfo;
 use zwerm_raft::{Group, GroupId, Machine, NodeId};
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::records::Node;
 
 use crate::groups::{CONTROL, Groups};
 use crate::members::control_voters;
 use crate::node_info::to_node_record;
-use crate::tasks::Tasks;
 use crate::view::ControlReplica;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);

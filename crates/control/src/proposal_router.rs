@@ -15,6 +15,7 @@ use zwerm_peers::Peers;
 use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
+use zwerm_runtime::Backoff;
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::{BATCHES, SUSPENSION};
 use zwerm_state_machine::records::control_command::Command;
@@ -37,8 +38,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 const INACTIVE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The number of attempts after which candidates that are suspended or down get their turn too.
 const ACTIVE_ATTEMPTS: usize = 8;
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
 
 /// The overall timeout of `ProposalRouter::propose_control`.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,7 +139,7 @@ impl ProposalRouter {
     async fn route(&self, request: ProposeRequest, pace_ms: u32, mut is_stamped: bool) -> ProposeReply {
         let group = GroupId(request.group);
         let mut search = LeaderSearch { group, hint: None, tried: 0 };
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let outcome = match search.next(self) {
                 Some(node) => tokio::select! {
@@ -164,8 +164,7 @@ impl ProposalRouter {
             }
             is_stamped = false;
             self.last_leaders.lock().remove(&group);
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 use zwerm_authn::{KeySource, Tokens, disconnect_on_withdrawal, revoke};
 use zwerm_broker::Broker;
-use zwerm_cluster::Tasks;
+use zwerm_runtime::Tasks;
 use zwerm_transport::upgrade::Upgrade;
 use zwerm_transport::{
     Accept, Bind, CertificateError, Certificates, Link, ReloadHandle, UnixSocket, watch, watch_and_count,

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use zwerm_control::{NodeContext, Tasks};
+use zwerm_control::NodeContext;
 use zwerm_peers::Peers;
 use zwerm_raft::NodeId;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::Control;
 
 use crate::in_doubt::InDoubtDeliveries;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use zwerm_runtime::Watchdog;
+
 use crate::log::admission::Priority;
-use crate::{DiskWork, GroupId, Health, HostError, Watchdog};
+use crate::{DiskWork, GroupId, Health, HostError};
 
 /// Timing and sizes of every Raft group of a [`Host`](crate::Host). The defaults elect a new leader within
 /// about two seconds of a leader's death and tolerate a busy two-core machine.

@@ -38,7 +38,6 @@ mod snapshot;
 mod stall;
 mod status;
 mod ticker;
-mod watchdog;
 
 pub use config::Config;
 pub use disk::{DiskDelay, DiskWork};
@@ -52,7 +51,6 @@ pub use network::{MemoryNetwork, Network, NetworkError, transfer_time};
 pub use pacing::Pace;
 pub use seed::seed;
 pub use status::{GroupStatus, Role};
-pub use watchdog::{PanicGuard, Watchdog};
 
 /// The random ID of a node. It is never reused after the node's volume is lost.
 pub type NodeId = u64;

@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
+use zwerm_runtime::PanicGuard;
 use zwerm_sabotage::inject_bug;
 
 use crate::commit_notify::CommitNotifications;
@@ -29,7 +30,7 @@ use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
 use crate::snapshot::{Snapshot, SnapshotData};
-use crate::{Config, GroupId, Network, NodeId, PanicGuard, transfer_time};
+use crate::{Config, GroupId, Network, NodeId, transfer_time};
 
 /// The factory for one group's clients.
 pub(crate) struct PeerFactory {

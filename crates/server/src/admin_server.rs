@@ -7,12 +7,12 @@ use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use zwerm_admin::{ActionLog, LoginCodes, Node, NodeAccess, NodeControl, NodeView, Server, Settings};
 use zwerm_broker::Broker;
-use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Logins, RevocationLists};
 use zwerm_gateway_socketio::Sockets;
 use zwerm_inspect::{Inspector, Local, PacketRules};
+use zwerm_runtime::Tasks;
 use zwerm_transport::{ReloadHandle, watch};
 
 use crate::access::Access;

@@ -12,11 +12,12 @@ use futures::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 use zwerm_admin::NodeControl;
 use zwerm_broker::{Broker, UnstartedBroker};
-use zwerm_cluster::{Cluster, Failure, Tasks};
+use zwerm_cluster::{Cluster, Failure};
 use zwerm_config::Config;
 use zwerm_gateway::Gateway;
 use zwerm_gateway_socketio::SocketIo;
 use zwerm_gateway_socketio::SocketIoConfig;
+use zwerm_runtime::Tasks;
 
 use zwerm_store::{Stores, SyncTimers};
 use zwerm_terminal::Hangups;

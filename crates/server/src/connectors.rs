@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use zwerm_broker::Broker;
-use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_connector_runtime::{Capacity, Connectors, Secrets, Settings};
+use zwerm_runtime::Tasks;
 
 use crate::space::volume_size;
 

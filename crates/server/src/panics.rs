@@ -1,4 +1,4 @@
-//! Logs and counts panics. Whether a panic ends the node depends on its task; see [`Watchdog`](zwerm_cluster::Watchdog).
+//! Logs and counts panics. Whether a panic ends the node depends on its task; see [`Watchdog`](zwerm_runtime::Watchdog).
 
 use std::backtrace::Backtrace;
 use std::sync::atomic::{AtomicU64, Ordering};

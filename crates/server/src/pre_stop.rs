@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use zwerm_cluster::{Cluster, LeaveError};
 use zwerm_config::Config;
+use zwerm_runtime::Backoff;
 
 use crate::kubernetes::{Api, KubernetesError, TerminationKind};
 
@@ -138,7 +139,7 @@ async fn query_with_retries(
     timing: RetryPolicy,
 ) -> Result<TerminationKind, KubernetesError> {
     let deadline = Instant::now() + timing.total_timeout;
-    let mut backoff = timing.backoff;
+    let mut backoff = Backoff::new(timing.backoff, timing.max_backoff);
     loop {
         let error = match api
             .termination_kind(stateful_set, pod, timing.request_timeout.min(timing.total_timeout))
@@ -147,17 +148,17 @@ async fn query_with_retries(
             Ok(kind) => return Ok(kind),
             Err(error) => error,
         };
-        if !error.is_transient() || Instant::now() + backoff >= deadline {
+        let delay = backoff.next_delay();
+        if !error.is_transient() || Instant::now() + delay >= deadline {
             return Err(error);
         }
         tracing::warn!(
             error = &error as &dyn Error,
-            again_in = ?backoff,
+            again_in = ?delay,
             at_most = ?deadline.saturating_duration_since(Instant::now()),
             "cannot determine yet whether the StatefulSet was scaled in; still serving, and retrying"
         );
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(timing.max_backoff);
+        sleep(delay).await;
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use zwerm_broker::Broker;
-use zwerm_cluster::Tasks;
 use zwerm_config::Config;
 use zwerm_otlp::{Collector, ExportCounters};
+use zwerm_runtime::Tasks;
 
 /// Returns the configured collector, without contacting it.
 ///

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use prost::Message as _;
 use tokio::time::Instant;
-use zwerm_control::{NodeContext, ProposalRouter, Tasks, group_of};
+use zwerm_control::{NodeContext, ProposalRouter, group_of};
 use zwerm_lanes::ack::WakeBatch;
 use zwerm_peers::proto::KickRequest;
 use zwerm_raft::Pace;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::level::STREAMED_CALLS;
 use zwerm_state_machine::records::{
     Owner, Release, ShardBatch, ShardCommand, ShardReplies, ShardReply, shard_command::Command,

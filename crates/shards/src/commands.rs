@@ -5,7 +5,6 @@
 //! guard is rejected with a reason ([`AckWaiter::refusal`](zwerm_lanes::ack::AckWaiter::refusal)). Start at
 //! [`Shards::claim`].
 
-use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,6 +15,7 @@ use futures::future::try_join_all;
 use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
+use zwerm_runtime::Backoff;
 use zwerm_state_machine::level::{
     DISOWN, FENCED_MESSAGES, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
     SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
@@ -35,8 +35,7 @@ use crate::replica::ShardView;
 use crate::space_limit::SpaceLimit;
 
 /// The first and the longest interval at which a shard is asked whether an outbox entry is published.
-const OUTBOX_CHECK_INTERVALS: RangeInclusive<Duration> =
-    Duration::from_millis(1)..=Duration::from_millis(500);
+const OUTBOX_CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often this node's replica is checked for that, because those intervals grow too long for a failover.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -241,18 +240,17 @@ impl Shards {
         sequences: &[u64],
     ) -> Result<usize, ShardError> {
         let client = self.client(shard).ok_or(ShardError::Unavailable)?;
-        let mut interval = *OUTBOX_CHECK_INTERVALS.start();
+        let mut intervals = OUTBOX_CHECK_INTERVALS;
         let mut has_left = pin!(left_outbox(replica, sequences.first().copied()).fuse());
         loop {
             tokio::select! {
-                () = tokio::time::sleep(interval) => {}
-                Some(()) = &mut has_left => interval = *OUTBOX_CHECK_INTERVALS.start(),
+                () = tokio::time::sleep(intervals.next_delay()) => {}
+                Some(()) = &mut has_left => intervals.reset(),
             }
             let pending = client.check_outbox(sequences.to_vec()).await?;
             if sequences.first() != Some(&pending) {
                 return Ok(sequences.iter().take_while(|sequence| **sequence != pending).count());
             }
-            interval = (2 * interval).min(*OUTBOX_CHECK_INTERVALS.end());
         }
     }
 

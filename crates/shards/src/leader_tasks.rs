@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use zwerm_control::{NodeContext, ProposalRouter, Tasks, move_shard, shard_of_group};
+use zwerm_control::{NodeContext, ProposalRouter, move_shard, shard_of_group};
 use zwerm_raft::Group;
+use zwerm_runtime::Tasks;
 
 use crate::audit::Auditor;
 use crate::expiry_limit::limit_expiry;

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use prost::Message as _;
 use zwerm_control::{
-    Barrier, ControlView, ProposalRouter, RouteWatermarks, Tasks, chunk_len, control_request, shard_of_group,
+    Barrier, ControlView, ProposalRouter, RouteWatermarks, chunk_len, control_request, shard_of_group,
 };
 use zwerm_raft::Group;
 use zwerm_routing::Destination;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::{
     ControlReply, Refusal, ShardRoutes, control_command::Command, control_reply::Reply,
 };

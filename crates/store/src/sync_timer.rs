@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-
-use crate::{Histogram, HistogramSnapshot};
+use zwerm_runtime::{Histogram, HistogramSnapshot};
 
 /// The durations of the syncs of one store.
 #[derive(Debug, Default)]

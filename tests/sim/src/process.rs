@@ -8,10 +8,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::{Broker, UnstartedBroker};
-use zwerm_cluster::{Cluster, Config, Dial, Failure, Incoming, RebuildClient, Tasks};
+use zwerm_cluster::{Cluster, Config, Dial, Failure, Incoming, RebuildClient};
 use zwerm_connector_runtime::{Capacity, Connectors, Secrets, Settings};
 use zwerm_gateway::{Connections, Extension as _};
 use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
+use zwerm_runtime::Tasks;
 use zwerm_store::Stores;
 
 /// The interval between two requests for a rebuild.

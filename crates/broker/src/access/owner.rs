@@ -9,7 +9,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use zwerm_access::{ClientIds, Settings};
-use zwerm_cluster::{Cluster, Tasks};
+use zwerm_cluster::Cluster;
+use zwerm_runtime::Tasks;
 
 /// How long the deletion of a user waits for the shards to release the client IDs. They are released later if it takes longer.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

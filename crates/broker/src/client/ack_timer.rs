@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use tokio::time::Instant;
-use zwerm_cluster::Histogram;
+use zwerm_runtime::Histogram;
 use zwerm_wire::{PacketId, QoS};
 
 /// The number of batches that are timed at once. Beyond it, the oldest is not measured.

@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use tokio::time::{Duration, Instant};
-use zwerm_cluster::{Cluster, Tasks};
+use zwerm_cluster::Cluster;
+use zwerm_runtime::Tasks;
 use zwerm_sabotage::inject_bug;
 
 use super::clients::Clients;

@@ -8,8 +8,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use zwerm_cluster::ShardError;
 use zwerm_cluster::ack::AckWaiter;
-use zwerm_cluster::{ShardError, Tasks};
+use zwerm_runtime::Tasks;
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{Complete, Receive, Refusal};
 use zwerm_wire::{PacketId, ReasonCode};

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use zwerm_cluster::{ShardError, Tasks};
+use zwerm_cluster::ShardError;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::Reassign;
 
 use super::owner::Owner;

@@ -15,8 +15,9 @@ use smallvec::SmallVec;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use zwerm_cluster::level::QUEUED_QOS0;
-use zwerm_cluster::{Cluster, Routed, Tasks};
+use zwerm_cluster::{Cluster, Routed};
 use zwerm_routing::{Destination, Interest};
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::{self, EndReplay, Subscription};
 use zwerm_wire::{
     QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscribeOptions, TopicFilter,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use zwerm_runtime::Backoff;
 use zwerm_socketio::engine::Engine;
 
 /// The delay before the first attempt, because clients are busiest right after connecting. It doubles after each failed
@@ -24,14 +25,15 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Migration {
     /// The time of the next attempt.
     at: Instant,
-    delay: Duration,
+    backoff: Backoff,
     /// The deadline of the attempt in progress.
     until: Option<Instant>,
 }
 
 impl Migration {
     pub(super) fn new(now: Instant) -> Self {
-        Self { at: now + INITIAL_DELAY, delay: INITIAL_DELAY, until: None }
+        let mut backoff = Backoff::new(INITIAL_DELAY, MAX_DELAY);
+        Self { at: now + backoff.next_delay(), backoff, until: None }
     }
 
     /// Returns the time at which the next attempt starts or the current one times out.
@@ -52,8 +54,7 @@ impl Migration {
             return engine.quiesce(now.into_std());
         }
         engine.resume();
-        self.delay = (self.delay * 2).min(MAX_DELAY);
-        (self.at, self.until) = (now + self.delay, None);
+        (self.at, self.until) = (now + self.backoff.next_delay(), None);
         false
     }
 }

@@ -14,6 +14,7 @@ use tokio::task::{JoinSet, consume_budget, unconstrained};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
+use zwerm_runtime::Backoff;
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
 use zwerm_wire::ReasonCode;
 
@@ -21,8 +22,8 @@ use crate::Counters;
 use crate::event_log::{Client, ClientEventLog};
 use crate::limits::admission::Admission;
 
-/// The initial and maximum backoff after an accept error, such as too many open files.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The backoff after an accept error, such as too many open files.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// `ENFILE` and `EMFILE`: the system or the process is out of file descriptors.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
@@ -75,7 +76,7 @@ impl<A: Accept> Listener<A> {
         F: Future<Output = ()> + Send + 'static,
     {
         let mut connections = JoinSet::new();
-        let mut pause = BACKOFF_RANGE.0;
+        let mut backoff = BACKOFF;
         let mut closed = self.options.closed.clone();
         let mut queued_since = None;
         loop {
@@ -91,7 +92,7 @@ impl<A: Accept> Listener<A> {
                 }
                 accepted = self.accept(&mut queued_since), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
-                        pause = BACKOFF_RANGE.0;
+                        backoff.reset();
                         let waited = queued_since.get_or_insert_with(Instant::now).elapsed().min(MAX_QUEUE_WAIT);
                         self.options.admission.record_accept();
                         if self.admits(&stream, &peer, connections.len()) {
@@ -102,7 +103,7 @@ impl<A: Accept> Listener<A> {
                             connections.spawn(serve(stream, peer, waited, stop.child_token()));
                         }
                     }
-                    Err(error) => pause = self.back_off(&error, pause).await,
+                    Err(error) => self.back_off(&error, &mut backoff).await,
                 },
             }
         }
@@ -172,11 +173,12 @@ impl<A: Accept> Listener<A> {
 
     /// Backs off after an accept error, and returns the next delay. An error that concerns only one connection needs no
     /// delay, but a systemic one, such as running out of file descriptors, does.
-    async fn back_off(&self, error: &io::Error, pause: Duration) -> Duration {
+    async fn back_off(&self, error: &io::Error, backoff: &mut Backoff) {
         self.counters.accept_errors_total.increment();
         if concerns_one_connection(error.kind()) {
-            return pause;
+            return;
         }
+        let pause = backoff.next_delay();
         if error.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) {
             self.options
                 .admission
@@ -186,7 +188,6 @@ impl<A: Accept> Listener<A> {
             warn!(%error, ?pause, "failed to accept a connection; backing off");
         }
         tokio::time::sleep(pause).await;
-        (pause * 2).min(BACKOFF_RANGE.1)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zwerm_api_types::{Alarm, SpaceState, Storage, StorageDamage, connector_of, dead_letters_id};
-use zwerm_cluster::HistogramSnapshot;
+use zwerm_runtime::HistogramSnapshot;
 use zwerm_terminal::{one_line, size};
 
 use super::authentication::Authentication;

@@ -7,7 +7,7 @@ use zwerm_api_types::{
     Alarm, NodeId, NodeRow, NodeState, Rebuilt, Shards, Space, SpaceState, Storage, StorageDamage,
     Suspension, Symptom, VoterRole, Zone,
 };
-use zwerm_cluster::Histogram;
+use zwerm_runtime::Histogram;
 
 use super::*;
 

@@ -12,7 +12,7 @@ use zwerm_api_types::{
     NodeReport, NodeRow, NodeState, NodeStatus, Rates, ReplicaReport, Severity, ShardReport, Shards, Status,
     VoterRole,
 };
-use zwerm_cluster::HistogramSnapshot;
+use zwerm_runtime::HistogramSnapshot;
 use zwerm_state_machine::records::Placement;
 
 use super::summary::summary;

@@ -1,7 +1,7 @@
 //! Converts latency histograms to the Prometheus format.
 
 use zwerm_admin::Buckets;
-use zwerm_cluster::HistogramSnapshot;
+use zwerm_runtime::HistogramSnapshot;
 
 /// Returns the buckets of a histogram in seconds.
 pub(super) fn buckets(snapshot: &HistogramSnapshot) -> Buckets {

@@ -26,12 +26,13 @@ use zwerm_api_types::{
 };
 use zwerm_authn::Backends;
 use zwerm_broker::Broker;
-use zwerm_cluster::{ClusterStatus, Formed, Tasks};
+use zwerm_cluster::{ClusterStatus, Formed};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Counters, FlappingDetector, Gateway, MemoryPressure, RevocationLists};
 use zwerm_inspect::alarms::{self, AlarmHistory, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
+use zwerm_runtime::Tasks;
 use zwerm_transport::ReloadHandle;
 
 use crate::drain::Drainer;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use zwerm_api_types::Totals;
 use zwerm_broker::Broker;
-use zwerm_cluster::{Histogram, HistogramSnapshot};
 use zwerm_gateway::Counters;
+use zwerm_runtime::{Histogram, HistogramSnapshot};
 use zwerm_store::SyncTimers;
 
 /// The counters of a node at one time.

@@ -81,7 +81,7 @@ fn sample(start: &Reading, end: &Reading) -> Sample {
 
 #[cfg(test)]
 mod tests {
-    use zwerm_cluster::HistogramSnapshot;
+    use zwerm_runtime::HistogramSnapshot;
 
     use super::*;
 

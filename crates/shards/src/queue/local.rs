@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use zwerm_control::Tasks;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_state_machine::{Queued, Shard};

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use zwerm_control::{Membership, Tasks};
+use zwerm_control::Membership;
 use zwerm_lanes::ack::Notifier;
+use zwerm_runtime::Tasks;
 
 use super::local::{Fence, LocalReader};
 use super::message::QueuedMessage;

@@ -14,11 +14,12 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use zwerm_control::{NodeContext, Tasks};
+use zwerm_control::NodeContext;
 use zwerm_lanes::ack::Notifier;
 use zwerm_peers::proto::{DeliverReply, DeliverRequest, QueueEntry};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
+use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::Message;
 use zwerm_wire::QoS;
 

@@ -14,9 +14,10 @@ use tokio::sync::{Notify, mpsc};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
-use zwerm_control::{Groups, Lease, Tasks, group_of};
+use zwerm_control::{Groups, Lease, group_of};
 use zwerm_peers::proto::{DeliverReply, DeliverRequest, QueueEntry};
 use zwerm_raft::Group;
+use zwerm_runtime::Tasks;
 
 use super::local::{Fence, LocalReader};
 use super::message::QueuedMessage;

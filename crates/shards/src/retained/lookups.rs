@@ -21,10 +21,11 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use zwerm_control::{Membership, Tasks};
+use zwerm_control::Membership;
 use zwerm_peers::proto::LookupRequest;
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
+use zwerm_runtime::Tasks;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::TopicFilter;
 

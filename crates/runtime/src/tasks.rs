@@ -4,7 +4,8 @@
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use zwerm_raft::Watchdog;
+
+use crate::watchdog::Watchdog;
 
 /// A group of tasks that share a cancellation token. Cheap to clone.
 #[derive(Debug, Clone)]
