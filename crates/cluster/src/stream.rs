@@ -105,10 +105,7 @@ impl Cluster {
         if self.retained.catch_up_shards(&[shard]).await.has(shard)
             && let Some(view) = self.replicas.get(shard)
         {
-            return view
-                .state()
-                .list_queued(&list)
-                .map_err(|reason| ShardError::Refused { reason: reason.into() });
+            return view.state().list_queued(&list).map_err(ShardError::Refused);
         }
         match self.request_for_stream(client_id, Command::ListQueued(list)).await? {
             Reply::QueueListing(listing) => Ok(listing),
@@ -352,7 +349,7 @@ impl StreamCursor {
 
 fn stream_error(error: ShardError) -> StreamError {
     match error {
-        ShardError::Refused { reason } if reason == i32::from(Refusal::NoSession) => StreamError::Deleted,
+        ShardError::Refused(Refusal::NoSession) => StreamError::Deleted,
         _ => StreamError::Unavailable,
     }
 }

@@ -66,8 +66,8 @@ impl Queue {
         LevelTooLow::check(&cluster.control.state(), DEAD_LETTERS)?;
         let shard = cluster.shard_of(&self.client_id).and_then(|shard| cluster.shards.client(shard));
         shard.ok_or(QueueError::Unavailable)?.request(command).await.map_err(|error| match error {
-            ShardError::Refused { reason } if reason == i32::from(Refusal::Limit) => QueueError::Full,
-            ShardError::Refused { reason } if reason == i32::from(Refusal::NoSession) => QueueError::Missing,
+            ShardError::Refused(Refusal::Limit) => QueueError::Full,
+            ShardError::Refused(Refusal::NoSession) => QueueError::Missing,
             _ => QueueError::Unavailable,
         })
     }

@@ -54,11 +54,8 @@ pub enum ShardError {
     #[error("this node is shutting down or has not joined the cluster yet")]
     Unavailable,
     /// The state machine rejected the command because of a limit or an invalid value.
-    #[error("the shard rejected the command (reason {reason})")]
-    Refused {
-        /// The reason, as a `zwerm.records.v1.Refusal`.
-        reason: i32,
-    },
+    #[error("the shard rejected the command ({0:?})")]
+    Refused(Refusal),
     /// The shard's proposal queue is full. Retry soon.
     #[error("the shard's proposal queue is full")]
     Busy,
@@ -268,7 +265,7 @@ impl ShardClient {
         };
         self.push(self.job(command, responder)).await?;
         match receiver.await.map_err(|_| ShardError::Unavailable)?.reply {
-            Some(Reply::Ignored(ignored)) => Err(ShardError::Refused { reason: ignored.reason }),
+            Some(Reply::Ignored(ignored)) => Err(ShardError::Refused(ignored.reason())),
             Some(reply) => Ok(reply),
             None => Err(ShardError::Unavailable),
         }
@@ -285,7 +282,7 @@ impl ShardClient {
     /// Releases a client ID. It is not an error if a newer owner has already replaced this one.
     pub(crate) async fn release(&self, release: Release) -> Result<(), ShardError> {
         match self.request(Command::Release(release)).await {
-            Ok(_) | Err(ShardError::Refused { .. }) => Ok(()),
+            Ok(_) | Err(ShardError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }

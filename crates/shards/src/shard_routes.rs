@@ -125,7 +125,7 @@ impl Publisher<'_> {
         match ControlReply::decode(reply).ok().and_then(|reply| reply.reply) {
             Some(Reply::Applied(_)) => return true,
             // Another leader published first, or this was a retry whose first reply was lost. Diff again.
-            Some(Reply::Ignored(ignored)) if ignored.reason == i32::from(Refusal::StaleVersion) => {
+            Some(Reply::Ignored(ignored)) if ignored.reason() == Refusal::StaleVersion => {
                 self.stale_base = Some(base);
             }
             // The table was converted to compact routes first. Diff again when this node has applied that.

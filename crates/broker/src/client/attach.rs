@@ -434,13 +434,13 @@ impl Claims {
         let claimed = tokio::time::timeout(self.timeout, claim).await;
         match claimed.unwrap_or(Err(ShardError::Unavailable)) {
             Ok(succession) => Ok(succession),
-            Err(ShardError::Refused { reason }) => {
-                tracing::debug!(reason, client = client_id, "client ID claim rejected");
-                Err(match Refusal::try_from(reason) {
-                    Ok(Refusal::Busy | Refusal::StaleIncarnation) => AttachError::Unavailable,
-                    Ok(Refusal::StaleEpoch) => AttachError::Stale,
-                    Ok(Refusal::NotOwner) => AttachError::NotOwner,
-                    Ok(Refusal::NoSession) => AttachError::NoSession,
+            Err(ShardError::Refused(reason)) => {
+                tracing::debug!(?reason, client = client_id, "client ID claim rejected");
+                Err(match reason {
+                    Refusal::Busy | Refusal::StaleIncarnation => AttachError::Unavailable,
+                    Refusal::StaleEpoch => AttachError::Stale,
+                    Refusal::NotOwner => AttachError::NotOwner,
+                    Refusal::NoSession => AttachError::NoSession,
                     _ => AttachError::Rejected,
                 })
             }

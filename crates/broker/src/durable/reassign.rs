@@ -48,7 +48,7 @@ impl Reassignments {
         tasks.spawn("reassignment of messages", async move {
             let positions = match cluster.shards.reassign(command).await {
                 Ok(positions) => positions,
-                Err(ShardError::Refused { .. }) => Vec::new(),
+                Err(ShardError::Refused(_)) => Vec::new(),
                 // The node is shutting down and the outcome is unknown, so the connection stays paused.
                 Err(_) => return,
             };

@@ -106,9 +106,7 @@ impl Subscribing {
             Ok(true) => None,
             Ok(false) => Some(ReasonCode::QuotaExceeded),
             // The shard has reached its limit of exclusive filters.
-            Err(ShardError::Refused { reason }) if reason == i32::from(Refusal::Busy) => {
-                Some(ReasonCode::QuotaExceeded)
-            }
+            Err(ShardError::Refused(Refusal::Busy)) => Some(ReasonCode::QuotaExceeded),
             Err(error) => {
                 tracing::debug!(%error, %filter, "failed to acquire an exclusive subscription");
                 Some(ReasonCode::UnspecifiedError)

@@ -56,8 +56,8 @@ pub(super) fn no_session(client_id: &str) -> ConnectorsError {
 impl Target {
     pub(super) async fn read(cluster: &Cluster, client_id: &str) -> Result<Self, ConnectorsError> {
         let listing = cluster.describe_queue(client_id, u64::MAX).await.map_err(|error| match error {
-            ShardError::Refused { reason } if reason == i32::from(Refusal::NoSession) => no_session(client_id),
-            ShardError::Refused { reason } if reason == i32::from(Refusal::Limit) => ConnectorsError::Target(format!(
+            ShardError::Refused(Refusal::NoSession) => no_session(client_id),
+            ShardError::Refused(Refusal::Limit) => ConnectorsError::Target(format!(
                 "{client_id:?} has more than {MAX_LISTED_SUBSCRIPTIONS} subscriptions, which is too many for a replay"
             )),
             _ => StreamError::Unavailable.into(),
