@@ -178,7 +178,7 @@ impl Client {
     pub(crate) async fn ack(&mut self, first: u8, id: u16) -> Result<Ack> {
         match self.next_control().await? {
             ServerPacket::Ack(ack) if (ack.first, ack.id) == (first, id) => Ok(ack),
-            other => self.unexpected(&format!("acknowledgement {first:#04x} of {id}"), other),
+            other => self.unexpected(&format!("acknowledgment {first:#04x} of {id}"), other),
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) const CASES: &[Case] = &[
         V311 ["MQTT-3.1.4-5"],
         V5 ["MQTT-3.1.4-6", "MQTT-3.2.2-6", "MQTT-3.2.2-7", "MQTT-3.2.2-8"]),
     case!(no_response_information_is_forced_on_a_client, V5["MQTT-3.1.2-28"]),
-    case!(without_problem_information_acknowledgements_are_bare, V5["MQTT-3.1.2-29"]),
+    case!(without_problem_information_acknowledgments_are_bare, V5["MQTT-3.1.2-29"]),
 ];
 
 /// A round trip between two clients that use nothing optional.
@@ -308,7 +308,7 @@ async fn no_response_information_is_forced_on_a_client(env: Env) -> Result<()> {
 }
 
 /// With Request Problem Information set to 0, negative acknowledgments have no properties.
-async fn without_problem_information_acknowledgements_are_bare(env: Env) -> Result<()> {
+async fn without_problem_information_acknowledgments_are_bare(env: Env) -> Result<()> {
     let connect = env.clean("a").with(byte(id::REQUEST_PROBLEM, 0)).with(user("k", "v"));
     let mut client = env.connect(&connect).await?;
     let topic = env.topic("t");

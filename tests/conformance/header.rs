@@ -150,7 +150,7 @@ async fn truncated_or_overlong_packets_end_the_connection(env: Env) -> Result<()
     ];
     for (name, bytes) in whole {
         for length in 0..bytes.len() - 2 {
-            // two bytes are an acknowledgement, and a QoS 1 PUBLISH of 5.0 needs its property length
+            // two bytes are an acknowledgment, and a QoS 1 PUBLISH of 5.0 needs its property length
             if matches!(name, "PUBACK" | "PUBREL") && length == 2 {
                 continue;
             }

@@ -10,7 +10,7 @@ use crate::response::ServerPacket;
 
 pub(crate) const CASES: &[Case] = &[
     case!(qos_0_has_no_packet_identifier, V311["MQTT-2.3.1-5"], V5["MQTT-2.2.1-2"]),
-    case!(acknowledgements_carry_the_identifier,
+    case!(acknowledgments_carry_the_identifier,
         V311 ["MQTT-2.3.1-6", "MQTT-3.3.4-1"],
         V5 ["MQTT-2.2.1-5", "MQTT-3.3.4-1"]),
     case!(identifiers_of_the_server_are_not_in_use, V311["MQTT-2.3.1-4"], V5["MQTT-2.2.1-4"]),
@@ -44,7 +44,7 @@ async fn qos_0_has_no_packet_identifier(env: Env) -> Result<()> {
     publisher.expect_idle().await // and QoS 0 is not answered
 }
 
-async fn acknowledgements_carry_the_identifier(env: Env) -> Result<()> {
+async fn acknowledgments_carry_the_identifier(env: Env) -> Result<()> {
     let topic = env.topic("t");
     let mut client = env.client("p").await?;
     for id in [1, 255, 256, 0x1234, u16::MAX] {

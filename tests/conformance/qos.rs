@@ -29,8 +29,8 @@ pub(crate) const CASES: &[Case] = &[
     case!(unknown_identifiers_are_answered,
         V311 ["MQTT-4.3.3-2"],
         V5 ["MQTT-3.6.2-1", "MQTT-3.7.2-1"]),
-    case!(acknowledgements_of_the_wrong_kind_end_the_connection, V311["MQTT-4.8.0-1"], V5["MQTT-4.13.1-1"]),
-    case!(acknowledgements_come_in_order,
+    case!(acknowledgments_of_the_wrong_kind_end_the_connection, V311["MQTT-4.8.0-1"], V5["MQTT-4.13.1-1"]),
+    case!(acknowledgments_come_in_order,
         V311 ["MQTT-4.6.0-2", "MQTT-4.6.0-3", "MQTT-4.6.0-4"],
         V5 ["MQTT-4.6.0-2", "MQTT-4.6.0-3", "MQTT-4.6.0-4"]),
     case!(a_client_that_acknowledges_out_of_order_is_served,
@@ -228,7 +228,7 @@ async fn unknown_identifiers_are_answered(env: Env) -> Result<()> {
     client.expect_idle().await
 }
 
-async fn acknowledgements_of_the_wrong_kind_end_the_connection(env: Env) -> Result<()> {
+async fn acknowledgments_of_the_wrong_kind_end_the_connection(env: Env) -> Result<()> {
     let topic = env.topic("t");
     let mut publisher = env.client("p").await?;
     for (qos, wrong) in [(1, first::PUBREC), (1, first::PUBCOMP), (2, first::PUBACK), (2, first::PUBCOMP)] {
@@ -243,7 +243,7 @@ async fn acknowledgements_of_the_wrong_kind_end_the_connection(env: Env) -> Resu
 }
 
 /// As a receiver, the server acknowledges in PUBLISH order. As a sender, it releases in PUBREC order.
-async fn acknowledgements_come_in_order(env: Env) -> Result<()> {
+async fn acknowledgments_come_in_order(env: Env) -> Result<()> {
     const COUNT: u16 = 20;
     let topic = env.topic("t");
     let mut subscriber = env.connect(&env.durable("s")).await?;

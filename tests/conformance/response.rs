@@ -218,7 +218,7 @@ impl Reader<'_> {
         if self.version == Version::V5 && !self.rest.is_empty() {
             let list =
                 if matches!(first, first::PUBACK | first::PUBREC) { codes::PUBACK } else { codes::PUBREL };
-            ack.code = listed(self.byte()?, list, "acknowledgement (MQTT-3.4.2-1 to 3.7.2-1)")?;
+            ack.code = listed(self.byte()?, list, "acknowledgment (MQTT-3.4.2-1 to 3.7.2-1)")?;
             if !self.rest.is_empty() {
                 ack.properties = self.properties(REASON)?;
             }

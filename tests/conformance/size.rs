@@ -12,7 +12,7 @@ use crate::packet::{
 
 pub(crate) const CASES: &[Case] = &[
     case!(a_message_that_is_too_large_is_dropped_as_if_sent, V5 ["MQTT-3.1.2-24", "MQTT-3.1.2-25"]),
-    case!(acknowledgements_fit_the_client,
+    case!(acknowledgments_fit_the_client,
         V5 ["MQTT-3.1.2-24", "MQTT-3.4.2-2", "MQTT-3.4.2-3", "MQTT-3.5.2-2", "MQTT-3.5.2-3", "MQTT-3.6.2-2",
             "MQTT-3.6.2-3", "MQTT-3.7.2-2", "MQTT-3.7.2-3", "MQTT-3.9.2-1", "MQTT-3.9.2-2", "MQTT-3.11.2-1",
             "MQTT-3.11.2-2"]),
@@ -70,7 +70,7 @@ async fn tiny(env: &Env) -> Result<(Client, u32)> {
 }
 
 /// No acknowledgment exceeds the limit, including the negative ones, which might carry a reason string.
-async fn acknowledgements_fit_the_client(env: Env) -> Result<()> {
+async fn acknowledgments_fit_the_client(env: Env) -> Result<()> {
     let (mut client, max_size) = tiny(&env).await?;
     let topic = env.topic("t");
     let fits = |properties: &[Property]| {

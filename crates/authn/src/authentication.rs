@@ -187,8 +187,8 @@ impl PasswordChecker {
         warn!(
             address = shown,
             user = name,
-            whom = scope,
-            barred = ?duration,
+            scope,
+            blocked = ?duration,
             "too many failed logins; further attempts are rejected without a password check"
         );
     }

@@ -368,7 +368,7 @@ impl Connection {
         }
     }
 
-    /// Waits for the next packet, which must be neither a PUBLISH nor an acknowledgement of one.
+    /// Waits for the next packet, which must be neither a PUBLISH nor an acknowledgment of one.
     async fn response(&mut self) -> Result<Packet> {
         loop {
             if let Some(frame) = self.input.next()? {

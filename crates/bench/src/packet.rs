@@ -1,6 +1,6 @@
 //! Fast paths for MQTT 3.1.1: PUBLISH templates that are encoded once and patched, and a minimal decoder.
 //!
-//! mqttbytes encodes everything except acknowledgements, which are four fixed bytes. It decodes everything except those
+//! mqttbytes encodes everything except acknowledgments, which are four fixed bytes. It decodes everything except those
 //! and PUBLISH, of which only the QoS, identifier and payload are read. Tests compare both fast paths with mqttbytes.
 //! Start at [`Template`] and [`Frame::decode`].
 
@@ -112,7 +112,7 @@ pub(crate) fn encode(packet: &Packet, out: &mut BytesMut) -> Result<()> {
     }
 }
 
-/// An acknowledgement.
+/// An acknowledgment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Ack {
@@ -127,7 +127,7 @@ pub(crate) enum Ack {
 }
 
 impl Ack {
-    /// Appends the encoded acknowledgement to `out`.
+    /// Appends the encoded acknowledgment to `out`.
     pub(crate) fn write(self, out: &mut Vec<u8>, id: u16) {
         let [high, low] = id.to_be_bytes();
         out.extend_from_slice(&[self as u8, 2, high, low]);
@@ -146,7 +146,7 @@ pub(crate) enum Frame<'a> {
         /// The payload.
         payload: &'a [u8],
     },
-    /// An acknowledgement and its packet identifier.
+    /// An acknowledgment and its packet identifier.
     Ack(Ack, u16),
     /// Anything else.
     Other(Packet),
@@ -169,7 +169,7 @@ impl<'a> Frame<'a> {
         let ack = |ack| match body {
             [high, low] => Ok(Self::Ack(ack, u16::from_be_bytes([*high, *low]))),
             _ => bail!(
-                "the broker sent a malformed {ack:?} acknowledgement with a body of {} bytes",
+                "the broker sent a malformed {ack:?} acknowledgment with a body of {} bytes",
                 body.len()
             ),
         };
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_match_mqttbytes() {
+    fn acknowledgments_match_mqttbytes() {
         let mut theirs = BytesMut::new();
         v4::PubAck::new(300).write(&mut theirs).unwrap();
         v4::PubRec::new(301).write(&mut theirs).unwrap();

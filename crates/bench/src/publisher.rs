@@ -52,7 +52,7 @@ struct Progress {
 }
 
 impl Publisher {
-    /// Sends all messages and waits for the last acknowledgement.
+    /// Sends all messages and waits for the last acknowledgment.
     ///
     /// # Errors
     /// Fails if the connection closes.

@@ -1,6 +1,6 @@
 //! The state that the tasks of a run share: counters, the clock, and the current stage.
 //!
-//! Publishers record what they send, and subscribers what they receive. QoS 0 has no acknowledgements, so publishers
+//! Publishers record what they send, and subscribers what they receive. QoS 0 has no acknowledgments, so publishers
 //! with an in-flight limit wait here for credit from the subscribers. Start at [`RunState`].
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};

@@ -90,7 +90,7 @@ struct LaneReceiver {
     local: Arc<LocalSessions>,
     resolver: Resolver,
     picker: Picker,
-    /// Batched messages that need no acknowledgement and are not in the mailboxes yet.
+    /// Batched messages that need no acknowledgment and are not in the mailboxes yet.
     batch: Option<Box<LocalBatch>>,
     /// The time of the last batch for which the lease was valid.
     leased_at: Option<Instant>,

@@ -80,7 +80,7 @@ impl<'a> Outbound<'a> {
             }
             let mut deliveries = std::mem::take(&mut self.deliveries);
             attachment.take(self.window.room().min(link.capacity()).min(MAX_READ), &mut deliveries);
-            // A short read does not show that the queue is empty, because uncommitted acknowledgements also limit it.
+            // A short read does not show that the queue is empty, because uncommitted acknowledgments also limit it.
             let is_empty = deliveries.is_empty();
             for delivery in deliveries.drain(..) {
                 self.admit(attachment, &delivery, now, now_ms);

@@ -173,7 +173,7 @@ impl<'a> Transfer<'a> {
             let is_full = matches!(fed, Fed::LinkFull | Fed::WindowFull);
             self.report_load(!run.is_blocked && (is_full || !self.status.is_working()));
             self.intake.publish(self.attachment);
-            // This submits the acknowledgements.
+            // This submits the acknowledgments.
             self.attachment.is_flushed();
             let (finished, failure) = self.intake.finish(self.attachment, &mut run.events);
             if finished > 0 {

@@ -57,7 +57,7 @@ pub async fn wait_safe_to_stop(ctx: &NodeContext, groups: &Groups, lease: &Lease
             let groups = blocker.map_or(0, |blocker| blocker.groups);
             tracing::warn!(
                 groups,
-                patience = ?grace,
+                timeout = ?grace,
                 "cluster.quorum_grace expired; shutting down; these Raft groups have no quorum until a replica returns"
             );
             return false;
@@ -66,7 +66,7 @@ pub async fn wait_safe_to_stop(ctx: &NodeContext, groups: &Groups, lease: &Lease
             tracing::info!(
                 groups = blocker.groups,
                 missing = blocker.names(&control),
-                patience = ?grace,
+                timeout = ?grace,
                 "delaying shutdown: these Raft groups would lose their quorum; serving until the missing nodes are \
                  up and have caught up"
             );

@@ -282,7 +282,7 @@ impl Counters {
 }
 
 /// One connection's counts since its last flush. The fields are narrow to keep idle connections small: a turn handles
-/// only a few hundred packets, plus any pending acknowledgements.
+/// only a few hundred packets, plus any pending acknowledgments.
 #[derive(Debug, Default)]
 pub(crate) struct LocalCounts {
     pub(crate) packets_received: u16,

@@ -119,10 +119,10 @@ impl<R: ShardRead> Query for ReadShards<R> {
 
     async fn answer(mut self, local: &Arc<Local>) -> Self::Reply {
         let cluster = local.cluster();
-        let patience = self.read.catch_up();
-        if !patience.is_zero() {
+        let time_limit = self.read.catch_up();
+        if !time_limit.is_zero() {
             let caught_up =
-                tokio::time::timeout(patience, cluster.retained.catch_up_shards(&self.shards)).await;
+                tokio::time::timeout(time_limit, cluster.retained.catch_up_shards(&self.shards)).await;
             let caught_up = caught_up.unwrap_or_default();
             self.shards.retain(|shard| self.read.accepts_stale() || caught_up.has(*shard));
         }

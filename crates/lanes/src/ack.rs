@@ -1,4 +1,4 @@
-//! Acknowledgement tracking: a wait group, an in-order watermark, and the notifier that both use.
+//! Acknowledgment tracking: a wait group, an in-order watermark, and the notifier that both use.
 //!
 //! A publish gives a [`AckGuard`] to each destination that must accept it. The publisher holds the [`AckWaiter`], and its
 //! [`Notifier`] is notified when the last guard is dropped. [`AckWatermark`] tracks many messages that one destination accepts

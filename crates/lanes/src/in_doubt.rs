@@ -7,7 +7,7 @@
 //! another member.
 //!
 //! If the process died, its members with clean sessions are gone, and messages that they may have been sent go to no
-//! other member (MQTT-4.8.2-5). No acknowledgement waits for the outcome. Start at [`InDoubtDeliveries::add_from_outbox`]; the queries are
+//! other member (MQTT-4.8.2-5). No acknowledgment waits for the outcome. Start at [`InDoubtDeliveries::add_from_outbox`]; the queries are
 //! in `resolver.rs`.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The receiving side of a lane. It passes the records of each batch to the broker, and acknowledges ranges of sequence
 //! numbers.
 //!
-//! A record is accepted when every matching local session has taken it. Acknowledgements are selective rather than
+//! A record is accepted when every matching local session has taken it. Acknowledgments are selective rather than
 //! cumulative, so that one slow client does not delay those for other clients. Retransmissions after a broken stream
 //! are deduplicated by sequence number. Start at [`accept_lane`].
 
@@ -53,7 +53,7 @@ pub struct Times {
 /// Delivers the messages that arrive on one lane.
 pub trait Receiver: Send + 'static {
     /// Delivers a record to local sessions, without routing it again. Returns `None` if there is nothing to wait for. A
-    /// message that needs no acknowledgement may be batched until `flush`.
+    /// message that needs no acknowledgment may be batched until `flush`.
     fn deliver(&mut self, record: Record, times: Times, notifier: &Notifier) -> Option<AckWaiter>;
 
     /// Flushes the batched messages.
@@ -110,10 +110,10 @@ struct InboundLane {
     ended: bool,
 }
 
-/// The stream of acknowledgements for a lane.
+/// The stream of acknowledgments for a lane.
 pub type Acks = Pin<Box<dyn Stream<Item = Result<ForwardAck, Status>> + Send>>;
 
-/// Serves one stream of a lane, and returns the acknowledgements for its batches.
+/// Serves one stream of a lane, and returns the acknowledgments for its batches.
 pub fn accept_lane(
     state: &InboundState,
     inbound: &dyn Inbound,
@@ -225,7 +225,7 @@ impl InboundState {
 }
 
 impl InboundLane {
-    /// Returns the next acknowledgement, or `None` when the sender has closed the lane.
+    /// Returns the next acknowledgment, or `None` when the sender has closed the lane.
     async fn next_ack(&mut self) -> Option<Result<ForwardAck, Status>> {
         while !self.ended {
             // Both branches are cancel safe: a batch stays in the stream, and a notification is kept.
@@ -343,7 +343,7 @@ impl Producer {
                 None => extend(&mut runs, sequence),
             }
         }
-        // A batch with only QoS 0 messages needs no acknowledgement.
+        // A batch with only QoS 0 messages needs no acknowledgment.
         Ok(if is_awaited { runs } else { Vec::new() })
     }
 

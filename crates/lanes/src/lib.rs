@@ -1,8 +1,8 @@
-//! Message forwarding between nodes, and the primitives that track acknowledgements.
+//! Message forwarding between nodes, and the primitives that track acknowledgments.
 //!
 //! A lane is the ordered, batched, bounded forwarding queue to one peer. A message is sent once to each node with
 //! matching subscribers, however many it has. That node delivers it and never routes it again (invariant R2). Start at
-//! [`Lane::push`] for sending, [`Inbound`] for receiving, and [`ack`] for acknowledgements.
+//! [`Lane::push`] for sending, [`Inbound`] for receiving, and [`ack`] for acknowledgments.
 
 pub mod ack;
 mod in_doubt;

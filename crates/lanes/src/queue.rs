@@ -2,7 +2,7 @@
 //!
 //! Messages that a publisher sent together arrive as a run (`run.rs`), already in batch encoding. QoS 1 and 2 messages
 //! are kept until the peer acknowledges them, because they may be resent (`unacked_batch.rs`). Messages that expire, or that need
-//! acknowledgements from several nodes or for shared subscriptions, are queued individually. Start at [`State::fill`].
+//! acknowledgments from several nodes or for shared subscriptions, are queued individually. Start at [`State::fill`].
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -14,7 +14,7 @@ const MAX_RUN_BYTES: usize = 64 * 1024;
 /// The initial buffer capacity. Later buffers are sized like the previous one.
 const INITIAL_CAPACITY: usize = 4 * 1024;
 
-/// An ordered batch of messages without expiry. Either all are QoS 0, or all need an acknowledgement.
+/// An ordered batch of messages without expiry. Either all are QoS 0, or all need an acknowledgment.
 #[derive(Debug, Default)]
 pub struct ForwardRun {
     count: usize,

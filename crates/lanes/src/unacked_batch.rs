@@ -37,7 +37,7 @@ impl UnackedBatch {
         self.first + self.count as u64 - 1
     }
 
-    /// Resets the acknowledgements before a resend. The peer acknowledges duplicates again.
+    /// Resets the acknowledgments before a resend. The peer acknowledges duplicates again.
     pub(crate) fn reset_acks(&mut self) {
         self.missing.clear();
         self.missing.push((self.first, self.last()));

@@ -189,7 +189,7 @@ impl Template {
     }
 }
 
-/// Sends every payload of `source`, waits for all acknowledgements and disconnects. After a failure, it continues on the
+/// Sends every payload of `source`, waits for all acknowledgments and disconnects. After a failure, it continues on the
 /// connection that `reopen` returns.
 pub(super) async fn send<S, R>(
     (mut client, mut connack): (Client<S>, ConnAck),
@@ -298,7 +298,7 @@ pub(super) struct Outgoing {
     has_repeated: bool,
 }
 
-/// The next acknowledgement expected for a message.
+/// The next acknowledgment expected for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExpectedAck {
     /// PUBACK.
@@ -341,7 +341,7 @@ impl Outgoing {
         id
     }
 
-    /// Handles an acknowledgement from the broker.
+    /// Handles an acknowledgment from the broker.
     pub(super) fn handle_ack<S>(&mut self, packet: Packet, client: &mut Client<S>) -> anyhow::Result<()>
     where
         S: AsyncRead + AsyncWrite,

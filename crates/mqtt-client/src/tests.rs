@@ -219,7 +219,7 @@ async fn no_matching_subscribers_is_success() {
 }
 
 #[tokio::test]
-async fn a_connection_that_ends_before_the_acknowledgement_is_a_failure() {
+async fn a_connection_that_ends_before_the_acknowledgment_is_a_failure() {
     let (stream, mut broker) = connection();
     let script = async {
         broker.accept(ConnAckProperties::default()).await;

@@ -76,7 +76,7 @@ impl Health {
         self.fault.borrow().clone()
     }
 
-    /// Whether the node's votes and acknowledgements still count.
+    /// Whether the node's votes and acknowledgments still count.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
         self.fault.borrow().as_ref().is_none_or(|fault| fault.kind < FaultKind::Untrusted)

@@ -15,7 +15,7 @@ use crate::replica::Raft;
 use crate::{GroupId, NodeId};
 
 /// The maximum staleness of the indices in a status. They change several times per entry, and every task woken for that
-/// delays an acknowledgement. Changes of leader, term and members are published immediately.
+/// delays an acknowledgment. Changes of leader, term and members are published immediately.
 const MAX_STALENESS: Duration = Duration::from_millis(50);
 
 /// The number of entries that stay in memory although all known readers have them, for the followers of a new leader.

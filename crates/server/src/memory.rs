@@ -100,7 +100,7 @@ pub(crate) async fn watch(
             warned = Some(Instant::now());
             tracing::warn!(
                 used_mib = used >> 20,
-                may_use_mib = total >> 20,
+                limit_mib = total >> 20,
                 "memory is low; publishers are throttled by backpressure; raise the memory limit (the \
                      container's limit or limits.memory)"
             );

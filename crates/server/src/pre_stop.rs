@@ -154,8 +154,8 @@ async fn query_with_retries(
         }
         tracing::warn!(
             error = &error as &dyn Error,
-            again_in = ?delay,
-            at_most = ?deadline.saturating_duration_since(Instant::now()),
+            retry_in = ?delay,
+            remaining = ?deadline.saturating_duration_since(Instant::now()),
             "cannot determine yet whether the StatefulSet was scaled in; still serving, and retrying"
         );
         sleep(delay).await;

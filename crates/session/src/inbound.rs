@@ -1,4 +1,4 @@
-//! Inbound message flow: duplicate detection, Receive Maximum, and acknowledgements that wait for the broker.
+//! Inbound message flow: duplicate detection, Receive Maximum, and acknowledgments that wait for the broker.
 //!
 //! SUBSCRIBE and UNSUBSCRIBE are tracked in the same table, because they share the packet ID space with PUBLISH
 //! (section 2.2.1). Start at [`Session::admit`].
@@ -178,7 +178,7 @@ impl Session {
             (InboundIdState::ExactlyOnce, Some(InboundIdState::Received | InboundIdState::Resumed)) => {
                 self.send(Packet::PubRec(Ack::success(packet_id)));
             }
-            // The original is still waiting for the broker, and its acknowledgement covers this duplicate.
+            // The original is still waiting for the broker, and its acknowledgment covers this duplicate.
             (InboundIdState::ExactlyOnce, Some(InboundIdState::ExactlyOnce)) => {}
             (InboundIdState::AtLeastOnce, Some(InboundIdState::AtLeastOnce)) if dup => {}
             (_, Some(_)) => self.reject_id_in_use(packet_id, &state),
@@ -187,7 +187,7 @@ impl Session {
     }
 
     /// Handles a packet ID that is already in use. A 3.x client cannot be sent an error code, and a plain
-    /// acknowledgement would confirm a message that was not accepted, so it is disconnected.
+    /// acknowledgment would confirm a message that was not accepted, so it is disconnected.
     fn reject_id_in_use(&mut self, packet_id: PacketId, state: &InboundIdState) {
         if !self.is_v5() {
             return self.violate(ReasonCode::PacketIdentifierInUse);
@@ -222,7 +222,7 @@ impl Session {
     }
 
     /// Returns the reason code to acknowledge with, or `None` to close the connection. MQTT 3.x has only positive
-    /// acknowledgements: an unauthorized message is acknowledged and dropped (MQTT-3.3.5-2 of 3.1.1), but any other
+    /// acknowledgments: an unauthorized message is acknowledged and dropped (MQTT-3.3.5-2 of 3.1.1), but any other
     /// failure must not be acknowledged, so it closes the connection.
     fn ack_reason(&self, reason: ReasonCode) -> Option<ReasonCode> {
         if reason != ReasonCode::Success && self.is_v5() {

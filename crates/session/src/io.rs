@@ -141,7 +141,7 @@ pub enum Output {
     Acknowledged {
         /// The packet ID of the PUBLISH.
         packet_id: PacketId,
-        /// The stage that the acknowledgement reached.
+        /// The stage that the acknowledgment reached.
         stage: Stage,
     },
     /// The client sent PUBREL: publish the QoS 2 message with this packet ID, and respond with [`Input::Completed`].

@@ -1,4 +1,4 @@
-//! Outbound message flow: packet ID allocation, the in-flight window, and the client's acknowledgements.
+//! Outbound message flow: packet ID allocation, the in-flight window, and the client's acknowledgments.
 //!
 //! Only packet IDs are tracked here; the driver holds the messages. Start at [`Outbound::deliver`].
 
@@ -9,7 +9,7 @@ use zwerm_wire::{Ack, Packet, PacketId, QoS, ReasonCode};
 use crate::inflight::InflightTable;
 use crate::{Output, Stage};
 
-/// The result of an acknowledgement from the client: the output that it causes, if any, or a protocol violation.
+/// The result of an acknowledgment from the client: the output that it causes, if any, or a protocol violation.
 pub(crate) type AckOutcome = Result<Option<Output>, ReasonCode>;
 
 /// The packet IDs in flight to the client. Any other ID is free (S2).
@@ -125,7 +125,7 @@ impl Outbound {
     }
 
     /// Returns the next free packet ID in round-robin order, so that an ID is not reused right after its
-    /// acknowledgement.
+    /// acknowledgment.
     fn allocate(&mut self) -> PacketId {
         loop {
             // The loop terminates: the window has at most 65,535 slots and is not full, so an ID is free.

@@ -250,7 +250,7 @@ impl Session {
         self.client.maximum_packet_size.map(NonZeroU32::get)
     }
 
-    /// Returns whether acknowledgements may have a Reason String (section 3.1.2.11.7).
+    /// Returns whether acknowledgments may have a Reason String (section 3.1.2.11.7).
     #[must_use]
     pub fn accepts_reason_strings(&self) -> bool {
         self.client.accepts_reason_strings

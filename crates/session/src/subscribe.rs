@@ -1,4 +1,4 @@
-//! Validation and acknowledgement of SUBSCRIBE and UNSUBSCRIBE.
+//! Validation and acknowledgment of SUBSCRIBE and UNSUBSCRIBE.
 //!
 //! The broker stores the subscriptions. Start at `Session::subscribe`.
 

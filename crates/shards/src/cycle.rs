@@ -213,7 +213,7 @@ fn client_of(command: &Command) -> Option<&str> {
         Command::Enqueue(enqueue) if enqueue.origin.is_none() => &enqueue.message.as_ref()?.publisher,
         Command::Receive(receive) => &receive.client_id,
         Command::Complete(complete) => &complete.client_id,
-        // Without a PUBREC, an acknowledgement that was not deferred holds up further deliveries.
+        // Without a PUBREC, an acknowledgment that was not deferred holds up further deliveries.
         Command::Acknowledge(acknowledge) if !acknowledge.received.is_empty() => &acknowledge.client_id,
         _ => return None,
     })

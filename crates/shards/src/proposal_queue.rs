@@ -1,6 +1,6 @@
 //! The proposal queue: one bounded, ordered queue of commands in front of each shard.
 //!
-//! Published messages are rejected as busy when the queue is full. Claims, subscriptions and acknowledgements have
+//! Published messages are rejected as busy when the queue is full. Claims, subscriptions and acknowledgments have
 //! extra capacity, so that a flood of messages cannot keep clients from connecting. `batches.rs` drains the queue into
 //! the shard. Start at [`ShardClient`].
 

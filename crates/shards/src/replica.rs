@@ -161,7 +161,7 @@ impl ShardView {
 const MAX_UNWRITTEN_BYTES: usize = 1 << 20;
 
 /// The bytes of acknowledged messages whose space may stay allocated while a backlog is consumed. Freeing it after every
-/// batch would put a blocking thread between each acknowledgement and its reply.
+/// batch would put a blocking thread between each acknowledgment and its reply.
 const MAX_UNFREED_BYTES: u64 = 512 << 10;
 /// The page size, in records, for deleting messages that a backup left pinned.
 const SWEEP_PAGE_SIZE: usize = 64;

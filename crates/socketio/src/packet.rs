@@ -1,4 +1,4 @@
-//! The Socket.IO packet codec: namespace connections, events and acknowledgements.
+//! The Socket.IO packet codec: namespace connections, events and acknowledgments.
 //!
 //! A packet is `<type>[<n>-][/namespace,][<number>]<JSON>`, followed by `n` binary messages. Start at [`Decoder`].
 
@@ -72,7 +72,7 @@ pub enum Body {
     Disconnect,
     /// An event.
     Event(Event),
-    /// The acknowledgement of the event with this ack ID.
+    /// The acknowledgment of the event with this ack ID.
     Ack(u64, Arguments),
 }
 
@@ -83,7 +83,7 @@ pub struct Event {
     pub name: String,
     /// The event arguments.
     pub arguments: Arguments,
-    /// The ack ID, if the sender requests an acknowledgement.
+    /// The ack ID, if the sender requests an acknowledgment.
     pub ack: Option<u64>,
 }
 
@@ -319,7 +319,7 @@ pub fn event(namespace: &Namespace, event: &Event, last: Option<&str>) -> ByteSt
     text.into()
 }
 
-/// Encodes the acknowledgement of a client's event.
+/// Encodes the acknowledgment of a client's event.
 #[must_use]
 pub fn ack(namespace: &Namespace, number: u64, arguments: &Arguments) -> ByteString {
     let mut text = head("3", "6", namespace, Some(number), arguments, 1);

@@ -1,4 +1,4 @@
-//! The QoS state of persistent sessions: inbound QoS 2 messages, and acknowledgements of outbound messages. Start at
+//! The QoS state of persistent sessions: inbound QoS 2 messages, and acknowledgments of outbound messages. Start at
 //! [`Shard::receive`] and [`Shard::acknowledge`].
 
 use zwerm_wire::QoS;

@@ -1,7 +1,7 @@
 //! The state machine of a shard: the client registry, persistent sessions, retained messages and the outbox.
 //!
 //! Start at [`Shard::apply`]. The commands are implemented in `registry.rs` (ownership of client IDs), `sessions.rs`
-//! (persistent sessions), `enqueue.rs` (messages to them), `exchange.rs` (acknowledgements and inbound QoS 2),
+//! (persistent sessions), `enqueue.rs` (messages to them), `exchange.rs` (acknowledgments and inbound QoS 2),
 //! `retain.rs`, `delay.rs`, `exclusive.rs`, `holds.rs`, `reassign.rs`, `trim.rs`, `queue_edits.rs` and `drop_counts.rs`.
 
 use std::sync::Arc;

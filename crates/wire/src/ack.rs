@@ -1,5 +1,5 @@
 //! Codec for PUBACK, PUBREC, PUBREL and PUBCOMP (sections 3.4 to 3.7), which share one layout, and for the reason
-//! string and user properties common to all acknowledgements.
+//! string and user properties common to all acknowledgments.
 
 use crate::properties::{self, Properties, Property};
 use crate::read::Reader;
@@ -41,7 +41,7 @@ pub(crate) fn read_reason_properties(
     Ok(found)
 }
 
-/// Encodes an acknowledgement for one protocol version. MQTT 3.x has no reason codes, so it gets only the packet ID.
+/// Encodes an acknowledgment for one protocol version. MQTT 3.x has no reason codes, so it gets only the packet ID.
 #[derive(Debug)]
 pub(crate) struct Body<'a>(pub(crate) &'a Ack, pub(crate) PacketType, pub(crate) Protocol);
 

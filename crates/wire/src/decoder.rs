@@ -206,7 +206,7 @@ impl Decoder {
     }
 }
 
-/// The fast path for an acknowledgement that has only a packet ID, which needs no reference to the buffer. Returns
+/// The fast path for an acknowledgment that has only a packet ID, which needs no reference to the buffer. Returns
 /// `None` for any other packet, including an invalid one.
 fn short_ack(packet: PacketType, body: &[u8]) -> Option<Packet> {
     let &[high, low] = body else { return None };

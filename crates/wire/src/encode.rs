@@ -1,7 +1,7 @@
 //! Packet encoding for both sides of a connection and all protocol versions.
 //!
 //! An invalid packet returns an error and writes nothing. Fields that 3.x cannot represent (properties, reason codes in
-//! acknowledgements) are omitted. Start at [`encode`].
+//! acknowledgments) are omitted. Start at [`encode`].
 
 use bytes::BytesMut;
 
@@ -19,7 +19,7 @@ pub fn encode(packet: &Packet, protocol: Protocol, out: &mut BytesMut) -> Result
     encode_within(packet, protocol, u32::MAX, out)
 }
 
-/// Appends a packet of at most `limit` bytes, including the fixed header, to `out`. If a CONNACK, acknowledgement,
+/// Appends a packet of at most `limit` bytes, including the fixed header, to `out`. If a CONNACK, acknowledgment,
 /// DISCONNECT or AUTH does not fit, its user properties and then its reason string are dropped (MQTT-3.2.2-19, -20,
 /// 3.4.2-2, -3, ...). A PUBLISH is never altered.
 ///
@@ -41,7 +41,7 @@ pub fn encode_within(
     }
 }
 
-/// The fast path for an acknowledgement that has only a packet ID, which is the same in all protocol versions.
+/// The fast path for an acknowledgment that has only a packet ID, which is the same in all protocol versions.
 #[inline]
 fn short_ack(packet: &Packet) -> Option<[u8; 4]> {
     let (Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack)) = packet

@@ -249,14 +249,14 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// Creates a successful acknowledgement without properties.
+    /// Creates a successful acknowledgment without properties.
     #[must_use]
     pub fn success(packet_id: PacketId) -> Self {
         Self { packet_id, reason: ReasonCode::Success, properties: None }
     }
 }
 
-/// The optional properties of an acknowledgement.
+/// The optional properties of an acknowledgment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReasonProperties {
     /// A human-readable diagnostic.

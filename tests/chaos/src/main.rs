@@ -1,5 +1,5 @@
 //! Chaos tests. Nodes run as real processes in separate network namespaces, under a load of real MQTT clients
-//! (rumqttc) and impatient ones (`raw_client`), with faults at regular intervals. At the end, the oracle checks all acknowledgements against all
+//! (rumqttc) and impatient ones (`raw_client`), with faults at regular intervals. At the end, the oracle checks all acknowledgments against all
 //! deliveries. Clients that are pinned to each node measure the interruptions (`interruption`).
 //!
 //! With `--pods`, the nodes are instead the pods of an emulated StatefulSet (`pods`). With `--power-cuts`, one node's

@@ -255,7 +255,7 @@ impl RawClient {
         self.subscribe(socket).await
     }
 
-    /// Records an acknowledgement, and returns the answer to it.
+    /// Records an acknowledgment, and returns the answer to it.
     fn acknowledged(&mut self, frame: &Frame, stage: Stage) -> Result<Option<Vec<u8>>> {
         let packet_id = frame.packet_id()?;
         // A PUBCOMP has an error code if an earlier one was lost with its connection.
@@ -271,7 +271,7 @@ impl RawClient {
         Ok(Some(raw::ack(PUBREL, packet_id)))
     }
 
-    /// Records a delivery, and returns its acknowledgement.
+    /// Records a delivery, and returns its acknowledgment.
     fn delivered(&self, frame: &Frame) -> Result<Option<Vec<u8>>> {
         let message = frame.message(self.options.version)?;
         let packet_id = (message.qos != QoS::Zero).then_some(message.packet_id);

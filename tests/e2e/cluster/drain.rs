@@ -155,7 +155,7 @@ async fn an_orderly_end_of_a_connection_redelivers_nothing_that_was_acknowledged
             client.publish(ending, b"acknowledged", QoS::One, false).await?;
             let message = client.next().await?;
             client.acknowledge(&message).await?;
-            // The reply shows that the node has read the acknowledgement, and needs no commit that could carry it.
+            // The reply shows that the node has read the acknowledgment, and needs no commit that could carry it.
             client.publish("nobody", b"", QoS::One, false).await?;
             match ending {
                 "disconnect" => client.close().await?,

@@ -113,7 +113,7 @@ async fn flood(
         if answered == sent {
             return Ok(accepted);
         }
-        match publisher.acknowledgement().await? {
+        match publisher.acknowledgment().await? {
             0 => accepted.push(answered),
             reason => ensure!(reason == QUOTA_EXCEEDED, "message {answered} was answered with {reason:#x}"),
         }
@@ -198,7 +198,7 @@ async fn full_volumes_stop_nothing_else(nodes: u16, size: usize, window: usize) 
 
     let mut away = resume(&cluster, "away").await?;
     expect_messages(&mut away, accepted, size).await?;
-    old.acknowledgement().await?;
+    old.acknowledgment().await?;
     ensure!(away.until_fence("waited").await?.is_empty(), "a rejected message was queued");
     wait_until_writable(&cluster).await?;
     wait_for_all(&cluster, "free space", |status| space(status, "free_bytes") > (56 - occupied as u64) << 20)
@@ -303,7 +303,7 @@ async fn wills_are_stored_and_qos_2_stays_exactly_once_at_the_limit() -> Result<
     ensure!(away.until_fence("will").await?.is_empty());
 
     (1..=3).try_for_each(|node| volumes.vacate(node))?;
-    old.acknowledgement().await?;
+    old.acknowledgment().await?;
     ensure!(away.until_fence("waited").await?.is_empty());
     wait_until_writable(&cluster).await?;
     for payload in ["retried", "last"] {
@@ -325,7 +325,7 @@ async fn a_retransmission_waits_for_space_instead_of_being_rejected() -> Result<
         publisher.send(flags.retransmitted(), "away", payload.as_bytes()).await?;
         publisher.expect_only_pings().await?;
         volumes.vacate(1)?;
-        ensure!(publisher.acknowledgement().await? == 0);
+        ensure!(publisher.acknowledgment().await? == 0);
     }
     let earlier = resume(&cluster, "away").await?.until_fence("exactly once").await?;
     ensure!(earlier.len() == 1, "expected only the other retransmission, got {earlier:?}");

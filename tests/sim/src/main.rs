@@ -76,7 +76,7 @@ struct Arguments {
     /// Uses only clean sessions.
     #[arg(long)]
     transient: bool,
-    /// Runs only the basic clients, which wait for their acknowledgements. Their workload is the same as without this
+    /// Runs only the basic clients, which wait for their acknowledgments. Their workload is the same as without this
     /// flag.
     #[arg(long, alias = "polite")]
     no_pipelining: bool,

@@ -43,7 +43,7 @@ const ALL_QOS: [QoS; 4] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce, 
 const REQUEST_TOPICS: [(&str, &str); 3] = [("q/0", "a/0"), ("q/1", "a/1"), ("q/2", "a/2")];
 /// The percentage of runs in which the ACL rules change.
 const ACL_PERCENT: u64 = 40;
-/// The percentage of runs that have clients that do not wait for acknowledgements.
+/// The percentage of runs that have clients that do not wait for acknowledgments.
 const PIPELINING_PERCENT: u64 = 60;
 /// The percentage of runs that have Socket.IO clients.
 const WEB_PERCENT: u64 = 25;
@@ -120,7 +120,7 @@ pub(crate) fn backlog(seed: u64, offline_ms: (u64, u64)) -> Vec<Client> {
     builder.clients
 }
 
-/// The clients that do not wait for acknowledgements.
+/// The clients that do not wait for acknowledgments.
 #[derive(Default)]
 pub(crate) struct PipeliningWorkload {
     pub(crate) clients: Vec<Client>,

@@ -50,7 +50,7 @@ const MAX_DIFF_LINES: usize = 40;
 const CALM_MS: u64 = 6_000;
 /// The interval at which readiness is polled, because a poll costs more than an idle step.
 const POLL_INTERVAL_MS: u64 = 50;
-/// Extra time before the first fault, so that clients that do not wait for acknowledgements have guarantees to check.
+/// Extra time before the first fault, so that clients that do not wait for acknowledgments have guarantees to check.
 const PIPELINING_WARMUP_MS: u64 = 2_500;
 /// How long a packet that was in flight to a client may still take to arrive.
 const IN_FLIGHT_MS: u64 = 200;
@@ -74,7 +74,7 @@ pub(crate) struct RunConfig {
     pub(crate) seed: u64,
     pub(crate) trace: bool,
     pub(crate) sessions: Sessions,
-    /// Whether to run only the basic clients, which wait for their acknowledgements.
+    /// Whether to run only the basic clients, which wait for their acknowledgments.
     pub(crate) basic_clients_only: bool,
     /// Whether a client subscribes to presence events.
     pub(crate) has_observer: bool,
@@ -151,7 +151,7 @@ impl RunConfig {
         }
     }
 
-    /// Returns the clients that do not wait for acknowledgements, and those of the ACL changes.
+    /// Returns the clients that do not wait for acknowledgments, and those of the ACL changes.
     fn irregular_clients(&self) -> (PipeliningWorkload, AclWorkload) {
         if self.basic_clients_only {
             return Default::default();

@@ -141,7 +141,7 @@ impl ChurnClient {
 /// The progress of one connection's round trip.
 struct ChurnState {
     sequence: u32,
-    /// Whether the final acknowledgement of the sent message has arrived.
+    /// Whether the final acknowledgment of the sent message has arrived.
     acknowledged: bool,
     /// Whether the message has been delivered back.
     received: bool,

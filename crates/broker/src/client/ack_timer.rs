@@ -1,7 +1,7 @@
-//! Measures the time from reading a PUBLISH until its acknowledgement is ready.
+//! Measures the time from reading a PUBLISH until its acknowledgment is ready.
 //!
 //! The messages of one QoS that arrive in one turn are timed together, by the last of them, so the clock is read once
-//! per batch of acknowledgements and not per message. Start at [`AckTimer`].
+//! per batch of acknowledgments and not per message. Start at [`AckTimer`].
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ struct Batch {
 struct Unacknowledged {
     /// The batch of the current turn.
     open: Option<Batch>,
-    /// The batches of earlier turns, oldest first. It allocates only if an acknowledgement takes more than one turn.
+    /// The batches of earlier turns, oldest first. It allocates only if an acknowledgment takes more than one turn.
     waiting: VecDeque<Batch>,
 }
 
@@ -50,7 +50,7 @@ impl AckTimer {
         at_least_once.is_running() || exactly_once.is_running()
     }
 
-    /// Ends the turn, and records the batches that these acknowledgements complete.
+    /// Ends the turn, and records the batches that these acknowledgments complete.
     pub(super) fn finish(
         &mut self,
         accepted: &(impl Iterator<Item = PacketId> + Clone),

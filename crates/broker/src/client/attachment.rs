@@ -274,7 +274,7 @@ impl Attachment {
         (validates && is_invalid_utf8()).then_some(ReasonCode::PayloadFormatInvalid)
     }
 
-    /// Rejects a message, keeping its acknowledgement in order.
+    /// Rejects a message, keeping its acknowledgment in order.
     fn reject(&mut self, message: &Message, token: Option<PacketId>, reason: ReasonCode) -> Admission {
         self.record_rejection(message, reason);
         match (&mut self.durable, message.qos(), token) {
@@ -343,7 +343,7 @@ impl Attachment {
     }
 
     /// Returns whether so much waits for slow subscribers that this publisher must not be read. A client whose own
-    /// mailbox is congested gets a higher limit, so that its acknowledgements are still read. Otherwise two clients
+    /// mailbox is congested gets a higher limit, so that its acknowledgments are still read. Otherwise two clients
     /// that publish to each other would deadlock.
     fn exceeds_held_limit(&self, pipeline: &Pipeline<PacketId>) -> bool {
         let held = pipeline.held_bytes();
@@ -391,7 +391,7 @@ impl Attachment {
         self.ownership.mailbox.mark_closing();
     }
 
-    /// Appends the acknowledgements that are due, in publish order within each QoS. Send them to the client before any
+    /// Appends the acknowledgments that are due, in publish order within each QoS. Send them to the client before any
     /// wait.
     pub fn take_accepted(&mut self, into: &mut Vec<Accepted>) {
         let before = into.len();
@@ -536,9 +536,9 @@ impl Attachment {
         self.pipeline().reserve_barrier(Change::Exclusive).wait()
     }
 
-    /// Withholds the acknowledgements of the client's later messages until the guard is dropped.
-    pub fn delay_acknowledgements(&mut self) -> AckGuard {
-        self.pipeline().delay_acknowledgements()
+    /// Withholds the acknowledgments of the client's later messages until the guard is dropped.
+    pub fn delay_acknowledgments(&mut self) -> AckGuard {
+        self.pipeline().delay_acknowledgments()
     }
 
     /// Drops the messages that wait for disk space, because the connection is over and the wait may be long. They were not
@@ -549,7 +549,7 @@ impl Attachment {
         }
     }
 
-    /// Waits until there may be work: deliveries, acknowledgements, a disconnect request, or capacity after
+    /// Waits until there may be work: deliveries, acknowledgments, a disconnect request, or capacity after
     /// [`Admission::Busy`].
     ///
     /// # Cancel safety

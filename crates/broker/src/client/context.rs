@@ -68,7 +68,7 @@ impl ClientContext {
     }
 
     /// Returns whether this node holds its lease and its disk responds. A client whose messages wait for the disk is not
-    /// read, so its acknowledgements are not seen either.
+    /// read, so its acknowledgments are not seen either.
     pub(super) fn can_serve(&self) -> bool {
         self.cluster.lease.is_valid() && self.cluster.symptoms().disk_stall().is_none()
     }

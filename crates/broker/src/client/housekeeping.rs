@@ -23,7 +23,7 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
         // Both are cancel safe.
         tokio::select! {
             () = context.cluster.next_round() => {}
-            // Wake the clients however short the gap was, because an acknowledgement may have become due during it.
+            // Wake the clients however short the gap was, because an acknowledgment may have become due during it.
             changed = resumed.changed() => {
                 drop(changed);
                 context.interruptions.tick(Instant::now(), context.can_serve());

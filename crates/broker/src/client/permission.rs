@@ -52,7 +52,7 @@ struct AllowedTopic {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PublishDecision {
     Allow,
-    /// The message is denied, and the acknowledgement reports that.
+    /// The message is denied, and the acknowledgment reports that.
     Deny,
     /// The message is dropped, and the connection is closed.
     Disconnect,

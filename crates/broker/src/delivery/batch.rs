@@ -1,7 +1,7 @@
 //! Batched local delivery. A publisher's messages with the same targets are delivered together, so each mailbox is
 //! locked once and each connection is woken once.
 //!
-//! A batch lasts for at most one turn of the publisher. If a slow client needs a guard to delay an acknowledgement, it
+//! A batch lasts for at most one turn of the publisher. If a slow client needs a guard to delay an acknowledgment, it
 //! is requested by message number. Start at [`LocalBatch::add`].
 
 use std::cell::Cell;
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_client_delays_the_acknowledgement_by_message_number() {
+    fn slow_client_delays_the_acknowledgment_by_message_number() {
         let (local, mailboxes, targets) = subscribed(&["t"], 2);
         let mut bundle = LocalBatch::spare();
         for (number, text) in [(5, "a"), (6, "b"), (7, "c"), (8, "d")] {

@@ -121,7 +121,7 @@ pub(crate) struct Undelivered {
 /// A delivery and the number by which a guard for its message is requested.
 pub(crate) type NumberedDelivery = (Delivery, u64);
 
-/// Returns a guard for the message with this number, or `None` if no acknowledgement depends on it.
+/// Returns a guard for the message with this number, or `None` if no acknowledgment depends on it.
 pub(crate) type AckGuardSource<'a> = &'a mut dyn FnMut(u64) -> Option<AckGuard>;
 
 /// The queue of one connection.
@@ -211,7 +211,7 @@ impl Mailbox {
     /// Queues one publisher's live messages, unless the client is gone. `allowed_by` is the policy version that
     /// authorized them.
     ///
-    /// If some exceed the limits, the last of those holds a guard for the first until it is taken. Acknowledgements
+    /// If some exceed the limits, the last of those holds a guard for the first until it is taken. Acknowledgments
     /// are sent in order, so that one guard delays them all.
     pub(crate) fn push(
         &self,

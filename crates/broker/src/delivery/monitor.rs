@@ -94,13 +94,13 @@ impl ConnectionMonitor<'_> {
         self.tracer.record(self.observe(Step::Published, message).path(path))
     }
 
-    /// Traces a message that was sent. Returns whether a trace selected it, and so wants its acknowledgement too.
+    /// Traces a message that was sent. Returns whether a trace selected it, and so wants its acknowledgment too.
     #[must_use]
     pub fn sent(&self, message: &Message, packet_id: Option<PacketId>) -> bool {
         self.tracer.record(self.observe(Step::Sent, message).packet_id(packet_id))
     }
 
-    /// Traces the client's acknowledgement of a message.
+    /// Traces the client's acknowledgment of a message.
     pub fn acknowledged(&self, message: &Message, packet_id: PacketId) {
         self.tracer.record(self.observe(Step::Acknowledged, message).packet_id(Some(packet_id)));
     }

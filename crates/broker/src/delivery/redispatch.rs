@@ -1,7 +1,7 @@
 //! The redispatch queue: messages of shared subscriptions whose local members have left, waiting to go to other
 //! members.
 //!
-//! Nothing is dropped, because the publisher may already have its acknowledgement. Messages from a closing client, or
+//! Nothing is dropped, because the publisher may already have its acknowledgment. Messages from a closing client, or
 //! returned by another node, wait for capacity. All others were being delivered, so they are bounded by what publishers
 //! may have in flight. Start at [`RedispatchQueue::next`].
 
@@ -25,7 +25,7 @@ const MAX_QUEUED: usize = 1_024;
 pub(crate) struct Redispatch {
     pub(crate) message: Arc<Message>,
     pub(crate) group: TopicFilter,
-    /// Held until the message is accepted elsewhere. `None` if no acknowledgement depends on it.
+    /// Held until the message is accepted elsewhere. `None` if no acknowledgment depends on it.
     pub(crate) ack_guard: Option<AckGuard>,
 }
 

@@ -1,11 +1,11 @@
-//! The owner's side of a persistent session. It reads the session's queue, and submits the client's acknowledgements
+//! The owner's side of a persistent session. It reads the session's queue, and submits the client's acknowledgments
 //! and QoS 2 publishes to its shard.
 //!
 //! All lasting state is in the shard. The state here may be lost at any time, because the next owner starts from the
 //! shard again. QoS 0 messages go through the mailbox while the client is connected, unless the subscription queues them
 //! too. Start at [`Durable::take`].
 
-mod acknowledgements;
+mod acknowledgments;
 mod inbound;
 mod inflight;
 mod owner;
@@ -25,7 +25,7 @@ use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Resumed;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
 
-use self::acknowledgements::{Acknowledgements, Ending, MAX_UNCOMMITTED};
+use self::acknowledgments::{Acknowledgments, Ending, MAX_UNCOMMITTED};
 use self::inbound::Inbound;
 pub(crate) use self::inflight::packet_id_of;
 use self::inflight::{Awaited, InflightPositions};
@@ -81,7 +81,7 @@ pub(crate) struct Durable {
     maybe_sent: u64,
     window: Option<SendWindow>,
     inflight: InflightPositions,
-    acknowledgements: Acknowledgements,
+    acknowledgments: Acknowledgments,
     inbound: Inbound,
     /// QoS 2 messages that wait for disk space, if there are any.
     space_wait: Option<Box<SpaceWait>>,
@@ -124,7 +124,7 @@ impl Durable {
             maybe_sent: resumed.maybe_sent,
             window: None,
             inflight,
-            acknowledgements: Acknowledgements::new(is_connector(client_id), limits),
+            acknowledgments: Acknowledgments::new(is_connector(client_id), limits),
             inbound: Inbound::default(),
             space_wait: None,
             reassignments: None,
@@ -138,7 +138,7 @@ impl Durable {
         Self { window, ..self }
     }
 
-    /// Takes up to `max` messages from the queue in order, or fewer while many acknowledgements are uncommitted. A
+    /// Takes up to `max` messages from the queue in order, or fewer while many acknowledgments are uncommitted. A
     /// message that the client may not receive counts as completed. If `may_receive` returns `None`, there is no decision
     /// yet or the client may not be connected at all, and the messages stay queued. Its second argument is the messages that follow.
     pub(crate) fn take(
@@ -150,7 +150,7 @@ impl Durable {
         if self.reassignments.as_ref().is_some_and(|reassignments| reassignments.is_pending()) {
             return;
         }
-        let max = max.min(self.acknowledgements.capacity());
+        let max = max.min(self.acknowledgments.capacity());
         let mut batch = std::mem::take(&mut self.batch);
         self.reader.read(self.taken, max, &mut batch);
         let mut now = None;
@@ -173,14 +173,14 @@ impl Durable {
             }
             let position = queued.position;
             let is_qos2 = queued.qos == QoS::ExactlyOnce;
-            self.acknowledgements.record_size(content_size(&queued.message));
+            self.acknowledgments.record_size(content_size(&queued.message));
             let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
             let delivery = self.delivery(queued, now_ms, now);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
             let Some(allowed) = topic.map_or(Some(false), |topic| may_receive(topic, rest.as_slice())) else {
                 break;
             };
-            if allowed && topic.is_some_and(|topic| self.acknowledgements.would_overtake(topic)) {
+            if allowed && topic.is_some_and(|topic| self.acknowledgments.would_overtake(topic)) {
                 break;
             }
             self.taken = position;
@@ -195,7 +195,7 @@ impl Durable {
                 unsent => {
                     self.done(position, Stage::Unsent);
                     if let Some(withheld) = unsent {
-                        self.acknowledgements.withheld(withheld.message.topic().clone());
+                        self.acknowledgments.withheld(withheld.message.topic().clone());
                     }
                     // Wake the connection, which would otherwise take the short batch to mean that the queue is empty.
                     self.owner.notifier.notify();
@@ -206,10 +206,10 @@ impl Durable {
         self.batch = batch;
     }
 
-    /// Returns whether another message would exceed the window. The client's acknowledgements and their commits free it,
+    /// Returns whether another message would exceed the window. The client's acknowledgments and their commits free it,
     /// and wake the connection.
     fn is_window_full(&self) -> bool {
-        let unfinished = self.inflight.len() + self.acknowledgements.uncommitted();
+        let unfinished = self.inflight.len() + self.acknowledgments.uncommitted();
         self.window.is_some_and(|window| unfinished >= window.unfinished().into())
     }
 
@@ -269,7 +269,7 @@ impl Durable {
         match stage {
             Stage::Received => {
                 self.inflight.received(position);
-                self.acknowledgements.received(packet_id, position);
+                self.acknowledgments.received(packet_id, position);
             }
             Stage::Done | Stage::Unsent => self.done(position, stage),
         }
@@ -294,7 +294,7 @@ impl Durable {
             Some(Awaited::Receipt) => Ending::Unreceived,
             _ => Ending::Normal,
         };
-        self.acknowledgements.done(position, ending);
+        self.acknowledgments.done(position, ending);
         if std::mem::take(&mut self.waits_for_packet_id) {
             self.owner.notifier.notify();
         }
@@ -302,17 +302,17 @@ impl Durable {
 
     /// Returns the next packet ID whose PUBREC is committed, so that PUBREL may be sent.
     pub(crate) fn next_received(&mut self) -> Option<PacketId> {
-        self.acknowledgements.flush(&self.owner);
-        self.acknowledgements.next_received()
+        self.acknowledgments.flush(&self.owner);
+        self.acknowledgments.next_received()
     }
 
     pub(crate) fn has_withdrawn(&self) -> bool {
-        self.acknowledgements.has_withdrawn()
+        self.acknowledgments.has_withdrawn()
     }
 
     /// See [`Attachment::next_withdrawn`](crate::Attachment::next_withdrawn).
     pub(crate) fn next_withdrawn(&mut self) -> Option<PacketId> {
-        self.acknowledgements.next_withdrawn()
+        self.acknowledgments.next_withdrawn()
     }
 
     /// Accepts a QoS 2 message from the client, or the reason for which it was rejected.
@@ -373,13 +373,13 @@ impl Durable {
     /// Flushes pending commands, and returns whether all were submitted.
     pub(crate) fn try_flush(&mut self) -> bool {
         self.inbound.flush(&self.owner);
-        self.acknowledgements.flush(&self.owner);
+        self.acknowledgments.flush(&self.owner);
         !self.is_blocked()
     }
 
     /// Returns whether commands are waiting for the shard's proposal queue; see [`wait_capacity`](Self::wait_capacity).
     pub(crate) fn is_blocked(&self) -> bool {
-        self.inbound.is_blocked() || self.acknowledgements.is_blocked()
+        self.inbound.is_blocked() || self.acknowledgments.is_blocked()
     }
 
     /// Waits until blocked work may proceed, or forever if nothing is blocked. Cancel safe.
@@ -393,10 +393,10 @@ impl Durable {
         }
     }
 
-    /// Submits pending acknowledgements where possible, and returns the highest position that the client may have been
+    /// Submits pending acknowledgments where possible, and returns the highest position that the client may have been
     /// sent.
     pub(crate) fn finish(&mut self) -> u64 {
-        self.acknowledgements.flush(&self.owner);
+        self.acknowledgments.flush(&self.owner);
         self.taken.max(self.maybe_sent)
     }
 }

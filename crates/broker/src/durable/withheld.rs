@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use zwerm_wire::TopicName;
 
-/// The withheld topics of one session. They are bounded by the limit on uncommitted acknowledgements.
+/// The withheld topics of one session. They are bounded by the limit on uncommitted acknowledgments.
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
     /// The number of committed completions.

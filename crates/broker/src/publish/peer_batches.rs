@@ -24,7 +24,7 @@ thread_local! {
 struct NodeBatch {
     node: NodeId,
     run: ForwardRun,
-    /// The acknowledgement watermark of the batch, or `None` for QoS 0.
+    /// The acknowledgment watermark of the batch, or `None` for QoS 0.
     watermark: Option<AckWatermark>,
     /// Whether a message was pushed individually, so that the lane must be woken.
     is_pushed: bool,
@@ -160,7 +160,7 @@ impl PeerBatches {
         Some(position)
     }
 
-    /// Adds a message for the non-shared subscribers of other nodes, and sets `position` if it needs an acknowledgement.
+    /// Adds a message for the non-shared subscribers of other nodes, and sets `position` if it needs an acknowledgment.
     /// Returns false if it must be sent individually, for example because several nodes acknowledge it and share one
     /// encoding.
     pub(super) fn add_plain(

@@ -6,7 +6,7 @@
 //! and UNSUBSCRIBE are ordered among the messages.
 //!
 //! Nothing is routed while this node's routes may be incomplete, as when it is rejoining or was declared down.
-//! Acknowledgements are released in publish order, and only while this node holds its lease as the incarnation that
+//! Acknowledgments are released in publish order, and only while this node holds its lease as the incarnation that
 //! routed the messages. A pipeline is bound to one incarnation: messages routed by an older one may have missed
 //! subscribers, so they are resent elsewhere, and must not arrive after later ones (P9).
 //!
@@ -64,7 +64,7 @@ const MAX_PENDING: usize = 1_024;
 
 #[derive(Debug)]
 struct Pending<T> {
-    /// Identifies the acknowledgement. `None` for QoS 0.
+    /// Identifies the acknowledgment. `None` for QoS 0.
     token: Option<T>,
     stage: Stage,
     /// Boxed because the messages of clients have none.
@@ -99,7 +99,7 @@ impl<T> Pending<T> {
     }
 }
 
-/// The pending messages of one publisher. `T` is the token that identifies a message in its acknowledgement.
+/// The pending messages of one publisher. `T` is the token that identifies a message in its acknowledgment.
 #[derive(Debug)]
 pub(crate) struct Pipeline<T> {
     local: Arc<LocalSessions>,
@@ -423,8 +423,8 @@ impl<T> Pipeline<T> {
         turn
     }
 
-    /// Withholds the acknowledgements of later messages until the guard is dropped. They are routed as usual.
-    pub(crate) fn delay_acknowledgements(&mut self) -> AckGuard {
+    /// Withholds the acknowledgments of later messages until the guard is dropped. They are routed as usual.
+    pub(crate) fn delay_acknowledgments(&mut self) -> AckGuard {
         let ack_waiter = AckWaiter::new(self.notifier.clone());
         let ack_guard = ack_waiter.guard();
         let routed = Routed { ack_waiter: Some(ack_waiter), ..Routed::done(ReasonCode::Success) };
@@ -469,7 +469,7 @@ impl<T> Pipeline<T> {
         }
     }
 
-    /// Returns whether all admitted messages are routed and flushed, so that only acknowledgements remain.
+    /// Returns whether all admitted messages are routed and flushed, so that only acknowledgments remain.
     pub(crate) fn is_flushed(&self) -> bool {
         self.routed == self.pending.len() && self.batches_are_empty()
     }
@@ -552,7 +552,7 @@ impl<T> Pipeline<T> {
         routing.is_some_and(|routing| self.incarnation.is_none_or(|own| own == routing))
     }
 
-    /// Calls `each` for the acknowledgements that are due, in order. The lease is checked once for all of them, so they
+    /// Calls `each` for the acknowledgments that are due, in order. The lease is checked once for all of them, so they
     /// must be sent before any wait.
     pub(crate) fn take_accepted(&mut self, mut each: impl FnMut(T, ReasonCode)) {
         self.advance();
@@ -577,7 +577,7 @@ impl<T> Pipeline<T> {
         self.peer_batches.flush_all(&self.cluster.lanes);
     }
 
-    /// Flushes the local batch to the mailboxes. A slow subscriber takes a guard, which delays the acknowledgement.
+    /// Flushes the local batch to the mailboxes. A slow subscriber takes a guard, which delays the acknowledgment.
     fn flush_local(&mut self) {
         let Some(local_batch) = self.local_batch.take() else { return };
         let Self { local, pending, first, held, notifier, .. } = self;

@@ -10,7 +10,7 @@ use crate::delivery::{Resolver, Subscriptions};
 use crate::message::{Delayed, Message};
 
 /// The bytes of one publisher that may wait for disk space or the lease before its connection is no longer read. Until
-/// then its acknowledgements and pings are read, so a client that publishes can still drain the queue that fills the disk.
+/// then its acknowledgments and pings are read, so a client that publishes can still drain the queue that fills the disk.
 pub(crate) const MAX_WAITING_BYTES: usize = 1 << 20;
 
 /// What happens to the messages of a publisher when they need a full shard.
@@ -18,7 +18,7 @@ pub(crate) const MAX_WAITING_BYTES: usize = 1 << 20;
 pub(crate) enum WhenFull {
     /// They are stored anyway, because they were accepted earlier. This applies to outboxes.
     Store,
-    /// They wait, because the protocol has no negative acknowledgement.
+    /// They wait, because the protocol has no negative acknowledgment.
     Wait,
     /// They are rejected with Quota exceeded (0x97).
     Reject,
@@ -45,7 +45,7 @@ impl WhenFull {
         if is_resent && self == Self::Reject { Self::Wait } else { self }
     }
 
-    /// Decides on a message that needs this shard. `is_acknowledged` is true if its publisher gets an acknowledgement.
+    /// Decides on a message that needs this shard. `is_acknowledged` is true if its publisher gets an acknowledgment.
     pub(super) fn deny(
         self,
         cluster: &Cluster,

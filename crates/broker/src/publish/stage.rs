@@ -53,7 +53,7 @@ pub(super) struct Stalled {
     pub(super) routed: Routed,
 }
 
-/// The acknowledgements that a dispatched message waits for.
+/// The acknowledgments that a dispatched message waits for.
 #[derive(Debug)]
 pub(super) struct Routed {
     pub(super) ack_waiter: Option<AckWaiter>,
@@ -103,7 +103,7 @@ impl Stage {
         matches!(self, Self::Routed(routed) if routed.is_complete())
     }
 
-    /// Returns a guard with which a slow subscriber delays the acknowledgement, or `None` if the message is not
+    /// Returns a guard with which a slow subscriber delays the acknowledgment, or `None` if the message is not
     /// routed.
     pub(super) fn ack_guard(&mut self, notifier: &Notifier) -> Option<AckGuard> {
         let routed = match self {

@@ -370,7 +370,7 @@ impl Replay {
         if let Poll::Ready(queued) = poll!(&mut queued) {
             return queued;
         }
-        // The mailbox is full. Release the barrier, because the client's acknowledgements may be stuck behind its
+        // The mailbox is full. Release the barrier, because the client's acknowledgments may be stuck behind its
         // publishes.
         self.barrier = None;
         queued.await

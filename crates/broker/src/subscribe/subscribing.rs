@@ -185,7 +185,7 @@ impl Subscribing {
         let slot = match Arc::clone(&self.replays).try_acquire_owned() {
             Ok(slot) => Ok(slot),
             Err(_) => {
-                // Release the barrier. The older replay waits for acknowledgements, which may be stuck behind the
+                // Release the barrier. The older replay waits for acknowledgments, which may be stuck behind the
                 // client's publishes.
                 budget.release_barrier();
                 self.replays.acquire_owned().await

@@ -147,7 +147,7 @@ async fn full_lane_pauses_the_publisher_until_it_has_capacity() {
     let mut slow = world.client(2, "slow").await;
     slow.subscribe(vec![sub_filter("t", QoS::AtLeastOnce)], 0).await;
     let mut publisher = world.client(1, "publisher").await;
-    // Fill the subscriber's queue first. The receiver then withholds all acknowledgements, so a full lane stays full.
+    // Fill the subscriber's queue first. The receiver then withholds all acknowledgments, so a full lane stays full.
     let mut sent: u16 = 0;
     while sent < 30 {
         publisher.publish_accepted(publish("t", &sent.to_string(), QoS::AtLeastOnce, sent + 1)).await;

@@ -168,11 +168,11 @@ impl Client {
         }
     }
 
-    /// Publishes and waits for the acknowledgement.
+    /// Publishes and waits for the acknowledgment.
     pub async fn publish_accepted(&mut self, publish: Publish) -> ReasonCode {
         let before = self.accepted.len();
         assert_eq!(self.publish(publish), Admission::Ready);
-        self.until("an acknowledgement", |client| client.accepted.len() > before).await;
+        self.until("an acknowledgment", |client| client.accepted.len() > before).await;
         self.accepted.last().unwrap().reason
     }
 
@@ -217,18 +217,18 @@ impl Client {
         assert_eq!(self.await_reply("an UNSUBACK", unsubscribed).await, [ReasonCode::Success]);
     }
 
-    /// Collects acknowledgements, but no deliveries.
+    /// Collects acknowledgments, but no deliveries.
     pub fn take_accepted(&mut self) {
         self.attachment.take_accepted(&mut self.accepted);
     }
 
-    /// Collects all pending deliveries and acknowledgements.
+    /// Collects all pending deliveries and acknowledgments.
     pub fn take(&mut self) {
         self.attachment.take(usize::MAX, &mut self.taken);
         self.take_accepted();
     }
 
-    /// Collects deliveries and acknowledgements until the condition is true. Only the attachment wakes it, so a lost
+    /// Collects deliveries and acknowledgments until the condition is true. Only the attachment wakes it, so a lost
     /// wake-up fails the test.
     pub async fn until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let finished = tokio::time::timeout(DEADLINE, async {

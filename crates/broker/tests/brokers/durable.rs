@@ -72,7 +72,7 @@ async fn unacked_messages_are_redelivered_with_dup_and_the_same_packet_id() {
     subscriber.payloads(10).await;
     let sent = ids(&subscriber.taken);
     subscriber.acknowledge(4);
-    until("the acknowledgements are committed", || {
+    until("the acknowledgments are committed", || {
         world.cluster(1).replicas.all().values().map(|view| view.state().queued_messages()).sum::<u64>() == 6
     })
     .await;
@@ -103,7 +103,7 @@ async fn redelivery_after_owner_failure_is_bounded() {
     publisher.until("all are acknowledged", |client| client.accepted.len() == 900).await;
 
     let mut subscriber = world.durable(1, "s").await;
-    // From now on the client's acknowledgements cannot be committed, but node 1 keeps delivering until its lease
+    // From now on the client's acknowledgments cannot be committed, but node 1 keeps delivering until its lease
     // expires.
     world.isolate(1);
     while world.cluster(1).lease.is_valid() {

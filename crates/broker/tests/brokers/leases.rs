@@ -82,7 +82,7 @@ async fn partitioned_peer_delays_acks_until_it_is_declared_down() {
     let mut publisher = world.client(1, "publisher").await;
     world.isolate(3);
     publisher.offer(publish("t", "x", QoS::AtLeastOnce, 1));
-    publisher.until("the acknowledgement", |client| !client.accepted.is_empty()).await;
+    publisher.until("the acknowledgment", |client| !client.accepted.is_empty()).await;
     assert!(
         world.cluster(1).lanes.get(3).is_none(),
         "acknowledged before the subscriber's node was declared down"

@@ -6,7 +6,7 @@ use zwerm_wire::{Publish, QoS};
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 use zwerm_fixture::until;
 
-/// Publishes two messages with QoS 0, and then one with QoS 1, whose acknowledgement shows that all three are queued.
+/// Publishes two messages with QoS 0, and then one with QoS 1, whose acknowledgment shows that all three are queued.
 async fn publish_three(publisher: &mut Client) {
     publisher.offer(publish("t", "a", QoS::AtMostOnce, 0));
     publisher.offer(publish("t", "b", QoS::AtMostOnce, 0));

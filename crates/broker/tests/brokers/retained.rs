@@ -23,7 +23,7 @@ async fn first(client: &mut Client, filter: &str) -> (String, bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_right_after_the_acknowledgement_gets_the_value_on_any_node() {
+async fn a_subscription_right_after_the_acknowledgment_gets_the_value_on_any_node() {
     let world = Brokers::formed(Config::default()).await;
     let mut publisher = world.client(1, "publisher").await;
     for round in 0..60 {

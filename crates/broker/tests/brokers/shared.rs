@@ -82,7 +82,7 @@ async fn inflight_message_is_redispatched_when_the_members_node_fails() {
     let mut publisher = world.client(1, "p").await;
     world.isolate(3);
     publisher.offer(publish("t", "x", QoS::AtLeastOnce, 1));
-    publisher.until("the acknowledgement", |client| !client.accepted.is_empty()).await;
+    publisher.until("the acknowledgment", |client| !client.accepted.is_empty()).await;
     let mut offline = world.durable(2, "away").await;
     assert_eq!(offline.payloads(1).await, ["x"]);
     world.rejoin(3);

@@ -62,7 +62,7 @@ async fn exchange(publisher: &mut Client, subscriber: &mut Client, topic: &str) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledgements_share_the_next_commit_and_no_delivery_waits_for_a_notification() {
+async fn acknowledgments_share_the_next_commit_and_no_delivery_waits_for_a_notification() {
     let (world, _) = start(&Config::default()).await;
     // The session is at its shard's leader once, and at each follower.
     for node in 1..=3 {
@@ -77,14 +77,14 @@ async fn acknowledgements_share_the_next_commit_and_no_delivery_waits_for_a_noti
         }
         assert_eq!(batches() - before, 20);
         sleep(Duration::from_millis(100)).await;
-        assert_eq!(batches() - before, 21, "the last acknowledgement is committed by itself");
+        assert_eq!(batches() - before, 21, "the last acknowledgment is committed by itself");
         subscriber.disconnect().await;
     }
     world.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn deferred_acknowledgements_do_not_fill_a_small_queue() {
+async fn deferred_acknowledgments_do_not_fill_a_small_queue() {
     for (messages, bytes) in [(3, 0), (0, 20)] {
         let session_queue = SessionQueue { messages, bytes, full: QueueFull::DropNewest };
         let (world, _) = start(&Config { session_queue, ..Config::default() }).await;
@@ -99,7 +99,7 @@ async fn deferred_acknowledgements_do_not_fill_a_small_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_as_large_as_the_queue_fits_after_an_acknowledgement() {
+async fn a_burst_as_large_as_the_queue_fits_after_an_acknowledgment() {
     let session_queue = SessionQueue { messages: 100, bytes: 0, full: QueueFull::DropNewest };
     let (world, _) = start(&Config { session_queue, ..Config::default() }).await;
     let mut subscriber = subscribed(&world, 1, "lamp").await;
@@ -115,7 +115,7 @@ async fn a_burst_as_large_as_the_queue_fits_after_an_acknowledgement() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fleet_shares_syncs_and_does_not_delay_a_publisher_that_waits_for_each_acknowledgement() {
+async fn a_fleet_shares_syncs_and_does_not_delay_a_publisher_that_waits_for_each_acknowledgment() {
     const DEVICES: u64 = 600;
     let (world, syncs) = start(&Config::default()).await;
     let connect = async |number| world.client(number % 3 + 1, &format!("device-{number}")).await;

@@ -12,13 +12,13 @@ use zwerm_wire::{QoS, TopicFilter, TopicName};
 use crate::recorder::{App, Recorded as _};
 use zwerm_fixture::{World, until};
 
-/// Forwards one QoS 1 message and returns the waiter for its acknowledgement.
+/// Forwards one QoS 1 message and returns the waiter for its acknowledgment.
 pub fn forward(world: &World<App>, from: NodeId, to: NodeId, payload: &str) -> AckWaiter {
     forward_with(world, from, to, payload, QoS::AtLeastOnce, Vec::new())
 }
 
 /// Forwards one message to the given shared subscriptions, or to plain subscriptions if `groups` is empty. Returns the
-/// waiter for its acknowledgement.
+/// waiter for its acknowledgment.
 fn forward_with(
     world: &World<App>,
     from: NodeId,
@@ -99,7 +99,7 @@ async fn lane_to_a_partitioned_peer_is_released_when_it_is_down_and_reset_on_rej
     let before = receiver.own.incarnation();
     world.isolate(3);
     let lost = forward(&world, 1, 3, "lost");
-    until("the acknowledgement is released", || lost.is_complete()).await;
+    until("the acknowledgment is released", || lost.is_complete()).await;
     assert!(world.cluster(1).lanes.get(3).is_none(), "released while the peer is still up");
 
     world.rejoin(3);
@@ -155,7 +155,7 @@ async fn in_doubt_qos_2_is_not_redispatched_after_the_peer_crashes() {
     let taken = forward_shared_qos2(&world, 3, "taken");
     until("the message arrives", || world.recorder(3).payloads() == ["taken"]).await;
     world.kill(3).await;
-    until("the acknowledgement is released", || taken.is_complete()).await;
+    until("the acknowledgment is released", || taken.is_complete()).await;
     assert!(!taken.has_failed());
     world.start(3).await;
     until("the in-doubt delivery is dropped", || world.cluster(1).in_doubt.counts() == (0, 1)).await;

@@ -150,7 +150,7 @@ pub async fn acknowledge(world: &Cluster, node: NodeId, epoch: u64, done: Vec<u6
     let waiter = AckWaiter::new(Notifier::new());
     let acknowledge = || Acknowledge { client_id: CLIENT.to_owned(), epoch, done, received: Vec::new() };
     world.cluster(node).shards.acknowledge(shard(world), acknowledge, || Some(waiter.guard())).unwrap();
-    until("the result of the acknowledgement", || waiter.is_complete()).await;
+    until("the result of the acknowledgment", || waiter.is_complete()).await;
     waiter
 }
 
@@ -348,7 +348,7 @@ async fn acknowledged_messages_are_deleted_from_every_disk() {
     let positions: Vec<u64> = taken.iter().map(|queued| queued.position).collect();
     assert_eq!(acknowledge(&world, 1, epoch, positions[..99].to_vec()).await.refusal(), None);
     let queued_here = || world.cluster(1).replicas.get(shard(&world)).unwrap().state().queued_messages();
-    until("the local replica has applied the acknowledgement", || queued_here() == 1).await;
+    until("the local replica has applied the acknowledgment", || queued_here() == 1).await;
     let last = take(&world, 1, epoch, 1).await;
     assert_eq!(last[0].message.payload, payload(99));
     assert_eq!(acknowledge(&world, 1, epoch, positions[99..].to_vec()).await.refusal(), None);

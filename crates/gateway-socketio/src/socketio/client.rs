@@ -41,7 +41,7 @@ pub(crate) enum Wakeup {
     Changed(ChangeResult),
     /// A back end's command has changed a socket's rooms.
     CommandApplied(ChangeResult),
-    /// The acknowledgement for a socket's event.
+    /// The acknowledgment for a socket's event.
     Answer {
         socket: ByteString,
         number: u64,

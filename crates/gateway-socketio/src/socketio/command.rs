@@ -32,7 +32,7 @@ pub(super) type PendingChange = BoxFuture<'static, ChangeResult>;
 pub(super) enum Outcome {
     /// The command is complete.
     Done,
-    /// The client gets its acknowledgement when the broker has accepted the message.
+    /// The client gets its acknowledgment when the broker has accepted the message.
     Accepted,
     /// The command completes when this subscription change does.
     Pending(PendingChange),
@@ -63,7 +63,7 @@ pub(super) fn error_text(reason: ReasonCode) -> String {
     }
 }
 
-/// Subscribes. The event with the acknowledgement ID `answer` is acknowledged on completion.
+/// Subscribes. The event with the acknowledgment ID `answer` is acknowledged on completion.
 pub(super) fn subscribe(
     socket: &mut Socket,
     filters: Vec<SubscribeFilter>,
@@ -76,7 +76,7 @@ pub(super) fn subscribe(
     Box::pin(async move { ChangeResult { socket, change, answer, reason: reason.await } })
 }
 
-/// Unsubscribes. The event with the acknowledgement ID `answer` is acknowledged on completion.
+/// Unsubscribes. The event with the acknowledgment ID `answer` is acknowledged on completion.
 pub(super) fn unsubscribe(
     socket: &mut Socket,
     filters: Vec<TopicFilter>,
@@ -152,7 +152,7 @@ impl ChangeResult {
         !self.reason.is_error()
     }
 
-    /// Applies the change to the socket and notifies back ends. Returns the acknowledgement ID and the reply for the
+    /// Applies the change to the socket and notifies back ends. Returns the acknowledgment ID and the reply for the
     /// client.
     pub(super) fn apply(self, socket: &mut Socket, now: Instant) -> (Option<u64>, String) {
         let reply = super::socket::ack_json(self.reason);

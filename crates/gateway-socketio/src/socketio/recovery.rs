@@ -1,7 +1,7 @@
 //! Connection state recovery: a reconnecting client misses no events, because its session is persistent and events stay
 //! queued until they are confirmed.
 //!
-//! Socket.IO has no delivery acknowledgements, but a pong proves that everything sent before its ping has arrived.
+//! Socket.IO has no delivery acknowledgments, but a pong proves that everything sent before its ping has arrived.
 //! Clients also remember the last argument of the last event as their offset, and send it when they reconnect. Start at
 //! [`Recovery`].
 

@@ -26,7 +26,7 @@ use super::confirmation::{Confirmation, Outcome};
 use super::directory::{FetchTimeout, SocketDirectory, SocketSelector, listing};
 use super::publish::{SocketPublish, arguments_of};
 
-/// How long to wait for the sockets' acknowledgements if a request sets no timeout.
+/// How long to wait for the sockets' acknowledgments if a request sets no timeout.
 const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed request and its reply address.
@@ -161,7 +161,7 @@ impl ApiRequest {
         })
     }
 
-    /// Returns the result of a `fetch`, or emits to the sockets and collects their acknowledgements. The ordering
+    /// Returns the result of a `fetch`, or emits to the sockets and collects their acknowledgments. The ordering
     /// barrier is released once the events are routed.
     async fn fetch_or_emit(
         &self,

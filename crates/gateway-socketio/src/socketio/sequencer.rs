@@ -166,7 +166,7 @@ impl Sequencer {
         let earlier = self.outcomes(|earlier| earlier.rooms.iter().any(selects_by));
         let pause = attachment.pause();
         publish_all(messages, attachment, now);
-        let acknowledgements = attachment.delay_acknowledgements();
+        let acknowledgments = attachment.delay_acknowledgments();
         let Sockets { broker, directory } = self.sockets.clone();
         let outcome = async move {
             let watched = async {
@@ -176,7 +176,7 @@ impl Sequencer {
             let (barrier, confirmation) = tokio::join!(pause, watched);
             drop(barrier);
             let outcome = confirmation.finish(&broker).await;
-            drop(acknowledgements);
+            drop(acknowledgments);
             outcome
         };
         let outcome = outcome.boxed().shared();

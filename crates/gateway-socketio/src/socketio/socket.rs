@@ -27,7 +27,7 @@ use super::publish::{EXCEPT, SocketPublish, arguments_of};
 use super::recovery::Recovery;
 use crate::engineio::HandshakeInfo;
 
-/// The maximum number of pending acknowledgements in each direction. Beyond it, the oldest is dropped.
+/// The maximum number of pending acknowledgments in each direction. Beyond it, the oldest is dropped.
 const MAX_PENDING_ACKS: usize = 1_024;
 
 /// The number of events not yet accepted by the broker at which reading pauses.
@@ -42,7 +42,7 @@ const MOVE_GRACE: Duration = Duration::from_secs(2);
 /// Deliveries taken at once.
 const BATCH: usize = 64;
 
-/// How to acknowledge a client's event, by acknowledgement ID, once the broker has a result for its message.
+/// How to acknowledge a client's event, by acknowledgment ID, once the broker has a result for its message.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum AckMode {
     /// Call the callback with the success or error.
@@ -58,7 +58,7 @@ impl AckMode {
     }
 }
 
-/// The reply address for an acknowledgement that the client owes.
+/// The reply address for an acknowledgment that the client owes.
 pub(super) struct PendingAck {
     number: u64,
     topic: TopicName,
@@ -116,7 +116,7 @@ impl LeaveReason {
 enum Inbound {
     /// The message is ignored.
     Ignored,
-    /// The acknowledgement for the client's event with this ID.
+    /// The acknowledgment for the client's event with this ID.
     Answer(u64, Arguments),
     /// A back end's command for the socket.
     Command(Event),
@@ -168,7 +168,7 @@ pub(crate) struct Socket {
     /// The command in progress. Nothing is delivered meanwhile, so that later events find the socket in its new rooms.
     running: Option<RunningCommand>,
     announcement: Option<Box<Announcement>>,
-    /// The IDs of the client's events that await an acknowledgement.
+    /// The IDs of the client's events that await an acknowledgment.
     pub(super) awaited: VecDeque<u64>,
     pub(super) pending_acks: VecDeque<PendingAck>,
     next_ack_id: u64,
@@ -309,7 +309,7 @@ impl Socket {
     pub(super) fn finish_command(&mut self, is_applied: bool) {
         let Some(RunningCommand { packet_id, id }) = self.running.take() else { return };
         self.done(packet_id);
-        // This hands the acknowledgement to the shard ahead of the next command, so that the two are never replayed together.
+        // This hands the acknowledgment to the shard ahead of the next command, so that the two are never replayed together.
         while self.attachment.next_received().is_some() {}
         if let Some((registration, id)) = self.registration.as_ref().zip(id) {
             registration.finished(id, is_applied);
@@ -364,7 +364,7 @@ impl Socket {
         self.submit(message, None, now);
     }
 
-    /// Publishes the client's acknowledgement of an event to its Response Topic.
+    /// Publishes the client's acknowledgment of an event to its Response Topic.
     pub(super) fn handle_ack(&mut self, number: u64, arguments: &Arguments, now: Instant) {
         let Some(found) = self.pending_acks.iter().position(|pending| pending.number == number) else {
             return;
@@ -377,7 +377,7 @@ impl Socket {
         self.dialect.messages(text, attachments).for_each(|message| engine.send(message));
     }
 
-    /// Acknowledges a client's event, if it has an acknowledgement ID.
+    /// Acknowledges a client's event, if it has an acknowledgment ID.
     pub(super) fn answer(&self, number: Option<u64>, json: &str, engine: &mut Engine) {
         if let Some(number) = number {
             self.send_packet(packet::ack(&self.namespace, number, &Arguments::one(json)), &[], engine);
@@ -557,7 +557,7 @@ impl Socket {
         }
     }
 
-    /// Allocates an acknowledgement ID if the message has a Response Topic.
+    /// Allocates an acknowledgment ID if the message has a Response Topic.
     fn register_ack(&mut self, properties: &MessageProperties) -> Option<u64> {
         let topic = properties.response_topic.clone()?;
         let number = self.next_ack_id;
@@ -633,7 +633,7 @@ impl Socket {
     }
 }
 
-/// Returns the JSON acknowledgement for a reason code.
+/// Returns the JSON acknowledgment for a reason code.
 pub(super) fn ack_json(reason: ReasonCode) -> String {
     if reason.is_error() {
         format!("{{\"error\":\"{}\"}}", error_text(reason))

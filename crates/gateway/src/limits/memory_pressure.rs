@@ -1,7 +1,7 @@
 //! Backpressure under memory pressure. When memory is low, reading from a publisher pauses briefly after each message.
 //! When it is critical, the pause is longer and new clients are rejected.
 //!
-//! Reading never stops entirely, because acknowledgements from clients free memory. The caller supplies the
+//! Reading never stops entirely, because acknowledgments from clients free memory. The caller supplies the
 //! measurements. Start at [`MemoryPressure::record`].
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 //! writer.
 //!
 //! Each turn does a bounded amount of non-blocking work: inbound packets (`intake`), deliveries (`delivery`),
-//! acknowledgements, and then one write. The loop then waits for an event that allows more progress. It applies
+//! acknowledgments, and then one write. The loop then waits for an event that allows more progress. It applies
 //! backpressure by not reading while there is no capacity for the client's packets or their replies. Start at
 //! [`Connections::serve`].
 

@@ -313,7 +313,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.responses.get_or_insert_default().push(Box::pin(answer));
     }
 
-    /// Passes on the client's acknowledgement of a message from its persistent queue. The broker defers it while the
+    /// Passes on the client's acknowledgment of a message from its persistent queue. The broker defers it while the
     /// node has no lease.
     fn acknowledged(&mut self, packet_id: PacketId, stage: zwerm_session::Stage) {
         let Some(attachment) = &mut self.attachment else { return };
@@ -369,7 +369,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    /// Feeds the session the broker's results for publishes and acknowledgements, each in arrival order.
+    /// Feeds the session the broker's results for publishes and acknowledgments, each in arrival order.
     pub(super) fn take_results(&mut self, now: Instant) {
         let mut accepted = Vec::new();
         if let Some(attachment) = &mut self.attachment {

@@ -45,7 +45,7 @@ impl TracedInFlight {
         self.0.is_empty()
     }
 
-    /// Traces the acknowledgement if the packet is the PUBACK or PUBREC of one of the messages.
+    /// Traces the acknowledgment if the packet is the PUBACK or PUBREC of one of the messages.
     #[cold]
     pub(super) fn handle_ack(&mut self, packet: &Packet, monitor: ConnectionMonitor<'_>) {
         if let Packet::PubAck(ack) | Packet::PubRec(ack) = packet

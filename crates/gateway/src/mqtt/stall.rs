@@ -1,6 +1,6 @@
 //! The state of a connection whose link does not accept all that is written to it.
 //!
-//! Such a client is still read, because its PINGREQ packets and acknowledgements show that it is alive. Writes are retried on a
+//! Such a client is still read, because its PINGREQ packets and acknowledgments show that it is alive. Writes are retried on a
 //! timer, because a write that succeeds shows the same.
 
 use std::time::Duration;

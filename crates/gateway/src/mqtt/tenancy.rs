@@ -16,7 +16,7 @@ use crate::limits::rates::RateLimiter;
 /// The state of a client with a mount point.
 #[derive(Debug, Default)]
 pub(super) struct Mounted {
-    /// The refused packets that await their acknowledgement.
+    /// The refused packets that await their acknowledgment.
     refused: BTreeMap<PacketId, MountError>,
 }
 

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn unrelated_acknowledgement_is_ignored() {
+    fn unrelated_acknowledgment_is_ignored() {
         let mut shares = UnackedShared::default();
         shares.sent(id(7), delivery("a", QoS::AtLeastOnce));
         for other in [

@@ -74,7 +74,7 @@ async fn keep_alive_does_not_expire_while_throttled() {
     client.send_all([large, Packet::PingReq]).await;
     assert!(
         matches!(client.next().await, Packet::PubAck(_)),
-        "a throttled client must still receive acknowledgements"
+        "a throttled client must still receive acknowledgments"
     );
     // The pause is twice as long as the keep-alive timeout.
     assert_eq!(client.next().await, Packet::PingResp);

@@ -31,7 +31,7 @@ use crate::{clients, connectors, events, nodes, queue, subscriptions};
 
 /// The number of matching shared subscriptions whose members are looked up.
 const MAX_GROUPS: usize = 4;
-/// How long a client with messages in flight is watched for an acknowledgement.
+/// How long a client with messages in flight is watched for an acknowledgment.
 const ACK_WATCH: Duration = Duration::from_secs(1);
 /// The incarnation of a node that has never restarted or rejoined.
 const FIRST_INCARNATION: u64 = 1 << 20;

@@ -188,7 +188,7 @@ fn rejected(facts: &Facts) -> Option<Finding> {
     let weight = if facts.publisher.is_some() { Weight::Lost } else { Weight::Likely };
     Some(
         Finding::new(weight, Cause::PublishRejected, summary).remedy(
-            "Correct the cause, and make the publisher check the reason code of each acknowledgement.",
+            "Correct the cause, and make the publisher check the reason code of each acknowledgment.",
         ),
     )
 }

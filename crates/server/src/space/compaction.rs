@@ -1,7 +1,7 @@
 //! Compacts the stores when the volume is almost full.
 //!
 //! The journals normally tolerate a third of garbage, and compact only while they are written to. Near the limit, that would keep
-//! an idle node full after a queue was deleted, and let acknowledgements and reconnects use up the reserve.
+//! an idle node full after a queue was deleted, and let acknowledgments and reconnects use up the reserve.
 
 use zwerm_cluster::Health;
 use zwerm_store::Stores;

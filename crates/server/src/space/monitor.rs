@@ -189,10 +189,10 @@ impl MonitorState {
         let directory = copy.display();
         match &deleted {
             Ok(()) => {
-                tracing::warn!(folder = %directory, "disk space is low; deleted the damaged data from before the last rebuild")
+                tracing::warn!(%directory, "disk space is low; deleted the damaged data from before the last rebuild")
             }
             Err(error) => {
-                tracing::warn!(folder = %directory, %error, "failed to delete the damaged data; delete it to free space")
+                tracing::warn!(%directory, %error, "failed to delete the damaged data; delete it to free space")
             }
         }
         deleted.is_ok()

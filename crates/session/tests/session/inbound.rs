@@ -36,7 +36,7 @@ fn puback_follows_accepted_and_not_before_s3_mqtt_4_3_2_4() {
         let outputs = stage.accepted(7, ReasonCode::Success);
         assert_eq!(outputs, [Output::Send(Packet::PubAck(success(7)))]);
         assert_eq!(stage.session.pending(), 0);
-        assert_eq!(stage.accepted(7, ReasonCode::Success), [], "one acknowledgement per message");
+        assert_eq!(stage.accepted(7, ReasonCode::Success), [], "one acknowledgment per message");
         assert_eq!(stage.packet(qos1(7)).len(), 1, "MQTT-4.3.2-5: the identifier is free again");
     }
 }

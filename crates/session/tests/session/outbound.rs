@@ -1,4 +1,4 @@
-//! Messages to the client: identifiers, window, acknowledgements, aliases.
+//! Messages to the client: identifiers, window, acknowledgments, aliases.
 
 use std::num::NonZeroU16;
 

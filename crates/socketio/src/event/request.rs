@@ -14,7 +14,7 @@ use super::command::CommandError;
 /// The maximum number of rooms in one list.
 const MAX_ROOMS: usize = 256;
 
-/// The maximum acknowledgement timeout, in milliseconds.
+/// The maximum acknowledgment timeout, in milliseconds.
 const MAX_ACK_TIMEOUT_MS: u64 = 60_000;
 
 /// An operation and the sockets that it applies to.

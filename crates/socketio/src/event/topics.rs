@@ -25,7 +25,7 @@ pub struct NamespaceTopics(ByteString);
 pub enum DeliveryKind {
     /// An event with this name.
     Event(String),
-    /// The acknowledgement of the event that the socket sent with this ack ID.
+    /// The acknowledgment of the event that the socket sent with this ack ID.
     Ack(u64),
 }
 
@@ -111,7 +111,7 @@ impl NamespaceTopics {
         TopicFilter::new(format!("{}/to/{}/+", self.0, escaped(room)?)).ok()
     }
 
-    /// Returns the filter for acknowledgements of a socket's events.
+    /// Returns the filter for acknowledgments of a socket's events.
     #[must_use]
     pub fn ack_filter(&self, socket: &str) -> Option<TopicFilter> {
         TopicFilter::new(format!("{}/to/{}/+/+", self.0, escaped(socket)?)).ok()

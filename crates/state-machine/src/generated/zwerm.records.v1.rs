@@ -972,7 +972,7 @@ pub mod shard_command {
         /// Releases a stored QoS 2 message (PUBREL).
         #[prost(message, tag = "12")]
         Complete(super::Complete),
-        /// Records acknowledgements from the client of a persistent session.
+        /// Records acknowledgments from the client of a persistent session.
         #[prost(message, tag = "13")]
         Acknowledge(super::Acknowledge),
         /// Ends the replay of retained messages to a persistent session.
@@ -1404,7 +1404,7 @@ pub struct Complete {
     #[prost(uint32, tag = "3")]
     pub packet_id: u32,
 }
-/// Records a client's acknowledgements. Positions that are no longer in the queue have no effect. Ignored unless the
+/// Records a client's acknowledgments. Positions that are no longer in the queue have no effect. Ignored unless the
 /// epoch is current.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Acknowledge {

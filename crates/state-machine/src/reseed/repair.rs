@@ -67,7 +67,7 @@ impl Shard {
     /// Applies a batch that follows lost log entries.
     ///
     /// The lost entries may have used up epochs and queue positions, so later commands refer to the wrong ones. A command of a
-    /// client is therefore attributed to its current connection. Acknowledgements and removals are skipped because they could
+    /// client is therefore attributed to its current connection. Acknowledgments and removals are skipped because they could
     /// remove a message that was never delivered; a duplicate is better than a loss.
     pub fn apply_batch_after_gap(&mut self, mut batch: ShardBatch) {
         batch.commands.retain(|command| {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_gap_subscriptions_apply_and_acknowledgements_do_not() {
+    fn after_a_gap_subscriptions_apply_and_acknowledgments_do_not() {
         let mut shard = with_session();
         let subscriptions = vec![Subscription { filter: "t".to_owned(), qos: 1, ..Subscription::default() }];
         let client_id = "a".to_owned();

@@ -1,6 +1,6 @@
 //! The load that runs until the power is cut, and the check of what must survive.
 //!
-//! Each publisher sends increasing numbers and waits for each acknowledgement, while a persistent subscriber is
+//! Each publisher sends increasing numbers and waits for each acknowledgment, while a persistent subscriber is
 //! offline. Start at `Load::publish`.
 
 use std::cell::{Cell, RefCell};
@@ -192,7 +192,7 @@ impl PublisherState {
     }
 
     /// Checks that all messages acknowledged since the last read are present and in order. Consumed messages may be
-    /// redelivered, because the subscriber's acknowledgements may have been lost.
+    /// redelivered, because the subscriber's acknowledgments may have been lost.
     fn check_queue(&self, found: &[u64], consumed: &mut u64) -> Result<()> {
         let mut next = *consumed + 1;
         let in_doubt = self.in_doubt.borrow();

@@ -28,7 +28,7 @@ use crate::watchdog;
 
 /// The exit code of a node that fails to write to its disk.
 const WRITE_FAILED: i32 = 1;
-/// The ranges of time until the power is cut, in milliseconds: from the first acknowledgement, or from the start of
+/// The ranges of time until the power is cut, in milliseconds: from the first acknowledgment, or from the start of
 /// the node for a cut during startup.
 const CUT_UNDER_LOAD_MS: std::ops::Range<u64> = 50..1_500;
 const CUT_AT_STARTUP_MS: std::ops::Range<u64> = 0..600;

@@ -27,7 +27,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Publishes the messages with QoS 1, and waits for all acknowledgements.
+    /// Publishes the messages with QoS 1, and waits for all acknowledgments.
     pub(super) async fn publish(self, broker: SocketAddr) -> Result<()> {
         let mut stream = connect(broker, "load-publisher").await?.into_stream();
         let payload = vec![b'x'; self.payload_bytes];

@@ -36,7 +36,7 @@ async fn each_valid_message_is_stored_once_after_a_node_kill_and_a_database_cras
 
     let survivor = cluster.cluster.mqtt(cluster.owner(NAME).await? % 3 + 1);
     let connect = || Client::connect(Options::new(survivor, "sensor'); --", Version::V5));
-    kill_the_node_between_insert_and_acknowledgement(&postgres, &mut cluster, connect().await?).await?;
+    kill_the_node_between_insert_and_acknowledgment(&postgres, &mut cluster, connect().await?).await?;
     let mut client =
         Client::connect_to_any(&cluster.mqtt(), 0, Options::new(survivor, "sensor'); --", Version::V5))
             .await?;
@@ -111,7 +111,7 @@ async fn wait_for_rows(postgres: &Postgres, count: usize) -> Result<()> {
 }
 
 /// The server finishes the insert of the dead node, so the next owner certainly sends rows that are already stored.
-async fn kill_the_node_between_insert_and_acknowledgement(
+async fn kill_the_node_between_insert_and_acknowledgment(
     postgres: &Postgres,
     cluster: &mut ConnectorCluster,
     mut client: Client,

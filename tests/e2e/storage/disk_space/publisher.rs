@@ -44,7 +44,7 @@ impl Publisher {
         Ok(Self { connection: Connection::connect(address, &connect).await?, version, packet_id: 0 })
     }
 
-    /// Sends a PUBLISH without waiting for its acknowledgement.
+    /// Sends a PUBLISH without waiting for its acknowledgment.
     pub(super) async fn send(&mut self, flags: Flags, topic: &str, payload: &[u8]) -> Result<()> {
         self.packet_id = self.packet_id % u16::MAX + 1;
         let Flags { qos, retain, dup } = flags;
@@ -53,9 +53,9 @@ impl Publisher {
     }
 
     /// Waits for the next PUBACK or PUBREC and returns its reason code. A successful QoS 2 exchange is completed.
-    pub(super) async fn acknowledgement(&mut self) -> Result<u8> {
+    pub(super) async fn acknowledgment(&mut self) -> Result<u8> {
         let frame = self.connection.next().await?;
-        ensure!(matches!(frame.first_byte, PUBACK | PUBREC), "expected an acknowledgement, got {frame:x?}");
+        ensure!(matches!(frame.first_byte, PUBACK | PUBREC), "expected an acknowledgment, got {frame:x?}");
         let reason = frame.reason_code()?;
         if frame.first_byte == PUBREC && reason < 0x80 {
             self.connection.release(frame.packet_id()?).await?;
@@ -65,7 +65,7 @@ impl Publisher {
 
     pub(super) async fn publish(&mut self, flags: Flags, topic: &str, payload: &[u8]) -> Result<u8> {
         self.send(flags, topic, payload).await?;
-        self.acknowledgement().await
+        self.acknowledgment().await
     }
 
     /// Checks that the broker still reads this connection and has acknowledged nothing.

@@ -19,7 +19,7 @@ use super::one_shot::clean_connect;
 use crate::net::HostId;
 use crate::rng::Rng;
 
-/// How long the back end waits for an acknowledgement before it reconnects.
+/// How long the back end waits for an acknowledgment before it reconnects.
 const ACK_TIMEOUT_MS: u64 = 12_000;
 /// The time between two attempts to connect.
 const RETRY_MS: u64 = 300;

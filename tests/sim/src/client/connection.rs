@@ -27,7 +27,7 @@ pub(crate) struct Connection {
     decoder: Decoder,
     input: BytesMut,
     output: BytesMut,
-    /// Acknowledgements that the client delays, in order, each with the time at which it is due.
+    /// Acknowledgments that the client delays, in order, each with the time at which it is due.
     delayed_acks: VecDeque<(u64, Packet)>,
     closed: bool,
 }
@@ -97,7 +97,7 @@ impl Connection {
         is_sent
     }
 
-    /// Returns whether no acknowledgements or bytes are waiting to be sent.
+    /// Returns whether no acknowledgments or bytes are waiting to be sent.
     pub(crate) fn is_flushed(&self) -> bool {
         self.delayed_acks.is_empty() && self.output.is_empty()
     }
@@ -142,13 +142,13 @@ impl Connection {
         }
     }
 
-    /// Queues an acknowledgement to be sent at `at_ms`, but not before the ones queued earlier.
+    /// Queues an acknowledgment to be sent at `at_ms`, but not before the ones queued earlier.
     pub(crate) fn send_at(&mut self, at_ms: u64, packet: Packet) {
         let last = self.delayed_acks.back().map_or(0, |(at, _)| *at);
         self.delayed_acks.push_back((at_ms.max(last), packet));
     }
 
-    /// Writes the acknowledgements that are due and all buffered output.
+    /// Writes the acknowledgments that are due and all buffered output.
     pub(crate) fn flush(&mut self, now_ms: u64) {
         while let Some((_, packet)) = self.delayed_acks.pop_front_if(|(at, _)| *at <= now_ms) {
             self.send(&packet);

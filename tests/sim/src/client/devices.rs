@@ -15,7 +15,7 @@ use super::{Client, Environment, plan};
 use crate::net::HostId;
 use crate::rng::Rng;
 
-/// How long a device waits for the acknowledgement of its retained message before it subscribes anyway.
+/// How long a device waits for the acknowledgment of its retained message before it subscribes anyway.
 const PREPARE_TIMEOUT_MS: u64 = 1_000;
 /// The time between a command and its repetition.
 const REPEAT_MS: std::ops::Range<u64> = 10..120;
@@ -37,7 +37,7 @@ pub(crate) struct Device {
 enum Step {
     /// Its client needs to subscribe.
     Idle,
-    /// An operator gets the acknowledgement of this retained message.
+    /// An operator gets the acknowledgment of this retained message.
     Preparing { command: Command, until_ms: u64 },
     /// Its client has all its subscriptions. The topics are those of the filters that it lacked.
     Subscribing(Vec<Arc<str>>),

@@ -1,4 +1,4 @@
-//! Tracks connections that a client closed without waiting for acknowledgements, and records when their packets must
+//! Tracks connections that a client closed without waiting for acknowledgments, and records when their packets must
 //! have taken effect.
 //!
 //! Start at [`EarlyCloses::push`].
@@ -13,7 +13,7 @@ use super::Environment;
 /// How long sent packets may need to take effect on all nodes while no fault is active.
 const EFFECT_MS: u64 = 800;
 
-/// Connections that were closed without waiting for acknowledgements, oldest first.
+/// Connections that were closed without waiting for acknowledgments, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyCloses(VecDeque<(u64, Arc<str>, u32)>);
 

@@ -446,7 +446,7 @@ impl Client {
         }
     }
 
-    /// Sends a few last packets and closes the connection without waiting for their acknowledgements.
+    /// Sends a few last packets and closes the connection without waiting for their acknowledgments.
     fn disconnect_early(&mut self, connection: &mut Connection, now_ms: u64, env: &mut impl Environment) {
         for _ in 0..self.rng.within(0..4) {
             self.publish_at_ms = now_ms;

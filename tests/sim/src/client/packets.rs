@@ -15,11 +15,11 @@ use super::connection::{Connection, Phase};
 use super::session::Outgoing;
 use super::{Behavior, Client, Environment, plan};
 
-/// The delay of a delayed acknowledgement.
+/// The delay of a delayed acknowledgment.
 const ACK_DELAY_MS: std::ops::Range<u64> = 1..400;
 /// The delay before a rejected subscription is retried.
 const RESUBSCRIBE_DELAY_MS: std::ops::Range<u64> = 100..1_000;
-/// The percentage of acknowledgements that are delayed.
+/// The percentage of acknowledgments that are delayed.
 const DELAYED_ACK_PERCENT: u64 = 10;
 
 /// Parses a `connected` or `disconnected` event.

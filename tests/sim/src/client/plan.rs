@@ -136,7 +136,7 @@ pub(crate) enum Behavior {
     Disconnects { every_ms: MsRange, offline_ms: MsRange },
     /// It drops its connection and reconnects later.
     DropsConnection { every_ms: MsRange, offline_ms: MsRange },
-    /// It sends a few packets, disconnects without waiting for their acknowledgements, and reconnects soon.
+    /// It sends a few packets, disconnects without waiting for their acknowledgments, and reconnects soon.
     DisconnectsEarly { every_ms: MsRange, offline_ms: MsRange },
     /// It unsubscribes, and subscribes again.
     Resubscribes { every_ms: MsRange },

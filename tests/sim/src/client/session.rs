@@ -144,7 +144,7 @@ impl Session {
         self.unacknowledged.retain(|outgoing| outgoing.packet_id != Some(packet_id));
     }
 
-    /// Returns whether no packet is waiting for an acknowledgement.
+    /// Returns whether no packet is waiting for an acknowledgment.
     pub(crate) fn is_idle(&self) -> bool {
         self.unacknowledged.is_empty() && self.subscribing.is_empty() && self.unsubscribing.is_empty()
     }

@@ -51,7 +51,7 @@ pub(super) struct Device {
     connection: Connection,
     /// When it sent its CONNECT.
     pub(super) started_ms: u64,
-    /// Whether it has got the last acknowledgement of its join.
+    /// Whether it has got the last acknowledgment of its join.
     pub(super) has_joined: bool,
     /// Whether it has received a message.
     pub(super) has_message: bool,

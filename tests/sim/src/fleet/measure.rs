@@ -26,7 +26,7 @@ const TIMEOUT_MS: u64 = 60_000;
 const SETTLE_MS: u64 = 6_000;
 /// How long the idle traffic is counted. It is a multiple of the heartbeat interval.
 const IDLE_MS: u64 = 2_000;
-/// How long the counting continues after the last join, for the work that follows an acknowledgement.
+/// How long the counting continues after the last join, for the work that follows an acknowledgment.
 const TAIL_MS: u64 = 50;
 /// The interval at which readiness is polled.
 const POLL_INTERVAL_MS: u64 = 100;
@@ -77,7 +77,7 @@ pub(super) struct Measurement {
     pub(super) setup: Setup,
     pub(super) idle_per_second: Work,
     pub(super) per_join: Work,
-    /// The simulated time from CONNECT to the last acknowledgement.
+    /// The simulated time from CONNECT to the last acknowledgment.
     pub(super) join_p50_ms: u64,
     pub(super) join_p99_ms: u64,
     /// The state of the control group on one node, per route.

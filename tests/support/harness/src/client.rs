@@ -335,7 +335,7 @@ impl Client {
     /// Publishes and, for QoS 1 and 2, waits for PUBACK or PUBCOMP.
     ///
     /// # Errors
-    /// Fails if the acknowledgement does not arrive.
+    /// Fails if the acknowledgment does not arrive.
     pub async fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> Result<()> {
         match &self.inner {
             Inner::V311(client) => client.publish(topic, qos.v4(), retain, payload).await?,
@@ -344,17 +344,17 @@ impl Client {
             }
         }
         if qos != QoS::Zero {
-            self.expect("acknowledgement", |event| matches!(event, Event::Published))
+            self.expect("acknowledgment", |event| matches!(event, Event::Published))
                 .await
                 .with_context(|| format!("publishing to {topic}"))?;
         }
         Ok(())
     }
 
-    /// Publishes all payloads in order, with a window of messages in flight, and waits for every acknowledgement.
+    /// Publishes all payloads in order, with a window of messages in flight, and waits for every acknowledgment.
     ///
     /// # Errors
-    /// Fails if an acknowledgement does not arrive.
+    /// Fails if an acknowledgment does not arrive.
     pub async fn publish_all(
         &mut self,
         topic: &str,
@@ -364,7 +364,7 @@ impl Client {
         let mut waiting = 0;
         for payload in payloads {
             if waiting == self.publish_window {
-                self.expect("acknowledgement", |event| matches!(event, Event::Published)).await?;
+                self.expect("acknowledgment", |event| matches!(event, Event::Published)).await?;
                 waiting -= 1;
             }
             match &self.inner {
@@ -374,12 +374,12 @@ impl Client {
             waiting += u32::from(qos != QoS::Zero);
         }
         for _ in 0..waiting {
-            self.expect("acknowledgement", |event| matches!(event, Event::Published)).await?;
+            self.expect("acknowledgment", |event| matches!(event, Event::Published)).await?;
         }
         Ok(())
     }
 
-    /// Sends PUBACK or PUBREC for a message, on a client with manual acknowledgements.
+    /// Sends PUBACK or PUBREC for a message, on a client with manual acknowledgments.
     ///
     /// # Errors
     /// Fails if the connection is closed.

@@ -93,7 +93,7 @@ fn violations_in(
             published.sent > interval.from && ack < interval.until && published.topic == interval.topic;
         let client = &index.connections[published.connection].client;
         let events = vec![interval.from, published.sent, ack];
-        is_within.then(|| violation(client, published.message, "got an acknowledgement for", events))
+        is_within.then(|| violation(client, published.message, "got an acknowledgment for", events))
     });
     // A stream must also withhold the messages that it stored while their topic was allowed.
     let events = index.events.iter().enumerate().take(interval.until).skip(interval.from);

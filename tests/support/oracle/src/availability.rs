@@ -6,7 +6,7 @@
 //!    SUBSCRIBE and PUBLISH within 5 s. This is checked for the requests of [probes](EventKind::Probe). The time starts
 //!    again whenever these conditions return, so a request that hangs after an outage is found too. A fault that
 //!    leaves only a slow majority can set [its own limit](crate::Impairment::max_wait).
-//! 2. Acknowledgements that depend on a clean session of a suspended node, and those ordered behind them, may take the
+//! 2. Acknowledgments that depend on a clean session of a suspended node, and those ordered behind them, may take the
 //!    failure timeout plus 5 s. Clients cannot see a suspension, so every node that is not ready counts as suspended.
 //! 3. A single interruption shorter than the failure timeout closes no established connection and publishes no will.
 //!    This is checked for [witnesses](EventKind::Witness). A single node must survive any number of interruptions, of

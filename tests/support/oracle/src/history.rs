@@ -90,7 +90,7 @@ pub enum EventKind {
     Acknowledged {
         /// The packet ID of the PUBLISH.
         packet_id: u16,
-        /// The type of the acknowledgement.
+        /// The type of the acknowledgment.
         stage: Stage,
         /// Whether the reason code is below 0x80.
         success: bool,
@@ -123,7 +123,7 @@ pub enum EventKind {
     /// The connection ended, from the client's point of view.
     End(Ending),
     /// The server must have processed everything that the client sent on this connection before it left without waiting
-    /// for acknowledgements. No fault was active from before its last packet until now, and there was enough time for
+    /// for acknowledgments. No fault was active from before its last packet until now, and there was enough time for
     /// everything to take effect.
     Taken,
     /// The client has been connected and idle long enough to have received every message due to it. Later events are
@@ -357,7 +357,7 @@ pub enum Granted {
     Refused,
 }
 
-/// The type of an acknowledgement of a PUBLISH.
+/// The type of an acknowledgment of a PUBLISH.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// PUBACK.

@@ -53,7 +53,7 @@ pub(crate) struct Connection {
     /// The event of the last packet received on this connection.
     pub(crate) last_received: Option<usize>,
     pub(crate) drained: Option<usize>,
-    /// The first successful acknowledgement of a PUBLISH.
+    /// The first successful acknowledgment of a PUBLISH.
     pub(crate) first_acknowledged: Option<usize>,
     pub(crate) taken_over: Option<usize>,
     /// The event from which the incarnation that accepted it is known to be down.
@@ -120,9 +120,9 @@ pub(crate) struct Publication<'h> {
     pub(crate) expires: bool,
     pub(crate) sent: usize,
     /// The event from which delivery is guaranteed: PUBACK, PUBCOMP, PUBREC for a clean session, or [`EventKind::Taken`] for
-    /// a publisher that did not wait for an acknowledgement.
+    /// a publisher that did not wait for an acknowledgment.
     pub(crate) guaranteed: Option<usize>,
-    /// The connection on which the client received that acknowledgement.
+    /// The connection on which the client received that acknowledgment.
     pub(crate) acknowledged_on: Option<usize>,
     /// The event from which a retained message must be stored. It is `guaranteed`, except for the PUBCOMP of a
     /// persistent session without [`CheckOptions::check_stale_actions`].

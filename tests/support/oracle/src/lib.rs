@@ -1,4 +1,4 @@
-//! The test oracle: a history checker that compares the acknowledgements that clients got with the messages that they
+//! The test oracle: a history checker that compares the acknowledgments that clients got with the messages that they
 //! received.
 //!
 //! It is pure and shares no code with the broker. It takes a history and returns verdicts, each naming the violated

@@ -28,7 +28,7 @@ const CRASHES: [&str; 3] = ["Crash", "kill -9", "volume rolled back"];
 /// How many messages beyond its window a session that still exists may keep after the failure of its node.
 const UNCOMMITTED_MESSAGES: usize = 256;
 /// How long a message may stay in its queue after its client has received it, while the client is served.
-const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_secs(1);
+const ACKNOWLEDGMENT_DELAY: Duration = Duration::from_secs(1);
 
 /// The publications that each session received.
 struct Received {
@@ -168,13 +168,13 @@ fn may_have_overflowed(
     index.events[from.min(until)..until].iter().filter(is_queued).nth(limit).is_some()
 }
 
-/// Returns whether the broker has had the acknowledgement of a delivery by `time`. That needs a connection that lasts long
+/// Returns whether the broker has had the acknowledgment of a delivery by `time`. That needs a connection that lasts long
 /// enough, either the one of the delivery or a later one, on which it would have been repeated.
 fn is_acknowledged_by(index: &HistoryIndex<'_>, delivery: usize, time: Duration) -> bool {
     let own =
         index.connections.iter().filter(|connection| connection.client == index.events[delivery].client);
     own.filter_map(|connection| Some((connection.connack?, connection.ended))).any(|(connack, ended)| {
-        let due = index.at(connack.max(delivery)) + ACKNOWLEDGEMENT_DELAY;
+        let due = index.at(connack.max(delivery)) + ACKNOWLEDGMENT_DELAY;
         due < time && ended.is_none_or(|(ended, _)| index.at(ended) > due)
     })
 }
@@ -271,7 +271,7 @@ fn violation(
     }
 }
 
-/// Returns whether the publisher received a real acknowledgement, as opposed to `EventKind::Taken`.
+/// Returns whether the publisher received a real acknowledgment, as opposed to `EventKind::Taken`.
 fn was_acknowledged(index: &HistoryIndex<'_>, published: &Publication<'_>) -> bool {
     published.guaranteed.is_some_and(|guaranteed| index.events[guaranteed].kind != EventKind::Taken)
 }

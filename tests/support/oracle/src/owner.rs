@@ -81,7 +81,7 @@ fn first_sent(index: &HistoryIndex<'_>, message: u64) -> Option<usize> {
     })
 }
 
-/// Returns whether a packet is the acknowledgement of a request.
+/// Returns whether a packet is the acknowledgment of a request.
 fn answers(packet: &Event, request: &Event) -> bool {
     let has_same_id = match (&packet.kind, &request.kind) {
         (EventKind::Acknowledged { packet_id, .. }, EventKind::Publish { packet_id: sent, .. }) => {

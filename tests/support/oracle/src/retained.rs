@@ -1,6 +1,6 @@
 //! Checks P5: a SUBSCRIBE that is sent after a retained PUBLISH was acknowledged receives that value or a newer one.
 //!
-//! A value is stale if another one was published after its acknowledgement, and was itself acknowledged before the
+//! A value is stale if another one was published after its acknowledgment, and was itself acknowledged before the
 //! SUBSCRIBE was sent. A value that was never acknowledged may take effect at any time, and so may a will. The
 //! `superseded` module limits both within one client.
 //!
@@ -29,7 +29,7 @@ struct Due {
 #[derive(Default)]
 struct Values {
     all: Vec<usize>,
-    /// The acknowledgements in order, each as its event and the latest-sent publication among those acknowledged so
+    /// The acknowledgments in order, each as its event and the latest-sent publication among those acknowledged so
     /// far.
     acks: Vec<(usize, usize)>,
 }

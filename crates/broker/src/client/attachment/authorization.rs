@@ -3,7 +3,7 @@
 //! changes, because they go to its shard instead of through the pipeline.
 //!
 //! A waiting message keeps its place in the pipeline, so the client's packets take effect in order (P9). The connection is
-//! still read until the pipeline is full, and its PINGREQs and acknowledgements are not delayed.
+//! still read until the pipeline is full, and its PINGREQs and acknowledgments are not delayed.
 
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -112,7 +112,7 @@ impl Attachment {
     fn refusal_reason(&mut self, message: &Message, decision: PublishDecision) -> Option<ReasonCode> {
         let (reason, closes) = if decision == PublishDecision::Undecided {
             self.ownership.context.local.counters.undecided.add(1);
-            // MQTT 3 has no negative acknowledgement. The client resends the message, which later ones must not overtake.
+            // MQTT 3 has no negative acknowledgment. The client resends the message, which later ones must not overtake.
             let is_v3 = self.ownership.when_full == WhenFull::Wait && !is_socket(self.client_id());
             (ReasonCode::UnspecifiedError, is_v3 && message.qos() != QoS::AtMostOnce)
         } else {

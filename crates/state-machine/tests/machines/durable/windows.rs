@@ -77,7 +77,7 @@ fn a_smaller_window_still_includes_what_an_earlier_owner_may_have_sent() {
 }
 
 #[test]
-fn the_owner_is_woken_when_an_acknowledgement_opens_its_qos_2_window() {
+fn the_owner_is_woken_when_an_acknowledgment_opens_its_qos_2_window() {
     let (mut shard, _, epoch) = with_queue(0, &[1, 2, 2, 2, 2]);
     for (done, received, is_woken, last) in
         [(&[1][..], &[][..], false, 3), (&[], &[2], true, 4), (&[3], &[], true, 5), (&[], &[4], false, 5)]

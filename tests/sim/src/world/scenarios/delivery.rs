@@ -1,4 +1,4 @@
-//! Scenarios about acknowledgements, takeovers and the end of a connection (P1, P2, P3, P6, P9 and P14).
+//! Scenarios about acknowledgments, takeovers and the end of a connection (P1, P2, P3, P6, P9 and P14).
 
 use std::num::NonZeroU16;
 
@@ -77,7 +77,7 @@ impl World {
 
         // This is not recorded as a fault, so the message must take effect.
         self.net.delay(healthy, faulty, Some((SLOW_STORE_MS, SLOW_STORE_MS + 1)));
-        // With QoS 0, the connection owes its client no acknowledgement that would keep it open.
+        // With QoS 0, the connection owes its client no acknowledgment that would keep it open.
         self.client(publisher).queue_publish(&topic, QoS::AtMostOnce, true);
         self.client(publisher).close_without_waiting();
         self.wait_until("the message must have taken effect", |world| {

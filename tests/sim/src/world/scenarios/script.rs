@@ -175,7 +175,7 @@ impl World {
         self.wait_until("the new connection is accepted", |world| world.count(is_accepted) > 0)
     }
 
-    /// Publishes `count` messages, and waits for their acknowledgements.
+    /// Publishes `count` messages, and waits for their acknowledgments.
     pub(super) fn publish(
         &mut self,
         client: ClientIndex,

@@ -121,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(frame)
     }
 
-    /// Waits for a successful acknowledgement with this first byte and packet ID.
+    /// Waits for a successful acknowledgment with this first byte and packet ID.
     ///
     /// # Errors
     /// Fails like [`Connection::expect`], and if it has another packet ID or reports a failure.

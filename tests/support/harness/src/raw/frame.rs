@@ -55,12 +55,12 @@ impl Frame {
         }
     }
 
-    /// Returns the packet ID of an acknowledgement. For a PUBLISH, see [`Frame::message`].
+    /// Returns the packet ID of an acknowledgment. For a PUBLISH, see [`Frame::message`].
     ///
     /// # Errors
     /// Fails if the packet is a PUBLISH or is too short.
     pub fn packet_id(&self) -> Result<u16> {
-        ensure!(!self.is_publish(), "expected an acknowledgement, got {self:x?}");
+        ensure!(!self.is_publish(), "expected an acknowledgment, got {self:x?}");
         Ok(two_byte_integer(&self.body)?.0)
     }
 

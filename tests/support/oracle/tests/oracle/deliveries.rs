@@ -32,7 +32,7 @@ fn losing_the_first_message_after_suback_violates_p4() {
 }
 
 #[test]
-fn a_message_without_acknowledgement_may_be_lost() {
+fn a_message_without_acknowledgment_may_be_lost() {
     pair().publish("p", 1, 1, "t/a", 1).drained("s", 1).passes();
 }
 

@@ -85,7 +85,7 @@ fn an_expired_member_takes_no_more_than_its_window_with_it() {
     };
     lost(2, 5).passes();
     lost(3, 5).fails(Guarantee::P13, ViolationKind::Stranded, 3);
-    // A session that still exists also keeps the messages whose acknowledgements may not have been committed.
+    // A session that still exists also keeps the messages whose acknowledgments may not have been committed.
     lost(258, 60).passes();
     lost(259, 60).fails(Guarantee::P13, ViolationKind::Stranded, 259);
 }

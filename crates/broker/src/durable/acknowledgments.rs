@@ -1,9 +1,9 @@
-//! Sends a client's acknowledgements to its shard, batching them while the shard's proposal queue is full.
+//! Sends a client's acknowledgments to its shard, batching them while the shard's proposal queue is full.
 //!
 //! PUBACK and PUBCOMP need no reply: if one is lost, the message is redelivered. They are therefore deferred, and share the
 //! commit of a later command. To bound redeliveries, sending pauses when too many are uncommitted ([`MAX_UNCOMMITTED`]).
 //! PUBREL must wait until its PUBREC is committed, because the message must not be resent after a failover. Start at
-//! [`Acknowledgements::flush`].
+//! [`Acknowledgments::flush`].
 
 use std::collections::VecDeque;
 
@@ -19,21 +19,21 @@ use crate::config::SessionQueue;
 /// The maximum number of positions of each kind in one command.
 const MAX_POSITIONS: usize = 1_024;
 
-/// The number of uncommitted acknowledgements at which sending pauses. This plus the client's in-flight window bounds
+/// The number of uncommitted acknowledgments at which sending pauses. This plus the client's in-flight window bounds
 /// the redeliveries after a failover.
 pub(super) const MAX_UNCOMMITTED: usize = 256;
 /// The same limit for a connector. It carries the messages of many clients, and would spend most of its time waiting for
 /// the disk with a limit as low as theirs.
 const MAX_UNCOMMITTED_FOR_CONNECTOR: usize = 4_096;
-/// A message counts toward the limits of its queue until its acknowledgement is committed. Deferred ones may take the
+/// A message counts toward the limits of its queue until its acknowledgment is committed. Deferred ones may take the
 /// inverse of this from each limit, so a queue that one burst could fill defers none.
 const DEFERRED_DIVISOR: u64 = 4_096;
 /// A client that acknowledges more messages than this at once is draining a backlog, and will soon need the commit.
 const MAX_DEFERRED_AT_ONCE: usize = 16;
 
-/// The uncommitted acknowledgements of one session. They are bounded by the client's in-flight messages.
+/// The uncommitted acknowledgments of one session. They are bounded by the client's in-flight messages.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledgements {
+pub(super) struct Acknowledgments {
     done: VecDeque<(u64, Ending)>,
     received: VecDeque<(PacketId, u64)>,
     committing: VecDeque<PendingCommand>,
@@ -46,7 +46,7 @@ pub(super) struct Acknowledgements {
     withheld: Withheld,
     blocked: bool,
     is_connector: bool,
-    /// The most uncommitted acknowledgements with which one is deferred, and the most bytes of their messages.
+    /// The most uncommitted acknowledgments with which one is deferred, and the most bytes of their messages.
     max_deferred: u64,
     max_deferred_bytes: u64,
 }
@@ -72,7 +72,7 @@ struct PendingCommand {
     ack_waiter: AckWaiter,
 }
 
-impl Acknowledgements {
+impl Acknowledgments {
     pub(super) fn new(is_connector: bool, limits: SessionQueue) -> Self {
         let share = |limit: u64| if limit == 0 { u64::MAX } else { limit / DEFERRED_DIVISOR };
         // A connector has limits of its own, and its queue is edited and counted while it runs.
@@ -124,7 +124,7 @@ impl Acknowledgements {
         self.blocked
     }
 
-    /// Submits the collected acknowledgements until the shard's proposal queue is full.
+    /// Submits the collected acknowledgments until the shard's proposal queue is full.
     pub(super) fn flush(&mut self, owner: &Owner) {
         self.blocked = false;
         while !(self.done.is_empty() && self.received.is_empty()) {
