@@ -32,7 +32,7 @@ pub fn revoke(
 
 /// Returns the users of `before` who are no longer in the cluster or in any users file of this node.
 fn removed_users(before: &Users, all_files: &[Arc<UserFile>], broker: &Broker) -> Vec<String> {
-    let access = broker.cluster().control.access();
+    let access = broker.node().control.access();
     let files: Vec<_> = all_files.iter().map(|file| file.current.load_full()).collect();
     let exists = |name: &str| {
         access.policy.users.contains_key(name) || files.iter().any(|file| file.credentials(name).is_some())

@@ -11,9 +11,10 @@ use tokio::time::{Duration, Instant, sleep, sleep_until};
 use zwerm_access::{Change, RoleLimits};
 use zwerm_cluster::level::RESUME_ONLY;
 use zwerm_cluster::{
-    AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, OutboxMessage, ShardError,
+    AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, Lease, NodeContext, OutboxMessage,
+    ShardError,
 };
-use zwerm_runtime::Tasks;
+use zwerm_runtime::{Tasks, Watchdog};
 use zwerm_wire::{Connect, ReasonCode};
 
 use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};
@@ -278,7 +279,7 @@ impl Broker {
     /// # Errors
     /// See [`ShardError`].
     pub async fn delete_session(&self, client_id: &str) -> Result<Option<DeletedSession>, ShardError> {
-        let deleted = self.context.cluster.delete_session(client_id).await?;
+        let deleted = self.context.cluster.data.delete_session(client_id).await?;
         if deleted.is_some() {
             let description = "an operator deleted the session, with its subscriptions and its queue";
             self.context.local.history.record_loss(client_id, QueueLoss::Deleted, description);
@@ -356,10 +357,22 @@ impl Broker {
         self.context.local.subscriptions.shared_len()
     }
 
-    /// Returns the underlying cluster.
+    /// Returns this node's identity, its view of the control group, and the cluster's clock.
     #[must_use]
-    pub fn cluster(&self) -> &Cluster {
-        &self.context.cluster
+    pub fn node(&self) -> &NodeContext {
+        &self.context.cluster.ctx
+    }
+
+    /// Returns the lease without which this broker delivers and acknowledges nothing.
+    #[must_use]
+    pub fn lease(&self) -> &Lease {
+        &self.context.cluster.lease
+    }
+
+    /// Returns the watchdog to which the tasks that serve this broker's clients report.
+    #[must_use]
+    pub fn watchdog(&self) -> &Watchdog {
+        &self.context.cluster.watchdog
     }
 }
 

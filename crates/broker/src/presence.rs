@@ -60,7 +60,7 @@ pub(crate) fn add_claim_details(
     identity: &Identity,
 ) {
     claim.silent = is_internal(&claim.client_id, identity) && cluster.control.level() >= PRESENCE;
-    let Some(presence) = cluster.presence() else { return };
+    let Some(presence) = cluster.data.presence() else { return };
     let protocol = match protocol {
         _ if is_socket(&claim.client_id) => "Socket.IO",
         Protocol::V31 => "MQTT 3.1",
@@ -82,7 +82,7 @@ pub(crate) fn release_details(
     reason: DisconnectReason,
     is_announced: bool,
 ) -> Option<Presence> {
-    let presence = cluster.presence().or_else(|| is_announced.then(Presence::default))?;
+    let presence = cluster.data.presence().or_else(|| is_announced.then(Presence::default))?;
     Some(Presence { reason: reason.name().to_owned(), ..presence })
 }
 

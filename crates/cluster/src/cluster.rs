@@ -1,6 +1,7 @@
 //! The handle through which the broker and the binary use the cluster layer.
 //!
-//! It only delegates to its components, which `start.rs` wires together. Start at [`Cluster::start`].
+//! It only delegates to its components, which `start.rs` wires together. Other crates get only the handles that they
+//! need, such as [`ClusterData`]. Start at [`Cluster::start`].
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,19 +11,20 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{
-    AccessError, Bootstrap, ChangeAccess, ConnectorRefusal, ControlView, CredentialsError, FeatureGate,
-    Groups, Lease, LeaveError, Membership, NodeContext, ProposalRouter, Rebuild, ReplicasError, RouteClient,
-    Symptoms, can_take_over, change_access, change_connector, change_credentials, decommission, set_replicas,
-    step_down, until_next, wait_safe_to_stop,
+    AccessError, Bootstrap, ChangeAccess, ControlView, CredentialsError, FeatureGate, Groups, Lease,
+    LeaveError, Membership, NodeContext, ProposalRouter, Rebuild, ReplicasError, RouteClient, Symptoms,
+    can_take_over, change_access, change_credentials, decommission, set_replicas, step_down, until_next,
+    wait_safe_to_stop,
 };
 use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, Lanes};
 use zwerm_peers::{LocalNode, Traffic};
 use zwerm_raft::{Health, NodeId};
 use zwerm_runtime::{Tasks, Watchdog};
-use zwerm_shards::{Connections, Exclusives, Queues, Replicas, Retained, RoutedShards, Shards, Takeovers};
-use zwerm_state_machine::records::{Node, Presence, set_connector, set_credentials};
+use zwerm_shards::{Connections, Exclusives, Replicas, RoutedShards, Shards};
+use zwerm_state_machine::records::{Node, set_credentials};
 
 use crate::backup::BackupCoordinator;
+use crate::data::ClusterData;
 use crate::inspections::Inspections;
 use crate::relays::Relays;
 use crate::scrub::Scrub;
@@ -56,14 +58,10 @@ pub struct ClusterParts {
     pub shards: Arc<Shards>,
     /// The shard replicas on this node.
     pub replicas: Arc<Replicas>,
-    /// Acquires client IDs and closes their older connections.
-    pub takeovers: Arc<Takeovers>,
     /// Acquires and releases exclusive filters.
     pub exclusives: Arc<Exclusives>,
-    /// The queues of persistent sessions.
-    pub queues: Arc<Queues>,
-    /// Reads retained messages.
-    pub retained: Retained,
+    /// The handle to the replicated data.
+    pub data: ClusterData,
     /// Waits until all nodes have a persistent session's route.
     pub routed: RoutedShards,
     /// Relays requests between the gateways of different nodes.
@@ -122,15 +120,6 @@ impl Cluster {
         &self.symptoms
     }
 
-    /// Returns what a claim or a release by this node needs to produce presence events, or `None` while nobody
-    /// subscribes to them. Without a lease, this node may have missed a route (P4), so it assumes that there is one.
-    #[must_use]
-    pub fn presence(&self) -> Option<Presence> {
-        // Check the lease first, so that the routes are at least as new as the last ones that it vouches for.
-        let may_be_stale = !self.lease.is_valid();
-        self.control.state().presence(self.own.id, may_be_stale)
-    }
-
     /// Waits until the next Raft heartbeats are due. Periodic work that is aligned to this causes no extra wake-ups.
     ///
     /// # Cancel safety
@@ -143,11 +132,6 @@ impl Cluster {
     #[must_use]
     pub fn shard_of(&self, name: &str) -> Option<u32> {
         self.membership.shard_of(name)
-    }
-
-    /// Waits until this node belongs to a cluster, and returns the cluster's ID.
-    pub async fn cluster_id(&self) -> String {
-        self.membership.formed().await.cluster_id.clone()
     }
 
     /// Sets whether this node is draining, which the next heartbeat reports. A draining node transfers every leadership
@@ -231,20 +215,6 @@ impl Cluster {
         by: String,
     ) -> Result<(), CredentialsError> {
         change_credentials(&self.control, &self.proposals, change, by).await
-    }
-
-    /// Changes a connector, and returns once all nodes that are up have applied the change. `by` identifies the requester
-    /// in the audit log. It retries for as long as the control group has no quorum.
-    ///
-    /// # Errors
-    /// See [`ConnectorRefusal`].
-    pub async fn change_connector(
-        &self,
-        name: &str,
-        change: set_connector::Change,
-        by: &str,
-    ) -> Result<(), ConnectorRefusal> {
-        change_connector(&self.control, &self.proposals, name, change, by).await
     }
 
     /// Resolves when this node has been decommissioned or removed, and should exit. Its volume is then obsolete, and a

@@ -7,6 +7,7 @@
 mod backup;
 mod cluster;
 mod config;
+mod data;
 mod error;
 mod failure;
 mod inspections;
@@ -24,6 +25,7 @@ pub use backup::{
 };
 pub use cluster::{BrokerCallbacks, Cluster, ClusterParts};
 pub use config::{Config, RaftConfig};
+pub use data::ClusterData;
 pub use error::StartError;
 pub use failure::{Failure, RebuildClient};
 pub use inspections::{InspectCall, InspectReplies, Inspections};

@@ -9,7 +9,7 @@ use zwerm_shards::{ShardError, TakeoverResult};
 use zwerm_state_machine::level::{ACCESS, DATED_CLAIMS, PRESENCE};
 use zwerm_state_machine::records::{Claim, Release};
 
-use crate::cluster::Cluster;
+use crate::data::ClusterData;
 
 /// The queues that one round of trimming considers.
 const MAX_TRIMMED_QUEUES: usize = 256;
@@ -36,7 +36,7 @@ pub struct DeletedSession {
     pub was_connected: bool,
 }
 
-impl Cluster {
+impl ClusterData {
     /// Returns the largest queues that this node stores, the largest first. It visits every session.
     #[must_use]
     pub fn largest_queues(&self, count: usize) -> Vec<QueueSize> {

@@ -3,15 +3,13 @@
 //!
 //! The requests are opaque here. Start at [`Relays`].
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
-use zwerm_control::ControlView;
+use zwerm_control::NodeContext;
 use zwerm_peers::proto::relay_request::Kind;
 use zwerm_peers::proto::{RelayPiece, RelayRequest};
 use zwerm_peers::{CallError, Peers};
@@ -35,7 +33,8 @@ pub struct RelayedRequest {
 /// Sends requests to the gateways of other nodes, and receives theirs.
 #[derive(Debug)]
 pub struct Relays {
-    control: Arc<ControlView>,
+    /// This node, and its view of the others.
+    pub ctx: NodeContext,
     peers: Peers,
     incoming_tx: mpsc::Sender<RelayedRequest>,
     incoming_rx: Mutex<Option<mpsc::Receiver<RelayedRequest>>>,
@@ -48,9 +47,9 @@ impl std::fmt::Debug for RelayedRequest {
 }
 
 impl Relays {
-    pub(crate) fn new(control: Arc<ControlView>, peers: Peers) -> Self {
+    pub(crate) fn new(ctx: NodeContext, peers: Peers) -> Self {
         let (incoming_tx, taken) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        Self { control, peers, incoming_tx, incoming_rx: Mutex::new(Some(taken)) }
+        Self { ctx, peers, incoming_tx, incoming_rx: Mutex::new(Some(taken)) }
     }
 
     /// Takes the receiver of incoming requests, for the gateway. Returns `None` after the first call.
@@ -71,7 +70,7 @@ impl Relays {
         data: Bytes,
     ) -> Result<Option<(mpsc::Sender<RelayPiece>, BoxStream<'static, RelayPiece>)>, CallError> {
         let needed = if request.kind() == Kind::Activity { RELAY_ACTIVITY } else { RELAY };
-        if self.control.level() < needed {
+        if self.ctx.control.level() < needed {
             return Ok(None);
         }
         let (pieces, taken) = mpsc::channel(MAX_PIECES_IN_FLIGHT);

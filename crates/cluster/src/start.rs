@@ -31,6 +31,7 @@ use zwerm_store::Stores;
 use crate::backup::{BackupCoordinator, BackupServer};
 use crate::cluster::{BrokerCallbacks, Cluster, ClusterParts};
 use crate::config::{Config, RaftConfig};
+use crate::data::ClusterData;
 use crate::error::StartError;
 use crate::inspections::Inspections;
 use crate::relays::Relays;
@@ -69,7 +70,7 @@ impl Cluster {
         let shard_services = base.shard_services(&control_plane, &local);
         let (outbox, messages) = mpsc::channel(OUTBOX_CAPACITY);
         base.spawn_control_tasks(&config, &control_plane, &local);
-        let relays = Arc::new(Relays::new(Arc::clone(&base.ctx.control), base.peers.clone()));
+        let relays = Arc::new(Relays::new(base.ctx.clone(), base.peers.clone()));
         let inspections = Arc::new(Inspections::new(base.peers.clone()));
         let backups =
             base.serve(incoming, &relays, &inspections, &control_plane, &forwarding, &shard_services);
@@ -80,6 +81,20 @@ impl Cluster {
         let BaseServices { ctx, tasks, membership, groups, proposals, broken, leaving, health, .. } = base;
         let ShardServices { shards, replicas, takeovers, exclusives, queues, retained, routed, .. } =
             shard_services;
+        let data = ClusterData {
+            own: Arc::clone(&ctx.own),
+            control: Arc::clone(&ctx.control),
+            lease: Arc::clone(&control_plane.lease),
+            shards: Arc::clone(&shards),
+            replicas: Arc::clone(&replicas),
+            takeovers,
+            queues,
+            retained: Arc::new(retained),
+            clock: Arc::clone(&ctx.clock),
+            membership: Arc::clone(&membership),
+            proposals: Arc::clone(&proposals),
+            tasks: tasks.clone(),
+        };
         let cluster = Self(Arc::new(ClusterParts {
             own: Arc::clone(&ctx.own),
             control: Arc::clone(&ctx.control),
@@ -89,10 +104,8 @@ impl Cluster {
             in_doubt: forwarding.in_doubt,
             shards,
             replicas,
-            takeovers,
             exclusives,
-            queues,
-            retained,
+            data,
             routed,
             relays,
             inspections,

@@ -2,7 +2,7 @@
 //!
 //! MQTT readers, listings, replays and retention all use one [`StreamCursor`]. It learns the stream's session and its last
 //! position linearizably, and then reads from any replica. The session's number fences it, so it never continues in a later
-//! stream with the same name. Start at [`Cluster::open_stream`].
+//! stream with the same name. Start at [`ClusterData::open_stream`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use zwerm_state_machine::records::{
 };
 use zwerm_state_machine::{CONNECTOR_PREFIX, MessageId, QueueIds, StreamStart};
 
-use crate::cluster::Cluster;
+use crate::data::ClusterData;
 
 /// The most messages of one read. The queue's reader also limits their size.
 const MAX_READ: u64 = 256;
@@ -71,7 +71,7 @@ pub struct StreamEntry {
 /// A position in one stream. It starts at the oldest message.
 #[derive(Debug)]
 pub struct StreamCursor {
-    cluster: Cluster,
+    cluster: ClusterData,
     client_id: String,
     session: u64,
     settings: StreamSettings,
@@ -94,7 +94,7 @@ pub struct StreamCursor {
     notifier: Notifier,
 }
 
-impl Cluster {
+impl ClusterData {
     /// Lists a queue with its details, linearizably. A node with a replica of the shard writes nothing to the log.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 use tokio::time::{Instant, timeout_at};
 use zwerm_api_types::{ConnectorChange, ConnectorOutcome};
-use zwerm_cluster::{Cluster, ConnectorRefusal, LevelTooLow, StreamError};
+use zwerm_cluster::{ClusterData, ConnectorRefusal, LevelTooLow, StreamError};
 use zwerm_connector::{Definition, Invalid};
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::STREAMS;
@@ -64,7 +64,7 @@ pub enum ConnectorsError {
 
 /// A request to change one connector.
 struct Request<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a ClusterData,
     name: &'a str,
     by: &'a str,
     deadline: Instant,
@@ -72,7 +72,7 @@ struct Request<'a> {
 
 /// Creates a connector or replaces its definition.
 pub(crate) async fn put(
-    cluster: &Cluster,
+    cluster: &ClusterData,
     name: &str,
     mut document: Map<String, Value>,
     capacity: Capacity,
@@ -124,7 +124,7 @@ fn loop_warnings(control: &Control, Definition { common, endpoint }: &Definition
 
 /// Pauses or resumes a connector.
 pub(crate) async fn set_paused(
-    cluster: &Cluster,
+    cluster: &ClusterData,
     name: &str,
     paused: bool,
     by: &str,
@@ -141,7 +141,7 @@ pub(crate) async fn set_paused(
 
 /// Deletes a connector and its queues.
 pub(crate) async fn delete(
-    cluster: &Cluster,
+    cluster: &ClusterData,
     name: &str,
     by: &str,
 ) -> Result<ConnectorChange, ConnectorsError> {
@@ -152,7 +152,7 @@ pub(crate) async fn delete(
 }
 
 impl<'a> Request<'a> {
-    fn new(cluster: &'a Cluster, name: &'a str, by: &'a str) -> Self {
+    fn new(cluster: &'a ClusterData, name: &'a str, by: &'a str) -> Self {
         Self { cluster, name, by, deadline: Instant::now() + TIMEOUT }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zwerm_broker::{Broker, QueuedFilters};
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Definition, Invalid, Secrets};
 use zwerm_state_machine::level::{CONNECTORS, Level};
 use zwerm_state_machine::limits::MAX_CONNECTOR_PROBLEMS;
@@ -41,8 +41,12 @@ pub(crate) struct Checked {
 pub(crate) type Checks = BTreeMap<String, Arc<Checked>>;
 
 /// Keeps `checks` and this node's report up to date, forever. An entry is replaced only if it has changed.
-pub(crate) async fn check_connectors(broker: &Broker, secrets: &Secrets, checks: &watch::Sender<Checks>) {
-    let cluster = broker.cluster();
+pub(crate) async fn check_connectors(
+    broker: &Broker,
+    cluster: &ClusterData,
+    secrets: &Secrets,
+    checks: &watch::Sender<Checks>,
+) {
     let mut topology = cluster.control.watch_topology();
     let mut version = 0;
     let mut next_poll = Instant::now();
@@ -114,7 +118,7 @@ async fn check(
     Arc::new(Checked { record: Arc::clone(record), definition, problems, fingerprint })
 }
 
-fn queued_filters(cluster: &Cluster, Checked { record, definition, .. }: &Checked) -> QueuedFilters {
+fn queued_filters(cluster: &ClusterData, Checked { record, definition, .. }: &Checked) -> QueuedFilters {
     let queuing = definition.iter().filter(|definition| definition.common.queue_qos0);
     QueuedFilters {
         shards: (0..record.workers)
@@ -140,7 +144,7 @@ fn problems(checks: &Checks) -> Vec<ConnectorProblem> {
 }
 
 /// Sends a report, unless the control group has it already or would reject it.
-async fn report(cluster: &Cluster, version: u64, problems: Vec<ConnectorProblem>) {
+async fn report(cluster: &ClusterData, version: u64, problems: Vec<ConnectorProblem>) {
     let node = cluster.own.id;
     let incarnation = cluster.own.incarnation();
     let report = ConnectorReport { node, incarnation, version, problems };

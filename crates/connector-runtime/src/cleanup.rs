@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 use zwerm_api_types::dead_letters_id;
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::{CONNECTORS, DEAD_LETTERS};
 use zwerm_state_machine::records::set_connector::Change;
@@ -20,7 +20,7 @@ use crate::session::client_id;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Does this node's share of the cleanup, forever.
-pub(crate) async fn clean_up_sessions(cluster: &Cluster) {
+pub(crate) async fn clean_up_sessions(cluster: &ClusterData) {
     let mut topology = cluster.control.watch_topology();
     loop {
         topology.mark_unchanged();
@@ -42,7 +42,7 @@ pub(crate) async fn clean_up_sessions(cluster: &Cluster) {
 }
 
 /// The node that has begun continues for as long as it is up. Otherwise the node with the lowest ID begins.
-fn is_cleaner(cluster: &Cluster, control: &Control, connector: &Connector) -> bool {
+fn is_cleaner(cluster: &ClusterData, control: &Control, connector: &Connector) -> bool {
     let begun = (connector.cleaner, connector.cleaner_incarnation);
     let up = || control.nodes().filter(|node| node.up).map(|node| (node.id, node.incarnation));
     up().find(|node| *node == begun).or_else(|| up().next())
@@ -50,7 +50,7 @@ fn is_cleaner(cluster: &Cluster, control: &Control, connector: &Connector) -> bo
 }
 
 /// Returns whether it succeeded. No step has a timeout, because one that took effect late could hit a new session.
-async fn clean_up(cluster: &Cluster, connector: &Connector) -> bool {
+async fn clean_up(cluster: &ClusterData, connector: &Connector) -> bool {
     let node = cluster.own.id;
     let incarnation = cluster.own.incarnation();
     let version = connector.version;
@@ -75,7 +75,7 @@ async fn clean_up(cluster: &Cluster, connector: &Connector) -> bool {
 ///
 /// Deleting a session passes its messages on too, but only within shared subscriptions that the other workers still have.
 /// That suffices for the messages that arrive after the move has begun, because the new filters are in effect by then.
-async fn hand_over(cluster: &Cluster, connector: &Connector, removed: &[String]) -> bool {
+async fn hand_over(cluster: &ClusterData, connector: &Connector, removed: &[String]) -> bool {
     if cluster.control.level() < DEAD_LETTERS {
         return true;
     }

@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::sleep;
 use zwerm_api_types::dead_letters_id;
 use zwerm_broker::{Broker, Detach};
+use zwerm_cluster::ClusterData;
 use zwerm_connector::Rejection;
 use zwerm_state_machine::records::{Message, Relocation};
 
@@ -28,10 +29,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Appends dead letters, and returns the outcome for each.
 pub(crate) async fn append(
     broker: &Broker,
+    cluster: &ClusterData,
     connector: &str,
     letters: &[(Message, Relocation)],
 ) -> Vec<Result<(), QueueError>> {
-    let queue = Queue::new(broker.cluster(), dead_letters_id(connector));
+    let queue = Queue::new(cluster, dead_letters_id(connector));
     let attempt =
         || join_all(letters.iter().map(|(message, moved)| queue.append(message.clone(), moved.clone())));
     let outcomes = attempt().await;
@@ -41,7 +43,7 @@ pub(crate) async fn append(
     // Attaching creates the session, and applies limits that were raised since.
     if let Ok(attached) = broker.attach_connector(&queue.client_id, false, false).await {
         // If the connector was deleted meanwhile, nothing else would remove the session.
-        let is_deleted = broker.cluster().control.state().connectors().get(connector).is_none();
+        let is_deleted = cluster.control.state().connectors().get(connector).is_none();
         attached
             .attachment
             .detach(Detach { session_expiry: is_deleted.then_some(0), ..Detach::default() })
@@ -101,7 +103,7 @@ impl<'a> DeadLetterWriter<'a> {
 
     fn start_attempt(&self) -> BoxFuture<'a, Vec<Result<(), QueueError>>> {
         let Self { broker, status, has_failed, .. } = *self;
-        let now_ms = broker.cluster().now_ms();
+        let now_ms = status.cluster.now_ms();
         // Even a refused message is written to the log, so a retry offers only one.
         let batch = self.waiting.iter().take(if has_failed { 1 } else { MAX_BATCH });
         let letter = |(unfinished, rejection): &(Unfinished, Rejection)| {
@@ -112,7 +114,7 @@ impl<'a> DeadLetterWriter<'a> {
             if has_failed {
                 sleep(RETRY_DELAY).await;
             }
-            append(broker, &status.connector, &letters).await
+            append(broker, &status.cluster, &status.connector, &letters).await
         }
         .boxed()
     }

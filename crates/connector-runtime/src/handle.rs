@@ -7,7 +7,7 @@ use zwerm_api_types::{
     QueueAction, ReplayRequest, ReplayStep, dead_letters_id,
 };
 use zwerm_broker::Broker;
-use zwerm_cluster::Node;
+use zwerm_cluster::{ClusterData, Node};
 use zwerm_connector::{Context, Failure, Secrets, TestReport};
 use zwerm_runtime::Tasks;
 use zwerm_state_machine::records::{Connector, Message, StreamSettings};
@@ -59,6 +59,7 @@ pub struct StoredConnector {
 #[derive(Debug, Clone)]
 pub struct Connectors {
     broker: Broker,
+    cluster: ClusterData,
     secrets: Secrets,
     capacity: Capacity,
     workers: LocalWorkers,
@@ -68,20 +69,25 @@ impl Connectors {
     /// Starts running connectors on this node. The task ends when `tasks` stop and the workers have given up
     /// their sessions, which must be before the broker stops.
     #[must_use]
-    pub fn start(broker: &Broker, settings: Settings, tasks: &Tasks) -> Self {
+    pub fn start(broker: &Broker, cluster: ClusterData, settings: Settings, tasks: &Tasks) -> Self {
         let Settings { secrets, max_message_bytes, capacity } = settings;
         let workers = LocalWorkers::default();
-        let supervisor = Supervisor::new(broker.clone(), secrets.clone(), max_message_bytes);
+        let supervisor = Supervisor::new(broker.clone(), cluster.clone(), secrets.clone(), max_message_bytes);
         let broker = broker.clone();
-        let handle =
-            Self { broker: broker.clone(), secrets: secrets.clone(), capacity, workers: workers.clone() };
+        let handle = Self {
+            broker: broker.clone(),
+            cluster: cluster.clone(),
+            secrets: secrets.clone(),
+            capacity,
+            workers: workers.clone(),
+        };
         let stop = tasks.stopping();
         tasks.spawn_service("connector supervisor", async move {
             let checks = watch::Sender::default();
             tokio::join!(
                 supervisor.run(checks.subscribe(), &workers, &stop),
-                stop.run_until_cancelled(check_connectors(&broker, &secrets, &checks)),
-                stop.run_until_cancelled(clean_up_sessions(broker.cluster())),
+                stop.run_until_cancelled(check_connectors(&broker, &cluster, &secrets, &checks)),
+                stop.run_until_cancelled(clean_up_sessions(&cluster)),
             );
         });
         handle
@@ -90,21 +96,21 @@ impl Connectors {
     /// Returns all connectors, sorted by name.
     #[must_use]
     pub fn definitions(&self) -> Vec<StoredConnector> {
-        let control = self.broker.cluster().control.state();
+        let control = self.cluster.control.state();
         control.connectors().iter().map(|record| stored(&control, record)).collect()
     }
 
     /// Returns the connector with this name.
     #[must_use]
     pub fn definition(&self, name: &str) -> Option<StoredConnector> {
-        let control = self.broker.cluster().control.state();
+        let control = self.cluster.control.state();
         control.connectors().get(name).map(|record| stored(&control, record))
     }
 
     /// Returns the names of the connectors that are not paused and that no node can run.
     #[must_use]
     pub fn unplaced(&self) -> Vec<String> {
-        let control = self.broker.cluster().control.state();
+        let control = self.cluster.control.state();
         let active = control.connectors().iter().filter(|record| record.paused_reason.is_none());
         active
             .filter(|record| placement::is_unplaced(&control, record))
@@ -116,9 +122,9 @@ impl Connectors {
     /// empty if there is no such connector, or if all nodes are draining.
     #[must_use]
     pub fn placement(&self, name: &str) -> Vec<NodeRef> {
-        let control = self.broker.cluster().control.state();
+        let control = self.cluster.control.state();
         let Some(record) = control.connectors().get(name) else { return Vec::new() };
-        let nodes = placement::place(&control, record, |client_id| self.broker.cluster().shard_of(client_id));
+        let nodes = placement::place(&control, record, |client_id| self.cluster.shard_of(client_id));
         nodes.into_iter().filter_map(|node| control.node(node)).map(node_ref).collect()
     }
 
@@ -131,7 +137,7 @@ impl Connectors {
     /// Returns the number of dead letters of each connector whose dead letters are stored on this node.
     #[must_use]
     pub fn dead_letter_counts(&self) -> Vec<(String, u64)> {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         let count = |name: &str| {
             let client_id = dead_letters_id(name);
             let shard = cluster.replicas.get(cluster.shard_of(&client_id)?)?.state();
@@ -145,7 +151,7 @@ impl Connectors {
     /// # Errors
     /// See [`ConnectorsError`].
     pub async fn dead_letter(&self, name: &str, position: u64) -> Result<Option<Message>, ConnectorsError> {
-        queue_actions::read(&self.broker, name, position).await
+        queue_actions::read(&self.cluster, name, position).await
     }
 
     /// Retries, drops or skips messages, and returns their number.
@@ -153,7 +159,7 @@ impl Connectors {
     /// # Errors
     /// See [`ConnectorsError`].
     pub async fn act_on_queue(&self, name: &str, action: QueueAction) -> Result<u64, ConnectorsError> {
-        queue_actions::perform(&self.broker, name, action).await
+        queue_actions::perform(&self.broker, &self.cluster, name, action).await
     }
 
     /// Copies or counts the next messages of a stream for a session or a connector.
@@ -161,7 +167,7 @@ impl Connectors {
     /// # Errors
     /// See [`ConnectorsError`]. A step that has made progress returns that instead, and the next one fails.
     pub async fn replay(&self, name: &str, request: &ReplayRequest) -> Result<ReplayStep, ConnectorsError> {
-        stream::replay(self.broker.cluster(), name, request).await
+        stream::replay(&self.cluster, name, request).await
     }
 
     /// Creates a connector or replaces its definition, and returns when its subscriptions are in effect. `by` identifies the
@@ -175,7 +181,7 @@ impl Connectors {
         document: Map<String, Value>,
         by: &str,
     ) -> Result<ConnectorChange, ConnectorsError> {
-        changes::put(self.broker.cluster(), name, document, self.capacity, by).await
+        changes::put(&self.cluster, name, document, self.capacity, by).await
     }
 
     /// Deletes a connector, and returns when its queues are deleted.
@@ -183,7 +189,7 @@ impl Connectors {
     /// # Errors
     /// See [`ConnectorsError`].
     pub async fn delete(&self, name: &str, by: &str) -> Result<ConnectorChange, ConnectorsError> {
-        changes::delete(self.broker.cluster(), name, by).await
+        changes::delete(&self.cluster, name, by).await
     }
 
     /// Pauses or resumes a connector, and returns when all its workers have followed.
@@ -196,7 +202,7 @@ impl Connectors {
         paused: bool,
         by: &str,
     ) -> Result<ConnectorChange, ConnectorsError> {
-        changes::set_paused(self.broker.cluster(), name, paused, by).await
+        changes::set_paused(&self.cluster, name, paused, by).await
     }
 
     /// Tests a connector from this node, within 25 seconds. A test that fails is a result, not an error.
@@ -208,7 +214,7 @@ impl Connectors {
         name: &str,
         request: ConnectorTestRequest,
     ) -> Result<ConnectorTest, ConnectorsError> {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         let record =
             cluster.control.state().connectors().get(name).cloned().ok_or(ConnectorsError::NotFound)?;
         let cluster_id = cluster.cluster_id().await;

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use zwerm_api_types::connector_of;
 use zwerm_broker::{Attachment, Delivery, Expiry, Stage};
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Condition, Message, MessageId, Metadata, NotJson};
 use zwerm_state_machine::QueueIds;
 use zwerm_wire::PacketId;
@@ -109,7 +109,7 @@ impl<'a> Outbound<'a> {
     }
 
     /// Returns samples of the messages that have not been read.
-    pub(crate) fn samples(&self, cluster: &Cluster) -> Samples<'a> {
+    pub(crate) fn samples(&self, cluster: &ClusterData) -> Samples<'a> {
         let Self { conditions, status, .. } = *self;
         let is_selected =
             move |message: &Message| selects(conditions, &status.connector, message).unwrap_or(false);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use zwerm_cluster::ack::Notifier;
-use zwerm_cluster::{Cluster, Fence, LevelTooLow, QueuedMessage, ShardError};
+use zwerm_cluster::{ClusterData, Fence, LevelTooLow, QueuedMessage, ShardError};
 use zwerm_connector::MessageId;
 use zwerm_state_machine::QueueIds;
 use zwerm_state_machine::level::DEAD_LETTERS;
@@ -44,7 +44,7 @@ pub enum QueueError {
 /// The queue of a worker, or the dead letters of a connector.
 #[derive(Debug, Clone)]
 pub(crate) struct Queue {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterData,
     pub(crate) client_id: String,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Page {
 }
 
 impl Queue {
-    pub(crate) fn new(cluster: &Cluster, client_id: String) -> Self {
+    pub(crate) fn new(cluster: &ClusterData, client_id: String) -> Self {
         Self { cluster: cluster.clone(), client_id }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zwerm_api_types::{DeadLetterRange, QueueAction, dead_letters_id};
 use zwerm_broker::Broker;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Invalid, Rejection};
 use zwerm_state_machine::records::Message;
 
@@ -21,10 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 /// Performs an action, and returns the number of messages that it has affected.
 pub(crate) async fn perform(
     broker: &Broker,
+    cluster: &ClusterData,
     name: &str,
     action: QueueAction,
 ) -> Result<u64, ConnectorsError> {
-    let cluster = broker.cluster();
     let workers = cluster.control.state().connectors().get(name).ok_or(ConnectorsError::NotFound)?.workers;
     if matches!(&action, QueueAction::Skip(request) if request.worker >= workers) {
         return Err(Invalid::new("worker", format!("expected a number below {workers}")).into());
@@ -64,11 +65,11 @@ fn select(DeadLetterRange { first, last, reason, topic }: DeadLetterRange) -> Re
 
 /// Reads the dead letter at a position.
 pub(crate) async fn read(
-    broker: &Broker,
+    cluster: &ClusterData,
     name: &str,
     position: u64,
 ) -> Result<Option<Message>, ConnectorsError> {
-    let queue = Queue::new(broker.cluster(), dead_letters_id(name));
+    let queue = Queue::new(cluster, dead_letters_id(name));
     let outcome = timeout(TIMEOUT, queue.read(position.saturating_sub(1))).await;
     let page = outcome
         .unwrap_or(Err(QueueError::Unavailable))
@@ -82,7 +83,10 @@ async fn skip(broker: &Broker, name: &str, queue: &Queue, count: &mut u64) -> Re
     let Some((id, head)) = messages.first() else { return Ok(()) };
     let rejection = Rejection::new(SKIPPED_BY_OPERATOR, "an operator skipped it");
     let letter = (Message::clone(&head.message), to_dead_letters(*id, &rejection, queue.cluster.now_ms()));
-    dead_letters::append(broker, name, &[letter]).await.into_iter().collect::<Result<(), _>>()?;
+    dead_letters::append(broker, &queue.cluster, name, &[letter])
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()?;
     *count = 1;
     queue.remove(&listing, vec![head.position]).await?;
     // The worker has the message in memory, and reads its queue again when it has lost its session.

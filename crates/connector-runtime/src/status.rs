@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use zwerm_api_types::{
     ConnectorError, ConnectorState, ConnectorWorker, NodeId, NodeRef, SkippedMessage, StreamUsage,
 };
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Failure, FailureKind, Rejection, RetainedState};
 
 use crate::health::Health;
@@ -24,7 +24,7 @@ pub(crate) struct Status {
     pub(crate) connector: String,
     pub(crate) index: u32,
     pub(crate) client_id: String,
-    cluster: Cluster,
+    pub(crate) cluster: ClusterData,
     /// The messages that operators had skipped before the worker started on this node. Its shard counts them.
     removed_before: u64,
     progress: Mutex<Progress>,
@@ -54,7 +54,7 @@ struct Progress {
 }
 
 impl Status {
-    pub(crate) fn new(cluster: Cluster, connector: &str, index: u32) -> Self {
+    pub(crate) fn new(cluster: ClusterData, connector: &str, index: u32) -> Self {
         let progress = Mutex::new(Progress {
             health: Health::new(cluster.now_ms()),
             remote: None,
@@ -260,7 +260,7 @@ struct QueueFigures {
 
 impl QueueFigures {
     /// Describes a queue, if this node has a replica of its shard.
-    fn read(cluster: &Cluster, client_id: &str) -> Option<Self> {
+    fn read(cluster: &ClusterData, client_id: &str) -> Option<Self> {
         let shard = cluster.replicas.get(cluster.shard_of(client_id)?)?.state();
         let session = shard.session(client_id)?;
         let ratio = |used: u64, limit: u64| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use zwerm_api_types::ConnectorWorker;
 use zwerm_broker::Broker;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::Secrets;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::CONNECTORS;
@@ -50,6 +51,7 @@ impl LocalWorkers {
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     broker: Broker,
+    cluster: ClusterData,
     secrets: Secrets,
     max_message_bytes: usize,
     /// The workers by connector and number.
@@ -61,9 +63,14 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(broker: Broker, secrets: Secrets, max_message_bytes: usize) -> Self {
+    pub(crate) fn new(
+        broker: Broker,
+        cluster: ClusterData,
+        secrets: Secrets,
+        max_message_bytes: usize,
+    ) -> Self {
         let (running, tasks, first_seen) = Default::default();
-        Self { broker, secrets, max_message_bytes, running, tasks, first_seen }
+        Self { broker, cluster, secrets, max_message_bytes, running, tasks, first_seen }
     }
 
     /// Supervises until `stop` is cancelled and the workers have ended. It keeps the list of local workers up to date.
@@ -73,10 +80,10 @@ impl Supervisor {
         LocalWorkers(statuses): &LocalWorkers,
         stop: &CancellationToken,
     ) {
-        let mut topology = self.broker.cluster().control.watch_topology();
+        let mut topology = self.cluster.control.watch_topology();
         loop {
             while self.tasks.try_join_next().is_some() {}
-            let control = self.broker.cluster().control.state();
+            let control = self.cluster.control.state();
             let checked = checks.borrow_and_update().clone();
             self.reconcile(&control, &checked);
             drop(control);
@@ -95,7 +102,7 @@ impl Supervisor {
     }
 
     fn reconcile(&mut self, control: &Control, checks: &Checks) {
-        let cluster = self.broker.cluster().clone();
+        let cluster = self.cluster.clone();
         let is_candidate = control.level() >= CONNECTORS
             && cluster.control.is_up(cluster.own.id, cluster.own.incarnation())
             && !cluster.own.is_draining();
@@ -134,10 +141,11 @@ impl Supervisor {
 
     fn start(&mut self, record: &Connector, index: u32, checked: &Arc<Checked>) -> Running {
         tracing::info!(connector = record.name, worker = index, "starting a connector on this node");
-        let status = Arc::new(Status::new(self.broker.cluster().clone(), &record.name, index));
+        let status = Arc::new(Status::new(self.cluster.clone(), &record.name, index));
         let (assignment, assignments) = watch::channel(Arc::clone(checked));
         let worker = Worker {
             broker: self.broker.clone(),
+            cluster: self.cluster.clone(),
             secrets: self.secrets.clone(),
             max_message_bytes: self.max_message_bytes,
             status: Arc::clone(&status),

@@ -13,7 +13,7 @@ use futures::{FutureExt as _, StreamExt};
 use tokio::time::{Instant, sleep};
 use zwerm_api_types::ConnectorState;
 use zwerm_broker::Attachment;
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Backoff, Context, Definition, Event, Failure, FailureKind, Link, RuntimeEnd};
 
 use crate::dead_letters::DeadLetterWriter;
@@ -45,7 +45,7 @@ pub(crate) enum Ending {
 
 /// The state of a worker while it owns its session.
 pub(crate) struct Transfer<'a> {
-    pub(crate) cluster: &'a Cluster,
+    pub(crate) cluster: &'a ClusterData,
     pub(crate) attachment: &'a mut Attachment,
     pub(crate) outbound: Outbound<'a>,
     pub(crate) intake: Intake<'a>,

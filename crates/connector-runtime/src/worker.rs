@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zwerm_api_types::ConnectorState;
 use zwerm_broker::{Attached, Attachment, Broker, Detach};
+use zwerm_cluster::ClusterData;
 use zwerm_connector::{Context, Definition, Failure, RetainedState, Secrets};
 use zwerm_state_machine::QueueIds;
 use zwerm_state_machine::level::{DEAD_LETTERS, STREAMS};
@@ -35,6 +36,7 @@ pub(crate) type Assignments = watch::Receiver<Arc<Checked>>;
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) broker: Broker,
+    pub(crate) cluster: ClusterData,
     pub(crate) secrets: Secrets,
     pub(crate) max_message_bytes: usize,
     pub(crate) status: Arc<Status>,
@@ -79,7 +81,7 @@ impl Worker {
 
     /// Returns the connector as the control group has it now, unless it no longer has this worker.
     fn current(&self) -> Option<Arc<Connector>> {
-        let control = self.broker.cluster().control.state();
+        let control = self.cluster.control.state();
         control
             .connectors()
             .get(&self.status.connector)
@@ -93,7 +95,7 @@ impl Worker {
         definition: &Definition,
         assignments: &Assignments,
     ) -> Ending {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         let is_stream = checked.record.stream.is_some();
         // A restored cluster has its streams before it has raised its level.
         if !cluster.lease.is_valid()
@@ -147,8 +149,8 @@ impl Worker {
         let Some(current) = self.current().filter(|current| current.version == record.version) else {
             return false;
         };
-        if self.broker.cluster().control.level() >= DEAD_LETTERS {
-            let queue = Queue::new(self.broker.cluster(), self.status.client_id.clone());
+        if self.cluster.control.level() >= DEAD_LETTERS {
+            let queue = Queue::new(&self.cluster, self.status.client_id.clone());
             if session::unless_kicked(&mut attached.attachment, queue.count_drops()).await != Some(Ok(())) {
                 return false;
             }
@@ -165,7 +167,7 @@ impl Worker {
             return false;
         }
         let ready = Change::Ready(WorkerReady { worker, version: record.version });
-        let reported = self.broker.cluster().change_connector(&record.name, ready, "");
+        let reported = self.cluster.change_connector(&record.name, ready, "");
         session::unless_kicked(&mut attached.attachment, reported).await == Some(Ok(()))
     }
 
@@ -176,7 +178,7 @@ impl Worker {
         definition: &Definition,
         assignments: &Assignments,
     ) -> Ending {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         let status = &*self.status;
         let context = Context {
             name: status.connector.clone(),
@@ -218,9 +220,7 @@ impl Worker {
     /// Pauses the connector, unless an operator has changed it meanwhile.
     async fn pause(&self, record: &Connector, reason: &str) {
         let pause = Change::Pause(PauseConnector { reason: Some(shorten(reason)), base: record.version });
-        if let Err(error) =
-            self.broker.cluster().change_connector(&record.name, pause, &self.status.client_id).await
-        {
+        if let Err(error) = self.cluster.change_connector(&record.name, pause, &self.status.client_id).await {
             tracing::debug!(connector = record.name, %error, "failed to pause a connector");
         }
     }

@@ -106,7 +106,7 @@ impl Gateway {
         let files = connections.0.files.clone();
         let memory_pressure = connections.memory_pressure();
         let flapping = Arc::clone(&connections.0.flapping);
-        let tasks = Tasks::until(shutdown.clone(), connections.0.broker.cluster().watchdog.clone());
+        let tasks = Tasks::until(shutdown.clone(), connections.0.broker.watchdog().clone());
         let logins = Logins::new(connections.0.logins.clone(), connections.0.config.backends.clone());
         let revocation = RevocationLists::default();
         let mut gateway = Self {

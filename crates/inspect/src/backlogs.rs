@@ -95,7 +95,7 @@ pub(crate) async fn largest_queues(local: &Arc<Local>, limit: usize) -> (Vec<Slo
         read_all(local, LongestQueues { limit }, &mut coverage).await.into_iter().flatten().collect();
     backlogs
         .sort_by(|one, other| other.messages.cmp(&one.messages).then(one.client_id.cmp(&other.client_id)));
-    let control = local.cluster().control.state();
+    let control = local.cluster.control.state();
     let clients = backlogs.into_iter().take(limit).map(|backlog| {
         let node = backlog.node.and_then(|node| control.node(node.0)).map(|node| node.name.clone());
         SlowClient {

@@ -46,8 +46,8 @@ pub(crate) async fn clients(
     query: ClientsQuery,
 ) -> Result<Page<ClientRow>, ControlError> {
     let size = page_size(query.limit);
-    let control = local.cluster().control.state();
-    let mut scan = first_scan(&control, &query, local.cluster().now_ms())?;
+    let control = local.cluster.control.state();
+    let mut scan = first_scan(&control, &query, local.cluster.now_ms())?;
     let network = query.address.as_deref().map(parse_network).transpose()?;
     let is_stale = lost_quorum(local).is_some();
     if is_stale {
@@ -251,7 +251,7 @@ pub(crate) async fn client(local: &Arc<Local>, id: String) -> Result<ClientDetai
     };
     subscriptions.sort_by(|one, other| one.filter.cmp(&other.filter));
     Ok(ClientDetail {
-        client: row(&local.cluster().control.state(), client, live),
+        client: row(&local.cluster.control.state(), client, live),
         shard: shard_of(local, &id)?,
         subscriptions,
         will_topic,

@@ -55,7 +55,7 @@ pub(crate) async fn run(local: &Arc<Local>) {
 }
 
 fn serving_peers(local: &Local) -> Vec<NodeId> {
-    let control = local.cluster().control.state();
-    let others = control.nodes().filter(|node| node.id != local.cluster().own.id);
+    let control = local.cluster.control.state();
+    let others = control.nodes().filter(|node| node.id != local.cluster.own.id);
     others.filter(|node| control.is_active(node.id)).map(|node| NodeId(node.id)).collect()
 }

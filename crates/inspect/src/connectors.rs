@@ -160,7 +160,7 @@ impl Activity {
             workers.entry(worker.connector.clone()).or_default().push(worker);
         }
         let drops = drops.replies.into_iter().map(|(_, counts)| counts).collect();
-        Self { workers, queued, drops, missing: coverage.missing, now_ms: local.cluster().now_ms() }
+        Self { workers, queued, drops, missing: coverage.missing, now_ms: local.cluster.now_ms() }
     }
 
     fn row(&mut self, stored: StoredConnector) -> ConnectorRow {

@@ -155,7 +155,7 @@ pub(crate) async fn delayed(
 
 /// Cancels delayed messages, and returns the number of those that were not published yet.
 pub(crate) async fn cancel(local: &Arc<Local>, ids: Vec<String>) -> Result<u64, ControlError> {
-    LevelTooLow::check(&local.cluster().control.state(), ADMIN_REMOVALS)
+    LevelTooLow::check(&local.cluster.control.state(), ADMIN_REMOVALS)
         .map_err(|error| ControlError::Refused(format!("cannot cancel delayed messages yet: {error}")))?;
     let mut by_shard = BTreeMap::<u32, Vec<DelayedRecord>>::new();
     for id in &ids {
@@ -164,7 +164,7 @@ pub(crate) async fn cancel(local: &Arc<Local>, ids: Vec<String>) -> Result<u64, 
     }
     let requests = by_shard.into_iter().map(|(shard, messages)| async move {
         let command = Command::CancelDelayed(CancelDelayed { messages });
-        match timeout(CANCEL_TIMEOUT, local.cluster().shards.client(shard)?.request(command)).await {
+        match timeout(CANCEL_TIMEOUT, local.cluster.shards.client(shard)?.request(command)).await {
             Ok(Ok(Reply::Trimmed(cancelled))) => Some(cancelled.messages),
             _ => None,
         }

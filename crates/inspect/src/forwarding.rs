@@ -31,7 +31,7 @@ impl Query for Operate {
     }
 
     async fn answer(self, local: &Arc<Local>) -> Self::Reply {
-        if self.node.0 != local.cluster().own.id {
+        if self.node.0 != local.cluster.own.id {
             let reason = format!(
                 "{} responds at the address of node {}, so nothing was changed",
                 local.name(),
@@ -79,7 +79,7 @@ impl Query for TakeLoginCode {
     type Reply = Option<Credential>;
 
     async fn answer(self, local: &Arc<Local>) -> Self::Reply {
-        local.login_codes.take(&self.hash, local.cluster().now_ms())
+        local.login_codes.take(&self.hash, local.cluster.now_ms())
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn take_login_code(
     issuer: NodeId,
     hash: SecretHash,
 ) -> Result<Option<Credential>, ControlError> {
-    if local.cluster().control.state().node(issuer.0).is_none() {
+    if local.cluster.control.state().node(issuer.0).is_none() {
         return Ok(None);
     }
     ask(local, issuer, TakeLoginCode { hash }).await.map_err(|missing| {

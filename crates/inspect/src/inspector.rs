@@ -172,7 +172,7 @@ impl ClusterConnectors for Inspector {
     }
 
     fn is_stream(&self, name: &str) -> bool {
-        self.0.cluster().control.state().connectors().stream(name).is_some()
+        self.0.cluster.control.state().connectors().stream(name).is_some()
     }
 
     fn list(&self) -> ControlFuture<'_, Page<ConnectorRow>> {

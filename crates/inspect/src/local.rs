@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use zwerm_admin::{ActionLog, LoginCodes, NodeAccess, NodeControl, NodeView};
 use zwerm_broker::Broker;
-use zwerm_cluster::Cluster;
+use zwerm_cluster::{ClusterData, Inspections};
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::RevocationLists;
 use zwerm_gateway_socketio::Sockets;
@@ -23,6 +23,10 @@ pub struct PacketRules {
 pub struct Local {
     /// The broker, with the connections of this node.
     pub broker: Broker,
+    /// The replicated data.
+    pub cluster: ClusterData,
+    /// Carries queries between nodes.
+    pub inspections: Arc<Inspections>,
     /// The status of this node.
     pub view: Arc<dyn NodeView>,
     /// The operations on this node.
@@ -44,21 +48,17 @@ pub struct Local {
 }
 
 impl Local {
-    pub(crate) fn cluster(&self) -> &Cluster {
-        self.broker.cluster()
-    }
-
     /// Converts an instant of this node to cluster time, in milliseconds since the Unix epoch.
     pub(crate) fn time_of(&self, instant: Instant) -> u64 {
         let now = Instant::now();
-        let now_ms = self.cluster().now_ms();
+        let now_ms = self.cluster.now_ms();
         let ms = |from, to: Instant| u64::try_from(to.duration_since(from).as_millis()).unwrap_or(u64::MAX);
         now_ms.saturating_sub(ms(instant, now)).saturating_add(ms(now, instant))
     }
 
     /// Returns the name of this node.
     pub(crate) fn name(&self) -> &str {
-        &self.cluster().own.name
+        &self.cluster.own.name
     }
 }
 

@@ -49,7 +49,7 @@ impl Query for NodeSamples {
 pub(crate) async fn cluster(local: &Arc<Local>) -> Result<ClusterReport, ControlError> {
     let Gathered { replies, missing } = ask_all(local, NodeOverview {}).await;
     let replies: Vec<Answer> = replies.into_iter().map(|(_, answer)| answer).collect();
-    let cluster = local.cluster();
+    let cluster = &local.cluster;
     let own = replies.iter().find(|answer| answer.status.node.id.0 == cluster.own.id);
     let own = own.map_or_else(|| local.view.status(), |answer| answer.status.clone());
     let placement = cluster.control.state().placement().to_vec();

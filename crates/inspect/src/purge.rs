@@ -34,7 +34,7 @@ pub(crate) async fn purge(local: &Arc<Local>, id: String, is_confirmed: bool) ->
     if let Some(stream) = connector_of(&id) {
         return streams::purge(local, stream).await;
     }
-    LevelTooLow::check(&local.cluster().control.state(), STORAGE_FAULTS)
+    LevelTooLow::check(&local.cluster.control.state(), STORAGE_FAULTS)
         .map_err(|error| ControlError::Refused(format!("cannot purge a queue yet: {error}")))?;
     let mut deleted = 0;
     let outcome = timeout(PURGE_TIMEOUT, trim(local, &id, &mut deleted)).await;
@@ -53,7 +53,7 @@ pub(crate) async fn purge(local: &Arc<Local>, id: String, is_confirmed: bool) ->
 
 /// Deletes messages until none is left. `deleted` is kept up to date, also if this fails.
 async fn trim(local: &Local, id: &str, deleted: &mut u64) -> Result<(), ShardError> {
-    let cluster = local.cluster();
+    let cluster = &local.cluster;
     let shard =
         cluster.shard_of(id).and_then(|shard| cluster.shards.client(shard)).ok_or(ShardError::Unavailable)?;
     loop {

@@ -80,7 +80,7 @@ enum Failure {
 pub(crate) async fn ask<Q: Query>(local: &Arc<Local>, node: NodeId, query: Q) -> Result<Q::Reply, Missing> {
     let limit = query.timeout();
     let answer = async {
-        if node.0 == local.cluster().own.id {
+        if node.0 == local.cluster.own.id {
             return answer_in_turn(local, query).await.ok_or(Failure::Busy);
         }
         let mut replies = send(local, node, Q::NAME, &query).await?;
@@ -115,7 +115,7 @@ async fn open<Q: StreamQuery>(
     query: Q,
 ) -> Result<BoxStream<'static, Q::Item>, Missing> {
     let opened = async {
-        if node.0 == local.cluster().own.id {
+        if node.0 == local.cluster.own.id {
             return query.open(local).ok_or(Failure::Busy);
         }
         let mut replies = send(local, node, Q::NAME, &query).await?;
@@ -130,14 +130,14 @@ async fn open<Q: StreamQuery>(
 
 /// Answers a query on this node once it has a slot. Returns `None` if no slot becomes free in time.
 pub(crate) async fn answer_in_turn<Q: Query>(local: &Arc<Local>, query: Q) -> Option<Q::Reply> {
-    let _slot = if query.needs_slot() { Some(local.cluster().inspections.slot().await?) } else { None };
+    let _slot = if query.needs_slot() { Some(local.inspections.slot().await?) } else { None };
     Some(query.answer(local).await)
 }
 
 /// Returns whether the control group has declared a node down. Without a lease, this node's view of the control group
 /// may be outdated, so no node counts as down.
 pub(crate) fn is_down(local: &Local, node: NodeId) -> bool {
-    let cluster = local.cluster();
+    let cluster = &local.cluster;
     cluster.lease.is_valid() && cluster.control.state().node(node.0).is_some_and(|node| !node.up)
 }
 
@@ -158,7 +158,7 @@ async fn send(
     }
     let query = serde_json::to_vec(query).map_err(|error| Failure::Failed(error.to_string()))?;
     let request = InspectRequest { name: name.to_owned(), query: query.into() };
-    let replies = local.cluster().inspections.send(node.0, request).await;
+    let replies = local.inspections.send(node.0, request).await;
     replies.map_err(|error| Failure::Failed(error.to_string()))?.ok_or(Failure::OlderVersion)
 }
 
@@ -175,8 +175,8 @@ async fn next_body(replies: &mut InspectReplies) -> Result<bytes::Bytes, Failure
 
 /// Returns the members of the cluster, sorted by name. This node is included even before it has joined.
 fn members(local: &Local) -> Vec<NodeRef> {
-    let control = local.cluster().control.state();
-    let own = local.cluster().own.id;
+    let control = local.cluster.control.state();
+    let own = local.cluster.own.id;
     let others = control.nodes().filter(|node| node.id != own).map(|node| (node.id, node.name.as_str()));
     let mut nodes: Vec<NodeRef> = others
         .chain([(own, local.name())])
@@ -214,7 +214,7 @@ fn gather<T>(nodes: Vec<NodeRef>, answers: Vec<Result<T, Missing>>) -> Gathered<
 }
 
 fn missing(local: &Local, node: NodeId, failure: Failure) -> Missing {
-    let control = local.cluster().control.state();
+    let control = local.cluster.control.state();
     let name = control.node(node.0).map_or_else(|| node.to_string(), |node| node.name.clone());
     let (reason, cause) = match failure {
         Failure::Down => (MissingReason::Down, "is down".to_owned()),

@@ -90,7 +90,7 @@ pub(crate) async fn find(
     };
     search.complete &= !mailbox.has_more;
     let stored_count = search.scanned;
-    let now_ms = local.cluster().now_ms();
+    let now_ms = local.cluster.now_ms();
     for message in mailbox.items {
         search.scanned = stored_count + message.position;
         if search.record(message.position.saturating_sub(1), message, now_ms).is_break() {

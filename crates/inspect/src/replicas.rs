@@ -118,7 +118,7 @@ impl<R: ShardRead> Query for ReadShards<R> {
     type Reply = Result<ShardsRead<R::Reply>, String>;
 
     async fn answer(mut self, local: &Arc<Local>) -> Self::Reply {
-        let cluster = local.cluster();
+        let cluster = &local.cluster;
         let time_limit = self.read.catch_up();
         if !time_limit.is_zero() {
             let caught_up =
@@ -165,11 +165,11 @@ impl Coverage {
 
 /// Says that replicas may be outdated, if this node has no lease or a shard has lost its quorum.
 pub(crate) fn lost_quorum(local: &Local) -> Option<Missing> {
-    let control = local.cluster().control.state();
+    let control = local.cluster.control.state();
     let has_quorum = |voters: &[u64]| {
         2 * voters.iter().filter(|id| control.node(**id).is_some_and(|node| node.up)).count() > voters.len()
     };
-    let cause = if !local.cluster().lease.is_valid() {
+    let cause = if !local.cluster.lease.is_valid() {
         format!("Node {} cannot reach a quorum", local.name())
     } else if control.placement().iter().any(|shard| !has_quorum(&shard.voters)) {
         "Some shards have no quorum".to_owned()
@@ -186,7 +186,7 @@ pub(crate) async fn read_all<R: ShardRead>(
     read: R,
     coverage: &mut Coverage,
 ) -> Vec<R::Reply> {
-    read_shards(local, (0..local.cluster().control.state().shards()).collect(), read, coverage).await
+    read_shards(local, (0..local.cluster.control.state().shards()).collect(), read, coverage).await
 }
 
 /// Reads a run of a list from all shards.
@@ -203,7 +203,7 @@ pub(crate) async fn read_run<T: Keyed, R: ShardRead<Reply = Run<T>>>(
 pub(crate) fn shard_of(local: &Local, name: &str) -> Result<u32, ControlError> {
     let not_formed =
         || ControlError::Unavailable("this node has not joined a cluster yet; retry later".to_owned());
-    local.cluster().shard_of(name).ok_or_else(not_formed)
+    local.cluster.shard_of(name).ok_or_else(not_formed)
 }
 
 /// Reads the shard of a client ID or topic.
@@ -270,8 +270,8 @@ impl Attempts {
     /// Assigns each shard to a replica that was not tried yet. It prefers this node, and then nodes that are asked
     /// anyway, because each node builds up to a whole page.
     fn plan(&mut self, local: &Local, shards: &[u32]) -> BTreeMap<u64, Vec<u32>> {
-        let control = local.cluster().control.state();
-        let own = local.cluster().own.id;
+        let control = local.cluster.control.state();
+        let own = local.cluster.own.id;
         let mut plan = BTreeMap::<u64, Vec<u32>>::new();
         for &shard in shards {
             let voters = control.placement_of(shard).into_iter().flat_map(|placement| &placement.voters);
@@ -293,7 +293,7 @@ impl Attempts {
     }
 
     fn missing(&self, local: &Local, shard: u32) -> Missing {
-        let control = local.cluster().control.state();
+        let control = local.cluster.control.state();
         let voters = control.placement_of(shard).into_iter().flat_map(|placement| &placement.voters);
         let (reason, cause) = match voters.filter_map(|node| self.failed.get(node)).max() {
             Some(MissingReason::Busy) => (MissingReason::Busy, "are serving too many other requests"),

@@ -82,7 +82,7 @@ const fn stream_query<Q: StreamQuery>() -> Handler {
 /// Answers queries until `stop` is cancelled. Each answer is computed by the task of its call, so it stops when the
 /// caller gives up.
 pub(crate) async fn serve(local: Arc<Local>, stop: CancellationToken) {
-    let Some(mut calls) = local.cluster().inspections.take_incoming() else { return };
+    let Some(mut calls) = local.inspections.take_incoming() else { return };
     while let Some(Some(InspectCall { request, respond })) = stop.run_until_cancelled(calls.recv()).await {
         let handler = QUERIES.iter().find(|handler| handler.name == request.name);
         let replies = handler.and_then(|handler| (handler.start)(&local, &request.query).ok());

@@ -41,7 +41,7 @@ pub(crate) async fn messages(
     let from = key.as_ref().map(|key| key.part(0)).or(from.as_deref()).unwrap_or("earliest");
     let until = key.as_ref().map(|key| key.part(1)).or(until.as_deref());
     let mut last_interval = key.as_ref().and_then(|key| key.part(2).parse::<u64>().ok());
-    let opening = StreamRange::open(local.cluster(), &name, from, until, topic.as_deref());
+    let opening = StreamRange::open(&local.cluster, &name, from, until, topic.as_deref());
     let mut range = opening.await.map_err(|error| control_error(&error))?;
     let shown_bytes = payload_bytes.unwrap_or(DEFAULT_PAYLOAD_BYTES) as usize;
     let start = range.cursor.last_id();
@@ -103,7 +103,7 @@ fn row(StreamEntry { id, message, .. }: &StreamEntry, shown_bytes: usize) -> Str
 
 /// Removes the messages that a stream has now, and returns their number.
 pub(crate) async fn purge(local: &Local, name: &str) -> Result<u64, ControlError> {
-    let mut cursor = local.cluster().open_stream(name).await.map_err(stream_error)?;
+    let mut cursor = local.cluster.open_stream(name).await.map_err(stream_error)?;
     cursor.seek(StreamStart::After(cursor.end_id())).await.map_err(stream_error)?;
     cursor.trim().await.map_err(stream_error)
 }

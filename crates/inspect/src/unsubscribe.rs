@@ -100,9 +100,9 @@ async fn attempt(local: &Arc<Local>, client_id: &str, filter: &str) -> Result<Op
     if client.subscriptions.is_none() {
         return Ok(Some(false));
     }
-    LevelTooLow::check(&local.cluster().control.state(), ADMIN_REMOVALS)
+    LevelTooLow::check(&local.cluster.control.state(), ADMIN_REMOVALS)
         .map_err(|error| ControlError::Refused(format!("cannot remove a subscription yet: {error}")))?;
-    let Some(shard) = local.cluster().shards.client(shard_of(local, client_id)?) else { return Ok(None) };
+    let Some(shard) = local.cluster.shards.client(shard_of(local, client_id)?) else { return Ok(None) };
     let removal = records::Unsubscribe { client_id: client.id, epoch: 0, filters: vec![filter.to_owned()] };
     Ok(match shard.request(Command::UnsubscribeOffline(removal)).await {
         Ok(Reply::Unsubscribed(removed)) => Some(removed.existed.contains(&true)),

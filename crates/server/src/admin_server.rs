@@ -7,6 +7,7 @@ use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use zwerm_admin::{ActionLog, LoginCodes, Node, NodeAccess, NodeControl, NodeView, Server, Settings};
 use zwerm_broker::Broker;
+use zwerm_cluster::Cluster;
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Logins, RevocationLists};
@@ -25,6 +26,7 @@ const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The components of the node that the HTTP API uses.
 pub(crate) struct Components {
     pub(crate) broker: Broker,
+    pub(crate) cluster: Cluster,
     pub(crate) view: Arc<dyn NodeView>,
     pub(crate) control: Arc<dyn NodeControl>,
     pub(crate) connectors: Connectors,
@@ -51,13 +53,16 @@ impl AdminServer {
         config: &Config,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
-        let Components { broker, view, control, connectors, sockets, files, logins, revocation } = components;
-        let serving = Tasks::new(broker.cluster().watchdog.clone());
+        let Components { broker, cluster, view, control, connectors, sockets, files, logins, revocation } =
+            components;
+        let serving = Tasks::new(cluster.watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
         let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), logins, config));
         let login_codes = LoginCodes::default();
         let inspector = Inspector::new(Local {
-            broker: broker.clone(),
+            broker,
+            cluster: cluster.data.clone(),
+            inspections: Arc::clone(&cluster.inspections),
             view: Arc::clone(&view),
             control: Arc::clone(&control),
             access: Arc::clone(&access),
@@ -74,7 +79,7 @@ impl AdminServer {
         let node = Node {
             view,
             control,
-            credentials: Arc::new(StoredCredentials::new(broker.cluster().clone())),
+            credentials: Arc::new(StoredCredentials::new(cluster)),
             access,
             login_codes,
             sockets: Arc::new(SocketIoApi(sockets)),

@@ -183,17 +183,24 @@ impl App {
         let keys = KeyFetcher::new(&config.auth.jwt, gateway.tokens.as_ref());
         let policy = PolicyFile::require(&config, &identity, &broker).map(|file| (file, broker.clone()));
         tasks.spawn_uncancelled("policy gate", required_policy::require(&config.auth, &broker, &stop));
-        let socketio = SocketIo::new(socketio, broker.clone(), stop.child_token());
+        let socketio =
+            SocketIo::new(socketio, broker.clone(), Arc::clone(&cluster.relays), stop.child_token());
         tasks.spawn("ACL row refresher", gateway.backends.clone().refresh(broker.clone()));
         let gateway = socketio.start_gateway(gateway, &stop)?;
-        let drainer = Arc::new(Drainer::new(broker.clone(), gateway.accept_gate(), config.node.drain_rate));
+        let drainer = Arc::new(Drainer::new(
+            broker.clone(),
+            cluster.clone(),
+            gateway.accept_gate(),
+            config.node.drain_rate,
+        ));
         let storage = StorageView::new(&config, stores, sync_timers, cluster.clone(), space.readings());
         spawn_reloader(&gateway, &peers, policy, keys, hangups, &tasks);
-        let connectors = connectors::start(&config, memory, &broker, &tasks);
+        let connectors = connectors::start(&config, memory, &broker, &cluster, &tasks);
         let view = Arc::new(View::new(
             &identity,
             &config,
             broker.clone(),
+            cluster.clone(),
             connectors.clone(),
             &gateway,
             peers,
@@ -205,6 +212,7 @@ impl App {
         view.spawn_sampler(&tasks);
         let components = Components {
             broker: broker.clone(),
+            cluster: cluster.clone(),
             view: view.clone(),
             control: drainer.clone(),
             connectors,
@@ -216,8 +224,15 @@ impl App {
         let server = AdminServer::start(port.hand_over()?, http, components, &config, &tasks)?;
         let sys_interval = Duration::from_secs(u64::from(config.mqtt.sys_interval));
         if !sys_interval.is_zero() {
-            let publisher =
-                sys::publish_sys(broker.clone(), view, gateway.counters(), sys_interval, stop.clone());
+            let shards = Arc::clone(&cluster.shards.counters);
+            let publisher = sys::publish_sys(
+                broker.clone(),
+                shards,
+                view,
+                gateway.counters(),
+                sys_interval,
+                stop.clone(),
+            );
             tasks.spawn_service("$SYS publisher", publisher);
         }
         let draining = Arc::clone(&drainer);
@@ -230,7 +245,7 @@ impl App {
         }
         let mut left = false;
         let mut failed = None;
-        if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.cluster_id()).await {
+        if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.data.cluster_id()).await {
             record_membership(&mut identity, &config, &cluster_id)?;
             (left, failed) = serve(&config, &cluster, &drainer, &shutdown, deadline, cluster_id).await;
         }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use zwerm_broker::Broker;
+use zwerm_cluster::Cluster;
 use zwerm_config::Config;
 use zwerm_connector_runtime::{Capacity, Connectors, Secrets, Settings};
 use zwerm_runtime::Tasks;
@@ -14,6 +15,7 @@ pub(crate) fn start(
     config: &Config,
     memory_bytes: Option<u64>,
     broker: &Broker,
+    cluster: &Cluster,
     tasks: &Tasks,
 ) -> Connectors {
     let settings = Settings {
@@ -21,7 +23,7 @@ pub(crate) fn start(
         max_message_bytes: crate::settings::max_packet_size(&config.mqtt) as usize,
         capacity: Capacity { memory_bytes, volume_bytes: volume_size(&config.node.data_dir) },
     };
-    Connectors::start(broker, settings, tasks)
+    Connectors::start(broker, cluster.data.clone(), settings, tasks)
 }
 
 /// Returns the paths with the node's own secrets. An operator may well keep them next to those of connectors.

@@ -18,7 +18,7 @@ use zwerm_api_types::{
     Replicas, Verifying,
 };
 use zwerm_broker::Broker;
-use zwerm_cluster::{Backup, BackupError, LeaveError, ReplicasError};
+use zwerm_cluster::{Backup, BackupError, Cluster, LeaveError, ReplicasError};
 use zwerm_gateway::{AcceptGate, TokenBucket};
 use zwerm_state_machine::limits::MAX_CLIENT_ID;
 use zwerm_wire::ReasonCode;
@@ -56,6 +56,7 @@ impl DrainOptions {
 #[derive(Debug)]
 pub(crate) struct Drainer {
     broker: Broker,
+    cluster: Cluster,
     accept_gate: AcceptGate,
     /// The number of clients to disconnect per second.
     rate: NonZeroU32,
@@ -67,10 +68,10 @@ pub(crate) struct Drainer {
 }
 
 impl Drainer {
-    pub(crate) fn new(broker: Broker, accept_gate: AcceptGate, rate: NonZeroU32) -> Self {
+    pub(crate) fn new(broker: Broker, cluster: Cluster, accept_gate: AcceptGate, rate: NonZeroU32) -> Self {
         let options = watch::Sender::default();
         let state = watch::Sender::default();
-        Self { broker, accept_gate, rate, options, state, is_shutting_down: AtomicBool::new(false) }
+        Self { broker, cluster, accept_gate, rate, options, state, is_shutting_down: AtomicBool::new(false) }
     }
 
     /// Carries out drain and undrain requests until `stop` is cancelled.
@@ -101,7 +102,7 @@ impl Drainer {
             state: *self.state.borrow(),
             permanent: self.options.borrow().is_some_and(|options| options.permanent),
             clients_left: self.broker.connections() as u64,
-            groups_led: self.broker.cluster().groups_led() as u64,
+            groups_led: self.cluster.groups_led() as u64,
         }
     }
 
@@ -114,7 +115,7 @@ impl Drainer {
                 Some(format!("this node is draining: {} clients left", self.broker.connections()))
             }
             DrainState::Drained => {
-                let name = &self.broker.cluster().own.name;
+                let name = &self.cluster.own.name;
                 Some(format!(
                     "this node is drained; run `zwerm ctl node undrain {name}` to accept clients again"
                 ))
@@ -160,7 +161,7 @@ impl Drainer {
         if *self.state.borrow() == DrainState::Serving {
             return;
         }
-        self.broker.cluster().set_draining(false);
+        self.cluster.set_draining(false);
         self.accept_gate.open();
         self.state.send_replace(DrainState::Serving);
         tracing::info!("drain canceled; accepting clients again");
@@ -169,11 +170,11 @@ impl Drainer {
     async fn drain(&self, options: DrainOptions) {
         self.state.send_replace(DrainState::Draining);
         self.accept_gate.close(options.reason());
-        self.broker.cluster().set_draining(true);
+        self.cluster.set_draining(true);
         let Drain { clients_left, groups_led, .. } = self.status();
         tracing::info!(clients_left, groups_led, "draining: no longer accepting connections");
         if timeout(LEADERSHIP_TRANSFER_TIMEOUT, self.wait_for_leadership_transfer()).await.is_err() {
-            let groups_led = self.broker.cluster().groups_led();
+            let groups_led = self.cluster.groups_led();
             tracing::warn!(
                 groups_led,
                 "timed out transferring leaderships; this node still leads some Raft groups"
@@ -186,7 +187,7 @@ impl Drainer {
 
     /// Waits until this node leads no group, or no other node is available to take over.
     async fn wait_for_leadership_transfer(&self) {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         while cluster.groups_led() > 0 && !cluster.alternatives().is_empty() {
             sleep(TICK).await;
         }
@@ -260,7 +261,7 @@ impl NodeControl for Drainer {
 
     fn leave(&self) -> ControlFuture<'_, Leaving> {
         Box::pin(async move {
-            let cluster = self.broker.cluster();
+            let cluster = &self.cluster;
             let node = cluster.own.id;
             cluster.leave(node).await.map_err(|error| leave_error(&error))?;
             Ok(Leaving { node: NodeId(node) })
@@ -269,20 +270,20 @@ impl NodeControl for Drainer {
 
     fn remove(&self, request: RemoveRequest) -> ControlFuture<'_, Leaving> {
         Box::pin(async move {
-            self.broker.cluster().remove(request.node.0).await.map_err(|error| leave_error(&error))?;
+            self.cluster.remove(request.node.0).await.map_err(|error| leave_error(&error))?;
             Ok(Leaving { node: request.node })
         })
     }
 
     fn set_replicas(&self, request: Replicas) -> ControlFuture<'_, Replicas> {
         Box::pin(async move {
-            let set = self.broker.cluster().set_replicas(request.replicas).await;
+            let set = self.cluster.set_replicas(request.replicas).await;
             set.map(|()| request).map_err(|error| replicas_error(&error))
         })
     }
 
     fn verify(&self) -> ControlFuture<'_, Verifying> {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         Box::pin(async move { Ok(Verifying { node: NodeId(cluster.own.id), pass: cluster.scrub.request() }) })
     }
 
@@ -313,7 +314,7 @@ impl NodeControl for Drainer {
 
     fn backup(&self) -> ControlFuture<'_, Archive> {
         Box::pin(async move {
-            let begun = self.broker.cluster().backup(env!("CARGO_PKG_VERSION")).await;
+            let begun = self.cluster.backup(env!("CARGO_PKG_VERSION")).await;
             let backup = begun.map_err(|error| match error {
                 BackupError::Rejected(_) => ControlError::Refused(error.to_string()),
                 _ => ControlError::Unavailable(error.to_string()),

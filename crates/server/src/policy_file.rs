@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use zwerm_access::{Change, File, MAX_TEXT, Origin, ParsedPolicy, Policy, PolicyError};
 use zwerm_broker::{Broker, PolicyGate};
 use zwerm_cluster::level::Level;
-use zwerm_cluster::{ChangeAccess, Cluster};
+use zwerm_cluster::{ChangeAccess, Lease, NodeContext};
 use zwerm_config::Config;
 use zwerm_transport::FileStamp;
 use zwerm_transport::Reloadable;
@@ -70,8 +70,8 @@ impl PolicyFile {
     }
 
     /// Whether these files, or an earlier version of them, have been applied in the cluster.
-    fn was_applied(&self, cluster: &Cluster) -> bool {
-        let access = cluster.control.access();
+    fn was_applied(&self, node: &NodeContext) -> bool {
+        let access = node.control.access();
         // Files that have only settings leave no trace in the policy.
         has_file_entries(&access.policy) || access.version > 0 && self.state_path.exists()
     }
@@ -161,13 +161,13 @@ fn policy(texts: &Texts, base: &Policy) -> Result<ParsedPolicy, PolicyError> {
 
 /// Applies the newest files to the cluster whenever they change, and opens the gate. It never returns.
 pub(crate) async fn apply(file: &PolicyFile, broker: &Broker) {
-    let cluster = broker.cluster();
+    let node = broker.node();
     let mut newest = file.newest.subscribe();
-    let mut control = cluster.control.applied();
+    let mut control = node.control.applied();
     let mut logged = None;
     loop {
-        wait_until_current(cluster).await;
-        let version = cluster.control.access_version();
+        wait_until_current(broker.lease()).await;
+        let version = node.control.access_version();
         let texts = newest.borrow_and_update().clone();
         let error = match &texts {
             Some(texts) => {
@@ -175,7 +175,7 @@ pub(crate) async fn apply(file: &PolicyFile, broker: &Broker) {
             }
             None => None,
         };
-        if texts.is_some() && error.is_none() || file.was_applied(cluster) {
+        if texts.is_some() && error.is_none() || file.was_applied(node) {
             file.gate.open();
         }
         if let Some(error) = error.as_ref().filter(|error| logged.as_ref() != Some(*error)) {
@@ -188,37 +188,37 @@ pub(crate) async fn apply(file: &PolicyFile, broker: &Broker) {
             _ = newest.changed() => {}
             () = sleep(RETRY_INTERVAL), if logged.is_some() => {}
             // Another node may apply its files first.
-            _ = control.wait_for(|_| cluster.control.access_version() != version), if !file.gate.is_open() => {}
+            _ = control.wait_for(|_| node.control.access_version() != version), if !file.gate.is_open() => {}
         }
     }
 }
 
 /// Waits until this node has the cluster's current policy.
-pub(crate) async fn wait_until_current(cluster: &Cluster) {
-    let mut resumed = cluster.lease.resumed();
-    while !cluster.lease.is_valid() || cluster.lease.routing().is_none() {
+pub(crate) async fn wait_until_current(lease: &Lease) {
+    let mut resumed = lease.resumed();
+    while !lease.is_valid() || lease.routing().is_none() {
         // The lease is checked again after either outcome.
         drop(timeout(RETRY_INTERVAL, resumed.changed()).await);
     }
 }
 
 async fn propose(texts: &Texts, broker: &Broker, state_path: &Path) -> anyhow::Result<()> {
-    let cluster = broker.cluster();
+    let node = broker.node();
     let digest = digest(texts);
     let seen = seen(state_path)?;
-    let access = cluster.control.access();
+    let access = node.control.access();
     // If this cluster's policy has never been changed, the recorded digest is from another cluster.
     if seen.as_deref() == Some(&*digest) && access.version > 0 {
         return Ok(());
     }
     // A new node may have older files than the others. A single one, as after a restore, has the only files that count.
-    if seen.is_none() && has_file_entries(&access.policy) && cluster.control.state().nodes().count() > 1 {
+    if seen.is_none() && has_file_entries(&access.policy) && node.control.state().nodes().count() > 1 {
         tracing::info!(
             "the cluster already has a policy from files; this node's auth.policy_file takes effect when it next \
              changes"
         );
     } else {
-        let changes = changes(texts, &access.policy, cluster.control.level())?;
+        let changes = changes(texts, &access.policy, node.control.level())?;
         if !changes.is_empty() {
             let base = access.version;
             let origin = Origin::File;

@@ -29,15 +29,15 @@ pub(crate) fn require(
 }
 
 async fn open_when_applied(broker: &Broker) {
-    let cluster = broker.cluster();
+    let node = broker.node();
     let gate = broker.policy_gate();
-    wait_until_current(cluster).await;
-    let try_open = || gate.open_if_written(&cluster.control.access().policy);
+    wait_until_current(broker.lease()).await;
+    let try_open = || gate.open_if_written(&node.control.access().policy);
     if try_open() {
         return;
     }
     tracing::warn!("auth.require_policy: all clients are rejected until you run `zwerm ctl policy apply`");
-    if cluster.control.applied().wait_for(|_| try_open()).await.is_ok() {
+    if node.control.applied().wait_for(|_| try_open()).await.is_ok() {
         tracing::info!("the access policy has been applied; clients are admitted");
     }
 }

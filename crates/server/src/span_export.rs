@@ -27,7 +27,7 @@ pub(crate) fn spawn(
 ) -> anyhow::Result<()> {
     let Some(collector) = collector(config)? else { return Ok(()) };
     let trace = broker.tracer().follow_sampled();
-    let node_name = broker.cluster().own.name.clone();
+    let node_name = broker.node().own.name.clone();
     let export = zwerm_otlp::export(trace, collector, node_name, counters, tasks.stopping());
     tasks.spawn_uncancelled("span export", export);
     Ok(())

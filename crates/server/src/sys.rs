@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use zwerm_admin::NodeView as _;
 use zwerm_api_types::{ConnectorWorker, NodeStatus};
 use zwerm_broker::{Broker, SysPublisher, SysScope};
+use zwerm_cluster::ShardCounters;
 use zwerm_gateway::Counters;
 use zwerm_wire::TopicName;
 
@@ -24,6 +25,7 @@ const LOAD_WINDOW_MINUTES: [u32; 3] = [1, 5, 15];
 /// Publishes the `$SYS` values periodically until `stop` is cancelled.
 pub(crate) async fn publish_sys(
     broker: Broker,
+    shards: Arc<ShardCounters>,
     view: Arc<View>,
     gateway: Arc<Counters>,
     period: Duration,
@@ -42,7 +44,7 @@ pub(crate) async fn publish_sys(
         loads.add(&totals(&status, &gateway), now.saturating_duration_since(last));
         last = now;
         maximum = maximum.max(status.sessions.connected);
-        let mut values = values(&status, &broker, &gateway, maximum);
+        let mut values = values(&status, &broker, &shards, &gateway, maximum);
         if let Some(heap) = process::memory() {
             heap_maximum = heap.max(heap_maximum);
             values.extend([number("heap/current", heap), number("heap/maximum", heap_maximum)]);
@@ -65,7 +67,13 @@ fn number(topic: &str, value: u64) -> (String, String) {
 }
 
 /// Returns the current values, each with its topic relative to `$SYS/broker/`.
-fn values(status: &NodeStatus, broker: &Broker, gateway: &Counters, maximum: u64) -> Vec<(String, String)> {
+fn values(
+    status: &NodeStatus,
+    broker: &Broker,
+    shards: &ShardCounters,
+    gateway: &Counters,
+    maximum: u64,
+) -> Vec<(String, String)> {
     let sum = |of: fn(&zwerm_api_types::GroupRow) -> Option<u64>| -> u64 {
         status.groups.iter().filter_map(of).sum()
     };
@@ -75,7 +83,7 @@ fn values(status: &NodeStatus, broker: &Broker, gateway: &Counters, maximum: u64
     let stored = sum(|group| group.queued_messages);
     let up = status.nodes.iter().filter(|node| node.state == zwerm_api_types::NodeState::Up).count();
     let ready = u64::from(status.readiness.ready);
-    let expired = broker.cluster().shards.counters.sessions_expired.load(Ordering::Relaxed);
+    let expired = shards.sessions_expired.load(Ordering::Relaxed);
     vec![
         ("version".to_owned(), format!("zwerm version {}", status.version)),
         ("uptime".to_owned(), format!("{} seconds", status.node.uptime_s)),

@@ -58,10 +58,11 @@ impl Process {
             // Streams read no files.
             let secrets = Secrets::new("/nonexistent".as_ref());
             let settings = Settings { secrets, max_message_bytes: 1 << 20, capacity: Capacity::default() };
-            Connectors::start(&broker, settings, &tasks)
+            Connectors::start(&broker, cluster.data.clone(), settings, &tasks)
         });
         let has_browsers = socketio.is_some();
-        let socketio = SocketIo::new(socketio, broker.clone(), CancellationToken::new());
+        let socketio =
+            SocketIo::new(socketio, broker.clone(), Arc::clone(&cluster.relays), CancellationToken::new());
         let connections = Connections::new(zwerm_gateway::Config::default(), broker, socketio);
         let parts = Parts { cluster: cluster.clone(), stores, connections: connections.clone(), connectors };
         *self.parts.lock() = Some(parts);

@@ -114,7 +114,7 @@ impl LoginChain {
         if self.authenticator.is_blocked(account, address) {
             return Err(Denial::Throttled);
         }
-        let now_s = || self.broker.cluster().now_ms() / 1_000;
+        let now_s = || self.broker.node().now_ms() / 1_000;
         match service.authenticate(&client, now_s()).await.ok_or(Denial::BackendUnavailable)? {
             AuthDecision::Deny => refuse(account),
             AuthDecision::Doubtful { is_repeat } => {
@@ -136,7 +136,7 @@ impl LoginChain {
     /// Returns one of an account's roles that does not exist. Its client would lack the limits or the mount point of that role.
     #[must_use]
     pub fn unknown_role<'a>(&self, roles: &'a [String]) -> Option<&'a String> {
-        let access = self.broker.cluster().control.access();
+        let access = self.broker.node().control.access();
         roles.iter().find(|name| !access.policy.roles.contains_key(name.as_str()))
     }
 
@@ -198,7 +198,7 @@ impl LoginChain {
             Login { proof: if has_name { Proof::Certificate } else { Proof::None }, ..Login::default() };
         let Some(postgres) = self.postgres() else { return Ok(login) };
         let is_listed =
-            self.authenticator.has_user(&client.username, &self.broker.cluster().control.access().policy);
+            self.authenticator.has_user(&client.username, &self.broker.node().control.access().policy);
         if (has_name || postgres.ignores_user_name())
             && !is_listed
             && let Some(account) = postgres.account(&client).await?
@@ -217,7 +217,7 @@ impl LoginChain {
         let Self { backends, broker, .. } = self.clone();
         let (reply, outcome) = oneshot::channel();
         let clear = async move { drop(reply.send(backends.clear_caches(&broker).await)) };
-        tokio::spawn(self.broker.cluster().watchdog.guard("authorization cache reset", clear));
+        tokio::spawn(self.broker.watchdog().guard("authorization cache reset", clear));
         outcome.await.map_err(|_| "the node is shutting down".to_owned())?
     }
 }

@@ -119,11 +119,10 @@ impl LoginChain {
     /// Returns the cluster's users and ACL rules, or `None` if this node's copy is missing or may be stale.
     #[must_use]
     pub fn policy(&self) -> Option<Arc<Policy>> {
-        let cluster = self.broker.cluster();
         // A node that routes has applied the entry that declared it up, and therefore every change made while it was
         // down.
-        cluster.lease.routing()?;
-        self.broker.policy_gate().is_open().then(|| Arc::clone(&cluster.control.access().policy))
+        self.broker.lease().routing()?;
+        self.broker.policy_gate().is_open().then(|| Arc::clone(&self.broker.node().control.access().policy))
     }
 
     /// Returns whether the configured policy is active, waiting if it is about to be applied. Cancel safe.
@@ -131,14 +130,14 @@ impl LoginChain {
         let gate = self.broker.policy_gate();
         if gate.is_awaiting_operator() {
             // `policy apply` can return before the task that opens the gate has noticed the policy.
-            return gate.open_if_written(&self.broker.cluster().control.access().policy);
+            return gate.open_if_written(&self.broker.node().control.access().policy);
         }
         gate.is_open() || timeout(POLICY_TIMEOUT, gate.wait_for_policy()).await.unwrap_or(false)
     }
 
     /// Waits for a current policy, and returns `None` on timeout. Cancel safe.
     async fn wait_for_policy(&self) -> Option<Arc<Policy>> {
-        let mut resumed = self.broker.cluster().lease.resumed();
+        let mut resumed = self.broker.lease().resumed();
         let known = async {
             loop {
                 resumed.mark_unchanged();
@@ -223,7 +222,7 @@ impl LoginChain {
         // A node with a current policy also has the cluster time.
         let policy = self.wait_for_policy().await.ok_or(Denial::UsersUnavailable)?;
         let token = connect.password.take().unwrap_or_default();
-        let now_s = self.broker.cluster().now_ms() / 1_000;
+        let now_s = self.broker.node().now_ms() / 1_000;
         let admitted = tokens.login(&token, now_s).await.map_err(|denial| {
             let shown = address.map(tracing::field::display);
             let user = connect.username.as_deref();
@@ -259,7 +258,7 @@ impl LoginChain {
 
     /// Converts a Unix time in seconds, by the cluster's clock, to an instant. Returns `None` on overflow.
     fn to_instant(&self, at_s: u64) -> Option<Instant> {
-        let left_ms = at_s.saturating_mul(1_000).saturating_sub(self.broker.cluster().now_ms());
+        let left_ms = at_s.saturating_mul(1_000).saturating_sub(self.broker.node().now_ms());
         Instant::now().checked_add(Duration::from_millis(left_ms))
     }
 }

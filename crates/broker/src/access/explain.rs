@@ -56,7 +56,7 @@ impl Broker {
         address: Option<IpAddr>,
         topic: &TopicName,
     ) -> Option<AclDecision> {
-        let policy = Arc::clone(&self.cluster().control.access().policy);
+        let policy = Arc::clone(&self.node().control.access().policy);
         let is_owner = |name: &&str| claim_owner(Some(name), policy.settings).user == user_hash;
         let user = match user_hash {
             // The shard stores no user for any client.

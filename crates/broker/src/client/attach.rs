@@ -497,7 +497,7 @@ fn close_previous(
     claimed: &Claimed,
 ) -> Option<BoxFuture<'static, ()>> {
     let previous = claimed.previous.as_ref().filter(|previous| previous.connected)?;
-    let takeovers = &context.cluster.takeovers;
+    let takeovers = &context.cluster.data.takeovers;
     Some(takeovers.close_connection(previous.node, previous.incarnation, client_id, claimed.epoch).boxed())
 }
 
@@ -542,7 +542,7 @@ impl PendingClaim {
         let cluster = context.cluster.clone();
         let abandoned = CancellationToken::new();
         let token = abandoned.clone();
-        let reply = async move { cluster.takeovers.acquire(&cluster.shards, claim, &token).await };
+        let reply = async move { cluster.data.takeovers.acquire(&cluster.shards, claim, &token).await };
         Self { context: Arc::clone(context), client_id, resume_only, abandoned, reply: Some(Box::pin(reply)) }
     }
 }

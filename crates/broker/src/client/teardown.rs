@@ -129,7 +129,7 @@ impl Ownership {
             }
             // Wait for a pending takeover first. The next claimant contacts this node only while it still owns the
             // client ID.
-            context.cluster.takeovers.wait_completed(&release.client_id, release.epoch).await;
+            context.cluster.data.takeovers.wait_completed(&release.client_id, release.epoch).await;
             if let Err(error) = context.cluster.shards.release(release).await {
                 // The node is stopping, which releases everything that it owned.
                 tracing::debug!(%error, "failed to release the client ID");

@@ -119,7 +119,7 @@ impl Durable {
         Self {
             owner,
             connector_session: if is_connector(client_id) { number } else { 0 },
-            reader: cluster.queues.open(client_id, Fence::Owner(epoch), notifier.clone()),
+            reader: cluster.data.queues.open(client_id, Fence::Owner(epoch), notifier.clone()),
             taken: 0,
             maybe_sent: resumed.maybe_sent,
             window: None,

@@ -56,7 +56,7 @@ impl Retained {
     /// something to send, and ends the others.
     pub(super) async fn look_up(&self, wanted: Vec<WantedReplay>) -> Vec<Replay> {
         let filters: SmallVec<[_; 4]> = wanted.iter().map(|wanted| wanted.filter.clone()).collect();
-        let found = self.cluster.retained.look_up(&filters).await;
+        let found = self.cluster.data.retained.look_up(&filters).await;
         let is_needed =
             |wanted: &WantedReplay, found: &Found| !found.is_nothing() || is_sys(wanted.filter.as_str());
         // This comes before the other replays end, or the live messages of their filters could get ahead.
@@ -74,7 +74,7 @@ impl Retained {
     /// Runs the replays of one SUBSCRIBE, and returns false if one of them failed.
     pub(super) async fn replay(&self, replays: Vec<Replay>) -> bool {
         // One read barrier serves all filters. They are already routed, so each sees everything committed before it.
-        let caught_up = self.cluster.retained.catch_up(replays.iter().map(Replay::to_read)).await;
+        let caught_up = self.cluster.data.retained.catch_up(replays.iter().map(Replay::to_read)).await;
         let has_failed = AtomicBool::new(false);
         let run = |replay: Replay| {
             let has_failed = &has_failed;
@@ -304,7 +304,7 @@ impl Replay {
         let found = std::mem::take(&mut self.found);
         let (into, batches) = mpsc::channel::<RetainedMessages>(READ_AHEAD_BATCHES);
         let read = async {
-            let read = retained.cluster.retained.read(&filter, found, caught_up, &into).await;
+            let read = retained.cluster.data.retained.read(&filter, found, caught_up, &into).await;
             drop(into);
             read
         };

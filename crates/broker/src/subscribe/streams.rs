@@ -36,7 +36,7 @@ impl Subscribing {
         }
         let start = StreamStart::parse(request.start, self.cluster.now_ms())?;
         check_role(&self.cluster, &self.mailbox, request.stream)?;
-        let cursor = self.cluster.open_stream(request.stream).await?;
+        let cursor = self.cluster.data.open_stream(request.stream).await?;
         cursor.check(start)?;
         let options = SubscribeOptions { qos: entry.options.qos.min(QoS::AtLeastOnce), ..entry.options };
         let inner = [SubscribeFilter { filter: filter.clone(), options }];

@@ -147,7 +147,7 @@ impl Client {
 
     pub async fn attach_as(broker: &Broker, connect: Connect, identity: Identity) -> Self {
         let attached = soon("a client attaches", broker.attach(&connect, identity)).await;
-        let attached = attached.unwrap_or_else(|error| panic!("{error}: {:?}", broker.cluster().status()));
+        let attached = attached.unwrap_or_else(|error| panic!("{error}: {:?}", broker.lease()));
         Self::from_attached(attached)
     }
 

@@ -28,10 +28,10 @@ async fn events_are_requested_only_while_somebody_subscribes() {
     let world = leased().await;
     let mut watcher = world.client(1, "watcher").await;
     subscribe(&mut watcher, "#").await;
-    let is_idle = || (1..=3).all(|node| world.cluster(node).presence().is_none());
+    let is_idle = || (1..=3).all(|node| world.cluster(node).data.presence().is_none());
     until("no node asks for events", is_idle).await;
     subscribe(&mut watcher, "$events/connected/#").await;
-    assert!((1..=3).all(|node| world.cluster(node).presence().is_some()));
+    assert!((1..=3).all(|node| world.cluster(node).data.presence().is_some()));
     watcher.unsubscribe("$events/connected/#").await;
     until("no node asks for events again", is_idle).await;
     world.shutdown().await;
@@ -55,7 +55,7 @@ async fn connections_of_the_broker_itself_produce_no_events() {
     soon("it detaches", connector.unwrap().attachment.detach(Detach::default())).await;
     let internal = Identity { is_internal: true, ..Identity::default() };
     Client::attach_as(world.app(2), connect(&id), internal).await.disconnect().await;
-    soon("a session is deleted", cluster.delete_session(&id)).await.unwrap();
+    soon("a session is deleted", cluster.data.delete_session(&id)).await.unwrap();
     world.client(2, &last).await.disconnect().await;
     watcher.payloads(2).await;
     assert_eq!(topics(&watcher), ["connected", "disconnected"].map(|kind| format!("$events/{kind}/{last}")));

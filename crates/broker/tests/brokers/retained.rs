@@ -159,7 +159,8 @@ async fn read_waits_for_unreachable_shards_however_long_it_takes() {
     let (into, mut batches) = tokio::sync::mpsc::channel(64);
     let (filter, caught_up) = (TopicFilter::new("r/#").unwrap(), CaughtUp::default());
     {
-        let mut read = pin!(world.cluster(3).retained.read(&filter, Found::default(), &caught_up, &into));
+        let mut read =
+            pin!(world.cluster(3).data.retained.read(&filter, Found::default(), &caught_up, &into));
         tokio::time::pause();
         for _ in 0..20 {
             assert!(futures::poll!(&mut read).is_pending());

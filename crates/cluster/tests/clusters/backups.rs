@@ -195,7 +195,7 @@ async fn restored_cluster_has_the_queues_publishes_wills_and_scales_out() {
 
     let (mut world, summary) = restored(&bytes).await;
     assert_eq!((summary.queued, summary.clients, summary.connected), (MESSAGES, 4, 4));
-    assert_eq!(world.cluster(4).cluster_id().await, "restored");
+    assert_eq!(world.cluster(4).data.cluster_id().await, "restored");
     let known: BTreeSet<NodeId> = world.cluster(4).status().nodes.iter().map(|node| node.id).collect();
     assert_eq!(known, [4].into());
     let mut wills = Vec::new();

@@ -11,7 +11,7 @@ type Cluster = World<App>;
 async fn ids(world: &Cluster) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
     for node in world.nodes.values() {
-        ids.insert(soon("the node has a cluster ID", node.cluster.cluster_id()).await);
+        ids.insert(soon("the node has a cluster ID", node.cluster.data.cluster_id()).await);
     }
     ids
 }

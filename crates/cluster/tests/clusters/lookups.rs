@@ -13,7 +13,7 @@ use zwerm_fixture::{World, soon, until};
 
 /// Reads a filter as a subscription does. Returns the topics and payloads, sorted by topic.
 async fn subscribe(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String, String)> {
-    let retained = &world.cluster(node).retained;
+    let retained = &world.cluster(node).data.retained;
     let filter = TopicFilter::new(filter).unwrap();
     let found = soon("a lookup", retained.look_up(std::slice::from_ref(&filter))).await.remove(0);
     if found.is_nothing() {
@@ -126,7 +126,9 @@ async fn a_lookup_sees_every_earlier_write_under_load_and_when_leaders_fail() {
     retain(&world, old % 4 + 1, "late", "v").await;
     assert_eq!(subscribe(&world, old % 4 + 1, "late/#").await.len(), 1);
     let late = [TopicFilter::new("late").unwrap()];
-    assert!(!soon("the lookup gives up", world.cluster(old).retained.look_up(&late)).await[0].is_nothing());
+    assert!(
+        !soon("the lookup gives up", world.cluster(old).data.retained.look_up(&late)).await[0].is_nothing()
+    );
     world.rejoin(old);
     world.ready().await;
 

@@ -73,7 +73,8 @@ async fn run_session(cluster: Cluster, client_id: String, stop: Arc<AtomicBool>,
         Subscribe { client_id: client_id.clone(), epoch, subscriptions: vec![subscription], replay: false };
     soon("a subscription", cluster.shards.subscribe(subscribe)).await.unwrap();
     let notifier = Notifier::new();
-    let mut reader = cluster.queues.open(&client_id, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
+    let mut reader =
+        cluster.data.queues.open(&client_id, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     let mut sent = 0_u64;
     let mut read = 0_u64;
     let mut position = 0;
@@ -348,7 +349,7 @@ async fn all_nodes_can_restart_with_new_addresses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_nodes_do_not_bootstrap_next_to_an_existing_cluster() {
     let mut world = Nodes::formed().await;
-    let cluster = soon("the cluster ID", world.cluster(1).cluster_id()).await;
+    let cluster = soon("the cluster ID", world.cluster(1).data.cluster_id()).await;
     world.kill_all().await;
     // Two of the three nodes have lost their disks, and the third cannot admit them on its own.
     for (node, new) in [(2, 12), (3, 13)] {

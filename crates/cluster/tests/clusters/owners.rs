@@ -61,12 +61,12 @@ async fn takeover_returns_and_kicks_the_previous_owner() {
     let previous = second.previous.unwrap();
     assert_eq!((previous.node, previous.epoch, previous.connected), (1, first.epoch, true));
 
-    drop(world.cluster(2).takeovers.close_connection(1, previous.incarnation, "c", second.epoch));
+    drop(world.cluster(2).data.takeovers.close_connection(1, previous.incarnation, "c", second.epoch));
     let kicked = ("c".to_owned(), second.epoch);
     until("the kick arrives", || *world.recorder(1).kicks.lock() == [kicked.clone()]).await;
 
     // The previous owner may have claimed with an incarnation that not all nodes have seen yet.
-    drop(world.cluster(3).takeovers.close_connection(1, previous.incarnation + 1, "d", 9));
+    drop(world.cluster(3).data.takeovers.close_connection(1, previous.incarnation + 1, "d", 9));
     until("the kick arrives", || world.recorder(1).kicks.lock().contains(&("d".to_owned(), 9))).await;
 
     release(&world, 1, "c", first.epoch, true).await;

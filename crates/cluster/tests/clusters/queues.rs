@@ -131,7 +131,7 @@ pub async fn take(world: &Cluster, node: NodeId, epoch: u64, count: usize) -> Ve
     let notifier = Notifier::new();
     let mut taken = Vec::new();
     let mut reader =
-        world.cluster(node).queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
+        world.cluster(node).data.queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     read_until(&mut reader, &notifier, &mut taken, count).await;
     taken
 }
@@ -191,13 +191,13 @@ async fn previous_owner_cannot_read_or_acknowledge() {
         let old = subscribed(&world, node).await;
         let notifier = Notifier::new();
         let mut reader =
-            world.cluster(node).queues.open(CLIENT, zwerm_cluster::Fence::Owner(old), notifier.clone());
+            world.cluster(node).data.queues.open(CLIENT, zwerm_cluster::Fence::Owner(old), notifier.clone());
         assert_eq!(available(&mut reader), 0);
         let new = claim(&world, hosts[1]).await;
         soon("the previous owner is woken", notifier.wait()).await;
         publish(&world, 1, 0..1).await;
         until("the newer owner reads", || {
-            available(&mut world.cluster(hosts[1]).queues.open(
+            available(&mut world.cluster(hosts[1]).data.queues.open(
                 CLIENT,
                 zwerm_cluster::Fence::Owner(new),
                 Notifier::new(),
@@ -321,7 +321,7 @@ async fn broken_stream_resumes_from_another_replica() {
     let notifier = Notifier::new();
     let mut taken = Vec::new();
     let mut queue =
-        world.cluster(reader).queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
+        world.cluster(reader).data.queues.open(CLIENT, zwerm_cluster::Fence::Owner(epoch), notifier.clone());
     for (round, node) in (0..15).zip(hosts.iter().cycle()) {
         // The reader is waiting for more messages when its stream breaks.
         let waiting = usize::try_from(round * 20).unwrap();

@@ -52,7 +52,7 @@ async fn retain_many(world: &World<App>, prefix: &str, topics: usize) {
 /// replicas and the leaders' streams all agree.
 pub async fn read(world: &World<App>, node: NodeId, filter: &str) -> Vec<(String, String)> {
     let filter = TopicFilter::new(filter).unwrap();
-    let retained = &world.cluster(node).retained;
+    let retained = &world.cluster(node).data.retained;
     let found = soon("a lookup", retained.look_up(std::slice::from_ref(&filter))).await.remove(0);
     let mut results = Vec::new();
     for found in [found, Found::default()] {
@@ -73,7 +73,7 @@ pub async fn read_as_of(
 ) -> Vec<(String, String)> {
     let (sender, mut batches) = mpsc::channel(1);
     let reading = async {
-        let read = world.cluster(node).retained.read(filter, found, caught_up, &sender).await;
+        let read = world.cluster(node).data.retained.read(filter, found, caught_up, &sender).await;
         drop(sender);
         read.unwrap();
     };
@@ -120,7 +120,8 @@ async fn a_replica_that_has_caught_up_is_read_without_the_others() {
             let cluster = world.cluster(node);
             let unread = Found::default();
             loop {
-                let caught_up = cluster.retained.catch_up(filters.iter().zip(iter::repeat(&unread))).await;
+                let caught_up =
+                    cluster.data.retained.catch_up(filters.iter().zip(iter::repeat(&unread))).await;
                 if (0..cluster.control.state().shards()).all(|shard| caught_up.has(shard)) {
                     return caught_up;
                 }
@@ -173,7 +174,7 @@ async fn interrupted_read_resumes_without_duplicates() {
     let filter = TopicFilter::new("cut/#").unwrap();
     let leaders = CaughtUp::default();
     let reading = async {
-        let read = world.cluster(1).retained.read(&filter, Found::default(), &leaders, &sender).await;
+        let read = world.cluster(1).data.retained.read(&filter, Found::default(), &leaders, &sender).await;
         drop(sender);
         read.unwrap();
     };
@@ -209,7 +210,7 @@ async fn dropping_the_reader_cancels_remote_reads() {
         let (sender, mut batches) = mpsc::channel(1);
         let filter = TopicFilter::new("#").unwrap();
         let leaders = CaughtUp::default();
-        let reading = world.cluster(1).retained.read(&filter, Found::default(), &leaders, &sender);
+        let reading = world.cluster(1).data.retained.read(&filter, Found::default(), &leaders, &sender);
         let leaving = async {
             batches.recv().await.unwrap();
             batches.close();
@@ -242,7 +243,7 @@ async fn stalled_readers_do_not_block_forwarding() {
         let cluster = world.cluster(1).clone();
         let reading = tokio::spawn(async move {
             let filter = TopicFilter::new("unread/#").unwrap();
-            cluster.retained.read(&filter, Found::default(), &CaughtUp::default(), &sender).await
+            cluster.data.retained.read(&filter, Found::default(), &CaughtUp::default(), &sender).await
         });
         assert!(soon("a read begins", batches.recv()).await.is_some());
         readers.push((batches, reading));
@@ -311,6 +312,7 @@ async fn slow_reader_gets_the_replacements_of_unread_large_payloads() {
     let (sender, mut batches) = mpsc::channel(1);
     let reading = async move {
         cluster
+            .data
             .retained
             .read(&TopicFilter::new("slow/#").unwrap(), Found::default(), &CaughtUp::default(), &sender)
             .await

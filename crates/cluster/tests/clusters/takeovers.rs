@@ -29,7 +29,8 @@ async fn kick_is_relayed_around_a_broken_link() {
     let world = World::formed().await;
     world.net.stall(&address(1), &address(2));
     let before = incarnation(&world, 1);
-    soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
+    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
+        .await;
     assert!(was_kicked(&world, 1, 7), "completed without kicking the previous owner");
     world.net.heal(&address(1), &address(2));
     world.stop().await;
@@ -40,7 +41,8 @@ async fn takeover_waits_until_an_unreachable_owner_has_no_lease() {
     let world = World::formed().await;
     let before = incarnation(&world, 1);
     world.isolate(1);
-    soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
+    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
+        .await;
     assert!(is_fenced(&world, 1, before), "completed while the previous owner may have a lease");
     assert!(!was_kicked(&world, 1, 7), "the kick cannot have arrived");
     world.rejoin(1);
@@ -54,7 +56,8 @@ async fn takeover_waits_for_a_node_that_refuses_only_some_peers() {
     // Node 1 looks like a paused process to node 2, and like a dead one to node 3.
     world.net.stall(&address(1), &address(2));
     world.net.refuse(&address(1), &address(3));
-    soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
+    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
+        .await;
     assert!(is_fenced(&world, 1, before), "completed while the previous owner may have a lease");
     world.rejoin(1);
     world.stop().await;
@@ -67,8 +70,9 @@ async fn takeover_from_a_dead_process_completes() {
     world.kill(1).await;
     // The failure is detected from the refused connection or, on a very slow host, from the lease. Either way, no
     // takeover stays pending.
-    soon("the takeover completes", world.cluster(2).takeovers.close_connection(1, before, CLIENT, 7)).await;
-    soon("no takeover is pending", world.cluster(2).takeovers.wait_completed(CLIENT, 7)).await;
+    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
+        .await;
+    soon("no takeover is pending", world.cluster(2).data.takeovers.wait_completed(CLIENT, 7)).await;
     world.stop().await;
 }
 
@@ -79,10 +83,11 @@ async fn takeover_waits_for_an_unfinished_earlier_takeover() {
     let second = incarnation(&world, 2);
     world.isolate(1);
     // Drop the future, as happens when the client disconnects.
-    drop(world.cluster(2).takeovers.close_connection(1, first, CLIENT, 7));
-    let mut pending = Box::pin(world.cluster(2).takeovers.wait_completed(CLIENT, 7));
+    drop(world.cluster(2).data.takeovers.close_connection(1, first, CLIENT, 7));
+    let mut pending = Box::pin(world.cluster(2).data.takeovers.wait_completed(CLIENT, 7));
     assert!(pending.as_mut().now_or_never().is_none() || is_fenced(&world, 1, first));
-    soon("the takeover completes", world.cluster(3).takeovers.close_connection(2, second, CLIENT, 8)).await;
+    soon("the takeover completes", world.cluster(3).data.takeovers.close_connection(2, second, CLIENT, 8))
+        .await;
     assert!(was_kicked(&world, 2, 8));
     assert!(is_fenced(&world, 1, first), "completed while the first owner may have a lease");
     soon("no takeover is pending", pending).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use zwerm_cluster::{Cluster, StreamCursor, StreamEntry, StreamError};
+use zwerm_cluster::{ClusterData, StreamCursor, StreamEntry, StreamError};
 use zwerm_connector::Invalid;
 use zwerm_state_machine::StreamStart;
 use zwerm_state_machine::records::Message;
@@ -35,7 +35,7 @@ impl StreamRange {
     /// # Errors
     /// See [`ConnectorsError`].
     pub async fn open(
-        cluster: &Cluster,
+        cluster: &ClusterData,
         name: &str,
         from: &str,
         until: Option<&str>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use zwerm_api_types::{ReplayRequest, ReplayStep};
-use zwerm_cluster::{Cluster, StreamEntry, StreamError};
+use zwerm_cluster::{ClusterData, StreamEntry, StreamError};
 use zwerm_state_machine::MessageId;
 use zwerm_state_machine::message::is_expired;
 use zwerm_state_machine::records::shard_command::Command;
@@ -37,7 +37,7 @@ struct Replay {
 
 /// Takes one step.
 pub(crate) async fn replay(
-    cluster: &Cluster,
+    cluster: &ClusterData,
     name: &str,
     request: &ReplayRequest,
 ) -> Result<ReplayStep, ConnectorsError> {

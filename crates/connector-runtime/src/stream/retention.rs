@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use zwerm_api_types::{ConnectorState, StreamUsage};
-use zwerm_cluster::{Cluster, StreamError};
+use zwerm_cluster::{ClusterData, StreamError};
 use zwerm_connector::Failure;
 use zwerm_state_machine::StreamStart;
 use zwerm_state_machine::records::{Connector, StreamSettings};
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Keeps a stream within its limits. Returns if its session has to be claimed again.
-pub(crate) async fn enforce_retention(cluster: &Cluster, record: &Connector, status: &Status) {
+pub(crate) async fn enforce_retention(cluster: &ClusterData, record: &Connector, status: &Status) {
     let Some(settings) = &record.stream else { return };
     // A restored stream is paused, and must not age away before an operator has looked at it.
     let is_paused = record.paused_reason.is_some();
@@ -41,7 +41,7 @@ pub(crate) async fn enforce_retention(cluster: &Cluster, record: &Connector, sta
 
 /// Trims a stream, and returns what it holds. Returns `None` if `settings` may be outdated, or are not in effect.
 async fn check(
-    cluster: &Cluster,
+    cluster: &ClusterData,
     name: &str,
     settings: &StreamSettings,
     is_paused: bool,

@@ -2,7 +2,7 @@
 
 use zwerm_api_types::ReplayRequest;
 use zwerm_broker::{ID_PROPERTY, TIME_PROPERTY, is_connector};
-use zwerm_cluster::{Cluster, ShardError, StreamEntry, StreamError};
+use zwerm_cluster::{ClusterData, ShardError, StreamEntry, StreamError};
 use zwerm_connector::Invalid;
 use zwerm_state_machine::limits::MAX_LISTED_SUBSCRIPTIONS;
 use zwerm_state_machine::message::content_size;
@@ -26,7 +26,7 @@ pub(super) struct Target {
 }
 
 /// Returns the client ID of the session that a request names.
-pub(super) fn target_id(cluster: &Cluster, request: &ReplayRequest) -> Result<String, Invalid> {
+pub(super) fn target_id(cluster: &ClusterData, request: &ReplayRequest) -> Result<String, Invalid> {
     match (&request.to_client, &request.to_connector) {
         (Some(id), None) if is_connector(id) => Err(Invalid::new(
             "to_client",
@@ -54,7 +54,7 @@ pub(super) fn no_session(client_id: &str) -> ConnectorsError {
 }
 
 impl Target {
-    pub(super) async fn read(cluster: &Cluster, client_id: &str) -> Result<Self, ConnectorsError> {
+    pub(super) async fn read(cluster: &ClusterData, client_id: &str) -> Result<Self, ConnectorsError> {
         let listing = cluster.describe_queue(client_id, u64::MAX).await.map_err(|error| match error {
             ShardError::Refused(Refusal::NoSession) => no_session(client_id),
             ShardError::Refused(Refusal::Limit) => ConnectorsError::Target(format!(

@@ -1,6 +1,6 @@
 //! Warns about a stream that is valid, but costs more than its author may expect. Start at [`warnings`].
 
-use zwerm_cluster::Cluster;
+use zwerm_cluster::ClusterData;
 use zwerm_connector::Definition;
 use zwerm_state_machine::records::StreamSettings;
 
@@ -21,7 +21,7 @@ pub struct Capacity {
 }
 
 /// Returns the warnings about a connector that has just been stored, if it is a stream.
-pub(crate) fn warnings(cluster: &Cluster, definition: &Definition, capacity: Capacity) -> Vec<String> {
+pub(crate) fn warnings(cluster: &ClusterData, definition: &Definition, capacity: Capacity) -> Vec<String> {
     let Some(settings) = stream_settings(definition) else { return Vec::new() };
     let mut warnings = Vec::new();
     if definition.common.from.iter().any(|filter| filter.0.as_str() == "#") {

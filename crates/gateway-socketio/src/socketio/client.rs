@@ -260,12 +260,12 @@ impl Client {
     fn list_members(&mut self, index: usize, room: String, answer: Option<u64>) {
         let (Some(socket), Some(number)) = (self.sockets.get(index), answer) else { return };
         let directory = Arc::clone(&self.context.shared.extension.directory);
-        let broker = self.context.shared.broker.clone();
+        let relays = Arc::clone(&self.context.shared.extension.relays);
         let wanted =
             SocketSelector { namespace: socket.namespace.clone(), rooms: vec![room], except: Vec::new() };
         let socket = socket.id.clone();
         self.queue(Box::pin(async move {
-            let sockets = directory.fetch(broker.cluster(), wanted).await;
+            let sockets = directory.fetch(&relays, wanted).await;
             let json = sockets.map_or_else(FetchTimeout::to_json, |sockets| listing(&sockets).to_string());
             Wakeup::Answer { socket, number, json }
         }));
@@ -431,7 +431,7 @@ impl Application for Client {
             Wakeup::Joined(ConnectOutcome::Connected(mut socket)) => {
                 self.until = None;
                 self.remove_joining(&socket.namespace);
-                let now_ms = self.context.shared.broker.cluster().now_ms();
+                let now_ms = self.context.shared.broker.node().now_ms();
                 socket.dialect = self.decoder.encoding();
                 self.apply_limits(&socket, now);
                 socket.describe(&self.introduction, self.context.recovery(&self.introduction), engine);
@@ -494,7 +494,7 @@ impl Application for Client {
 
     fn hand_over(&mut self, engine: &mut Engine, now: Instant) -> MovedConnection {
         let recovery_s = self.context.recovery(&self.introduction);
-        let now_ms = self.context.shared.broker.cluster().now_ms();
+        let now_ms = self.context.shared.broker.node().now_ms();
         let sockets = self.sockets.iter_mut();
         MovedConnection {
             packed: self.decoder.encoding() == PacketEncoding::MessagePack,

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use zwerm_broker::{Broker, is_socket};
 use zwerm_cluster::level::SOCKET_ORDER;
 use zwerm_cluster::relay_request::Kind;
-use zwerm_cluster::{Cluster, CommandProgress, NodeId, RelayRequest};
+use zwerm_cluster::{CommandProgress, NodeId, RelayRequest, Relays};
 
 use super::directory::{SocketDirectory, SocketSelector, other_nodes};
 
@@ -70,20 +70,20 @@ impl Confirmation {
     pub(super) async fn begin(
         broker: &Broker,
         directory: &Arc<SocketDirectory>,
+        relays: &Arc<Relays>,
         command: u64,
         wanted: SocketSelector,
     ) -> Self {
-        let cluster = broker.cluster();
-        let includes_peers = cluster.control.level() >= SOCKET_ORDER;
-        let others = if includes_peers { other_nodes(cluster) } else { Vec::new() };
+        let includes_peers = relays.ctx.control.level() >= SOCKET_ORDER;
+        let others = if includes_peers { other_nodes(relays) } else { Vec::new() };
         // A socket that is named by its ID is missing unless some node lists it.
         let named =
             wanted.rooms.iter().filter(|room| includes_peers && wanted.except.is_empty() && is_socket(room));
         let missing = named.cloned().collect();
         let request = RelayRequest { command, ..wanted.request(Kind::Command) };
-        let own = cluster.own.id;
+        let own = relays.ctx.own.id;
         let local = directory.watch(command, wanted).map(move |progress| (own, Some(progress))).boxed();
-        let remote = others.iter().map(|node| remote_reports(cluster, *node, request.clone()));
+        let remote = others.iter().map(|node| remote_reports(relays, *node, request.clone()));
         let mut confirmation = Self {
             reports: remote.chain([local]).collect(),
             unready: others.iter().copied().chain([own]).collect(),
@@ -159,12 +159,12 @@ impl Confirmation {
 
 /// Returns the reports of another node. A broken stream proves nothing about its sockets, so only its death ends the wait.
 fn remote_reports(
-    cluster: &Cluster,
+    relays: &Arc<Relays>,
     node: NodeId,
     request: RelayRequest,
 ) -> BoxStream<'static, (NodeId, Option<CommandProgress>)> {
-    let relays = Arc::clone(&cluster.relays);
-    let control = Arc::clone(&cluster.control);
+    let relays = Arc::clone(relays);
+    let control = Arc::clone(&relays.ctx.control);
     let answers = async move {
         let response = relays.send_request(node, request, Bytes::new()).await;
         stream::iter(response.ok().flatten()).flat_map(|(_, answers)| answers)

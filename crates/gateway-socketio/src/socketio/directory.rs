@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use zwerm_cluster::relay_request::Kind;
-use zwerm_cluster::{Cluster, CommandProgress, NodeId, RelayPiece, RelayRequest, SocketEntry};
+use zwerm_cluster::{CommandProgress, NodeId, RelayPiece, RelayRequest, Relays, SocketEntry};
 use zwerm_gateway::Counters;
 use zwerm_socketio::packet::Namespace;
 
@@ -267,12 +267,12 @@ impl SocketDirectory {
     /// Returns the matching sockets on all nodes that are up, ordered by connect time.
     pub(super) async fn fetch(
         &self,
-        cluster: &Cluster,
+        relays: &Relays,
         selector: SocketSelector,
     ) -> Result<Vec<SocketEntry>, FetchTimeout> {
-        let requests = other_nodes(cluster)
+        let requests = other_nodes(relays)
             .into_iter()
-            .map(|node| timeout(FETCH_TIMEOUT, fetch_remote(cluster, node, &selector)));
+            .map(|node| timeout(FETCH_TIMEOUT, fetch_remote(relays, node, &selector)));
         let responses = join_all(requests).await;
         let has_all_nodes = responses.iter().all(Result::is_ok);
         let mut sockets = self.local_sockets(&selector);
@@ -338,9 +338,9 @@ impl State {
 }
 
 /// Returns the other nodes that are up.
-pub(super) fn other_nodes(cluster: &Cluster) -> Vec<NodeId> {
-    let control = cluster.control.state();
-    control.nodes().filter(|node| node.up && node.id != cluster.own.id).map(|node| node.id).collect()
+pub(super) fn other_nodes(relays: &Relays) -> Vec<NodeId> {
+    let control = relays.ctx.control.state();
+    control.nodes().filter(|node| node.up && node.id != relays.ctx.own.id).map(|node| node.id).collect()
 }
 
 /// Returns whether a request names only socket IDs, all of which were found, so that it needs no other node.
@@ -349,9 +349,9 @@ fn has_all_by_id(rooms: &[String], found: &[SocketEntry]) -> bool {
 }
 
 /// Asks a node for its sockets until it answers. A node that is declared down has none.
-async fn fetch_remote(cluster: &Cluster, node: NodeId, selector: &SocketSelector) -> Vec<SocketEntry> {
+async fn fetch_remote(relays: &Relays, node: NodeId, selector: &SocketSelector) -> Vec<SocketEntry> {
     let attempt = || async {
-        let response = cluster.relays.send_request(node, selector.request(Kind::Sockets), Bytes::new()).await;
+        let response = relays.send_request(node, selector.request(Kind::Sockets), Bytes::new()).await;
         // Below the feature level for relays, only this node's sockets can be listed.
         let Some((_pieces, mut answers)) = response.ok()? else { return Some(Vec::new()) };
         answers.next().await.map(|piece| piece.sockets)
@@ -364,8 +364,8 @@ async fn fetch_remote(cluster: &Cluster, node: NodeId, selector: &SocketSelector
             }
         }
     };
-    let mut topology = cluster.control.watch_topology();
-    let is_down = |_: &u64| !cluster.control.state().node(node).is_some_and(|node| node.up);
+    let mut topology = relays.ctx.control.watch_topology();
+    let is_down = |_: &u64| !relays.ctx.control.state().node(node).is_some_and(|node| node.up);
     let declared_down = async { topology.wait_for(is_down).await.is_ok() };
     tokio::select! {
         biased;

@@ -267,7 +267,7 @@ impl PendingSocket {
     /// Returns the socket ID and the CONNECT for the broker.
     fn connect(&self, pid: Option<&str>, is_new: bool) -> (String, Connect) {
         let user = self.user.as_deref().unwrap_or_default();
-        let node = self.context.shared.broker.cluster().own.id;
+        let node = self.context.shared.broker.node().own.id;
         let id = pid.map_or_else(
             || transient_socket(node, rand::random()),
             |pid| socket_id(pid, &self.namespace, user),

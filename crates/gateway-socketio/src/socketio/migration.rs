@@ -114,7 +114,7 @@ impl IncomingMigration {
         let shared = &context.shared;
         let topics = NamespaceTopics::new(&namespace).filter(|_| context.allows_namespace(&namespace))?;
         let _permit = shared.connect_permit().await?;
-        let left_ms = moved.until_ms.saturating_sub(shared.broker.cluster().now_ms());
+        let left_ms = moved.until_ms.saturating_sub(shared.broker.node().now_ms());
         let until = Instant::now().checked_add(Duration::from_millis(left_ms)).filter(|_| moved.until_ms > 0);
         let proof = proof_of(&moved, &shared.logins, &introduction.peer)?;
         let login = shared.logins.transferred(proof, moved.token.map(decode_grant).map(Box::new), until)?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use zwerm_broker::Broker;
+use zwerm_cluster::Relays;
 
 use super::config::SocketIoConfig;
 use super::directory::SocketDirectory;
@@ -17,6 +18,7 @@ use crate::engineio::Hub;
 pub struct SocketIo {
     pub(super) broker: Broker,
     pub(super) directory: Arc<SocketDirectory>,
+    pub(super) relays: Arc<Relays>,
     /// The settings and the Engine.IO connections, or `None` if Socket.IO is disabled.
     pub(super) enabled: Option<(Arc<SocketIoConfig>, Arc<Hub>)>,
 }
@@ -24,21 +26,30 @@ pub struct SocketIo {
 impl SocketIo {
     /// Creates the service, which serves clients until `stop` is cancelled. Without `config`, Socket.IO is disabled.
     #[must_use]
-    pub fn new(config: Option<SocketIoConfig>, broker: Broker, stop: CancellationToken) -> Self {
-        let cluster = broker.cluster();
+    pub fn new(
+        config: Option<SocketIoConfig>,
+        broker: Broker,
+        relays: Arc<Relays>,
+        stop: CancellationToken,
+    ) -> Self {
         let enabled = config.map(|config| {
-            let hub =
-                Hub::new(cluster.own.id, config.engine_config(), Some(Arc::clone(&cluster.relays)), stop);
+            let hub = Hub::new(broker.node().own.id, config.engine_config(), Some(Arc::clone(&relays)), stop);
             (Arc::new(config), Arc::new(hub))
         });
-        Self { broker, directory: Arc::default(), enabled }
+        Self { broker, directory: Arc::default(), relays, enabled }
     }
 
     /// Returns the handle for the Command API, or `None` if Socket.IO is disabled.
     #[must_use]
     pub fn sockets(&self) -> Option<Sockets> {
-        self.enabled
-            .as_ref()
-            .map(|_| Sockets { broker: self.broker.clone(), directory: Arc::clone(&self.directory) })
+        self.enabled.as_ref().map(|_| self.command_api())
+    }
+
+    pub(super) fn command_api(&self) -> Sockets {
+        Sockets {
+            broker: self.broker.clone(),
+            directory: Arc::clone(&self.directory),
+            relays: Arc::clone(&self.relays),
+        }
     }
 }

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::time::Instant;
 use zwerm_broker::{Attachment, BarrierGuard, Broker, Detach, Grant, Identity, transient_socket};
-use zwerm_cluster::SocketEntry;
+use zwerm_cluster::{Relays, SocketEntry};
 use zwerm_socketio::event::{
     Arguments, CommandError, DeliveryKind, NamespaceTopics, Request, SocketOperation,
 };
@@ -136,14 +136,14 @@ impl ApiRequest {
     /// request has taken effect.
     pub(super) fn execute(
         self,
-        Sockets { broker, directory }: Sockets,
+        Sockets { broker, directory, relays }: Sockets,
         identity: Identity,
         turn: impl Future<Output = BarrierGuard> + Send + 'static,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let fetched = async {
                 let barrier = turn.await;
-                let sockets = directory.fetch(broker.cluster(), self.selector()).await;
+                let sockets = directory.fetch(&relays, self.selector()).await;
                 (sockets, Some(barrier).filter(|_| *self.operation() != SocketOperation::Fetch))
             };
             let (requester, (sockets, barrier)) =
@@ -186,6 +186,7 @@ impl ApiRequest {
 pub struct Sockets {
     pub(super) broker: Broker,
     pub(super) directory: Arc<SocketDirectory>,
+    pub(super) relays: Arc<Relays>,
 }
 
 /// The reason why a request failed.
@@ -235,11 +236,16 @@ impl Sockets {
             None => Requester::begin(&self.broker, &api_request.topics, identity).await,
         };
         let mut requester = requester.ok_or(CommandApiError::Unavailable)?;
-        let cluster = self.broker.cluster();
         let result = match messages {
             Some(messages) if api_request.is_command() && !messages.is_empty() => {
-                let confirmation =
-                    Confirmation::begin(&self.broker, &self.directory, command, api_request.selector()).await;
+                let confirmation = Confirmation::begin(
+                    &self.broker,
+                    &self.directory,
+                    &self.relays,
+                    command,
+                    api_request.selector(),
+                )
+                .await;
                 messages.into_iter().for_each(|message| requester.publish(message));
                 let outcome = if flush(&mut requester.attachment).await {
                     confirmation.finish(&self.broker).await
@@ -254,7 +260,7 @@ impl Sockets {
                 let is_accepted = accepted(&mut requester.attachment, FLUSH_TIMEOUT).await;
                 is_accepted.then(|| json!({ "ok": true }).to_string())
             }
-            None => match self.directory.fetch(cluster, api_request.selector()).await {
+            None => match self.directory.fetch(&self.relays, api_request.selector()).await {
                 Ok(sockets) => Some(api_request.fetch_or_emit(sockets, &mut requester, None).await),
                 Err(timeout) => {
                     requester.detach().await;
@@ -282,7 +288,7 @@ struct Requester {
 impl Requester {
     /// Attaches without subscribing to replies.
     async fn attach(broker: &Broker, topics: &NamespaceTopics, identity: Identity) -> Option<Self> {
-        let id = transient_socket(broker.cluster().own.id, rand::random());
+        let id = transient_socket(broker.node().own.id, rand::random());
         let identity = Identity { is_internal: true, ..identity };
         let attached = broker.attach(&connect(id.clone()), identity).await.ok()?;
         Some(Self {

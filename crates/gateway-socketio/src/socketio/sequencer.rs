@@ -5,18 +5,16 @@
 //! taken effect. Commands overlap unless one selects its sockets by a room that another changes. Start at [`Sequencer::prepare`].
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use tokio::time::Instant;
-use zwerm_broker::{Attachment, Broker, is_recoverable_socket, is_socket};
+use zwerm_broker::{Attachment, is_recoverable_socket, is_socket};
 use zwerm_gateway::PublishSequencer;
 use zwerm_socketio::event::SocketOperation;
 use zwerm_wire::{Publish, QoS, TopicName};
 
 use super::confirmation::{Confirmation, Outcome};
-use super::directory::SocketDirectory;
 use super::request::{ApiRequest, ReplyTo, Sockets, api_request};
 
 /// Work that the connection has to poll.
@@ -82,13 +80,8 @@ impl PublishSequencer for Sequencer {
 }
 
 impl Sequencer {
-    pub(crate) fn new(broker: Broker, directory: Arc<SocketDirectory>) -> Self {
-        Self {
-            sockets: Sockets { broker, directory },
-            commands: Vec::new(),
-            emitted: VecDeque::new(),
-            has_queued_events: false,
-        }
+    pub(crate) fn new(sockets: Sockets) -> Self {
+        Self { sockets, commands: Vec::new(), emitted: VecDeque::new(), has_queued_events: false }
     }
 
     /// Returns whether a connection needs a sequencer for this message.
@@ -167,11 +160,11 @@ impl Sequencer {
         let pause = attachment.pause();
         publish_all(messages, attachment, now);
         let acknowledgments = attachment.delay_acknowledgments();
-        let Sockets { broker, directory } = self.sockets.clone();
+        let Sockets { broker, directory, relays } = self.sockets.clone();
         let outcome = async move {
             let watched = async {
                 earlier.await;
-                Confirmation::begin(&broker, &directory, command, selector).await
+                Confirmation::begin(&broker, &directory, &relays, command, selector).await
             };
             let (barrier, confirmation) = tokio::join!(pause, watched);
             drop(barrier);

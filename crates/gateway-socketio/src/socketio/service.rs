@@ -71,7 +71,7 @@ impl Extension for SocketIo {
     }
 
     fn sequencer(&self) -> Sequencer {
-        Sequencer::new(self.broker.clone(), Arc::clone(&self.directory))
+        Sequencer::new(self.command_api())
     }
 
     fn http_handler(listener: &Connections<Self>, is_local: bool) -> Option<Arc<dyn HttpHandler<Self>>> {
@@ -109,7 +109,7 @@ impl HttpHandler<SocketIo> for EngineIo<Arc<ListenerContext>> {
 /// Accepts requests of other nodes until `stop` is cancelled. Returns the tasks that are still answering.
 async fn serve_peers(socketio: &SocketIo, stop: &CancellationToken) -> JoinSet<()> {
     let hub = socketio.enabled.as_ref().map(|(_, hub)| hub);
-    let mut relayed = socketio.broker.cluster().relays.take_incoming();
+    let mut relayed = socketio.relays.take_incoming();
     let mut tasks = JoinSet::new();
     loop {
         let next = async {

@@ -42,7 +42,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Checks the connect rate of a client with a mount point, whose full ID is known only after authentication.
     pub(super) fn check_mounted_id(&mut self, client_id: &str, identity: &Identity) -> Option<Input> {
-        let control = &self.shared.broker.cluster().control;
+        let control = &self.shared.broker.node().control;
         if client_id.is_empty() || (identity.external.is_none() && control.access_version() == 0) {
             return None;
         }
@@ -79,7 +79,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let policy = self.shared.logins.policy()?;
         let user = connect.username.as_deref().filter(|name| !name.is_empty());
         let from = self.peer.address().map(|address| address.ip());
-        let now_ms = self.shared.broker.cluster().now_ms();
+        let now_ms = self.shared.broker.node().now_ms();
         let (banned, ban) = policy.find_ban(&connect.client_id, user, from, now_ms)?;
         self.shared.counters.connects_banned_total.increment();
         self.log_event("client rejected", EventCause::Other, &describe_ban(banned, ban));

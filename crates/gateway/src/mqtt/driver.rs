@@ -426,7 +426,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Waits if this node has no lease, and rejects the CONNECT if its client has given up meanwhile. Such a client has
     /// usually connected to another node, and would lose that connection, or with Clean Start its session.
     async fn wait_for_lease(&mut self) -> Result<(), ReasonCode> {
-        if self.shared.broker.cluster().lease.is_valid() {
+        if self.shared.broker.lease().is_valid() {
             return Ok(());
         }
         if let Err(error) = self.shared.broker.wait_for_lease().await {

@@ -15,14 +15,13 @@ use zwerm_fixture::soon;
 
 /// Replaces the access policy.
 pub async fn set_policy(broker: &Broker, text: &str) {
-    let cluster = broker.cluster();
     let file = File { name: "policy.toml", text: &format!("version = 1\n{text}") };
     let policy = Policy::read(&[file], &Policy::default()).unwrap().policy;
-    let access = cluster.control.access();
+    let access = broker.node().control.access();
     let changes = access.policy.changes_to(&policy, true);
     let base = access.version;
     let change = ChangeAccess { changes, base, origin: Origin::Api, by: "test".to_owned() };
-    soon("the rules are changed", cluster.change_access(change)).await.unwrap();
+    soon("the rules are changed", broker.change_access(change)).await.unwrap();
 }
 
 #[tokio::test]

@@ -293,10 +293,9 @@ async fn mosquitto_password_file_works_except_for_scram() {
 
 /// Changes the access policy. The changes are in effect when this returns.
 pub async fn change(server: &Server, changes: Vec<Change>) {
-    let broker = server.broker();
-    let base = broker.cluster().control.access_version();
+    let base = server.cluster().control.access_version();
     let change = ChangeAccess { changes, base, origin: Origin::Api, by: "test".into() };
-    broker.cluster().change_access(change).await.unwrap();
+    server.cluster().change_access(change).await.unwrap();
 }
 
 pub fn user(password: &str) -> User {

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use zwerm_broker::{Broker, UnstartedBroker};
-use zwerm_cluster::BrokerCallbacks;
+use zwerm_cluster::{BrokerCallbacks, Cluster};
 use zwerm_gateway::{Config, Connections, Gateway, StartError};
 use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
 use zwerm_transport::{Link, MemoryLink};
@@ -73,14 +73,20 @@ impl Server {
         let config = Config { close_timeout: Duration::from_millis(100), ..config };
         let broker = world.app(1).clone();
         let stop = CancellationToken::new();
-        let socketio = SocketIo::new(socketio, broker.clone(), stop.clone());
+        let socketio =
+            SocketIo::new(socketio, broker.clone(), Arc::clone(&world.cluster(1).relays), stop.clone());
         let connections = Connections::new(config, broker, socketio);
         Self { world, connections, fence, stop, tasks: TaskTracker::new() }
     }
 
     /// Opens the listeners and starts the background tasks of a gateway without Socket.IO.
     pub fn start_gateway(&self, config: Config) -> Result<Gateway, StartError> {
-        SocketIo::new(None, self.broker(), self.stop.clone()).start_gateway(config, &self.stop)
+        let relays = Arc::clone(&self.world.cluster(1).relays);
+        SocketIo::new(None, self.broker(), relays, self.stop.clone()).start_gateway(config, &self.stop)
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        self.world.cluster(1)
     }
 
     pub fn broker(&self) -> Broker {

@@ -167,9 +167,8 @@ impl Tenant<'_> {
 }
 
 pub async fn wait_for_outboxes(server: &Server) {
-    let broker = server.broker();
     let shards =
-        || (0..).map_while(|shard| broker.cluster().replicas.get(shard)).map(|replica| replica.state());
+        || (0..).map_while(|shard| server.cluster().replicas.get(shard)).map(|replica| replica.state());
     until("the outboxes are empty", || {
         shards().all(|shard| shard.outbox_len() + shard.delayed_messages() == 0)
     })

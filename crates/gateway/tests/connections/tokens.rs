@@ -66,7 +66,7 @@ fn signed(secret: &str, claims: &Value) -> String {
 
 /// Returns a token for the user with additional claims, valid for an hour of cluster time.
 fn token(server: &Server, user: &str, extra_claims: &Value) -> String {
-    let now = server.broker().cluster().now_ms() / 1_000;
+    let now = server.cluster().now_ms() / 1_000;
     let mut claims = json!({ "aud": "mqtt", "sub": user, "exp": now + 3_600 });
     claims.as_object_mut().unwrap().extend(extra_claims.as_object().unwrap().clone());
     signed(SECRET, &claims)
@@ -207,7 +207,7 @@ async fn token_expiry_disconnects_the_client_and_publishes_its_will() {
     for protocol in [Protocol::V5, Protocol::V311] {
         // The token has one second left. On a slow host it may expire before the broker checks it, so retry.
         let mut client = loop {
-            let now = server.broker().cluster().now_ms() / 1_000;
+            let now = server.cluster().now_ms() / 1_000;
             let dying = token(&server, "anna", &json!({ "exp": now + 1 - LEEWAY.as_secs() }));
             let will = Will {
                 topic: TopicName::new("will").unwrap(),
@@ -243,7 +243,7 @@ async fn token_expiry_disconnects_a_socketio_client() {
     let server = Server::start_with_socketio(config, Some(SocketIoConfig::default())).await;
     // The token has one second left, and may expire before the broker checks it or responds, so retry.
     for attempt in 1.. {
-        let now = server.broker().cluster().now_ms() / 1_000;
+        let now = server.cluster().now_ms() / 1_000;
         let dying = token(&server, "anna", &json!({ "exp": now + 1 - LEEWAY.as_secs() }));
         let mut browser = Browser::open(&server);
         browser.send(&format!("40{}", json!({ "token": dying })));

@@ -51,7 +51,8 @@ pub(crate) async fn start(size: u64) -> Vec<Node> {
         let (cluster, outbox) =
             Cluster::start(config, stores, dial, incoming, unstarted.callbacks()).await.unwrap();
         let broker = Broker::start(unstarted, cluster.clone(), outbox);
-        let socketio = SocketIo::new(None, broker.clone(), CancellationToken::new());
+        let socketio =
+            SocketIo::new(None, broker.clone(), Arc::clone(&cluster.relays), CancellationToken::new());
         let connections = Connections::new(zwerm_gateway::Config::default(), broker, socketio);
         nodes.push(Node { cluster, connections });
     }

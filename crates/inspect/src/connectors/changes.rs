@@ -79,8 +79,7 @@ pub(crate) async fn test(
     name: String,
     request: ConnectorTestRequest,
 ) -> Result<ConnectorTest, ControlError> {
-    let node =
-        local.connectors.placement(&name).first().map_or(NodeId(local.cluster().own.id), |node| node.id);
+    let node = local.connectors.placement(&name).first().map_or(NodeId(local.cluster.own.id), |node| node.id);
     match ask(local, node, TestConnector { name, request }).await {
         Ok(TestReply::Done(test)) => Ok(test),
         Ok(TestReply::NotFound) => Err(control_error(&ConnectorsError::NotFound)),

@@ -205,7 +205,7 @@ impl Query for FindEvidence {
         let denied_publish = latest(&denials, DeniedOperation::Publish, |denial| {
             is_addressed_to(&denial.topic, &topic) && publisher.is_none_or(|id| is_by(denial, id))
         });
-        let replica = local.cluster().shard_of(id).and_then(|shard| local.cluster().replicas.get(shard));
+        let replica = local.cluster.shard_of(id).and_then(|shard| local.cluster.replicas.get(shard));
         let overflow =
             replica.as_ref().and_then(|view| view.overflows().get(view.state().session(id)?.number()));
         let state = replica.as_ref().map(|view| view.state());

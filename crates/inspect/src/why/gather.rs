@@ -86,12 +86,12 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
     subscriber = with_access(local, subscriber, decision, evidence.subscriber_login.as_ref());
     missing.sort_by(|one, other| (&one.name, one.reason).cmp(&(&other.name, other.reason)));
     missing.dedup_by(|one, other| one.name == other.name);
-    let control = local.cluster().control.state();
+    let control = local.cluster.control.state();
     let mut down_nodes: Vec<_> =
         control.nodes().filter(|node| !node.up).map(|node| (node.name.clone(), node.since_ms)).collect();
     down_nodes.sort_unstable();
     Ok(Facts {
-        now_ms: local.cluster().now_ms(),
+        now_ms: local.cluster.now_ms(),
         topic,
         is_topic_translated,
         backend_problems: evidence.backend_problems,
@@ -120,7 +120,7 @@ pub(super) async fn gather(local: &Arc<Local>, question: Question) -> Result<Fac
 /// Judges the quorum as `zwerm status` does. Without one, the control group cannot record that nodes are down.
 async fn cluster_state(local: &Arc<Local>) -> Result<ClusterState, ControlError> {
     let report = nodes::cluster(local).await?;
-    let control = local.cluster().control.state();
+    let control = local.cluster.control.state();
     let suspended = control.nodes().filter(|node| control.suspension(node.id).is_some());
     let returned = control.nodes().filter(|node| node.up && node.incarnation > FIRST_INCARNATION);
     Ok(ClusterState {
@@ -200,7 +200,7 @@ fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: O
     if party.connection().is_some() {
         return Party { decision, ..party };
     }
-    let access = local.cluster().control.access();
+    let access = local.cluster.control.access();
     let user = decision.as_ref().and_then(|decision| decision.user.as_deref());
     let user = user.or_else(|| login?.user.as_deref());
     let (_, own_id) = Mount::split_client_id(&party.id);
@@ -209,7 +209,7 @@ fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: O
         Some(user) => (!user.allows_client_id(own_id)).then(|| BlockedUser::WrongClientId(name.to_owned())),
         None => login?.is_cluster_user.then(|| BlockedUser::Deleted(name.to_owned())),
     });
-    let ban = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster().now_ms());
+    let ban = access.policy.find_ban(&party.id, user, last_address(&party), local.cluster.now_ms());
     let ban = ban.map(|(target, ban)| ActiveBan {
         target: target.to_string(),
         until_ms: ban.until_ms,

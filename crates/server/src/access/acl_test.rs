@@ -41,7 +41,7 @@ pub(super) async fn with_backends(
         let reason = format!("the account in the database has the role {role:?}, which does not exist");
         return Ok(without_rule(Verdict::Refused, reason, Vec::new()));
     }
-    let policy = Arc::clone(&broker.cluster().control.access().policy);
+    let policy = Arc::clone(&broker.node().control.access().policy);
     let mut test = match Test::new(Some(broker), &policy, request, identity, topic) {
         Ok(test) => test,
         Err(reason) => return Ok(without_rule(Verdict::Refused, reason, Vec::new())),
@@ -96,7 +96,7 @@ impl Test {
         mut identity: Identity,
         topic: Topic,
     ) -> Result<Self, String> {
-        let now_ms = broker.map_or(0, |broker| broker.cluster().now_ms());
+        let now_ms = broker.map_or(0, |broker| broker.node().now_ms());
         let known = policy;
         let mut policy = policy.clone();
         if let Some((name, grant)) = request.user.as_deref().zip(identity.token.as_mut()) {

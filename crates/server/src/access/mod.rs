@@ -69,19 +69,19 @@ impl Access {
         let once = base != 0 || changes.iter().any(|change| matches!(change, PolicyChange::Apply(_)));
         let changes: Arc<[PolicyChange]> = self.hasher.replace_passwords(changes).await?.into();
         if changes.iter().any(bans::is_abbreviated) {
-            LevelTooLow::check(&self.broker.cluster().control.state(), ABBREVIATED_BANS).map_err(
-                |error| ControlError::Refused(format!("cannot ban a long or unprintable name yet: {error}")),
-            )?;
+            LevelTooLow::check(&self.broker.node().control.state(), ABBREVIATED_BANS).map_err(|error| {
+                ControlError::Refused(format!("cannot ban a long or unprintable name yet: {error}"))
+            })?;
         }
         for _ in 0..if once { 1 } else { MAX_ATTEMPTS } {
-            let now = self.broker.cluster().control.access();
+            let now = self.broker.node().control.access();
             if base != 0 && base != now.version {
                 return Err(conflict_error());
             }
             let old = Arc::clone(&now.policy);
             let wanted = Arc::clone(&changes);
-            let now_ms = self.broker.cluster().now_ms();
-            let level = self.broker.cluster().control.level();
+            let now_ms = self.broker.node().now_ms();
+            let level = self.broker.node().control.level();
             let listeners = Arc::clone(&self.listeners);
             let planned = run_blocking(move || {
                 Plan::new(&old.without_expired_bans(now_ms), &wanted, now_ms, level, &listeners)
@@ -97,7 +97,7 @@ impl Access {
                 _ => None,
             };
             if let Some(needed) = changes.iter().filter_map(level_of).max().filter(|_| dry_run) {
-                LevelTooLow::check(&self.broker.cluster().control.state(), needed)
+                LevelTooLow::check(&self.broker.node().control.state(), needed)
                     .map_err(|error| to_control_error(&AccessError::RoleSettings(error)))?;
             }
             if dry_run || changed.is_empty() {
@@ -119,7 +119,7 @@ impl Access {
 
     /// Waits until this node has applied a policy newer than `version`, for at most `CATCH_UP_TIMEOUT`.
     async fn wait_for_newer_version(&self, version: u64) {
-        let control = &self.broker.cluster().control;
+        let control = &self.broker.node().control;
         let mut applied = control.applied();
         let newer = async { while control.access_version() <= version && applied.changed().await.is_ok() {} };
         // After a timeout, the next attempt reports the problem.
@@ -129,26 +129,26 @@ impl Access {
 
 impl NodeAccess for Access {
     fn policy(&self) -> ControlFuture<'_, AccessPolicy> {
-        let now = self.broker.cluster().control.access();
-        let now_ms = self.broker.cluster().now_ms();
+        let now = self.broker.node().control.access();
+        let now_ms = self.broker.node().now_ms();
         Box::pin(run_blocking(move || {
             Ok(show::rights(&now.policy.without_expired_bans(now_ms), now.version))
         }))
     }
 
     fn users(&self, query: PolicyQuery) -> ControlFuture<'_, PolicyPage<UserRow>> {
-        let now = self.broker.cluster().control.access();
+        let now = self.broker.node().control.access();
         Box::pin(run_blocking(move || pages::users(&now.policy, now.version, &query)))
     }
 
     fn bans(&self, query: PolicyQuery) -> ControlFuture<'_, PolicyPage<BanRow>> {
-        let now = self.broker.cluster().control.access();
-        let now_ms = self.broker.cluster().now_ms();
+        let now = self.broker.node().control.access();
+        let now_ms = self.broker.node().now_ms();
         Box::pin(run_blocking(move || pages::bans(&now.policy, now.version, &query, now_ms)))
     }
 
     fn roles(&self) -> ControlFuture<'_, Roles> {
-        let now = self.broker.cluster().control.access();
+        let now = self.broker.node().control.access();
         Box::pin(run_blocking(move || Ok(show::roles(&now.policy, now.version))))
     }
 
@@ -178,7 +178,7 @@ impl NodeAccess for Access {
             by: change.by.clone(),
             what: change.what.clone(),
         };
-        Audit { changes: self.broker.cluster().control.access().changes().map(row).collect() }
+        Audit { changes: self.broker.node().control.access().changes().map(row).collect() }
     }
 
     fn denials(&self) -> DenialLog {

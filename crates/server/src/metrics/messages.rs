@@ -4,16 +4,16 @@ use std::sync::atomic::Ordering;
 
 use zwerm_admin::Exposition;
 use zwerm_broker::Broker;
-use zwerm_cluster::ShardCounters;
+use zwerm_cluster::{Cluster, ShardCounters};
 use zwerm_gateway::Counters;
 
 use super::latency::buckets;
 use crate::sampler::drops;
 
-pub(super) fn metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition) {
+pub(super) fn metrics(broker: &Broker, cluster: &Cluster, gateway: &Counters, out: &mut Exposition) {
     message_metrics(broker.counters(), gateway, out);
-    delivery_metrics(broker.counters(), &broker.cluster().shards.counters, out);
-    let dropped = drops(broker, gateway).map(|(reason, count)| ([("reason", reason)], count));
+    delivery_metrics(broker.counters(), &cluster.shards.counters, out);
+    let dropped = drops(broker, cluster, gateway).map(|(reason, count)| ([("reason", reason)], count));
     out.counters("messages_dropped", "Total message copies dropped, by reason", dropped);
     let latencies = ["1", "2"].into_iter().zip(&broker.counters().publish_ack);
     out.histograms(

@@ -26,7 +26,7 @@ use zwerm_api_types::{
 };
 use zwerm_authn::Backends;
 use zwerm_broker::Broker;
-use zwerm_cluster::{ClusterStatus, Formed};
+use zwerm_cluster::{Cluster, ClusterStatus, Formed};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Counters, FlappingDetector, Gateway, MemoryPressure, RevocationLists};
@@ -56,6 +56,7 @@ pub(crate) struct View {
     name: String,
     started: Instant,
     broker: Broker,
+    cluster: Cluster,
     pub(crate) connectors: Connectors,
     /// The wall-clock start time, for the `start_time_seconds` metric.
     start_time: SystemTime,
@@ -79,6 +80,7 @@ impl View {
         identity: &Identity,
         config: &Config,
         broker: Broker,
+        cluster: Cluster,
         connectors: Connectors,
         gateway: &Gateway,
         peers: PeerSecurity,
@@ -91,12 +93,14 @@ impl View {
         let started = Instant::now();
         let start_time = SystemTime::now();
         let (stores, syncs) = storage.disk();
-        let sampler = Sampler::new(config, broker.clone(), gateway.counters(), stores, syncs);
+        let sampler =
+            Sampler::new(config, broker.clone(), cluster.clone(), gateway.counters(), stores, syncs);
         Self {
             id,
             name,
             started,
             broker,
+            cluster,
             connectors,
             start_time,
             gateway: gateway.counters(),
@@ -156,7 +160,7 @@ impl View {
         };
         let state = NodeCondition {
             name: self.name.clone(),
-            now_ms: self.broker.cluster().now_ms(),
+            now_ms: self.cluster.now_ms(),
             availability: Availability {
                 nodes: rows::nodes(cluster),
                 zones: rows::zones(cluster),
@@ -180,7 +184,7 @@ impl View {
 
 impl NodeView for View {
     fn status(&self) -> NodeStatus {
-        let cluster = self.broker.cluster().status();
+        let cluster = self.cluster.status();
         let Assessment { state, shards, alarms } = self.assess(&cluster);
         let NodeCondition { storage, problems, .. } = state;
         let problems = storage_view::problems(&storage).chain(problems);
@@ -208,7 +212,7 @@ impl NodeView for View {
             shards,
             zones: rows::zones(&cluster),
             nodes: rows::nodes(&cluster),
-            groups: cluster.groups.iter().map(|group| rows::group(self.broker.cluster(), group)).collect(),
+            groups: cluster.groups.iter().map(|group| rows::group(&self.cluster, group)).collect(),
             sessions: Sessions {
                 connected: self.broker.connections() as u64,
                 subscriptions: self.broker.subscriptions() as u64,
@@ -222,7 +226,7 @@ impl NodeView for View {
     }
 
     fn readiness(&self) -> Readiness {
-        Readiness::from_reasons(self.not_ready(&self.broker.cluster().status()))
+        Readiness::from_reasons(self.not_ready(&self.cluster.status()))
     }
 
     fn totals(&self) -> Totals {
@@ -247,7 +251,7 @@ impl NodeView for View {
     }
 
     fn metrics(&self, out: &mut Exposition) {
-        let cluster = self.broker.cluster().status();
+        let cluster = self.cluster.status();
         out.gauge(
             "uptime_seconds",
             "Time since this node started, in seconds",
@@ -283,11 +287,11 @@ impl NodeView for View {
         access::backend_metrics(&self.backends, out);
         access::revocation_metrics(&self.revocation, out);
         access::rejection_metrics(self.broker.counters(), out);
-        messages::metrics(&self.broker, &self.gateway, out);
+        messages::metrics(&self.broker, &self.cluster, &self.gateway, out);
         self.peers.metrics(out);
         cluster::metrics(&cluster, shards, out);
-        cluster::traffic_metrics(&self.broker.cluster().traffic.snapshot(), out);
-        sessions::metrics(self.broker.cluster(), &cluster, out);
+        cluster::traffic_metrics(&self.cluster.traffic.snapshot(), out);
+        sessions::metrics(&self.cluster, &cluster, out);
         let workers = self.connectors.local_workers();
         connectors::metrics(&workers, out);
         streams::metrics(&self.broker, &workers, out);

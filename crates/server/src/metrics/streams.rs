@@ -9,7 +9,7 @@ pub(super) fn metrics(broker: &Broker, workers: &[ConnectorWorker], out: &mut Ex
     let mut gauge = |name, help, of: &dyn Fn(StreamUsage) -> f64| {
         out.gauges(name, help, streams().map(|(name, usage)| ([("stream", name)], of(usage))));
     };
-    let now_ms = broker.cluster().now_ms();
+    let now_ms = broker.node().now_ms();
     gauge("stream_messages", "Number of messages in a stream", &|usage| usage.messages as f64);
     gauge("stream_bytes", "Size of the messages in a stream", &|usage| usage.bytes as f64);
     gauge(

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use zwerm_api_types::Totals;
 use zwerm_broker::Broker;
+use zwerm_cluster::Cluster;
 use zwerm_gateway::Counters;
 use zwerm_runtime::{Histogram, HistogramSnapshot};
 use zwerm_store::SyncTimers;
@@ -22,12 +23,12 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub(super) fn read(broker: &Broker, gateway: &Counters, syncs: &SyncTimers) -> Self {
+    pub(super) fn read(broker: &Broker, cluster: &Cluster, gateway: &Counters, syncs: &SyncTimers) -> Self {
         Self {
             at: Instant::now(),
             messages_in: gateway.messages_received_total.get(),
             messages_out: gateway.messages_sent_total.get(),
-            drops: drops(broker, gateway).into_iter().filter(|(_, count)| *count > 0).collect(),
+            drops: drops(broker, cluster, gateway).into_iter().filter(|(_, count)| *count > 0).collect(),
             publish_acks: broker.counters().publish_ack.iter().map(Histogram::snapshot).sum(),
             syncs: syncs.completed().into_iter().map(|(_, completed)| completed).sum(),
         }
@@ -56,9 +57,8 @@ impl Counts {
 }
 
 /// Returns the message copies that were dropped since the node started, by reason.
-pub(crate) fn drops(broker: &Broker, gateway: &Counters) -> [(&'static str, u64); 12] {
+pub(crate) fn drops(broker: &Broker, cluster: &Cluster, gateway: &Counters) -> [(&'static str, u64); 12] {
     let counters = broker.counters();
-    let cluster = broker.cluster();
     let shards = &cluster.shards.counters;
     [
         ("queue_full", counters.dropped_queue_full.get()),
@@ -76,12 +76,12 @@ pub(crate) fn drops(broker: &Broker, gateway: &Counters) -> [(&'static str, u64)
     ]
 }
 
-pub(super) fn totals(broker: &Broker, gateway: &Counters) -> Totals {
+pub(super) fn totals(broker: &Broker, cluster: &Cluster, gateway: &Counters) -> Totals {
     Totals {
         connects: broker.counters().attached.get(),
         messages_in: gateway.messages_received_total.get(),
         messages_out: gateway.messages_sent_total.get(),
-        messages_dropped: drops(broker, gateway).into_iter().map(|(_, count)| count).sum(),
+        messages_dropped: drops(broker, cluster, gateway).into_iter().map(|(_, count)| count).sum(),
         bytes_in: gateway.bytes_received_total.get(),
         bytes_out: gateway.bytes_sent_total.get(),
     }

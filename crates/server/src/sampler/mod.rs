@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use zwerm_admin::{Figures, RateWindow};
 use zwerm_api_types::{Sample, Totals};
 use zwerm_broker::Broker;
-use zwerm_cluster::{ClusterStatus, Role};
+use zwerm_cluster::{Cluster, ClusterStatus, Role};
 use zwerm_config::Config;
 use zwerm_gateway::Counters;
 use zwerm_inspect::alarms::{Observed, PastPause, StalledOutbox};
@@ -44,6 +44,7 @@ const RECENT_SYNCS: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct Sampler {
     broker: Broker,
+    cluster: Cluster,
     gateway: Arc<Counters>,
     syncs: SyncTimers,
     survey: Arc<Survey>,
@@ -68,11 +69,12 @@ impl Sampler {
     pub(crate) fn new(
         config: &Config,
         broker: Broker,
+        cluster: Cluster,
         gateway: Arc<Counters>,
         stores: Stores,
         syncs: SyncTimers,
     ) -> Self {
-        let survey = Arc::new(Survey::new(config, broker.cluster().clone(), stores));
+        let survey = Arc::new(Survey::new(config, cluster.clone(), stores));
         let state = State {
             rates: RateWindow::default(),
             history: History::default(),
@@ -82,7 +84,7 @@ impl Sampler {
             findings: survey.run(&[]),
             leased_at: Instant::now(),
         };
-        Self { broker, gateway, syncs, survey, state: Mutex::new(state) }
+        Self { broker, cluster, gateway, syncs, survey, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -90,13 +92,13 @@ impl Sampler {
     }
 
     fn counts(&self) -> Counts {
-        Counts::read(&self.broker, &self.gateway, &self.syncs)
+        Counts::read(&self.broker, &self.cluster, &self.gateway, &self.syncs)
     }
 
     /// Samples until `stop` is cancelled, and calls `sampled` after each sample. A disk that hangs delays only the surveys.
     pub(crate) async fn run(&self, stop: &CancellationToken, sampled: impl Fn(&ClusterStatus)) {
         let sampling = async {
-            let cluster = self.broker.cluster();
+            let cluster = &self.cluster;
             let started = Instant::now();
             loop {
                 self.tick(started.elapsed()).iter().for_each(&sampled);
@@ -118,7 +120,7 @@ impl Sampler {
 
     /// Updates the rates, and takes a sample if one is due. Returns the status that was sampled.
     fn tick(&self, elapsed: Duration) -> Option<ClusterStatus> {
-        let cluster = self.broker.cluster();
+        let cluster = &self.cluster;
         let totals = self.totals();
         let now_ms = cluster.now_ms();
         let lacks_lease = cluster.control.state().is_bootstrapped() && !cluster.lease.is_valid();
@@ -156,7 +158,7 @@ impl Sampler {
 
     /// Returns the counters since the node started.
     pub(crate) fn totals(&self) -> Totals {
-        counts::totals(&self.broker, &self.gateway)
+        counts::totals(&self.broker, &self.cluster, &self.gateway)
     }
 
     /// Returns the samples of the last `minutes`, oldest first.
@@ -181,7 +183,7 @@ impl Sampler {
     pub(crate) fn observe(&self, status: &ClusterStatus) -> Observed {
         let now = self.counts();
         let pending_sync = self.syncs.pending().max(status.disk_stall.unwrap_or_default());
-        let now_ms = self.broker.cluster().now_ms();
+        let now_ms = self.cluster.now_ms();
         let pauses = status.pauses.iter().map(|pause| {
             let age_ms = u64::try_from(pause.ended.elapsed().as_millis()).unwrap_or(u64::MAX);
             PastPause { ended_ms: now_ms.saturating_sub(age_ms), length: pause.length }

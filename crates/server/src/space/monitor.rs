@@ -227,7 +227,7 @@ impl MonitorState {
         }
         // The runtime's timers must not be used once it shuts down, and the monitor is stopped before that.
         let trimming =
-            async { timeout(TRIM_TIMEOUT, self.cluster.trim_largest_queues(levels.limit / 4)).await };
+            async { timeout(TRIM_TIMEOUT, self.cluster.data.trim_largest_queues(levels.limit / 4)).await };
         let trimmed = self.runtime.block_on(self.stop.run_until_cancelled(trimming));
         for queue in trimmed.and_then(Result::ok).unwrap_or_default() {
             tracing::warn!(

@@ -11,8 +11,11 @@ const MAX_LISTED_QUEUES: usize = 5;
 
 /// Combines a reading with the number of full shards and, if space is low, the largest queues.
 pub(crate) fn space_status(reading: &Reading, cluster: &Cluster) -> Space {
-    let queues =
-        if reading.state == SpaceState::Ok { Vec::new() } else { cluster.largest_queues(MAX_LISTED_QUEUES) };
+    let queues = if reading.state == SpaceState::Ok {
+        Vec::new()
+    } else {
+        cluster.data.largest_queues(MAX_LISTED_QUEUES)
+    };
     let row = |queue: QueueSize| QueueRow {
         client_id: queue.client_id,
         messages: queue.messages,
