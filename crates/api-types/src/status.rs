@@ -166,6 +166,21 @@ pub struct Readiness {
 }
 
 impl Readiness {
+    /// Begins the reason of a node that waits to be rebuilt. Released commands and nodes rely on this text.
+    const DAMAGED: &str = "storage is damaged: ";
+
+    /// Returns the reason from which [`damage`](Self::damage) reads `cause`.
+    #[must_use]
+    pub fn damage_reason(cause: &str) -> String {
+        format!("{}{cause}", Self::DAMAGED)
+    }
+
+    /// Returns the cause if the node cannot start because its storage is damaged.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        self.reasons.first()?.strip_prefix(Self::DAMAGED)
+    }
+
     /// Creates a result that is ready if and only if `reasons` is empty.
     #[must_use]
     pub fn from_reasons(reasons: Vec<String>) -> Self {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use zwerm_api_types::Readiness;
 use zwerm_cluster::{RebuildClient, RebuildError};
 use zwerm_config::Config;
 
@@ -56,7 +57,8 @@ pub(crate) fn with_peers(configured: &[String], members: &[String]) -> Vec<Strin
 
 /// Retries until the rebuild is granted. Returns the cluster ID, or `None` if there are no peers to ask.
 async fn request_until_granted(client: &RebuildClient, cause: &str, port: &mut HttpPort) -> Option<String> {
-    let mut shown = format!("storage is damaged: {cause}");
+    let damaged = Readiness::damage_reason(cause);
+    let mut shown = damaged.clone();
     port.stand_by(&shown);
     loop {
         let reason = match client.send_request().await {
@@ -64,9 +66,7 @@ async fn request_until_granted(client: &RebuildClient, cause: &str, port: &mut H
             Err(RebuildError::NoPeers) => return None,
             Err(RebuildError::NotYet(reason)) => reason,
         };
-        let state = format!(
-            "storage is damaged: {cause}; this node keeps its data and waits to be rebuilt: {reason}"
-        );
+        let state = format!("{damaged}; this node keeps its data and waits to be rebuilt: {reason}");
         if state != shown {
             tracing::error!("{state}");
             port.stand_by(&state);

@@ -10,11 +10,11 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 use zwerm_api_types::{BulkResult, MissingReason};
-use zwerm_terminal::{note, print, print_json};
+use zwerm_terminal::{count, note, print, print_json};
 
 use super::listing::report_missing;
 use super::target::{NodeClient, Target, with_query};
-use super::values::{cell, count};
+use super::values::cell;
 
 /// The interval between two lines of progress.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,13 +1,11 @@
 //! Formats clients, their queues and their events as text. Start at [`row`] and [`describe`].
 
 use zwerm_api_types::{ClientDetail, ClientEvent, ClientRow, Connection, QueuedMessage};
-use zwerm_terminal::size;
+use zwerm_terminal::{count, size};
 
 use super::listing::table;
 use super::subscriptions::options;
-use super::values::{
-    age, between, cell, count, fields, label, or_dash, payload_line, remaining, role_limits, time,
-};
+use super::values::{age, between, cell, fields, label, or_dash, payload_line, remaining, role_limits, time};
 use crate::status::table::{rate, uptime};
 
 /// The session expiry interval that means "never".

@@ -5,10 +5,10 @@ use serde::Serialize;
 use serde_json::json;
 use zwerm_api_types::LoginCode;
 use zwerm_http_client::HttpAddress;
-use zwerm_terminal::{note, one_line, print, print_json};
+use zwerm_terminal::{count, note, one_line, print, print_json};
 
 use super::target::{NodeClient, Target};
-use super::values::{count, label, now_ms, time};
+use super::values::{label, now_ms, time};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use zwerm_api_types::{
     NewMessage, Page, Payload, Properties, Published, RetainedMessage, RetainedMessageQuery, RetainedQuery,
 };
-use zwerm_terminal::{note, print, print_json};
+use zwerm_terminal::{count, note, print, print_json};
 use zwerm_wire::TopicName;
 
 use super::bulk::{Confirmation, PROGRESS_INTERVAL, ask};
 use super::target::{NodeClient, Target, with_query};
-use super::values::{count, now_ms, payload_bytes};
+use super::values::{now_ms, payload_bytes};
 
 pub(super) const EXPORT: &str = "\
 Examples:

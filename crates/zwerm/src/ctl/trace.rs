@@ -12,11 +12,11 @@ use serde_json::Value;
 use zwerm_api_types::{
     ClientEvent, MissingReason, Page, TraceItem, TraceQuery, TraceRecord, TraceStep, WhyQuery,
 };
-use zwerm_terminal::{escape_json, note, output_closed, print_part, size};
+use zwerm_terminal::{count, escape_json, note, output_closed, print_part, size};
 
 use super::listing::{GrowingTable, report_missing};
 use super::target::{NodeClient, Target, client_path, with_query};
-use super::values::{cell, count, label, or_dash, payload_line, seconds_up_to, time};
+use super::values::{cell, label, or_dash, payload_line, seconds_up_to, time};
 use super::{client_text, why};
 
 pub(super) const EXAMPLES: &str = "\

@@ -66,11 +66,6 @@ pub(super) fn remaining(at_ms: Option<u64>, now_ms: u64) -> String {
     or_dash(at_ms.map(|at_ms| between(now_ms, at_ms)))
 }
 
-/// Formats a number with a noun, such as `1 message` or `2 messages`.
-pub(super) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// Formats the limits of a role or client, one string for each.
 pub(super) fn role_limits(limits: &BTreeMap<String, u64>) -> Vec<String> {
     limits.iter().map(|(name, value)| RoleLimits::describe(name, *value)).collect()

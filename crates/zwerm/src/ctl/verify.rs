@@ -31,8 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the node may be unreachable, as it is while it restarts to be rebuilt.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The prefix of a node's error response while it waits to be rebuilt.
-const DAMAGED: &str = "storage is damaged: ";
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
@@ -68,7 +66,7 @@ pub(super) async fn run(Arguments { name, target }: Arguments) -> anyhow::Result
             } else {
                 "`zwerm status` shows whether the node can be rebuilt"
             };
-            bail!("{name}: {DAMAGED}{cause}; {next}")
+            bail!("{name}: storage is damaged: {cause}; {next}")
         }
     }
 }
@@ -82,9 +80,7 @@ async fn follow(node: &SelectedNode, verifying: Verifying, shows_progress: bool)
         let status = match node.status().await {
             Ok(status) => status.known,
             Err(error) => {
-                if let Some(cause) =
-                    error.downcast_ref().and_then(|waits: &NotStarted| waits.reason.strip_prefix(DAMAGED))
-                {
+                if let Some(NotStarted { damage: Some(cause), .. }) = error.downcast_ref() {
                     return Ok(Finding::Damaged { cause: cause.to_owned(), is_rebuilt: false });
                 }
                 if last_response.elapsed() > UNREACHABLE_TIMEOUT {

@@ -141,17 +141,19 @@ pub(crate) async fn fetch_forwarded(address: &HttpAddress, node: NodeId) -> anyh
 #[error("the node at {address} has not started: {reason}")]
 pub(crate) struct NotStarted {
     address: String,
-    pub(crate) reason: String,
+    reason: String,
+    /// The cause, if its storage is damaged.
+    pub(crate) damage: Option<String>,
 }
 
 /// Fetches one node's status, which includes its view of the cluster.
 pub(crate) async fn fetch_status(address: &HttpAddress, timeout: Duration) -> anyhow::Result<Status> {
     let (code, body) = address.get("/api/v1/status", None, timeout).await?;
     if !code.is_success() {
-        if let Ok(Readiness { reasons, .. }) = serde_json::from_slice(&body) {
-            return Err(
-                NotStarted { address: address.to_string(), reason: one_line(&reasons.join(", ")) }.into()
-            );
+        if let Ok(readiness) = serde_json::from_slice::<Readiness>(&body) {
+            let reason = one_line(&readiness.reasons.join(", "));
+            let damage = readiness.damage().map(one_line);
+            return Err(NotStarted { address: address.to_string(), reason, damage }.into());
         }
         bail!("{address} responded with {code}: it is not a zwerm node, or runs a different version");
     }

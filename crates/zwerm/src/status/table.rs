@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use zwerm_api_types::{
     Alarm, DrainState, GroupRow, Levels, NodeState, Rebuilt, Severity, Shards, SpaceState, VoterRole,
 };
-use zwerm_terminal::{one_line, size};
+use zwerm_terminal::{count, one_line, size};
 
 use super::report::{NodeReport, Report};
 
@@ -81,11 +81,6 @@ fn describe(Alarm { name, severity, message, remedy, .. }: &Alarm) -> String {
         Severity::Critical => "CRITICAL ALARM",
     };
     one_line(&format!("{label} {name}: {message} {remedy}"))
-}
-
-/// Formats a number with a noun that has a regular plural.
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn line(page: &mut String, text: &str) {

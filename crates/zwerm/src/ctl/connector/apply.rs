@@ -11,10 +11,9 @@ use serde::Serialize;
 use serde_json::json;
 use zwerm_api_types::{ConnectorDefinition, ConnectorOutcome, ConnectorRow};
 use zwerm_connector_runtime::MAX_CONNECTORS;
-use zwerm_terminal::{note, one_line, print, print_json};
+use zwerm_terminal::{count, note, one_line, print, print_json};
 
 use super::super::target::Target;
-use super::super::values::count;
 use super::file::{Entry, Source};
 use super::losses;
 use super::requests::Connectors;

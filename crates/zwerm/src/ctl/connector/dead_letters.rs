@@ -5,11 +5,11 @@ use std::io::IsTerminal as _;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use zwerm_api_types::{DeadLetterQuery, DeadLetterRange, Page, QueueAction, QueuedMessage, SkipRequest};
-use zwerm_terminal::{one_line, print, print_json, print_part};
+use zwerm_terminal::{count, one_line, print, print_json, print_part};
 
 use super::super::listing::{Limit, Listing};
 use super::super::target::with_query;
-use super::super::values::{cell, count, or_dash, payload_bytes, payload_line, time};
+use super::super::values::{cell, or_dash, payload_bytes, payload_line, time};
 use super::Named;
 use super::requests::{Connectors, path};
 

@@ -16,9 +16,7 @@ use toml::de::{DeTable, DeValue};
 use zwerm_api_types::ConnectorDefinition;
 use zwerm_connector::Invalid;
 use zwerm_connector_runtime::MAX_CONNECTORS;
-use zwerm_terminal::{note, print_json};
-
-use super::super::values::count;
+use zwerm_terminal::{count, note, print_json};
 
 /// Twice the size of the most and the largest definitions that a cluster can have.
 const MAX_FILE_BYTES: u64 = 8 << 20;

@@ -3,9 +3,10 @@
 use zwerm_api_types::{ConnectorDefinition, ConnectorRow, StreamUsage};
 use zwerm_connector::pattern::covers;
 use zwerm_connector_runtime::{parse, stream_settings};
+use zwerm_terminal::count;
 use zwerm_wire::TopicFilter;
 
-use super::super::values::{count, now_ms};
+use super::super::values::now_ms;
 
 pub(super) fn of_deleting(row: &ConnectorRow) -> Option<String> {
     let stored = row.stream.map_or(0, |stream| stream.usage.messages);

@@ -20,13 +20,13 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use zwerm_api_types::{ConnectorChange, ConnectorOutcome, ConnectorTestRequest};
-use zwerm_terminal::{note, one_line, print, print_json};
+use zwerm_terminal::{count, note, one_line, print, print_json};
 
 use self::file::Source;
 use self::requests::Connectors;
 use super::listing::report_missing;
 use super::target::Target;
-use super::values::{count, now_ms};
+use super::values::now_ms;
 use crate::exit::{Denied, Undecided};
 
 pub(super) const EXAMPLES: &str = "\

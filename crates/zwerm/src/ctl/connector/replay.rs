@@ -8,11 +8,10 @@ use anyhow::{anyhow, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 use zwerm_api_types::{ReplayRequest, ReplayStep};
-use zwerm_terminal::{TerminationSignals, note, one_line, print, print_json};
+use zwerm_terminal::{TerminationSignals, count, note, one_line, print, print_json};
 
 use super::super::bulk::{Confirmation, PROGRESS_INTERVAL, ask};
 use super::super::target::Rejected;
-use super::super::values::count;
 use super::Named;
 use super::requests::Connectors;
 use super::streams::Selection;

@@ -9,10 +9,10 @@ use zwerm_api_types::{
     ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorTest, ConnectorWorker, StreamLimit,
     StreamStatus,
 };
-use zwerm_terminal::{one_line, size};
+use zwerm_terminal::{count, one_line, size};
 
 use super::super::listing::table;
-use super::super::values::{between, cell, count, fields, label, or_dash, time};
+use super::super::values::{between, cell, fields, label, or_dash, time};
 
 /// Formats one row for each connector.
 pub(super) fn list(connectors: &[ConnectorRow]) -> String {
