@@ -3,7 +3,7 @@
 mod aliases;
 mod balanced;
 mod bench;
-mod bulk;
+pub(crate) mod bulk;
 mod ctl_inspect;
 mod culprits;
 mod dashboard;

@@ -27,7 +27,7 @@ async fn counts(cluster: &Cluster, line: &str, expected: u64) -> Result<()> {
 }
 
 /// Runs a command on a pseudo-terminal, answers its question, and returns what it wrote.
-async fn answer(cluster: &Cluster, line: &str, text: &str) -> Result<String> {
+pub(crate) async fn answer(cluster: &Cluster, line: &str, text: &str) -> Result<String> {
     let line = format!(
         "exec '{}' ctl {line} {}",
         zwerm_binary()?.display(),

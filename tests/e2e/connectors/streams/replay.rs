@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
-use zwerm_api_types::{ConnectorState, ConnectorTest, ReplayStep, StreamMessage};
+use zwerm_api_types::{ConnectorState, ConnectorTest, ReplayRequest, ReplayStep, StreamMessage};
 use zwerm_harness::raw::{self, Connect, Connection};
 use zwerm_harness::{Client, DEADLINE, Options, QoS, Signal, Version, send_signal, until_ok, zwerm_binary};
 use zwerm_state_machine::format_time;
@@ -19,6 +19,7 @@ use zwerm_wire::{self as wire, Decoder, Packet, Protocol, Role};
 use super::{
     define, expect_listed, expect_refusal, go_offline, messages, publish, queued, run, start, wait_for_stream,
 };
+use crate::admin::bulk::answer;
 use crate::connectors::harness::{ConnectorCluster, Counters, Sequence, number_of, numbered_payload};
 use crate::connectors::http_server::HttpServer;
 use crate::connectors::postgres::server::Postgres;
@@ -356,4 +357,50 @@ async fn check_overtaken_replay(nodes: &ConnectorCluster) -> Result<()> {
         format!("connector replay orders --from {} --until {} --to-client loader --yes", step.last, step.end);
     let gap = format!("removed {} messages", 290 - step.messages);
     run(nodes, &line, 1, &["copied 10 messages", &gap]).await.map(drop)
+}
+
+/// A step that leaves copies in doubt is repeated for a connector, but never for a client.
+#[tokio::test]
+async fn a_replay_does_not_resend_unconfirmed_copies_to_a_client() -> Result<()> {
+    let nodes = start(&[], "").await?;
+    let status = nodes.cluster.node(1).api("GET", "/status", "").await?.body;
+    // This server answers like a node whose first step has timed out.
+    let server = HttpServer::start(0, None, move |request| {
+        let Ok(ReplayRequest { from, .. }) = serde_json::from_slice(&request.body) else {
+            return status.clone().into_response();
+        };
+        let range = ReplayStep { start: "a".into(), end: "c".into(), ..ReplayStep::default() };
+        let step = match from.as_str() {
+            "earliest" => ReplayStep { messages: 5, in_doubt: 3, remaining: 3, last: "b".into(), ..range },
+            _ => ReplayStep { messages: 3, last: "c".into(), ..range },
+        };
+        json!(step).to_string().into_response()
+    });
+    let server = server.await?;
+    for (option, code, copied) in [("--to-client", 1, "copied 5 "), ("--to-connector", 0, "copied 8 ")] {
+        let line = format!("ctl {REPLAY} {option} loader --yes --http 127.0.0.1:{}", server.port);
+        let mut command = Command::new(zwerm_binary()?);
+        let output = timeout(DEADLINE, command.args(line.split(' ')).kill_on_drop(true).output()).await??;
+        let notes = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.code() == Some(code) && output.stdout.starts_with(copied.as_bytes()),
+            "{output:?}"
+        );
+        ensure!(notes.contains("up to 3 messages may be copied twice"), "{notes}");
+        ensure!(code == 0 || notes.contains("use --from b --until c"), "{notes}");
+    }
+    nodes.finish().await
+}
+
+#[tokio::test]
+async fn a_replay_on_a_terminal_copies_only_after_confirmation() -> Result<()> {
+    let nodes = start(&[], "").await?;
+    publish(&nodes, "orders/1", 1..=3).await?;
+    go_offline(&nodes, "loader", "orders/1").await?;
+    for (typed, result, copies) in [("n\n", "nothing was changed", 0), ("y\n", "copied 3 messages", 3)] {
+        let shown = answer(&nodes.cluster, &format!("{REPLAY} --to-client loader"), typed).await?;
+        ensure!(shown.contains("this would copy 3 messages") && shown.contains(result), "{shown}");
+        assert_eq!(queued(&nodes, "loader").await?, copies);
+    }
+    nodes.finish().await
 }

@@ -136,6 +136,11 @@ async fn follow(
         if total.remaining == 0 {
             return Ok(());
         }
+        // Unlike the destination of a connector, a client may have no ID by which to recognize a second copy.
+        ensure!(
+            total.in_doubt == 0 || request.to_client.is_none(),
+            "the client's shard did not confirm the last copies, which may still arrive"
+        );
         (request.from, request.until) = (total.last.clone(), Some(total.end.clone()));
         if reported.elapsed() >= PROGRESS_INTERVAL {
             reported = Instant::now();
