@@ -82,8 +82,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reliability_document_has_the_markers() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/reliability.md");
+    fn results_page_has_the_markers() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../benches/results/faults.md");
         let document = std::fs::read_to_string(path).unwrap();
         assert!(MARKERS.replace(&document, "").is_some());
     }

@@ -51,7 +51,7 @@ pub(crate) struct FleetArguments {
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     json: Option<PathBuf>,
-    /// Writes the tables and the model between the markers of this page, which is docs/internals/scalability.md.
+    /// Writes the tables and the model between the markers of this page, which is benches/results/scalability.md.
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     document: Option<PathBuf>,

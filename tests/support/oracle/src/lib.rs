@@ -2,7 +2,7 @@
 //! received.
 //!
 //! It is pure and shares no code with the broker. It takes a history and returns verdicts, each naming the violated
-//! guarantee (P1 to P17 in ARCHITECTURE.md) and the events that prove it. Its only source of time is the events.
+//! guarantee (P1 to P17 in docs/internals/guarantees.md) and the events that prove it. Its only source of time is the events.
 //!
 //! The harness that drives the clients (the simulation or the chaos test) records a [`History`]. Once all faults are
 //! healed and the cluster is quiescent, it adds an [`EventKind::Drained`] for every connection that it waited for. Start at

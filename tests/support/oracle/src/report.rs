@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::History;
 
-/// The guarantees in ARCHITECTURE.md that a history can violate.
+/// The guarantees in docs/internals/guarantees.md that a history can violate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Guarantee {
     /// An acknowledged message is not lost.
