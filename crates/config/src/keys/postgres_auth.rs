@@ -9,7 +9,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
         |c| &mut c.auth.postgres.url,
         "The database, as `postgres://USER@HOST:5432/DATABASE`, without a password. TLS is required and the \
          server's certificate is verified, unless the URL has `sslmode=disable`. `sslmode=verify-ca` skips the \
-         check of the host name. Of several hosts, the first that accepts writes is used.",
+         check of the host name. Of several hosts, the first that accepts the connection is used.",
     ),
     key(
         "password_file",
