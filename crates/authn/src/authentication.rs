@@ -119,9 +119,9 @@ struct PasswordChecker {
     /// The password verifier, created on first use.
     passwords: OnceLock<PasswordVerifier>,
     /// Limits concurrent checks, each of which occupies a CPU for several milliseconds.
-    permits: Semaphore,
+    permits: Arc<Semaphore>,
     /// Limits concurrent memory-hard checks, each of which needs up to 128 MiB.
-    memory_hard_permits: Semaphore,
+    memory_hard_permits: Arc<Semaphore>,
     throttle: LoginThrottle,
 }
 
@@ -130,8 +130,8 @@ impl PasswordChecker {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             passwords: OnceLock::new(),
-            permits: Semaphore::new(cpus),
-            memory_hard_permits: Semaphore::new(MAX_MEMORY_HARD_CHECKS),
+            permits: Arc::new(Semaphore::new(cpus)),
+            memory_hard_permits: Arc::new(Semaphore::new(MAX_MEMORY_HARD_CHECKS)),
             throttle: LoginThrottle::new(login_failures),
         }
     }
@@ -145,11 +145,18 @@ impl PasswordChecker {
             return true;
         }
         // The semaphores are never closed, so acquiring cannot fail.
-        let _memory_hard_permit =
-            if claim.is_memory_hard() { self.memory_hard_permits.acquire().await.ok() } else { None };
-        let _permit = self.permits.acquire().await;
+        let memory_hard_permit = if claim.is_memory_hard() {
+            Arc::clone(&self.memory_hard_permits).acquire_owned().await.ok()
+        } else {
+            None
+        };
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
         let checks = Arc::clone(self);
-        let check = tokio::task::spawn_blocking(move || checks.passwords().verify(&claim));
+        let check = tokio::task::spawn_blocking(move || {
+            // The hash goes on if the login times out or its client leaves, so it must keep the permits itself.
+            let _permits = (memory_hard_permit, permit);
+            checks.passwords().verify(&claim)
+        });
         check.await.unwrap_or(false)
     }
 }
@@ -586,5 +593,24 @@ mod tests {
         let mut exchange = authenticator.begin("SCRAM-SHA-256", Some(&policy)).unwrap();
         let first = authenticator.step(&mut exchange, b"n,,n=anna,r=abc", near, Some(&policy));
         assert!(matches!(first, Input::Refused(ReasonCode::ConnectionRateExceeded)), "{first:?}");
+    }
+
+    #[test]
+    fn an_abandoned_check_keeps_its_permit_until_its_hash_ends() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            // This occupies the only thread, so the hash cannot finish.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let occupied = tokio::task::spawn_blocking(move || released.recv());
+            let checker = Arc::new(PasswordChecker::new(0));
+            let limit = checker.permits.available_permits();
+            let check = checker.verify(checker.passwords().attempt("anna", &[], b"pencil"));
+            assert_eq!(futures::FutureExt::now_or_never(check), None);
+            assert_eq!(checker.permits.available_permits(), limit - 1);
+
+            release.send(()).unwrap();
+            occupied.await.unwrap().unwrap();
+            assert!(checker.permits.acquire_many(limit.try_into().unwrap()).await.is_ok());
+        });
     }
 }
