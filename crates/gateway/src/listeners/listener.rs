@@ -171,7 +171,7 @@ impl<A: Accept> Listener<A> {
         true
     }
 
-    /// Backs off after an accept error, and returns the next delay. An error that concerns only one connection needs no
+    /// Backs off after an accept error. An error that concerns only one connection needs no
     /// delay, but a systemic one, such as running out of file descriptors, does.
     async fn back_off(&self, error: &io::Error, backoff: &mut Backoff) {
         self.counters.accept_errors_total.increment();

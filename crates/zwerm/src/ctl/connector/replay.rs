@@ -139,7 +139,7 @@ async fn follow(
         // Unlike the destination of a connector, a client may have no ID by which to recognize a second copy.
         ensure!(
             total.in_doubt == 0 || request.to_client.is_none(),
-            "the client's shard did not confirm the last copies, which may still arrive"
+            "the client's shard did not confirm all copies of the last step, but some of them may arrive"
         );
         (request.from, request.until) = (total.last.clone(), Some(total.end.clone()));
         if reported.elapsed() >= PROGRESS_INTERVAL {
