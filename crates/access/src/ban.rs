@@ -1,7 +1,7 @@
 //! Bans, which block a client ID, user name or IP range from connecting, temporarily or permanently, regardless of ACL
 //! rules.
 //!
-//! The caller supplies the current time. Start at [`Policy::find_ban`].
+//! The caller supplies the current time. Start at [`crate::Policy::find_ban`].
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,8 +10,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 
-use crate::mount::Mount;
-use crate::policy::{Policy, is_name};
+use crate::pattern::is_name;
 use crate::rule::{RuleError, address};
 
 /// The maximum number of bans.
@@ -27,7 +26,7 @@ pub enum BanTarget {
     ClientId(Arc<str>),
     /// Any client that presents this user name, whether or not it is authenticated.
     User(Arc<str>),
-    /// Any client in this address range. This must remain the last variant; see [`Policy::find_ban`].
+    /// Any client in this address range. This must remain the last variant; see [`crate::Policy::find_ban`].
     Address(IpNet),
 }
 
@@ -105,45 +104,8 @@ impl fmt::Display for BanTarget {
     }
 }
 
-impl Policy {
-    /// Returns an active ban that matches the client ID, user name or address, if any.
-    ///
-    /// For the full ID of a mounted client, a ban of either of its IDs applies.
-    #[must_use]
-    pub fn find_ban(
-        &self,
-        client_id: &str,
-        user: Option<&str>,
-        from: Option<IpAddr>,
-        now_ms: u64,
-    ) -> Option<(&BanTarget, &Ban)> {
-        // Address bans sort last, so the greatest key shows whether any exist. They cost one lookup per prefix length.
-        let last = self.bans.get_max().map(|(target, _)| target)?;
-        let from = from.filter(|_| matches!(last, BanTarget::Address(_)));
-        let (mount, own_id) = Mount::split_client_id(client_id);
-        let names = [
-            Some(BanTarget::ClientId(BanTarget::stored_name(own_id))),
-            mount.map(|_| BanTarget::ClientId(BanTarget::stored_name(client_id))),
-            user.map(|user| BanTarget::User(BanTarget::stored_name(user))),
-        ];
-        let mut all = names.into_iter().flatten().chain(from.into_iter().flat_map(ranges));
-        all.find_map(|target| self.bans.get_key_value(&target).filter(|(_, ban)| ban.is_active(now_ms)))
-            .map(|(target, ban)| (target, &**ban))
-    }
-
-    /// Returns a copy of the policy without the bans that have expired by `now_ms`.
-    #[must_use]
-    pub fn without_expired_bans(&self, now_ms: u64) -> Self {
-        let mut policy = self.clone();
-        for (target, _) in self.bans.iter().filter(|(_, ban)| !ban.is_active(now_ms)) {
-            policy.bans.remove(target);
-        }
-        policy
-    }
-}
-
 /// Returns every range that contains `address`, one per prefix length.
-fn ranges(address: IpAddr) -> impl Iterator<Item = BanTarget> {
+pub(crate) fn ranges(address: IpAddr) -> impl Iterator<Item = BanTarget> {
     let host = IpNet::from(address.to_canonical());
     let range =
         move |length| IpNet::new(host.addr(), length).ok().map(|range| BanTarget::Address(range.trunc()));

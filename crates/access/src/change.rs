@@ -7,9 +7,9 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::ban::{Ban, BanTarget, MAX_BANS};
+use crate::pattern::is_name;
 use crate::policy::{
     ANONYMOUS, EVERYONE, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy, Role, Settings, User,
-    is_name,
 };
 
 /// One change to a policy.

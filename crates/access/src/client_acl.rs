@@ -9,10 +9,9 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
-use crate::compiler::{CompiledRules, Source, SourceKind};
 use crate::coverage::{Coverage, Denial, RulePattern};
 use crate::filter::{Level, intersects, normalize};
-use crate::pattern::{Pattern, Placeholder, Values};
+use crate::pattern::{Pattern, Placeholder, Values, strip_delay_prefix};
 use crate::policy::WideSubscriptions;
 use crate::rule::{Effect, Operation, Patterns, Rule};
 
@@ -45,6 +44,45 @@ impl Clone for ClientAcl {
 
 /// A rule and its position in the policy or token.
 pub(crate) type LocatedRule = (Source, Arc<Rule>);
+
+/// The location of a rule.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Source {
+    pub(crate) kind: SourceKind,
+    /// The 1-based position of the rule.
+    pub(crate) number: usize,
+}
+
+/// The list that a rule comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum SourceKind {
+    /// The client's token, or the response to its login.
+    Login,
+    Row,
+    /// The default after the last ACL row.
+    NoRow,
+    /// The authorization service's decisions about subscriptions.
+    Service,
+    Role(Arc<str>),
+}
+
+/// A compiled rule list, in evaluation order.
+#[derive(Debug)]
+pub(crate) struct CompiledRules {
+    pub(crate) rules: Box<[(Source, Arc<Rule>)]>,
+    pub(crate) wide: WideSubscriptions,
+    pub(crate) placeholders: Vec<Placeholder>,
+    /// The decision for publishing (with or without retain) and, in the next field, for receiving, if it is the same
+    /// for every topic.
+    pub(crate) publishes: Option<bool>,
+    pub(crate) receives: Option<bool>,
+    /// A second ACL that must also allow each delivery; see [`AclRows::readable`](crate::AclRows::readable).
+    pub(crate) reading: Option<ClientAcl>,
+    /// The ACL for each QoS, if they differ. This one then has the denials of all, and the permissions that are common to all.
+    pub(crate) by_qos: Option<Box<[ClientAcl; 3]>>,
+    /// Whether a rule allows some deliveries only to certain subscriptions.
+    pub(crate) selects_subscriptions: bool,
+}
 
 impl ClientAcl {
     pub(crate) fn new(compiled: Arc<CompiledRules>, values: Values) -> Self {
@@ -289,13 +327,6 @@ fn is_own((source, _): &LocatedRule) -> bool {
 
 fn allows(rule: Option<&LocatedRule>) -> bool {
     rule.is_some_and(|(_, rule)| rule.effect == Effect::Allow)
-}
-
-/// Returns the final topic of a message: `$delayed/5/t` is authorized as `t`.
-#[must_use]
-pub fn strip_delay_prefix(topic: &TopicName) -> &str {
-    let delayed = topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/'));
-    delayed.map(|(_, topic)| topic).filter(|topic| !topic.is_empty()).unwrap_or(topic)
 }
 
 /// The maximum number of topics in the cache, which is cleared when full. Most clients publish to only a few.

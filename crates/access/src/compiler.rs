@@ -4,58 +4,16 @@
 //! conditions do not match. Clients with the same list share it. Start at [`AclCompiler::compile`].
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use zwerm_wire::QoS;
 
-use crate::client_acl::{ClientAcl, LocatedRule};
+use crate::client::Client;
+use crate::client_acl::{ClientAcl, CompiledRules, LocatedRule, Source, SourceKind};
 use crate::external::ExternalRules;
-use crate::pattern::{Placeholder, Values};
 use crate::policy::{Policy, WideSubscriptions};
 use crate::rule::{Action, Caller, Effect, Operation, Patterns, Rule};
 use crate::scope::Sharing;
-
-/// The identity of a client, as seen by the rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Client<'a> {
-    /// The user name, or `None` for an anonymous client.
-    pub user: Option<&'a str>,
-    /// The client's own ID, without a mount point. The broker may have assigned it.
-    pub client_id: &'a str,
-    /// The IP address, or `None` if it is unknown, as on a Unix socket.
-    pub address: Option<IpAddr>,
-    /// The address is that of a proxy on this machine. Bans apply to it, but rules treat the client's address as unknown.
-    pub address_is_local_proxy: bool,
-    /// Name of the listener, if it has one.
-    pub listener: Option<&'a str>,
-    /// The fields of the client's certificate.
-    pub certificate: Certificate<'a>,
-    /// The claims of the client's token.
-    pub token: Token<'a>,
-}
-
-/// The fields of a client's certificate that rules may use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Certificate<'a> {
-    /// `%{cert.cn}`
-    pub common_name: Option<&'a str>,
-    /// `%{cert.o}`
-    pub organization: Option<&'a str>,
-    /// `%{cert.ou}`
-    pub unit: Option<&'a str>,
-}
-
-/// The authorization data from a token or an HTTP authentication backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Token<'a> {
-    /// Rules that take precedence over all others.
-    pub rules: &'a [Arc<Rule>],
-    /// Roles that take precedence over the user's own.
-    pub roles: &'a [String],
-    /// The names and values for `%{attr.NAME}`.
-    pub attributes: &'a [(String, String)],
-}
 
 /// Builds client permits from one policy, and caches the compiled rule lists.
 #[derive(Debug)]
@@ -68,45 +26,6 @@ pub struct AclCompiler {
 
 /// The minimum cache size before eviction starts.
 const MIN_CACHE_SIZE: usize = 64;
-
-/// The location of a rule.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Source {
-    pub(crate) kind: SourceKind,
-    /// The 1-based position of the rule.
-    pub(crate) number: usize,
-}
-
-/// The list that a rule comes from.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum SourceKind {
-    /// The client's token, or the response to its login.
-    Login,
-    Row,
-    /// The default after the last ACL row.
-    NoRow,
-    /// The authorization service's decisions about subscriptions.
-    Service,
-    Role(Arc<str>),
-}
-
-/// A compiled rule list, in evaluation order.
-#[derive(Debug)]
-pub(crate) struct CompiledRules {
-    pub(crate) rules: Box<[(Source, Arc<Rule>)]>,
-    pub(crate) wide: WideSubscriptions,
-    placeholders: Vec<Placeholder>,
-    /// The decision for publishing (with or without retain) and, in the next field, for receiving, if it is the same
-    /// for every topic.
-    pub(crate) publishes: Option<bool>,
-    pub(crate) receives: Option<bool>,
-    /// A second ACL that must also allow each delivery; see [`AclRows::readable`](crate::AclRows::readable).
-    pub(crate) reading: Option<ClientAcl>,
-    /// The ACL for each QoS, if they differ. This one then has the denials of all, and the permissions that are common to all.
-    pub(crate) by_qos: Option<Box<[ClientAcl; 3]>>,
-    /// Whether a rule allows some deliveries only to certain subscriptions.
-    pub(crate) selects_subscriptions: bool,
-}
 
 impl AclCompiler {
     /// Creates an empty cache for `policy`. When the policy changes, create a new one and rebuild the permits of
@@ -186,27 +105,6 @@ impl Client<'_> {
         let values = self.values(compiled.placeholders.iter());
         ClientAcl::new(compiled, values)
     }
-
-    pub(crate) fn values<'a>(&self, placeholders: impl Iterator<Item = &'a Placeholder>) -> Values {
-        let values = placeholders.map(|placeholder| {
-            let text = self.text(placeholder).filter(|text| Values::is_safe(text));
-            (placeholder.clone(), text.map(Box::from))
-        });
-        Values(values.collect())
-    }
-
-    fn text(&self, placeholder: &Placeholder) -> Option<&str> {
-        let attribute =
-            |name: &str| self.token.attributes.iter().find(|(own, _)| own == name).map(|(_, text)| &**text);
-        match placeholder {
-            Placeholder::User => self.user,
-            Placeholder::ClientId => Some(self.client_id),
-            Placeholder::CommonName => self.certificate.common_name,
-            Placeholder::Organization => self.certificate.organization,
-            Placeholder::Unit => self.certificate.unit,
-            Placeholder::Attribute(name) => attribute(name),
-        }
-    }
 }
 
 impl CompiledRules {
@@ -256,4 +154,56 @@ fn constant_verdict(rules: &[(Source, Arc<Rule>)], operation: Operation) -> Opti
         && !first.scope.without_retain
         && topics.iter().any(|topic| topic.is_everything());
     is_for_all.then_some(first.effect == Effect::Allow)
+}
+
+#[cfg(test)]
+mod tests {
+    use zwerm_wire::{TopicFilter, TopicName};
+
+    use super::*;
+    use crate::{AclRows, Mount, Verdict};
+
+    fn allow(topic: &str) -> Vec<Arc<Rule>> {
+        vec![Arc::new(Rule::new(Effect::Allow, Action::Subscribe, [topic]).unwrap())]
+    }
+
+    fn compile(rows: &AclRows, mount: Option<Mount<'_>>) -> ClientAcl {
+        let external = ExternalRules { rows: Some(rows), mount, ..ExternalRules::default() };
+        AclCompiler::new(Arc::default())
+            .compile_with(&Client { client_id: "c", ..Client::default() }, &external)
+    }
+
+    #[test]
+    fn receiving_needs_rows_for_subscribing_and_for_reading() {
+        let acl =
+            compile(&AclRows { rules: allow("a/#"), is_final: true, readable: Some(allow("+/1")) }, None);
+        for (filter, verdict, words) in [
+            ("a/1", Verdict::Allowed, "ACL rows"),
+            ("a/#", Verdict::Filtered, "acc 1"),
+            ("$share/g/a/#", Verdict::Denied, "acc 1"),
+            ("b/1", Verdict::Denied, "acc 4"),
+        ] {
+            let filter = TopicFilter::new(filter).unwrap();
+            let explanation = acl.explain_subscription(&filter);
+            assert_eq!((acl.subscription(&filter), explanation.verdict), (verdict, verdict));
+            assert!(explanation.reason.contains(words), "{explanation}");
+        }
+        let topics = ["a/1", "a/2", "b/1"].map(|topic| TopicName::new(topic).unwrap());
+        assert!(acl.explain_publish(&topics[0], false).reason.contains("acc 2"));
+        assert_eq!(topics.map(|topic| acl.may_receive(&topic)), [true, false, false]);
+    }
+
+    #[test]
+    fn rows_are_relative_to_the_mount() {
+        for (row, filter, verdict) in [
+            ("#", "t/%c/#", Verdict::Allowed),
+            ("%c/+", "t/%c/c/1", Verdict::Allowed),
+            ("%c/+", "t/c/c/1", Verdict::Denied),
+            ("%c/+", "c/1", Verdict::Denied),
+        ] {
+            let acl =
+                compile(&AclRows { rules: allow(row), is_final: true, readable: None }, Some(Mount("t/%c/")));
+            assert_eq!(acl.subscription(&TopicFilter::new(filter).unwrap()), verdict, "{row} {filter}");
+        }
+    }
 }

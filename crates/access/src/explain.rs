@@ -6,8 +6,7 @@ use std::fmt;
 
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::client_acl::{ClientAcl, LocatedRule, Verdict};
-use crate::compiler::SourceKind;
+use crate::client_acl::{ClientAcl, LocatedRule, SourceKind, Verdict};
 use crate::coverage::Denial;
 use crate::rule::Effect;
 

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::client_acl::LocatedRule;
-use crate::compiler::{Source, SourceKind};
+use crate::client_acl::{LocatedRule, Source, SourceKind};
 use crate::mount::Mount;
 use crate::rule::{Action, Effect, Rule};
 
@@ -61,63 +60,11 @@ fn locate(
     mount: Option<Mount<'_>>,
 ) -> impl Iterator<Item = LocatedRule> {
     rules.iter().zip(1..).map(move |(rule, number)| {
-        let rule = mount.map_or_else(|| Arc::clone(rule), |mount| Arc::new(rule.under(mount)));
+        let rule = mount.map_or_else(|| Arc::clone(rule), |mount| Arc::new(rule.under(mount.as_str())));
         (Source { kind: kind.clone(), number }, rule)
     })
 }
 
 fn catch_all(effect: Effect) -> LocatedRule {
     (Source { kind: SourceKind::NoRow, number: 0 }, Arc::new(Rule::for_everything(effect, Action::All)))
-}
-
-#[cfg(test)]
-mod tests {
-    use zwerm_wire::{TopicFilter, TopicName};
-
-    use super::*;
-    use crate::{AclCompiler, Client, ClientAcl, Verdict};
-
-    fn allow(topic: &str) -> Vec<Arc<Rule>> {
-        vec![Arc::new(Rule::new(Effect::Allow, Action::Subscribe, [topic]).unwrap())]
-    }
-
-    fn compile(rows: &AclRows, mount: Option<Mount<'_>>) -> ClientAcl {
-        let external = ExternalRules { rows: Some(rows), mount, ..ExternalRules::default() };
-        AclCompiler::new(Arc::default())
-            .compile_with(&Client { client_id: "c", ..Client::default() }, &external)
-    }
-
-    #[test]
-    fn receiving_needs_rows_for_subscribing_and_for_reading() {
-        let acl =
-            compile(&AclRows { rules: allow("a/#"), is_final: true, readable: Some(allow("+/1")) }, None);
-        for (filter, verdict, words) in [
-            ("a/1", Verdict::Allowed, "ACL rows"),
-            ("a/#", Verdict::Filtered, "acc 1"),
-            ("$share/g/a/#", Verdict::Denied, "acc 1"),
-            ("b/1", Verdict::Denied, "acc 4"),
-        ] {
-            let filter = TopicFilter::new(filter).unwrap();
-            let explanation = acl.explain_subscription(&filter);
-            assert_eq!((acl.subscription(&filter), explanation.verdict), (verdict, verdict));
-            assert!(explanation.reason.contains(words), "{explanation}");
-        }
-        let topics = ["a/1", "a/2", "b/1"].map(|topic| TopicName::new(topic).unwrap());
-        assert!(acl.explain_publish(&topics[0], false).reason.contains("acc 2"));
-        assert_eq!(topics.map(|topic| acl.may_receive(&topic)), [true, false, false]);
-    }
-
-    #[test]
-    fn rows_are_relative_to_the_mount() {
-        for (row, filter, verdict) in [
-            ("#", "t/%c/#", Verdict::Allowed),
-            ("%c/+", "t/%c/c/1", Verdict::Allowed),
-            ("%c/+", "t/c/c/1", Verdict::Denied),
-            ("%c/+", "c/1", Verdict::Denied),
-        ] {
-            let acl =
-                compile(&AclRows { rules: allow(row), is_final: true, readable: None }, Some(Mount("t/%c/")));
-            assert_eq!(acl.subscription(&TopicFilter::new(filter).unwrap()), verdict, "{row} {filter}");
-        }
-    }
 }

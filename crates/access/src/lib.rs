@@ -28,6 +28,7 @@
 mod ban;
 mod certificate_names;
 mod change;
+mod client;
 mod client_acl;
 mod compiler;
 mod coverage;
@@ -51,8 +52,9 @@ mod tenancy;
 pub use ban::{Ban, BanTarget, MAX_BANS};
 pub use certificate_names::CertificateNames;
 pub use change::{Change, ChangeError, Origin};
-pub use client_acl::{ClientAcl, Verdict, strip_delay_prefix};
-pub use compiler::{AclCompiler, Certificate, Client, Token};
+pub use client::{Certificate, Client, Token};
+pub use client_acl::{ClientAcl, Verdict};
+pub use compiler::AclCompiler;
 pub use explain::{Explanation, RuleSource};
 pub use external::{AclRows, ExternalRules};
 pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
@@ -61,10 +63,10 @@ pub use limit_text::{parse_duration, parse_size};
 pub use limits::RoleLimits;
 pub use lint::{Lint, has_foreign_placeholder};
 pub use mount::{Mount, MountError, MountPoint, MountPointError};
-pub use pattern::{MAX_TOPIC, NamePattern, PatternError};
+pub use pattern::{MAX_NAME, MAX_TOPIC, NamePattern, PatternError, strip_delay_prefix};
 pub use peer_name::{NameKind, PeerName};
 pub use policy::{
-    ANONYMOUS, ClientIds, EVERYONE, MAX_NAME, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy,
+    ANONYMOUS, ClientIds, EVERYONE, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy,
     RefusedPublish, Role, Settings, UnreachableRule, UnverifiedNames, User, WideSubscriptions,
 };
 pub use reader::{File, MAX_TEXT, ParsedPolicy, PolicyError};

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use thiserror::Error;
 use zwerm_wire::{TopicFilter, TopicName};
 
-use crate::client_acl::strip_delay_prefix;
-use crate::compiler::Client;
+use crate::client::Client;
 use crate::filter::text;
-use crate::pattern::{MAX_TOPIC, Pattern, PatternError};
+use crate::pattern::{MAX_TOPIC, Pattern, PatternError, strip_delay_prefix};
 
 /// The start of the ID of every mounted client. No other client may use it.
 const ID_PREFIX: &str = "$mount/";

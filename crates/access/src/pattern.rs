@@ -7,12 +7,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
-use zwerm_wire::{TopicError, TopicFilter};
+use zwerm_wire::{TopicError, TopicFilter, TopicName};
 
 use crate::filter::{Level, needs_leading_plus};
 
 /// The maximum length of a rule's topic filter in bytes.
 pub const MAX_TOPIC: usize = 1_024;
+/// The maximum length in bytes of a role, user, client or listener name.
+pub const MAX_NAME: usize = 256;
 
 /// The reason a rule's topic filter is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -284,6 +286,18 @@ fn substitute<'a>(pieces: &'a [Piece], values: &'a Values) -> Option<Cow<'a, str
         [piece] => get(piece).map(Cow::Borrowed),
         pieces => pieces.iter().map(get).collect::<Option<String>>().map(Cow::Owned),
     }
+}
+
+/// Returns the final topic of a message: `$delayed/5/t` is authorized as `t`.
+#[must_use]
+pub fn strip_delay_prefix(topic: &TopicName) -> &str {
+    let delayed = topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/'));
+    delayed.map(|(_, topic)| topic).filter(|topic| !topic.is_empty()).unwrap_or(topic)
+}
+
+/// Returns whether `text` is a valid role, user, client or listener name.
+pub(crate) fn is_name(text: &str) -> bool {
+    (1..=MAX_NAME).contains(&text.len()) && !text.contains(char::is_control)
 }
 
 /// A name pattern in which `*` matches any sequence of characters, including an empty one.

@@ -4,14 +4,15 @@
 //! Credentials are stored here but not verified. Start at [`Policy`].
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::Deserialize;
 
-use crate::ban::{Ban, BanTarget};
+use crate::ban::{Ban, BanTarget, ranges};
 use crate::limits::RoleLimits;
-use crate::mount::{MountPoint, MountPointError};
+use crate::mount::{Mount, MountPoint, MountPointError};
 use crate::pattern::NamePattern;
 use crate::rule::{Action, Effect, Rule, list, quoted};
 
@@ -28,8 +29,6 @@ pub const MAX_ROLES: usize = 1_000;
 pub const MAX_ROLES_PER_USER: usize = 16;
 /// The maximum number of users.
 pub const MAX_USERS: usize = 100_000;
-/// The maximum length in bytes of a role, user, client or listener name.
-pub const MAX_NAME: usize = 256;
 
 /// The access policy of a cluster. Cloning is O(1).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,11 +175,6 @@ impl Default for Policy {
     }
 }
 
-/// Returns whether `text` is a valid role, user, client or listener name.
-pub(crate) fn is_name(text: &str) -> bool {
-    (1..=MAX_NAME).contains(&text.len()) && !text.contains(char::is_control)
-}
-
 /// An unreachable rule, shadowed by an earlier rule in the same role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnreachableRule {
@@ -203,6 +197,41 @@ impl fmt::Display for UnreachableRule {
 }
 
 impl Policy {
+    /// Returns an active ban that matches the client ID, user name or address, if any.
+    ///
+    /// For the full ID of a mounted client, a ban of either of its IDs applies.
+    #[must_use]
+    pub fn find_ban(
+        &self,
+        client_id: &str,
+        user: Option<&str>,
+        from: Option<IpAddr>,
+        now_ms: u64,
+    ) -> Option<(&BanTarget, &Ban)> {
+        // Address bans sort last, so the greatest key shows whether any exist. They cost one lookup per prefix length.
+        let last = self.bans.get_max().map(|(target, _)| target)?;
+        let from = from.filter(|_| matches!(last, BanTarget::Address(_)));
+        let (mount, own_id) = Mount::split_client_id(client_id);
+        let names = [
+            Some(BanTarget::ClientId(BanTarget::stored_name(own_id))),
+            mount.map(|_| BanTarget::ClientId(BanTarget::stored_name(client_id))),
+            user.map(|user| BanTarget::User(BanTarget::stored_name(user))),
+        ];
+        let mut all = names.into_iter().flatten().chain(from.into_iter().flat_map(ranges));
+        all.find_map(|target| self.bans.get_key_value(&target).filter(|(_, ban)| ban.is_active(now_ms)))
+            .map(|(target, ban)| (target, &**ban))
+    }
+
+    /// Returns a copy of the policy without the bans that have expired by `now_ms`.
+    #[must_use]
+    pub fn without_expired_bans(&self, now_ms: u64) -> Self {
+        let mut policy = self.clone();
+        for (target, _) in self.bans.iter().filter(|(_, ban)| !ban.is_active(now_ms)) {
+            policy.bans.remove(target);
+        }
+        policy
+    }
+
     /// Whether a client may use a user name without proving it, on a listener that has no other way to verify names.
     #[must_use]
     pub fn admits_unverified_names(&self) -> bool {

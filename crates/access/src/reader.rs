@@ -11,10 +11,10 @@ use thiserror::Error;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
-use crate::pattern::NamePattern;
+use crate::pattern::{MAX_NAME, NamePattern, is_name};
 use crate::policy::{
-    ClientIds, MAX_NAME, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy, RefusedPublish, Role,
-    UnverifiedNames, User, WideSubscriptions, is_name,
+    ClientIds, MAX_ROLES, MAX_ROLES_PER_USER, MAX_RULES, MAX_USERS, Policy, RefusedPublish, Role,
+    UnverifiedNames, User, WideSubscriptions,
 };
 use crate::rule::{Rule, StringOrList};
 

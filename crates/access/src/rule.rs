@@ -11,10 +11,10 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use thiserror::Error;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
+use zwerm_wire::TopicFilter;
 
-use crate::filter::covers;
-use crate::mount::Mount;
-use crate::pattern::{NamePattern, Pattern, PatternError, Values};
+use crate::filter::{Level, covers};
+use crate::pattern::{MAX_NAME, NamePattern, Pattern, PatternError, Values, is_name};
 use crate::scope::{Scope, Sharing};
 
 /// The maximum number of topics in a rule.
@@ -96,7 +96,7 @@ pub enum RuleError {
     #[error("invalid address {0:?}: expected an IP address or a range such as 10.0.0.0/8")]
     Address(String),
     /// A listener name, user name or client ID is invalid.
-    #[error("invalid name {0:?}: must be 1 to {max} bytes without control characters", max = crate::policy::MAX_NAME)]
+    #[error("invalid name {0:?}: must be 1 to {max} bytes without control characters", max = MAX_NAME)]
     Name(String),
     /// The text is not a TOML table with the expected keys and types.
     #[error("{0}")]
@@ -166,8 +166,7 @@ impl Rule {
     }
 
     /// Returns the rule with a prefix added to its topics.
-    pub(crate) fn under(&self, mount: Mount<'_>) -> Self {
-        let prefix = mount.as_str();
+    pub(crate) fn under(&self, prefix: &str) -> Self {
         let subject = match &self.subject {
             Patterns::Topics(topics) => {
                 Patterns::Topics(topics.iter().map(|topic| topic.under(prefix)).collect())
@@ -248,6 +247,92 @@ impl Rule {
         let same = self.conditions == other.conditions && self.effect == other.effect;
         is_wider && (for_all || same) && others.iter().all(is_covered)
     }
+
+    /// Limits the rule to some operations.
+    #[must_use]
+    pub fn within(self, scope: Scope) -> Self {
+        Self { scope, ..self }
+    }
+
+    /// Limits the rule to the subscriptions that have the same group as `filter`, or none like it.
+    ///
+    /// # Errors
+    /// The name of the group is not valid in a rule.
+    pub fn shared_like(self, filter: &TopicFilter) -> Result<Self, RuleError> {
+        let group = filter.parts().share.map(|group| pattern(&group.replace('%', "%%"))).transpose()?;
+        Ok(Self { sharing: group.map_or(Sharing::Unshared, |group| Sharing::Group(Box::new(group))), ..self })
+    }
+
+    /// Returns the rules that allow the subscriptions whose whole text, including `$share/<group>/`, matches `filter`.
+    ///
+    /// # Errors
+    /// The filter is invalid.
+    pub fn for_whole_filters(filter: &str) -> Result<Vec<Self>, RuleError> {
+        // As in mosquitto-go-auth, `#` also matches the topics that begin with `$`.
+        let allow = |topic: &str, sharing| {
+            Ok(Self {
+                sharing,
+                ..Self::new(Effect::Allow, Action::Subscribe, (topic != "#").then_some(topic))?
+            })
+        };
+        let (first, rest) = filter.split_once('/').unwrap_or((filter, ""));
+        let mut rules = Vec::new();
+        if first != "$share" {
+            rules.push(allow(filter, if first == "#" { Sharing::Any } else { Sharing::Unshared })?);
+        }
+        let shared = if rest == "#" { Some(("+", "#")) } else { rest.split_once('/') };
+        if let Some((group, topic)) =
+            shared.filter(|(_, topic)| matches!(first, "$share" | "+") && !topic.is_empty())
+        {
+            rules.push(allow(topic, Sharing::Group(Box::new(pattern(group)?)))?);
+        }
+        Ok(rules)
+    }
+
+    /// Returns whether the rule has a say in a subscription. `levels` are those of the filter after its prefix.
+    pub(crate) fn applies_to_filter(
+        &self,
+        filter: &TopicFilter,
+        levels: &[Level<'_>],
+        values: &Values,
+    ) -> bool {
+        let is_shared_alike = match (&self.sharing, filter.parts().share) {
+            (Sharing::Any, _) | (Sharing::Unshared, None) => true,
+            (Sharing::Group(own), Some(group)) => own.permits(values) && own.matches(&[group], values, true),
+            _ => false,
+        };
+        is_shared_alike
+            && (!self.scope.is_exact || self.topics(values).any(|own| own.is_filter(levels, values)))
+    }
+
+    /// Returns whether the rule allows some deliveries only to certain subscriptions.
+    pub(crate) fn selects_subscriptions(&self) -> bool {
+        // A wider filter would deliver the topic of an imported `eq` that denies it.
+        let denies_one_topic = self.scope != Scope::ORDINARY
+            && matches!(&self.subject, Patterns::Filter(filter) if !filter.as_str().contains(['+', '#']));
+        self.scope.depends_on_qos()
+            || self.scope.is_exact
+            || denies_one_topic
+            || matches!(self.sharing, Sharing::Group(_))
+    }
+
+    /// Describes the scope, as the end of the rule's text.
+    pub(crate) fn describe_scope(&self) -> String {
+        let levels = ["0", "1", "2"]
+            .into_iter()
+            .zip(self.scope.qos)
+            .filter_map(|(level, is_in)| is_in.then_some(level));
+        let parts = [
+            self.scope.depends_on_qos().then(|| format!(", QoS {}", levels.collect::<Vec<_>>().join(" or "))),
+            self.scope.without_retain.then(|| ", without retain".to_owned()),
+            self.scope.is_exact.then(|| ", only this filter".to_owned()),
+            match &self.sharing {
+                Sharing::Group(group) => Some(format!(", shared as {}", group.as_str())),
+                Sharing::Any | Sharing::Unshared => None,
+            },
+        ];
+        parts.into_iter().flatten().collect()
+    }
 }
 
 impl Patterns {
@@ -257,7 +342,7 @@ impl Patterns {
     }
 }
 
-pub(crate) fn pattern(text: &str) -> Result<Pattern, RuleError> {
+fn pattern(text: &str) -> Result<Pattern, RuleError> {
     Pattern::new(text).map_err(|source| RuleError::Topic { topic: text.to_owned(), source })
 }
 
@@ -360,7 +445,7 @@ pub(crate) fn address(text: &str) -> Result<IpNet, RuleError> {
 }
 
 fn name(text: &str) -> Result<NamePattern, RuleError> {
-    let name = crate::policy::is_name(text).then(|| NamePattern::new(text));
+    let name = is_name(text).then(|| NamePattern::new(text));
     name.ok_or_else(|| RuleError::Name(text.to_owned()))
 }
 

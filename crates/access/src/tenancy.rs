@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::compiler::Client;
+use crate::client::Client;
 use crate::limits::RoleLimits;
 use crate::mount::{Mount, MountError, MountPoint};
 use crate::policy::{ANONYMOUS, EVERYONE, Policy, Role};

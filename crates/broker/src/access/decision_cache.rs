@@ -11,8 +11,7 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::external::Operation;
-use super::service::Answer;
+use super::external::{Decision, Operation};
 
 /// The average length of the cached topics, above which the cache holds fewer of them.
 const BYTES_PER_TOPIC: usize = 256;
@@ -21,6 +20,15 @@ const OWN_TOPICS: usize = 256;
 /// The further topics of all clients together. Mounted clients can borrow only half of them, so that no tenant can displace
 /// the decisions of a back end.
 const SHARED_TOPICS: usize = 1_000_000;
+
+/// A decision and its validity.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Answer {
+    pub(crate) decision: Decision,
+    pub(crate) expires_at: Instant,
+    /// The value of `Rules::decision_generation` before the request was sent.
+    pub(super) generation: u64,
+}
 
 /// The number of topics that the clients of a node have borrowed room for.
 #[derive(Debug, Default, Clone)]
@@ -130,7 +138,6 @@ mod tests {
     use zwerm_wire::QoS;
 
     use super::*;
-    use crate::Decision;
 
     #[test]
     fn entries_expire_and_are_bounded() {

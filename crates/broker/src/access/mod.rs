@@ -3,6 +3,7 @@
 //! `zwerm_access` evaluates the rules. This module runs it on the latest policy, caches the result per client, and
 //! records denials. Start at [`ClientPermissions`].
 
+mod connection_counts;
 mod decision_cache;
 mod denials;
 mod explain;
@@ -17,6 +18,7 @@ mod rules;
 mod service;
 mod user_connections;
 
+pub(crate) use self::decision_cache::Answer;
 pub use self::denials::{AclDenial, DeniedOperation};
 pub use self::explain::AclDecision;
 pub use self::external::{
@@ -30,6 +32,6 @@ pub use self::probe::AclProbe;
 pub use self::proof::{Fingerprint, LocalUsers, Proof};
 pub(crate) use self::rights::ClientPermissions;
 pub(crate) use self::rules::Rules;
-pub(crate) use self::service::{Answer, SERVICE_DENIES, ServiceClient, Waiter};
+pub(crate) use self::service::{SERVICE_DENIES, ServiceClient, Waiter};
 pub use self::user_connections::CountRequest;
 pub(crate) use self::user_connections::UserConnections;

@@ -2,17 +2,20 @@
 //!
 //! Both the client's connection and the tasks that deliver to it query them. Start at [`ClientPermissions::query`].
 
+use std::sync::Arc;
+
 use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
 use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, RuleSource, Verdict};
 use zwerm_sabotage::inject_bug;
+use zwerm_state_machine::is_connector;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter, TopicName};
 
+use super::connection_counts::CountedConnection;
 use super::denials::DeniedOperation;
 use super::identity::Identity;
-use super::rules::{CachedAcl, Rules};
+use super::rules::{CompiledPolicy, Rules};
 use super::service::ServiceClient;
-use super::user_connections::CountedConnection;
 use crate::message::reserved;
 
 /// A client's identity and its cached permissions.
@@ -26,7 +29,17 @@ pub(crate) struct ClientPermissions {
     pub(crate) limits: Option<Box<RoleLimits>>,
     service: Option<Box<ServiceClient>>,
     /// Set while the connection counts toward the limit of its user.
-    pub(crate) counted: Mutex<Option<Box<CountedConnection>>>,
+    pub(super) counted: Mutex<Option<Box<CountedConnection>>>,
+}
+
+/// A client's permissions under one version of the policy.
+#[derive(Debug)]
+struct CachedAcl {
+    version: u64,
+    /// Whether the client's user name belongs to a user of the cluster.
+    is_user: bool,
+    /// The permissions, or the reason why the client may not be connected.
+    acl: Result<ClientAcl, ReasonCode>,
 }
 
 impl ClientPermissions {
@@ -97,9 +110,42 @@ impl ClientPermissions {
         inject_bug!(JudgeAnew, version = cached.as_ref().map_or(version, |cached| cached.version));
         if cached.as_ref().is_none_or(|cached| cached.version < version) {
             let was_user = cached.as_ref().is_some_and(|cached| cached.is_user);
-            *cached = rules.evaluate(self, was_user);
+            *cached = self.evaluate(rules, was_user);
         }
         cached
+    }
+
+    /// Computes the client's permissions, or returns `None` before the cluster has started. `was_user` is true if its
+    /// name previously belonged to a user of the cluster. That distinguishes a deleted user from a name that comes from
+    /// another source.
+    fn evaluate(&self, rules: &Rules, was_user: bool) -> Option<CachedAcl> {
+        let node = rules.node.get()?;
+        let client = &self.client();
+        let identity = self.identity();
+        // Read the version before the policy. Rules newer than their version are merely recomputed, but older ones
+        // would stay cached.
+        let version = rules.version();
+        if is_connector(self.client_id()) {
+            // An administrator has defined what a connector reads and writes. The default policy allows everything.
+            let acl = Ok(AclCompiler::new(Arc::default()).compile(client));
+            return Some(CachedAcl { version, is_user: false, acl });
+        }
+        let mut compiled = rules.compiled(node, version);
+        let CompiledPolicy { version, policy, programs } = compiled.as_mut()?;
+        let user = client.user.and_then(|name| policy.users.get(name));
+        let is_revoked = |name| !identity.proof.is_valid(name, identity.users_file.as_deref(), policy);
+        let mounted_id = self.mount().map(|_| &**self.client_id());
+        let keeps_mount =
+            identity.mounted_id(client.client_id, policy).is_ok_and(|id| id.as_deref() == mounted_id);
+        let is_excluded = !keeps_mount
+            || client.user.is_some_and(is_revoked)
+            || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
+        let acl = match policy.find_ban(self.client_id(), client.user, client.address, node.now_ms()) {
+            Some(_) => Err(ReasonCode::Banned),
+            None if is_excluded => Err(ReasonCode::NotAuthorized),
+            None => Ok(self.compile(programs, rules.include_mount_point)),
+        };
+        Some(CachedAcl { version: *version, is_user: user.is_some(), acl })
     }
 
     /// Returns whether the client may receive messages on a topic, and counts a denial.

@@ -2,31 +2,28 @@
 //! denials.
 //!
 //! Version 0 means that no rules were ever written, no client brought any, and no users file has changed. Everything is
-//! then allowed, and the checks are skipped. Each client queries the policy through its [`ClientPermissions`].
+//! then allowed, and the checks are skipped. Each client queries the policy through its `ClientPermissions`.
 //! Start at [`Rules::version`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use zwerm_access::{AclCompiler, ClientAcl, Policy, RefusedPublish};
+use zwerm_access::{AclCompiler, Policy, RefusedPublish};
 use zwerm_cluster::NodeContext;
-use zwerm_state_machine::is_connector;
-use zwerm_wire::ReasonCode;
 
 use super::decision_cache::CacheBudget;
 use super::denials::DenialHistory;
 use super::gate::PolicyGate;
 use super::identity::Identity;
-use super::rights::ClientPermissions;
 use crate::counters::Counters;
 
 /// The rules for the clients of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     /// Empty until the cluster has started. No client is connected before then.
-    node: OnceLock<NodeContext>,
+    pub(super) node: OnceLock<NodeContext>,
     /// This node's own share of the version. It is at least 1 once a client has brought rules of its own, and it grows with every
     /// change of a users file.
     local_version: AtomicU64,
@@ -50,20 +47,10 @@ pub(crate) struct Rules {
 
 /// One version of the policy in compiled form.
 #[derive(Debug)]
-struct CompiledPolicy {
-    version: u64,
-    policy: Arc<Policy>,
-    programs: AclCompiler,
-}
-
-/// A client's permissions under one version of the policy.
-#[derive(Debug)]
-pub(super) struct CachedAcl {
+pub(super) struct CompiledPolicy {
     pub(super) version: u64,
-    /// Whether the client's user name belongs to a user of the cluster.
-    pub(super) is_user: bool,
-    /// The permissions, or the reason why the client may not be connected.
-    pub(super) acl: Result<ClientAcl, ReasonCode>,
+    pub(super) policy: Arc<Policy>,
+    pub(super) programs: AclCompiler,
 }
 
 impl Rules {
@@ -128,43 +115,19 @@ impl Rules {
         }
     }
 
-    /// Computes a client's permissions, or returns `None` before the cluster has started. `was_user` is true if its
-    /// name previously belonged to a user of the cluster. That distinguishes a deleted user from a name that comes from
-    /// another source.
-    pub(super) fn evaluate(&self, permissions: &ClientPermissions, was_user: bool) -> Option<CachedAcl> {
-        let node = self.node.get()?;
-        let control = &node.control;
-        let client = &permissions.client();
-        let identity = permissions.identity();
-        // Read the version before the policy. Rules newer than their version are merely recomputed, but older ones
-        // would stay cached.
-        let version = self.version();
-        if is_connector(permissions.client_id()) {
-            // An administrator has defined what a connector reads and writes. The default policy allows everything.
-            let acl = Ok(AclCompiler::new(Arc::default()).compile(client));
-            return Some(CachedAcl { version, is_user: false, acl });
-        }
+    /// Locks the compiled policy, after replacing it if it is older than `version`.
+    pub(super) fn compiled(
+        &self,
+        node: &NodeContext,
+        version: u64,
+    ) -> MutexGuard<'_, Option<CompiledPolicy>> {
         let mut compiled = self.compiled.lock();
         if compiled.as_ref().is_none_or(|compiled| compiled.version < version) {
-            let policy = Arc::clone(&control.access().policy);
+            let policy = Arc::clone(&node.control.access().policy);
             *compiled =
                 Some(CompiledPolicy { version, programs: AclCompiler::new(Arc::clone(&policy)), policy });
         }
-        let CompiledPolicy { version, policy, programs } = compiled.as_mut()?;
-        let user = client.user.and_then(|name| policy.users.get(name));
-        let is_revoked = |name| !identity.proof.is_valid(name, identity.users_file.as_deref(), policy);
-        let mounted_id = permissions.mount().map(|_| &**permissions.client_id());
-        let keeps_mount =
-            identity.mounted_id(client.client_id, policy).is_ok_and(|id| id.as_deref() == mounted_id);
-        let is_excluded = !keeps_mount
-            || client.user.is_some_and(is_revoked)
-            || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
-        let acl = match policy.find_ban(permissions.client_id(), client.user, client.address, node.now_ms()) {
-            Some(_) => Err(ReasonCode::Banned),
-            None if is_excluded => Err(ReasonCode::NotAuthorized),
-            None => Ok(permissions.compile(programs, self.include_mount_point)),
-        };
-        Some(CachedAcl { version: *version, is_user: user.is_some(), acl })
+        compiled
     }
 
     /// Returns whether any client has borrowed room for its decisions.

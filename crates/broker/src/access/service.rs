@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use zwerm_access::{Action, Effect, Mount, Rule};
 use zwerm_wire::{QoS, TopicFilter};
 
-use super::decision_cache::{CacheLimits, DecisionCache};
+use super::decision_cache::{Answer, CacheLimits, DecisionCache};
 use super::external::{AuthorizationService, Decision, Operation, Question, Ruling, ServiceSettings};
 use super::rules::Rules;
 use crate::client::ClientContext;
@@ -31,15 +31,6 @@ const MAX_RETRY: Duration = Duration::from_secs(2);
 const RESULT_LIFETIME: Duration = Duration::from_secs(5);
 /// The most requests that one client has in flight for messages that are not next.
 const MAX_AHEAD: usize = 32;
-
-/// A decision and its validity.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Answer {
-    pub(crate) decision: Decision,
-    pub(crate) expires_at: Instant,
-    /// The value of [`Rules::decision_generation`] before the request was sent.
-    pub(super) generation: u64,
-}
 
 /// An ordered stream of a connection, whose first message can wait for a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

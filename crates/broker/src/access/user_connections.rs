@@ -4,14 +4,14 @@
 //! and can be exceeded only by CONNECTs on several nodes at once. Exchanging all counts periodically would cost a message
 //! with every limited user, and would reject a device that moves to another node. Start at [`UserConnections::admit`].
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use zwerm_access::RoleLimits;
 
+use super::connection_counts::{CountedConnection, Counts, Key};
 use super::owner::user_hash;
 use super::rights::ClientPermissions;
 use crate::error::AttachError;
@@ -20,9 +20,6 @@ use crate::error::AttachError;
 const MAX_BATCH: usize = 1_024;
 /// The most requests that wait for a round. Further CONNECTs are rejected, and counted as failed attaches.
 const MAX_WAITING: usize = 16 * MAX_BATCH;
-
-/// The hashes of what is limited, which is a user or a tenant, and of a client ID.
-type Key = (u64, u64);
 
 /// One limit on the connections of a client.
 struct Quota {
@@ -59,48 +56,6 @@ impl CountRequest {
     pub fn reply(self, total_on_other_nodes: u32) {
         // The receiver is gone if the CONNECT has timed out.
         let _ = self.reply.send(total_on_other_nodes);
-    }
-}
-
-/// The number of connections by user and client ID. A client ID has two during a takeover, which count as one.
-#[derive(Debug, Default)]
-struct Counts(HashMap<u64, HashMap<u64, u32, RandomState>, RandomState>);
-
-impl Counts {
-    /// Returns the number of the user's other client IDs, so that a client can reconnect at the limit.
-    fn others(&self, (user, client): Key) -> u32 {
-        let others = self.0.get(&user).map_or(0, |ids| ids.len() - usize::from(ids.contains_key(&client)));
-        u32::try_from(others).unwrap_or(u32::MAX)
-    }
-}
-
-/// A connection that counts until this is dropped.
-#[derive(Debug)]
-pub(crate) struct CountedConnection {
-    counts: Arc<Mutex<Counts>>,
-    key: Key,
-    /// The same connection under another limit.
-    next: Option<Box<CountedConnection>>,
-}
-
-impl CountedConnection {
-    fn has(&self, key: Key) -> bool {
-        self.key == key || self.next.as_ref().is_some_and(|next| next.has(key))
-    }
-}
-
-impl Drop for CountedConnection {
-    fn drop(&mut self) {
-        let (user, client) = self.key;
-        let Counts(users) = &mut *self.counts.lock();
-        let Some(ids) = users.get_mut(&user) else { return };
-        match ids.get_mut(&client) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(ids.remove(&client)),
-        }
-        if ids.is_empty() {
-            users.remove(&user);
-        }
     }
 }
 
