@@ -30,6 +30,7 @@ mod certificate_names;
 mod change;
 mod client;
 mod client_acl;
+mod client_kind;
 mod compiler;
 mod coverage;
 mod explain;
@@ -54,6 +55,10 @@ pub use certificate_names::CertificateNames;
 pub use change::{Change, ChangeError, Origin};
 pub use client::{Certificate, Client, Token};
 pub use client_acl::{ClientAcl, Verdict};
+pub use client_kind::{
+    CONNECTOR_PREFIX, ClientKind, RECOVERABLE_SOCKET_PREFIX, SOCKET_ID_LEN, TRANSIENT_SOCKET_PREFIX,
+    connector_of,
+};
 pub use compiler::AclCompiler;
 pub use explain::{Explanation, RuleSource};
 pub use external::{AclRows, ExternalRules};
@@ -62,7 +67,7 @@ pub use imported::{ImportedTopic, Subject};
 pub use limit_text::{parse_duration, parse_size};
 pub use limits::RoleLimits;
 pub use lint::{Lint, has_foreign_placeholder};
-pub use mount::{Mount, MountError, MountPoint, MountPointError};
+pub use mount::{MOUNT_PREFIX, Mount, MountError, MountPoint, MountPointError};
 pub use pattern::{MAX_NAME, MAX_TOPIC, NamePattern, PatternError, strip_delay_prefix};
 pub use peer_name::{NameKind, PeerName};
 pub use policy::{

@@ -15,7 +15,7 @@ use crate::filter::text;
 use crate::pattern::{MAX_TOPIC, Pattern, PatternError, strip_delay_prefix};
 
 /// The start of the ID of every mounted client. No other client may use it.
-const ID_PREFIX: &str = "$mount/";
+pub const MOUNT_PREFIX: &str = "$mount/";
 /// The first levels of the topics that the broker itself interprets or publishes.
 const BROKER_ROOTS: [&str; 3] = ["$SYS", "$events", "$io"];
 
@@ -115,7 +115,7 @@ impl<'a> Mount<'a> {
     /// Splits the ID under which the broker knows a client into its mount and the ID that the client sent.
     #[must_use]
     pub fn split_client_id(client_id: &'a str) -> (Option<Self>, &'a str) {
-        let parts = client_id.strip_prefix(ID_PREFIX).and_then(|rest| {
+        let parts = client_id.strip_prefix(MOUNT_PREFIX).and_then(|rest| {
             let (prefix, own) = rest.split_at_checked(rest.find("//")? + 1)?;
             Some((Some(Self(prefix)), own.strip_prefix('/')?))
         });
@@ -125,7 +125,7 @@ impl<'a> Mount<'a> {
     /// Returns the ID under which the broker knows a client, such as `$mount/tenants/acme//pump-7`.
     #[must_use]
     pub fn client_id(self, own: &str) -> String {
-        format!("{ID_PREFIX}{}/{own}", self.0)
+        format!("{MOUNT_PREFIX}{}/{own}", self.0)
     }
 
     /// Returns the prefix.

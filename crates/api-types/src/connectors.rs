@@ -5,21 +5,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
+use zwerm_access::CONNECTOR_PREFIX;
 
 use crate::page::{Missing, NodeRef};
 use crate::streams::{StreamStatus, StreamUsage};
 
-/// Returns the name of the connector that a client ID is reserved for. The ID is `$connector/NAME`, followed by a slash
-/// and a number for additional workers.
-#[must_use]
-pub fn connector_of(client_id: &str) -> Option<&str> {
-    client_id.strip_prefix("$connector/")?.split('/').next()
-}
-
 /// Returns the client ID of the session whose queue holds the dead letters of a connector.
 #[must_use]
 pub fn dead_letters_id(connector: &str) -> String {
-    format!("$connector/{connector}/dead-letters")
+    format!("{CONNECTOR_PREFIX}{connector}/dead-letters")
 }
 
 /// The settings of a connector, as in one `[[connector]]` table of a file. It contains the paths of secret files, but no

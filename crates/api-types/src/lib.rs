@@ -42,7 +42,7 @@ pub use clients::{
 pub use connectors::{
     AffectedMessages, ConnectorChange, ConnectorDefinition, ConnectorError, ConnectorOutcome, ConnectorRow,
     ConnectorState, ConnectorTest, ConnectorTestRequest, ConnectorWorker, DeadLetter, DeadLetterQuery,
-    DeadLetterRange, MissingFile, QueueAction, SkipRequest, SkippedMessage, connector_of, dead_letters_id,
+    DeadLetterRange, MissingFile, QueueAction, SkipRequest, SkippedMessage, dead_letters_id,
 };
 pub use control::{
     DeleteClientRequest, DeletedClient, Drain, DrainRequest, DrainState, Leaving, RemoveRequest, Replicas,
@@ -74,3 +74,4 @@ pub use trace::{
     Busy, SlowClient, Top, TopBy, TopQuery, TraceItem, TraceQuery, TraceRecord, TraceStep, TracedMessage,
 };
 pub use why::{Cause, Check, CheckResult, Explanation, WhyQuery};
+pub use zwerm_access::connector_of;

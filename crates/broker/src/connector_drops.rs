@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use zwerm_access::connector_of;
 use zwerm_cluster::forward::Target;
-use zwerm_state_machine::CONNECTOR_PREFIX;
 use zwerm_wire::{TopicFilter, TopicName};
 
 /// The subscriptions through which a connector queues QoS 0 messages.
@@ -62,7 +62,7 @@ impl ConnectorDrops {
     /// Counts messages that a mailbox has lost, if it belongs to a connector.
     #[inline(never)]
     pub(crate) fn count_for_mailbox(&self, client_id: &str, messages: u64) {
-        if let Some(name) = client_id.strip_prefix(CONNECTOR_PREFIX).and_then(|rest| rest.split('/').next())
+        if let Some(name) = connector_of(client_id)
             && let Some(entry) = self.0.lock().get_mut(name)
         {
             entry.dropped += messages;

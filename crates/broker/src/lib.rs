@@ -47,16 +47,13 @@ pub use error::AttachError;
 pub use history::{ClientEvent, ClientEventKind, EventCause, LoginUser, QueueLoss};
 pub use inspection::{Backlog, LiveConnection, LiveSubscription};
 pub use lease_seen::LeaseSeen;
-pub use message::{
-    Expiry, Message, is_recoverable_socket, is_socket, recoverable_socket, reserved, transient_socket,
-};
+pub use message::{Expiry, Message, recoverable_socket, reserved, transient_socket};
 pub use presence::kick_reason;
 pub use publish::BarrierGuard;
 pub use rejections::RejectedPublish;
 pub use stream::{ID_PROPERTY, STREAM_PREFIX, StreamFilter, TIME_PROPERTY, is_stream_filter};
 pub use sys::{SysPublisher, SysScope};
 pub use trace::{Excess, Record, Selection, Step, Trace, TraceParent, Tracer};
-pub use zwerm_access::AclRows;
+pub use zwerm_access::{AclRows, CONNECTOR_PREFIX};
 pub use zwerm_routing::EventKind;
 pub use zwerm_state_machine::presence::DisconnectReason;
-pub use zwerm_state_machine::{CONNECTOR_PREFIX, is_connector};

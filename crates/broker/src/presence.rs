@@ -11,19 +11,19 @@ use bytestring::ByteString;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
+use zwerm_access::ClientKind;
 use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::PRESENCE;
 use zwerm_routing::EventKind;
-use zwerm_state_machine::is_connector;
 use zwerm_state_machine::presence::{Details, DisconnectReason, Event};
 use zwerm_state_machine::records::{Claim, Presence};
 use zwerm_wire::{Protocol, ReasonCode, TopicFilter};
 
-use crate::access::Identity;
+use crate::access::ClientPermissions;
 use crate::counters::Counters;
 use crate::delivery::LocalSessions;
-use crate::message::{Message, is_socket};
+use crate::message::Message;
 use crate::publish::Pipeline;
 
 /// The maximum number of subscription events that wait to be published. Further ones are dropped and counted.
@@ -47,29 +47,24 @@ pub fn kick_reason(code: ReasonCode) -> DisconnectReason {
     }
 }
 
-/// Returns whether a client is part of the broker, and therefore produces no events.
-fn is_internal(client_id: &str, identity: &Identity) -> bool {
-    identity.is_internal || is_connector(client_id)
-}
-
 /// Completes a claim with its presence fields. An ordinary claim stays unchanged while nobody subscribes.
 pub(crate) fn add_claim_details(
     claim: &mut Claim,
     cluster: &Cluster,
     protocol: Protocol,
-    identity: &Identity,
+    client: &ClientPermissions,
 ) {
-    claim.silent = is_internal(&claim.client_id, identity) && cluster.control.level() >= PRESENCE;
+    claim.silent = client.is_internal() && cluster.control.level() >= PRESENCE;
     let Some(presence) = cluster.data.presence() else { return };
     let protocol = match protocol {
-        _ if is_socket(&claim.client_id) => "Socket.IO",
+        _ if client.kind().is_socket() => "Socket.IO",
         Protocol::V31 => "MQTT 3.1",
         Protocol::V311 => "MQTT 3.1.1",
         Protocol::V5 => "MQTT 5.0",
     };
     let details = Presence {
-        user: identity.user.as_deref().unwrap_or_default().to_owned(),
-        address: identity.address.map(|address| address.to_string()).unwrap_or_default(),
+        user: client.identity().user.as_deref().unwrap_or_default().to_owned(),
+        address: client.identity().address.map(|address| address.to_string()).unwrap_or_default(),
         protocol: protocol.to_owned(),
         ..presence
     };
@@ -104,6 +99,7 @@ pub(crate) struct PendingChange {
     events: SubscriptionEvents,
     kind: EventKind,
     client_id: ByteString,
+    client_kind: ClientKind,
     epoch: u64,
     filters: Vec<TopicFilter>,
 }
@@ -125,18 +121,17 @@ impl SubscriptionEvents {
     pub(crate) fn watch<'a>(
         &self,
         kind: EventKind,
-        client_id: &ByteString,
-        identity: &Identity,
+        client: &ClientPermissions,
         epoch: u64,
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<PendingChange>> {
         let control = &self.cluster.control;
         let is_wanted = control.routes().routes_events(kind) && control.level() >= PRESENCE;
-        (is_wanted && !is_internal(client_id, identity)).then(|| {
+        (is_wanted && !client.is_internal()).then(|| {
             let events = self.clone();
-            let client_id = client_id.clone();
+            let client_id = client.client_id().clone();
             let filters = filters.cloned().collect();
-            Box::new(PendingChange { events, kind, client_id, epoch, filters })
+            Box::new(PendingChange { events, kind, client_id, client_kind: client.kind(), epoch, filters })
         })
     }
 
@@ -159,7 +154,7 @@ impl PendingChange {
         let node = Some(&*cluster.own.name);
         let at_ms = cluster.now_ms();
         // The rooms and the replies of a socket are subscriptions too, but only as a detail of the implementation.
-        let is_room = |filter: &str| is_socket(client) && filter.starts_with("$io/");
+        let is_room = |filter: &str| self.client_kind.is_socket() && filter.starts_with("$io/");
         for (filter, reason) in self.filters.iter().map(TopicFilter::as_str).zip(reasons) {
             let details = match (self.kind, reason) {
                 _ if is_room(filter) => continue,

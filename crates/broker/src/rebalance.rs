@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio::time::{Duration, Instant};
+use zwerm_access::ClientKind;
 use zwerm_cluster::Cluster;
 use zwerm_cluster::level::WORK_QUEUES;
 use zwerm_routing::{Destination, RouteTable};
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::is_connector;
 use zwerm_state_machine::records::Reassign;
 use zwerm_wire::TopicFilter;
 
@@ -78,8 +78,10 @@ async fn publish_load(cluster: &Cluster, local: &LocalSessions, groups: &Groups)
 fn relieve_busy(cluster: &Cluster, local: &LocalSessions, groups: &Groups) {
     let routes = cluster.control.routes();
     for (filter, members) in groups {
-        let mut busy =
-            members.iter().filter(|member| member.is_busy() && !is_connector(&member.client_id)).peekable();
+        let mut busy = members
+            .iter()
+            .filter(|member| member.is_busy() && member.mailbox.permissions().kind() != ClientKind::Connector)
+            .peekable();
         let Some(size) = busy.peek().and_then(|_| size_if_ready(cluster, &routes, filter)) else { continue };
         for member in busy {
             if member.is_queued() {
@@ -110,7 +112,8 @@ async fn relieve_offline(
         let shard = view.state();
         let routes = cluster.control.routes();
         let backlogs = shard.offline_backlogs(|filter| size_if_ready(cluster, &routes, filter));
-        let backlogs = backlogs.filter(|(_, _, session)| !is_connector(session.client_id()));
+        let backlogs =
+            backlogs.filter(|(_, _, session)| ClientKind::of(session.client_id()) != ClientKind::Connector);
         for (filter, members, session) in backlogs.take(MAX_OFFLINE_MEMBERS) {
             let first_seen =
                 *since.entry(filter.clone()).or_insert(before.get(filter).copied().unwrap_or(now));

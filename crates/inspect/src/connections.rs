@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use zwerm_access::ClientKind;
 use zwerm_api_types::{Connection, Drops, QueuedMessage, Socket, Subscription};
-use zwerm_broker::{Delivery, LiveConnection, LiveSubscription, is_socket};
+use zwerm_broker::{Delivery, LiveConnection, LiveSubscription};
 use zwerm_wire::TopicName;
 
 use crate::local::Local;
@@ -65,7 +66,7 @@ fn live_client(local: &Local, connection: &LiveConnection, with_subscriptions: b
     let client_id = connection.client_id().to_string();
     let subscriptions = if with_subscriptions { connection.subscriptions() } else { Vec::new() };
     let max_rooms = if with_subscriptions { MAX_LISTED } else { 0 };
-    let sockets = local.sockets.as_ref().filter(|_| is_socket(&client_id));
+    let sockets = local.sockets.as_ref().filter(|_| ClientKind::of(&client_id).is_socket());
     let socket = sockets.and_then(|sockets| sockets.describe(&client_id, max_rooms));
     let socket = socket.map(|(namespace, rooms)| Socket { id: client_id.clone(), namespace, rooms });
     LiveClient {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use zwerm_access::ClientKind;
 use zwerm_admin::ControlError;
-use zwerm_api_types::{ClientProtocol, NodeId, connector_of};
-use zwerm_broker::is_socket;
+use zwerm_api_types::{ClientProtocol, NodeId};
 use zwerm_state_machine::{Entry, Session, Shard};
 
 use crate::key::Key;
@@ -65,12 +65,10 @@ impl Keyed for Registered {
 }
 
 pub(crate) fn protocol_of(client_id: &str) -> ClientProtocol {
-    if is_socket(client_id) {
-        ClientProtocol::Socketio
-    } else if connector_of(client_id).is_some() {
-        ClientProtocol::Connector
-    } else {
-        ClientProtocol::Mqtt
+    match ClientKind::of(client_id) {
+        ClientKind::Mqtt | ClientKind::Mounted => ClientProtocol::Mqtt,
+        ClientKind::Connector => ClientProtocol::Connector,
+        ClientKind::TransientSocket | ClientKind::RecoverableSocket => ClientProtocol::Socketio,
     }
 }
 

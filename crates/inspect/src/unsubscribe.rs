@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
+use zwerm_access::ClientKind;
 use zwerm_admin::ControlError;
 use zwerm_api_types::{MissingReason, RemovedSubscription};
-use zwerm_broker::is_socket;
 use zwerm_cluster::LevelTooLow;
 use zwerm_state_machine::level::ADMIN_REMOVALS;
 use zwerm_state_machine::records;
@@ -53,7 +53,7 @@ pub(crate) async fn remove_subscription(
     filter: String,
 ) -> Result<RemovedSubscription, ControlError> {
     parse_filter(&filter)?;
-    if is_socket(&client_id) {
+    if ClientKind::of(&client_id).is_socket() {
         return Err(ControlError::Refused(
             "the subscriptions of a Socket.IO client are its rooms; send it the command `leave` instead"
                 .to_owned(),

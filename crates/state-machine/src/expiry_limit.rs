@@ -4,15 +4,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use smol_str::SmolStr;
+use zwerm_access::ClientKind;
 
 use crate::limits::MAX_DUE;
 use crate::outcome::{APPLIED, Outcome};
 use crate::records::LimitExpiry;
-use crate::{Entry, Shard, is_connector};
+use crate::{Entry, Shard};
 
 /// The session of a connector lasts until the connector is deleted.
 fn exceeds(client_id: &str, entry: &Entry, maximum_s: u32) -> bool {
-    entry.expiry_s > maximum_s && !is_connector(client_id)
+    entry.expiry_s > maximum_s && ClientKind::of(client_id) != ClientKind::Connector
 }
 
 impl Shard {

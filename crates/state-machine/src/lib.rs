@@ -9,7 +9,6 @@
 mod access;
 mod audit;
 mod bans;
-mod connector_id;
 mod connectors;
 mod control;
 mod control_snapshot;
@@ -67,7 +66,6 @@ mod timers;
 mod trim;
 
 pub use access::Access;
-pub use connector_id::{CONNECTOR_PREFIX, is_connector};
 pub use connectors::Connectors;
 pub use control::{Control, RouteProgress};
 pub use credentials::{Credentials, TokenNameError, check_token_name};
@@ -83,6 +81,7 @@ pub use session::{Options, QueueUsage, Queued, Session};
 pub use shard::Shard;
 pub use snapshot::SnapshotError;
 pub use stream_start::{InvalidStart, StreamStart, format_time};
+pub use zwerm_access::CONNECTOR_PREFIX;
 
 /// The messages of `proto/records.proto`, as prost generates them.
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code; its comments are in the proto")]

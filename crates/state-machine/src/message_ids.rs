@@ -6,10 +6,11 @@
 use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
+use zwerm_access::ClientKind;
 use zwerm_sabotage::inject_bug;
 
+use crate::Shard;
 use crate::records::{KeptIds, Relocation};
-use crate::{Shard, is_connector};
 
 /// Identifies a message across retries and failover, so that receivers can discard duplicates. It is written as a UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +91,9 @@ pub fn message_id_prefix(cluster_id: &str, client_id: &str, session_number: u64)
 impl Shard {
     /// Records the IDs of the queued messages in a copy of the state that is meant for a backup.
     pub fn keep_message_ids(&mut self, cluster_id: &str) {
-        for session in self.sessions.values().filter(|session| is_connector(session.client_id())) {
+        let sessions = self.sessions.values();
+        for session in sessions.filter(|session| ClientKind::of(session.client_id()) == ClientKind::Connector)
+        {
             let mut kept = self.kept_ids.remove(&session.number()).unwrap_or_default();
             let oldest = session.queue.queued(0).next().map(|queued| queued.position);
             let oldest = match oldest {

@@ -10,7 +10,7 @@ use crate::limits::MAX_TRIMMED;
 use crate::outcome::Outcome;
 use crate::records::shard_reply::Reply;
 use crate::records::{QueueFull, QueueLimit, Refusal, StreamSettings, TrimStream, Trimmed};
-use crate::{CONNECTOR_PREFIX, QueueUsage, Shard, is_connector};
+use crate::{CONNECTOR_PREFIX, QueueUsage, Shard};
 
 impl StreamSettings {
     /// Returns the limits of the stream's queue.
@@ -33,8 +33,9 @@ impl Shard {
     #[must_use]
     pub fn backlog(&self) -> QueueUsage {
         let connectors = self.entries_starting_at(Bound::Included(CONNECTOR_PREFIX));
-        let sessions =
-            connectors.take_while(|(id, _)| is_connector(id)).filter_map(|(_, it)| self.session_of(it));
+        let sessions = connectors
+            .take_while(|(id, _)| id.starts_with(CONNECTOR_PREFIX))
+            .filter_map(|(_, it)| self.session_of(it));
         let mut backlog = self.queued;
         sessions
             .filter(|session| session.is_stream())

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
-use zwerm_access::{AclCompiler, Client, ClientAcl, ExternalRules, Mount, RoleLimits, RuleSource, Verdict};
+use zwerm_access::{
+    AclCompiler, Client, ClientAcl, ClientKind, ExternalRules, Mount, RoleLimits, RuleSource, Verdict,
+};
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::is_connector;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter, TopicName};
 
 use super::connection_counts::CountedConnection;
@@ -22,14 +23,21 @@ use crate::message::reserved;
 #[derive(Debug, Default)]
 pub(crate) struct ClientPermissions {
     client_id: ByteString,
+    kind: ClientKind,
     identity: Identity,
-    /// `None` until the first check, which may never happen in a cluster without rules.
-    cached_acl: Mutex<Option<CachedAcl>>,
     /// The limits that its roles set when it connected, if any.
     pub(crate) limits: Option<Box<RoleLimits>>,
     service: Option<Box<ServiceClient>>,
+    pub(super) state: Mutex<State>,
+}
+
+/// What changes while a client is connected. A second lock would make every connection larger.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// `None` until the first check, which may never happen in a cluster without rules.
+    cached_acl: Option<CachedAcl>,
     /// Set while the connection counts toward the limit of its user.
-    pub(super) counted: Mutex<Option<Box<CountedConnection>>>,
+    pub(super) counted: Option<Box<CountedConnection>>,
 }
 
 /// A client's permissions under one version of the policy.
@@ -46,14 +54,17 @@ impl ClientPermissions {
     pub(crate) fn new(client_id: ByteString, identity: Identity) -> Self {
         let service = identity.external.as_ref().and_then(|external| external.service.clone());
         let service = service.map(|service| Box::new(ServiceClient::new(service, client_id.clone())));
-        Self {
-            client_id,
-            identity,
-            cached_acl: Mutex::default(),
-            limits: None,
-            service,
-            counted: Mutex::default(),
-        }
+        let kind = ClientKind::of(&client_id);
+        Self { client_id, kind, identity, limits: None, service, state: Mutex::default() }
+    }
+
+    pub(crate) fn kind(&self) -> ClientKind {
+        self.kind
+    }
+
+    /// Returns whether the client is part of the broker, and therefore has no role limits and no presence events.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.identity.is_internal || self.kind == ClientKind::Connector
     }
 
     pub(crate) fn mount(&self) -> Option<Mount<'_>> {
@@ -69,7 +80,7 @@ impl ClientPermissions {
     /// Makes the next query see the service's latest decisions about subscriptions.
     pub(crate) fn invalidate(&self) {
         // The version of a node with such a client is at least 1.
-        self.cached_acl.lock().iter_mut().for_each(|cached| cached.version = 0);
+        self.state.lock().cached_acl.iter_mut().for_each(|cached| cached.version = 0);
     }
 
     /// Builds the client's ACL from all its sources.
@@ -95,24 +106,25 @@ impl ClientPermissions {
     /// Evaluates `check` against rules at least as new as [`Rules::version`] was before the call. Returns `None` if
     /// the client may not be connected at all, and [`disconnect_reason`](Self::disconnect_reason) then gives the reason.
     pub(crate) fn query<T>(&self, rules: &Rules, check: impl FnOnce(&mut ClientAcl) -> T) -> Option<T> {
-        self.cached_acl(rules).as_mut()?.acl.as_mut().ok().map(check)
+        self.current_state(rules).cached_acl.as_mut()?.acl.as_mut().ok().map(check)
     }
 
     /// Why the client may not be connected at all: it is banned, its login is no longer valid, or its user was deleted, is
     /// disabled or may not use its client ID.
     pub(crate) fn disconnect_reason(&self, rules: &Rules) -> Option<ReasonCode> {
-        self.cached_acl(rules).as_ref()?.acl.as_ref().err().copied()
+        self.current_state(rules).cached_acl.as_ref()?.acl.as_ref().err().copied()
     }
 
-    fn cached_acl(&self, rules: &Rules) -> MutexGuard<'_, Option<CachedAcl>> {
+    fn current_state(&self, rules: &Rules) -> MutexGuard<'_, State> {
         let version = rules.version();
-        let mut cached = self.cached_acl.lock();
+        let mut state = self.state.lock();
+        let cached = &mut state.cached_acl;
         inject_bug!(JudgeAnew, version = cached.as_ref().map_or(version, |cached| cached.version));
         if cached.as_ref().is_none_or(|cached| cached.version < version) {
             let was_user = cached.as_ref().is_some_and(|cached| cached.is_user);
             *cached = self.evaluate(rules, was_user);
         }
-        cached
+        state
     }
 
     /// Computes the client's permissions, or returns `None` before the cluster has started. `was_user` is true if its
@@ -125,7 +137,7 @@ impl ClientPermissions {
         // Read the version before the policy. Rules newer than their version are merely recomputed, but older ones
         // would stay cached.
         let version = rules.version();
-        if is_connector(self.client_id()) {
+        if self.kind == ClientKind::Connector {
             // An administrator has defined what a connector reads and writes. The default policy allows everything.
             let acl = Ok(AclCompiler::new(Arc::default()).compile(client));
             return Some(CachedAcl { version, is_user: false, acl });

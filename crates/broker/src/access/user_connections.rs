@@ -88,8 +88,9 @@ impl UserConnections {
 
     /// Counts an open connection toward the limits that it does not count toward yet, and returns whether there were any.
     pub(crate) fn add_existing(&self, client: &ClientPermissions, limits: &RoleLimits) -> bool {
-        let is_new =
-            |quota: &Quota| client.counted.lock().as_ref().is_none_or(|counted| !counted.has(quota.key));
+        let is_new = |quota: &Quota| {
+            client.state.lock().counted.as_ref().is_none_or(|counted| !counted.has(quota.key))
+        };
         let mut has_added = false;
         for quota in quotas(client, limits).filter(is_new) {
             has_added |= self.add(client, quota.key, u32::MAX);
@@ -106,7 +107,7 @@ impl UserConnections {
             }
             *counts.0.entry(key.0).or_default().entry(key.1).or_default() += 1;
         }
-        let mut counted = client.counted.lock();
+        let counted = &mut client.state.lock().counted;
         *counted =
             Some(Box::new(CountedConnection { counts: Arc::clone(&self.counts), key, next: counted.take() }));
         true
@@ -114,7 +115,7 @@ impl UserConnections {
 
     /// Stops counting a connection.
     pub(crate) fn remove(client: &ClientPermissions) {
-        let _counted = client.counted.lock().take();
+        let _counted = client.state.lock().counted.take();
     }
 
     fn request(&self, key: Key) -> oneshot::Receiver<u32> {

@@ -29,8 +29,7 @@ impl Broker {
         }
         let change = context.subscription_events.watch(
             EventKind::Unsubscribed,
-            mailbox.client_id(),
-            mailbox.permissions().identity(),
+            mailbox.permissions(),
             epoch,
             std::iter::once(&filter),
         );

@@ -12,14 +12,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
-use zwerm_access::{ClientAcl, Mount};
+use zwerm_access::{ClientAcl, ClientKind};
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::level::ACCESS;
 use zwerm_cluster::{ShardError, TakeoverResult};
 use zwerm_sabotage::inject_bug;
+use zwerm_state_machine::CONNECTOR_PREFIX;
 use zwerm_state_machine::message::will_record;
 use zwerm_state_machine::records::{self, Claim, Claimed, QueueLimit, Refusal, Release, Subscription};
-use zwerm_state_machine::{CONNECTOR_PREFIX, is_connector};
 use zwerm_wire::{Connect, ConnectProperties, PacketId, Protocol, ReasonCode, Will};
 
 use super::attachment::Attachment;
@@ -37,7 +37,7 @@ use crate::delivery::Mailbox;
 use crate::durable::{Durable, packet_id_of};
 use crate::error::AttachError;
 use crate::history::QueueLoss;
-use crate::message::{Stamp, is_socket, is_socket_event_topic, reserved};
+use crate::message::{Stamp, is_socket_event_topic, reserved};
 use crate::presence::add_claim_details;
 use crate::publish::WhenFull;
 use zwerm_access::RuleSource;
@@ -109,7 +109,7 @@ impl Claims {
         attempt: &Attempt,
         resume_only: bool,
     ) -> Result<Attached, AttachError> {
-        if is_connector(&connect.client_id) || Mount::split_client_id(&connect.client_id).0.is_some() {
+        if matches!(ClientKind::of(&connect.client_id), ClientKind::Connector | ClientKind::Mounted) {
             return Err(AttachError::ReservedClientId);
         }
         self.attach_any(connect, identity, attempt, resume_only).await
@@ -122,7 +122,7 @@ impl Claims {
         clean_start: bool,
         queue_qos0: bool,
     ) -> Result<Attached, AttachError> {
-        if !is_connector(client_id) {
+        if ClientKind::of(client_id) != ClientKind::Connector {
             return Err(AttachError::Rejected);
         }
         let connect = Connect {
@@ -241,13 +241,11 @@ impl Claims {
         let resumed = claimed.resumed.unwrap_or_default();
         let shard = cluster.shard_of(mailbox.client_id());
         let durable = shard.filter(|_| claimed.durable).map(|shard| {
-            let user = mailbox.permissions().identity().user.clone();
             let durable = Durable::new(
                 cluster,
-                mailbox.client_id(),
+                mailbox.permissions(),
                 owned.epoch,
                 shard,
-                user,
                 mailbox.notifier(),
                 &resumed,
                 self.session_queue.within(mailbox.permissions().limits.as_deref()),
@@ -255,7 +253,8 @@ impl Claims {
             Box::new(durable.within(attempt.window))
         });
         let is_durable = durable.is_some();
-        let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable, when_full(connect));
+        let when_full = when_full(connect.protocol, mailbox.permissions().kind());
+        let ownership = Ownership::new(Arc::clone(&self.context), owned, !is_durable, when_full);
         let mut attachment = Attachment::new(ownership, durable);
         if let Some(shard) = shard.filter(|_| !claimed.unpublished.is_empty()) {
             attachment.follow(shard, claimed.unpublished);
@@ -307,7 +306,7 @@ impl Claims {
         decision: Decision,
     ) -> Result<(), AttachError> {
         let rules = &self.context.local.rules;
-        if !rules.gate.is_open() && !is_connector(permissions.client_id()) {
+        if !rules.gate.is_open() && permissions.kind() != ClientKind::Connector {
             return Err(AttachError::NoPolicy);
         }
         // A Socket.IO connection that migrates here was authenticated against another node's users file, so passwords
@@ -414,7 +413,7 @@ impl Claims {
             continues: resume_only,
             ..Claim::default()
         };
-        add_claim_details(&mut claim, cluster, connect.protocol, permissions.identity());
+        add_claim_details(&mut claim, cluster, connect.protocol, permissions);
         PendingClaim::new(&self.context, claim)
     }
 
@@ -503,12 +502,10 @@ fn close_previous(
 
 /// Only MQTT 5 can reject a message. Socket.IO connects as MQTT 5, but most of its events have no callback to report that to,
 /// and a connector has to keep its messages in order.
-fn when_full(connect: &Connect) -> WhenFull {
-    if connect.protocol == Protocol::V5 && !is_socket(&connect.client_id) && !is_connector(&connect.client_id)
-    {
-        WhenFull::Reject
-    } else {
-        WhenFull::Wait
+fn when_full(protocol: Protocol, kind: ClientKind) -> WhenFull {
+    match (protocol, kind) {
+        (Protocol::V5, ClientKind::Mqtt | ClientKind::Mounted) => WhenFull::Reject,
+        _ => WhenFull::Wait,
     }
 }
 

@@ -35,7 +35,7 @@ use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest};
 use crate::durable::{Durable, Stage};
 use crate::error::AttachError;
 use crate::lease_seen::LeaseSeen;
-use crate::message::{Delayed, Message, is_socket};
+use crate::message::{Delayed, Message};
 use crate::presence::PendingChange;
 use crate::publish::{BarrierGuard, Change, Pipeline};
 use crate::stream::is_stream_filter;
@@ -721,7 +721,7 @@ impl Attachment {
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<PendingChange>> {
         let Ownership { context, epoch, .. } = &self.ownership;
-        context.subscription_events.watch(kind, self.client_id(), self.identity(), *epoch, filters)
+        context.subscription_events.watch(kind, self.permissions(), *epoch, filters)
     }
 
     /// Delays a reply, even a rejection, until this node holds its lease, because the client may have another owner by
@@ -760,8 +760,8 @@ impl Attachment {
         &mut self,
         subscriptions: &'a [Subscription],
     ) -> impl Future<Output = Result<(), AttachError>> + use<'a> {
-        let barrier = is_socket(self.ownership.mailbox.client_id())
-            .then(|| self.pipeline().reserve_barrier(Change::Subscribe));
+        let is_socket = self.permissions().kind().is_socket();
+        let barrier = is_socket.then(|| self.pipeline().reserve_barrier(Change::Subscribe));
         let subscribing = self.subscribing();
         async move { subscribing.resume(subscriptions, barrier).await }
     }

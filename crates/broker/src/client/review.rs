@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::task::yield_now;
 use zwerm_access::Policy;
-use zwerm_state_machine::is_connector;
 
 use super::context::ClientContext;
 use crate::access::{Rules, ServiceClient, UserConnections};
@@ -124,7 +123,7 @@ async fn review_subscriptions(context: &ClientContext) {
 /// Counts a connection that was opened before its role had a connection limit.
 fn count_if_limited(context: &ClientContext, policy: &Policy, mailbox: &Arc<Mailbox>) {
     let client = mailbox.permissions();
-    let is_exempt = client.identity().is_internal || is_connector(client.client_id());
+    let is_exempt = client.is_internal();
     if is_exempt || !context.user_connections.add_existing(client, &policy.limits_of(&client.client())) {
         return;
     }

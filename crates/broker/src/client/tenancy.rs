@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use tokio::time::{Instant, timeout};
-use zwerm_access::{MountError, RoleLimits, RuleSource, strip_delay_prefix};
+use zwerm_access::{ClientKind, MountError, RoleLimits, RuleSource, strip_delay_prefix};
 use zwerm_cluster::level::ROLE_SETTINGS;
-use zwerm_state_machine::is_connector;
 use zwerm_wire::{Connect, Protocol, Will};
 
 use super::context::ClientContext;
 use crate::access::{ClientPermissions, Decision, DeniedOperation, Identity, Operation};
 use crate::config::SessionQueue;
 use crate::error::AttachError;
-use crate::message::{is_socket, properties_size, reserved};
+use crate::message::{properties_size, reserved};
 
 /// The CONNECT of a client that has a mount point, limits or an authorization service.
 #[derive(Debug)]
@@ -32,8 +31,9 @@ pub(super) fn permissions_of(
     client_id: ByteString,
     identity: Identity,
 ) -> Result<ClientPermissions, AttachError> {
+    let kind = ClientKind::of(&client_id);
     let has_settings = identity.external.is_some() || context.local.rules.policy_version() > 0;
-    if !has_settings || identity.is_internal || is_connector(&client_id) {
+    if !has_settings || identity.is_internal || kind == ClientKind::Connector {
         return Ok(ClientPermissions::new(client_id, identity));
     }
     let control = &context.cluster.control;
@@ -41,7 +41,7 @@ pub(super) fn permissions_of(
     let limits = access.policy.limits_of(&identity.client(&client_id));
     let client_id = match identity.mounted_id(&client_id, &access.policy) {
         Ok(None) => client_id,
-        Ok(Some(_)) | Err(MountError::UnsafeValue) if is_socket(&client_id) => {
+        Ok(Some(_)) | Err(MountError::UnsafeValue) if kind.is_socket() => {
             return Err(count(context, MountError::SocketIo.into()));
         }
         Ok(Some(_)) if control.level() < ROLE_SETTINGS => return Err(AttachError::MountUnsupported),
@@ -67,7 +67,7 @@ fn count(context: &ClientContext, error: AttachError) -> AttachError {
 
 impl Tenancy {
     pub(super) fn applies_to(client: &ClientPermissions) -> bool {
-        client.limits.is_some() || client.service().is_some() || client.mount().is_some()
+        client.limits.is_some() || client.service().is_some() || client.kind() == ClientKind::Mounted
     }
 
     /// Adapts a CONNECT, and counts its connection. `within` is how long to wait for the counts of the other nodes.
@@ -82,12 +82,12 @@ impl Tenancy {
         if let Some((expiry, max)) = connect.properties.session_expiry.as_mut().zip(limits.max_session_expiry)
         {
             // The ID of a socket that can recover says that its session is persistent.
-            *expiry = max.max(u32::from(is_socket(client.client_id()))).min(*expiry);
+            *expiry = max.max(u32::from(client.kind().is_socket())).min(*expiry);
         }
         if let Some((will, max)) = connect.will.as_ref().zip(limits.max_packet_size)
             && will.topic.len() + will.payload.len() + will.properties.as_deref().map_or(0, properties_size)
                 > max as usize
-            && !is_socket(client.client_id())
+            && !client.kind().is_socket()
         {
             return Err(AttachError::WillTooLarge);
         }
@@ -144,7 +144,7 @@ async fn decide_will(
 ) -> Option<Decision> {
     let rules = &context.local.rules;
     let is_open = |will: &&Will| {
-        !is_socket(client.client_id())
+        !client.kind().is_socket()
             && reserved(client.client_id(), &will.topic).is_none()
             && client.query(rules, |acl| acl.at(will.qos).decides_publish(&will.topic, will.retain))
                 == Some(false)

@@ -15,12 +15,11 @@ mod withheld;
 
 use std::sync::Arc;
 
-use bytestring::ByteString;
 use tokio::time::Instant;
+use zwerm_access::ClientKind;
 use zwerm_cluster::ack::Notifier;
 use zwerm_cluster::{Cluster, Fence, QueueReader, QueuedMessage};
 use zwerm_runtime::Tasks;
-use zwerm_state_machine::is_connector;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Resumed;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
@@ -32,6 +31,7 @@ use self::inflight::{Awaited, InflightPositions};
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};
+use crate::access::ClientPermissions;
 use crate::config::SessionQueue;
 use crate::delivery::{Delivery, LocalSessions, ReassignRequest};
 use crate::message::Message;
@@ -96,10 +96,9 @@ impl Durable {
     /// Creates the session from the state that the claim with this epoch returned.
     pub(crate) fn new(
         cluster: &Cluster,
-        client_id: &ByteString,
+        client: &ClientPermissions,
         epoch: u64,
         shard: u32,
-        user: Option<ByteString>,
         notifier: &Notifier,
         resumed: &Resumed,
         limits: SessionQueue,
@@ -108,23 +107,24 @@ impl Durable {
         resumed.released.iter().for_each(|position| inflight.insert(*position, Awaited::Completion));
         let owner = Owner {
             cluster: cluster.clone(),
-            client_id: client_id.clone(),
-            user,
+            client_id: client.client_id().clone(),
+            user: client.identity().user.clone(),
             epoch,
             shard,
             notifier: notifier.clone(),
         };
+        let is_connector = client.kind() == ClientKind::Connector;
         // A new session is numbered by the epoch that created it.
         let number = if resumed.number > 0 { resumed.number } else { epoch };
         Self {
             owner,
-            connector_session: if is_connector(client_id) { number } else { 0 },
-            reader: cluster.data.queues.open(client_id, Fence::Owner(epoch), notifier.clone()),
+            connector_session: if is_connector { number } else { 0 },
+            reader: cluster.data.queues.open(client.client_id(), Fence::Owner(epoch), notifier.clone()),
             taken: 0,
             maybe_sent: resumed.maybe_sent,
             window: None,
             inflight,
-            acknowledgments: Acknowledgments::new(is_connector(client_id), limits),
+            acknowledgments: Acknowledgments::new(is_connector, limits),
             inbound: Inbound::default(),
             space_wait: None,
             reassignments: None,

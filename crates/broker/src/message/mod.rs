@@ -24,7 +24,7 @@ pub(crate) use self::delayed::{Delayed, Malformed};
 pub use self::reserved::reserved;
 pub(crate) use self::reserved::{SYS, is_socket_event_topic, is_sys};
 pub(crate) use self::sockets::Addressee;
-pub use self::sockets::{is_recoverable_socket, is_socket, recoverable_socket, transient_socket};
+pub use self::sockets::{recoverable_socket, transient_socket};
 pub(crate) use self::stamp::Stamp;
 
 /// How far an expired message's deadline is backdated. It exceeds the age of any connection's last clock reading.

@@ -5,9 +5,10 @@
 //! from Socket.IO sockets, and is reserved so that subscribers can trust the sender in the topic. The same goes
 //! for the four prefixes of presence events under `$events/`. Start at [`reserved`].
 
+use zwerm_access::ClientKind;
 use zwerm_routing::EventKind;
 
-use super::sockets::{below_namespace, is_socket};
+use super::sockets::below_namespace;
 
 /// The first level of the broker's own topics.
 pub(crate) const SYS: &str = "$SYS";
@@ -34,7 +35,7 @@ fn reserved_root(client_id: &str, topic: &str) -> Option<&'static str> {
         return Some("only the broker may publish presence events under $events/");
     }
     let sender = sender_of(topic)?;
-    if !is_socket(client_id) {
+    if !ClientKind::of(client_id).is_socket() {
         Some("only Socket.IO sockets may publish under $io/<namespace>/from/")
     } else if sender != client_id {
         // A requester chooses the response topic, so it could otherwise make a socket publish under another ID.

@@ -5,49 +5,30 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use zwerm_access::{ClientKind, RECOVERABLE_SOCKET_PREFIX, SOCKET_ID_LEN, TRANSIENT_SOCKET_PREFIX};
 use zwerm_cluster::NodeId;
 
-const TRANSIENT: &str = "~t";
-const RECOVERABLE: &str = "~r";
-
-/// The length of an ID in characters.
-const ID_LEN: usize = 22;
 /// The number of characters that encode the node ID.
 const NODE_ID_LEN: usize = 11;
 
 /// Returns the ID of a socket that ends with its connection to `node`. `random` supplies the random bits.
 #[must_use]
 pub fn transient_socket(node: NodeId, random: u64) -> String {
-    id(TRANSIENT, &[&node.to_be_bytes(), &random.to_be_bytes()])
+    id(TRANSIENT_SOCKET_PREFIX, &[&node.to_be_bytes(), &random.to_be_bytes()])
 }
 
 /// Returns the ID of a socket that can be recovered on any node.
 #[must_use]
 pub fn recoverable_socket(digest: &[u8; 32]) -> String {
-    id(RECOVERABLE, &[digest])
+    id(RECOVERABLE_SOCKET_PREFIX, &[digest])
 }
 
 fn id(kind: &str, parts: &[&[u8]]) -> String {
     let mut id = kind.to_owned();
     parts.iter().for_each(|part| URL_SAFE_NO_PAD.encode_string(part, &mut id));
-    id.truncate(ID_LEN);
+    id.truncate(SOCKET_ID_LEN);
     id.shrink_to_fit();
     id
-}
-
-/// Returns whether a client ID has the form reserved for Socket.IO sockets: `~t` or `~r`, followed by 20 letters,
-/// digits, `-` or `_`.
-#[must_use]
-pub fn is_socket(client_id: &str) -> bool {
-    let is_id_char = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let rest = client_id.strip_prefix(TRANSIENT).or_else(|| client_id.strip_prefix(RECOVERABLE));
-    client_id.len() == ID_LEN && rest.is_some_and(|rest| rest.bytes().all(is_id_char))
-}
-
-/// Whether a client ID is that of a socket with a persistent session.
-#[must_use]
-pub fn is_recoverable_socket(client_id: &str) -> bool {
-    client_id.starts_with(RECOVERABLE) && is_socket(client_id)
 }
 
 /// Returns the part after `$io/<namespace>/`.
@@ -67,10 +48,10 @@ pub(crate) enum Addressee<'a> {
 impl<'a> Addressee<'a> {
     /// Returns the addressee of a topic, or of a filter if all matching topics have the same one.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        let (id, rest) = below_namespace(text)?.strip_prefix("to/")?.split_at_checked(ID_LEN)?;
+        let (id, rest) = below_namespace(text)?.strip_prefix("to/")?.split_at_checked(SOCKET_ID_LEN)?;
         // `#` also matches its parent level, which has no addressee.
-        rest.strip_prefix('/').filter(|event| *event != "#" && is_socket(id))?;
-        let Some(encoded) = id.strip_prefix(TRANSIENT) else { return Some(Self::Session(id)) };
+        rest.strip_prefix('/').filter(|event| *event != "#" && ClientKind::of(id).is_socket())?;
+        let Some(encoded) = id.strip_prefix(TRANSIENT_SOCKET_PREFIX) else { return Some(Self::Session(id)) };
         let mut node = [0; size_of::<NodeId>()];
         URL_SAFE_NO_PAD.decode_slice(encoded.get(..NODE_ID_LEN)?, &mut node).ok()?;
         Some(Self::Node(NodeId::from_be_bytes(node)))
@@ -90,11 +71,6 @@ mod tests {
     #[test]
     fn id_format_is_stable() {
         assert_eq!([transient_socket(7, u64::MAX), recoverable_socket(&[1; 32])], [T, R]);
-        for (id, expected) in
-            [(T, true), (R, true), (&T[1..], false), ("~t", false), ("~xAAAAAAAAAAA123456-_z", false)]
-        {
-            assert_eq!(is_socket(id), expected, "{id}");
-        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ use crate::delivery::{
     FilterOutcome, LocalSessions, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied,
 };
 use crate::error::AttachError;
-use crate::message::{is_socket, is_sys};
+use crate::message::is_sys;
 use crate::publish::{BarrierGuard, BarrierSlot};
 use crate::stream::is_stream_filter;
 
@@ -115,7 +115,7 @@ impl Subscribing {
             let is_new = self.local.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
             // A socket joins its rooms without retained messages, and expects none.
             if (is_new || filter.options.retain_handling == RetainHandling::Send)
-                && !is_socket(self.client_id())
+                && !self.mailbox.permissions().kind().is_socket()
             {
                 let outcome = replay_guard.is_none().then_some(FilterOutcome::NoRetained);
                 self.mailbox.activity().note_filter(filter.filter.as_str(), outcome);
@@ -137,7 +137,7 @@ impl Subscribing {
             && self.is_durable
             && options.qos != QoS::AtMostOnce
             && !is_sys(filter.parts().filter)
-            && !is_socket(self.client_id())
+            && !self.mailbox.permissions().kind().is_socket()
             && self.cluster.control.level() >= QUEUED_QOS0
     }
 

@@ -1,7 +1,8 @@
 //! The session or connector that a replay copies messages to. Start at [`Target::copy`].
 
+use zwerm_access::ClientKind;
 use zwerm_api_types::ReplayRequest;
-use zwerm_broker::{ID_PROPERTY, TIME_PROPERTY, is_connector};
+use zwerm_broker::{ID_PROPERTY, TIME_PROPERTY};
 use zwerm_cluster::{ClusterData, ShardError, StreamEntry, StreamError};
 use zwerm_connector::Invalid;
 use zwerm_state_machine::limits::MAX_LISTED_SUBSCRIPTIONS;
@@ -28,7 +29,7 @@ pub(super) struct Target {
 /// Returns the client ID of the session that a request names.
 pub(super) fn target_id(cluster: &ClusterData, request: &ReplayRequest) -> Result<String, Invalid> {
     match (&request.to_client, &request.to_connector) {
-        (Some(id), None) if is_connector(id) => Err(Invalid::new(
+        (Some(id), None) if ClientKind::of(id) == ClientKind::Connector => Err(Invalid::new(
             "to_client",
             "the client ID is reserved for a connector; name it in to_connector",
         )),
@@ -104,7 +105,7 @@ impl Target {
         };
         let mut group = String::new();
         // A connector reads the ID and the time from the record, and they would not survive a move to another worker.
-        if !is_connector(&self.client_id) {
+        if ClientKind::of(&self.client_id) != ClientKind::Connector {
             group.extend(shared.first().map(|(filter, _)| filter.as_str()));
             let added = [(ID_PROPERTY, id.to_string()), (TIME_PROPERTY, format_time(message.received_ms))];
             let added = added.map(|(name, value)| UserProperty { name: name.to_owned(), value });

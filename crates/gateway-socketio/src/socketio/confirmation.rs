@@ -13,7 +13,8 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use zwerm_broker::{Broker, is_socket};
+use zwerm_access::ClientKind;
+use zwerm_broker::Broker;
 use zwerm_cluster::level::SOCKET_ORDER;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{CommandProgress, NodeId, RelayRequest, Relays};
@@ -77,8 +78,10 @@ impl Confirmation {
         let includes_peers = relays.ctx.control.level() >= SOCKET_ORDER;
         let others = if includes_peers { other_nodes(relays) } else { Vec::new() };
         // A socket that is named by its ID is missing unless some node lists it.
-        let named =
-            wanted.rooms.iter().filter(|room| includes_peers && wanted.except.is_empty() && is_socket(room));
+        let named = wanted
+            .rooms
+            .iter()
+            .filter(|room| includes_peers && wanted.except.is_empty() && ClientKind::of(room).is_socket());
         let missing = named.cloned().collect();
         let request = RelayRequest { command, ..wanted.request(Kind::Command) };
         let own = relays.ctx.own.id;

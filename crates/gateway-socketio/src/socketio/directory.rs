@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
+use zwerm_access::ClientKind;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{CommandProgress, NodeId, RelayPiece, RelayRequest, Relays, SocketEntry};
 use zwerm_gateway::Counters;
@@ -329,7 +330,7 @@ impl State {
         selector: &'a SocketSelector,
     ) -> impl Iterator<Item = (&'a ByteString, &'a Entry)> {
         let is_by_id =
-            !selector.rooms.is_empty() && selector.rooms.iter().all(|room| zwerm_broker::is_socket(room));
+            !selector.rooms.is_empty() && selector.rooms.iter().all(|room| ClientKind::of(room).is_socket());
         let ids: BTreeSet<&str> = selector.rooms.iter().filter(|_| is_by_id).map(String::as_str).collect();
         let named = ids.into_iter().filter_map(|id| self.sockets.get_key_value(id));
         let all = (!is_by_id).then_some(&self.sockets).into_iter().flatten();

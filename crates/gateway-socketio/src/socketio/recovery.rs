@@ -141,7 +141,8 @@ mod tests {
         let ids =
             [socket_id(&pid, &main, "anna"), socket_id(&pid, &chat, "anna"), socket_id(&pid, &main, "ben")];
         assert_eq!(ids[0], socket_id(&pid, &main, "anna"));
-        assert!(ids[0] != ids[1] && ids[0] != ids[2] && ids.iter().all(|id| zwerm_broker::is_socket(id)));
+        assert!(ids[0] != ids[1] && ids[0] != ids[2]);
+        assert!(ids.iter().all(|id| zwerm_access::ClientKind::of(id).is_socket()));
     }
 
     #[test]

@@ -9,7 +9,8 @@ use std::collections::VecDeque;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use tokio::time::Instant;
-use zwerm_broker::{Attachment, is_recoverable_socket, is_socket};
+use zwerm_access::ClientKind;
+use zwerm_broker::Attachment;
 use zwerm_gateway::PublishSequencer;
 use zwerm_socketio::event::SocketOperation;
 use zwerm_wire::{Publish, QoS, TopicName};
@@ -104,19 +105,20 @@ impl Sequencer {
         let mut levels = below_root.split('/').skip(1);
         let room = if levels.next() == Some("to") { levels.next().unwrap_or_default() } else { "" };
         let is_answer = levels.nth(1).is_some();
-        let is_recoverable = is_recoverable_socket(room);
+        let kind = ClientKind::of(room);
+        let is_recoverable = kind == ClientKind::RecoverableSocket;
         if publish.qos != QoS::AtMostOnce {
             self.has_queued_events |= !is_answer;
         } else if is_answer && is_recoverable && self.has_queued_events {
             // With QoS 0 it would bypass the events in the socket's queue.
             publish.qos = QoS::AtLeastOnce;
         }
-        self.is_one_socket(room) && (publish.qos != QoS::AtMostOnce || !is_recoverable)
+        self.is_one_socket(room, kind) && (publish.qos != QoS::AtMostOnce || !is_recoverable)
     }
 
     /// Returns whether this is the room of one socket, and no command is adding others to it.
-    fn is_one_socket(&self, room: &str) -> bool {
-        is_socket(room)
+    fn is_one_socket(&self, room: &str, kind: ClientKind) -> bool {
+        kind.is_socket()
             && !self.commands.iter().flat_map(|command| &command.rooms).any(|changed| changed == room)
     }
 
@@ -135,8 +137,8 @@ impl Sequencer {
             return Some(self.command(command, &request, messages, attachment, now));
         }
         let selector = request.selector();
-        let is_for_sockets =
-            !selector.rooms.is_empty() && selector.rooms.iter().all(|room| self.is_one_socket(room));
+        let is_for_sockets = !selector.rooms.is_empty()
+            && selector.rooms.iter().all(|room| self.is_one_socket(room, ClientKind::of(room)));
         let task = if is_for_sockets { None } else { self.await_commands(attachment) };
         let answer = if is_allowed { r#"{"ok":true}"# } else { r#"{"error":"not authorized"}"# };
         publish_all(messages, attachment, now);

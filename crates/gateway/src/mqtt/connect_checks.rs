@@ -5,8 +5,8 @@
 
 use tokio::time::Instant;
 use tracing::warn;
-use zwerm_access::{Ban, BanTarget, Mount};
-use zwerm_broker::{EventCause, Identity, is_socket};
+use zwerm_access::{Ban, BanTarget, ClientKind};
+use zwerm_broker::{EventCause, Identity};
 use zwerm_session::Input;
 use zwerm_transport::Link;
 use zwerm_wire::{Connect, ReasonCode};
@@ -27,10 +27,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Rejects client IDs that are reserved for Socket.IO or mounted clients, so that no client can take over or
     /// impersonate one of those.
     fn check_reserved_id(&mut self, client_id: &str) -> Option<Input> {
-        let owner = match Mount::split_client_id(client_id) {
-            (Some(_), _) => "clients with a mount point",
-            _ if is_socket(client_id) => "Socket.IO",
-            _ => return None,
+        let owner = match ClientKind::of(client_id) {
+            ClientKind::Mounted => "clients with a mount point",
+            ClientKind::TransientSocket | ClientKind::RecoverableSocket => "Socket.IO",
+            ClientKind::Mqtt | ClientKind::Connector => return None,
         };
         self.log_event(
             "client rejected",

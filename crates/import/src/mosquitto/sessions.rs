@@ -10,7 +10,7 @@ use std::vec;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use zwerm_access::Mount;
+use zwerm_access::{ClientKind, Mount};
 use zwerm_cluster::Draft;
 use zwerm_state_machine::limits::MAX_FILTERS;
 use zwerm_state_machine::message::{Header, record};
@@ -182,7 +182,7 @@ impl StateBuilder {
         let client_id = match prefixes.first().filter(|prefix| !prefix.is_empty()) {
             Some(prefix) => Mount::new(prefix).client_id(own),
             // This session would belong to a mounted client.
-            None if Mount::split_client_id(own).0.is_some() => {
+            None if ClientKind::of(own) == ClientKind::Mounted => {
                 self.remarks.add_name(Remark::Rejected, format!("{own} (reserved client ID)"));
                 return None;
             }

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use zwerm_api_types::{Check, CheckResult, Explanation, connector_of};
+use zwerm_access::ClientKind;
+use zwerm_api_types::{Check, CheckResult, Explanation};
 
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
@@ -41,7 +42,7 @@ pub(super) fn explain(facts: &Facts) -> Explanation {
 
 /// Returns the findings with the name of their check. Checks that need a session are omitted if there is none.
 fn run_checks(facts: &Facts) -> Vec<(&'static str, Finding)> {
-    let is_connector = connector_of(&facts.subscriber.id).is_some();
+    let is_connector = facts.subscriber.kind() == ClientKind::Connector;
     let checks = if is_connector { connector_checks(facts) } else { client_checks(facts) };
     checks
         .into_iter()

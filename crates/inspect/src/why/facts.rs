@@ -1,5 +1,6 @@
 //! What is known about a client and a topic. The checks read nothing else.
 
+use zwerm_access::ClientKind;
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientEventKind, Connection, ConnectorRow, EventCause, Missing, QueuedMessage,
     RetainedRow,
@@ -127,6 +128,10 @@ pub(super) struct Party {
 }
 
 impl Party {
+    pub(super) fn kind(&self) -> ClientKind {
+        ClientKind::of(&self.id)
+    }
+
     pub(super) fn detail(&self) -> Option<&ClientDetail> {
         match &self.session {
             Session::Present(detail) => Some(detail),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
-use zwerm_access::Mount;
+use zwerm_access::{ClientKind, Mount};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientEventKind, ClientRow, Missing, RetainedMessageQuery, connector_of,
@@ -193,7 +193,7 @@ async fn failed_login(local: &Arc<Local>, id: &str, last: Option<&ClientEvent>) 
 /// Adds the ACL decision, the state of its last user, and any ban on the client ID, that user or its last address. None
 /// of these applies to a connector.
 fn with_access(local: &Local, party: Party, decision: Option<Decision>, login: Option<&Login>) -> Party {
-    if connector_of(&party.id).is_some() {
+    if party.kind() == ClientKind::Connector {
         return party;
     }
     // A client that is connected is not locked out, whatever another client with its ID has attempted.

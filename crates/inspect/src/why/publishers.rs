@@ -1,7 +1,8 @@
 //! The check `publisher`: whether the message may never have been published.
 
-use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, EventCause, connector_of};
-use zwerm_broker::{is_socket, reserved};
+use zwerm_access::ClientKind;
+use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, EventCause};
+use zwerm_broker::reserved;
 
 use super::availability::{RESTORE_THE_NODE, outage};
 use super::facts::{Facts, Party, Session};
@@ -19,7 +20,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         findings.extend(interrupted(facts, &who, publisher));
         findings.extend(throttled(&who, publisher));
         findings.push(match &publisher.session {
-            _ if connector_of(&publisher.id).is_some() => connector::state(publisher, Weight::Likely),
+            _ if publisher.kind() == ClientKind::Connector => connector::state(publisher, Weight::Likely),
             Session::Present(detail) if detail.client.connected => {
                 connected(facts, publisher, &detail.client)
             }
@@ -214,7 +215,7 @@ fn interrupted(facts: &Facts, who: &str, publisher: &Party) -> Option<Finding> {
     };
     let is_oversized = |event: &ClientEvent| cause_of(event) == EventCause::PacketTooLarge;
     let ends = publisher.events.iter().filter(is_abnormal);
-    let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !is_socket(&publisher.id))?;
+    let end = ends.max_by_key(|end| is_oversized(end)).filter(|_| !publisher.kind().is_socket())?;
     let ended = format!("{who} was disconnected {}.", session::circumstances(facts, end));
     let finding =
         |weight, outcome| Finding::new(weight, Cause::PublisherDisconnected, format!("{ended} {outcome}"));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
-use zwerm_access::Mount;
+use zwerm_access::{MOUNT_PREFIX, Mount};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{ClientEventKind, ClientsQuery};
 use zwerm_wire::TopicName;
@@ -80,7 +80,7 @@ async fn subject(local: &Arc<Local>, id: &str, topic: &str) -> Subject {
 /// Returns the mounted clients with a session that sent this ID, and whether all mounted clients were searched.
 async fn find_mounted(local: &Arc<Local>, id: &str) -> (Vec<String>, bool) {
     let mut query = ClientsQuery {
-        prefix: Some("$mount/".to_owned()),
+        prefix: Some(MOUNT_PREFIX.to_owned()),
         contains: Some(format!("//{id}")),
         ..ClientsQuery::default()
     };

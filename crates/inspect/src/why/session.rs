@@ -1,7 +1,6 @@
 //! The check `session`: whether the client is connected, is offline, has lost its session or is kept out.
 
 use zwerm_api_types::{Cause, ClientEvent, ClientEventKind, ClientRow, EventCause};
-use zwerm_broker::is_socket;
 
 use super::facts::{Facts, Party, Session};
 use super::finding::{Finding, Weight};
@@ -184,7 +183,7 @@ fn absent(facts: &Facts) -> Finding {
             let reason = format!(" Its clean session ended when it disconnected {}.", facts.ago(end.at_ms));
             no_session(if rejected.is_empty() { &reason } else { &rejected })
                 .detail(format!("{ended} The session was clean, so it ended too.{rejected}{unknown}"))
-                .remedy(if is_socket(&party.id) { NEW_SOCKET_ID } else { USE_A_PERSISTENT_SESSION })
+                .remedy(if party.kind().is_socket() { NEW_SOCKET_ID } else { USE_A_PERSISTENT_SESSION })
         }
         Some(expired_ms) => {
             let summary = format!(
@@ -197,7 +196,7 @@ fn absent(facts: &Facts) -> Finding {
                     "{ended} It stayed offline for longer than its session expiry of \
                     {limit}.{rejected}{unknown}"
                 ))
-                .remedy(if is_socket(&party.id) { NEW_SOCKET_ID } else { RAISE_THE_EXPIRY })
+                .remedy(if party.kind().is_socket() { NEW_SOCKET_ID } else { RAISE_THE_EXPIRY })
         }
         None => no_session(" Its persistent session may have been deleted.")
             .detail(format!(

@@ -11,6 +11,7 @@ mod replay;
 use imbl::OrdMap;
 use smallvec::SmallVec;
 use smol_str::SmolStr;
+use zwerm_access::ClientKind;
 use zwerm_routing::SmallMap;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter};
@@ -172,7 +173,7 @@ impl Session {
             received: self.received.keys().map(|packet_id| u32::from(*packet_id)).collect(),
             released: self.queue.released().collect(),
             maybe_sent: self.maybe_sent,
-            number: if crate::is_connector(&self.client) { self.number } else { 0 },
+            number: if ClientKind::of(&self.client) == ClientKind::Connector { self.number } else { 0 },
         }
     }
 

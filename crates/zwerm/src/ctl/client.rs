@@ -3,7 +3,7 @@
 //! `client_text` formats the results. Start at [`run`].
 
 use clap::{Args, Subcommand};
-use zwerm_access::Mount;
+use zwerm_access::{MOUNT_PREFIX, Mount};
 use zwerm_api_types::{
     ClientDetail, ClientEvent, ClientRow, ClientsQuery, DeleteClientRequest, DeletedClient, Disconnected,
     FilterQuery, Page, QueueQuery, RemovedSubscription,
@@ -284,7 +284,7 @@ async fn naming_mounted(
         return Err(error);
     }
     let query = ClientsQuery {
-        prefix: Some("$mount/".to_owned()),
+        prefix: Some(MOUNT_PREFIX.to_owned()),
         contains: Some(format!("//{client_id}")),
         ..ClientsQuery::default()
     };

@@ -16,7 +16,7 @@ use super::{Admission, Attachment};
 use crate::access::{Decision, Operation, Waiter};
 use crate::client::permission::PublishDecision;
 use crate::client::teardown::Ownership;
-use crate::message::{Message, is_socket, reserved};
+use crate::message::{Message, reserved};
 use crate::publish::WhenFull;
 
 impl Attachment {
@@ -113,7 +113,7 @@ impl Attachment {
         let (reason, closes) = if decision == PublishDecision::Undecided {
             self.ownership.context.local.counters.undecided.add(1);
             // MQTT 3 has no negative acknowledgment. The client resends the message, which later ones must not overtake.
-            let is_v3 = self.ownership.when_full == WhenFull::Wait && !is_socket(self.client_id());
+            let is_v3 = self.ownership.when_full == WhenFull::Wait && !self.permissions().kind().is_socket();
             (ReasonCode::UnspecifiedError, is_v3 && message.qos() != QoS::AtMostOnce)
         } else {
             (ReasonCode::NotAuthorized, decision == PublishDecision::Disconnect)
