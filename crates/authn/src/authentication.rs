@@ -600,7 +600,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
             // This occupies the only thread, so the hash cannot finish.
-            let (release, released) = std::sync::mpsc::channel::<()>();
+            let (release, released) = std::sync::mpsc::sync_channel(1);
             let occupied = tokio::task::spawn_blocking(move || released.recv());
             let checker = Arc::new(PasswordChecker::new(0));
             let limit = checker.permits.available_permits();
