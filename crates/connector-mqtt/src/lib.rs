@@ -21,6 +21,7 @@ mod retained;
 mod routes;
 mod settings;
 mod subscriptions;
+mod suspicion;
 #[cfg(test)]
 mod tests;
 mod translate;

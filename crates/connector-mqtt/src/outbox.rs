@@ -1,10 +1,7 @@
 //! The messages for the remote broker, from the moment the runtime offers them until they are delivered or skipped.
 //!
-//! A broker may react to a message that it dislikes by closing the connection or by never acknowledging it, which looks like
-//! an outage. A message that was unacknowledged on two lost connections is therefore sent alone, and only on a connection that
-//! has answered a PINGREQ. It is skipped after three more failures, the second of which directly follows the success of
-//! another message, the probe. The probe is the last delivered message if there is one, because repeating that keeps the
-//! order. Start at [`Outbox::send`].
+//! A message that may have broken the connection goes through the states of [`Suspicion`]. Its probe is the last delivered
+//! message if there is one, because repeating that keeps the order. Start at [`Outbox::send`].
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,6 +20,7 @@ use crate::reports::Reports;
 use crate::retained::{Crossings, RetainedSync, TopicKey, key};
 use crate::routes::Routes;
 use crate::settings::MAX_INFLIGHT;
+use crate::suspicion::{Probe, Suspicion};
 use crate::translate::{Sending, Translator};
 use crate::window::{Entry, Purpose, Window};
 
@@ -30,10 +28,6 @@ use crate::window::{Entry, Purpose, Window};
 pub(crate) const MAX_OUTPUT_BYTES: usize = 256 << 10;
 /// How long a retained message that is held may delay the messages on other topics.
 const MAX_HOLD: Duration = Duration::from_secs(2);
-const LOSSES_BEFORE_ISOLATING: u8 = 2;
-/// The number of strikes at which a message needs a probe to get another.
-const STRIKES_AT_PROBE: u8 = 1;
-const STRIKES_BEFORE_SKIPPING: u8 = 3;
 /// For this long after a temporary refusal, only one message is unacknowledged, so that none can overtake the next refusal.
 const CAUTION: Duration = Duration::from_secs(30);
 /// The delay before refused messages are sent again together with new ones, whose fate may explain the refusal.
@@ -54,8 +48,7 @@ struct Progress {
     releasing: Option<(usize, Instant)>,
     /// The PINGREQ that precedes an isolated message.
     ping: Option<u64>,
-    /// Whether the probe for the oldest message was accepted.
-    probe: Option<bool>,
+    probe: Probe,
     stall: Option<Stall>,
     problem: Option<Failure>,
     has_delivered: bool,
@@ -139,7 +132,7 @@ impl<'a> Outbox<'a> {
     /// Returns whether the oldest message keeps failing, so that a new connection is no sign of health.
     pub(crate) fn is_stuck(&self) -> bool {
         let oldest = self.window.front().or(self.waiting.front());
-        oldest.is_some_and(|entry| entry.losses >= LOSSES_BEFORE_ISOLATING) && !self.connection.has_delivered
+        oldest.is_some_and(|entry| entry.suspicion.is_isolated()) && !self.connection.has_delivered
     }
 
     /// Waits for messages from the runtime, and takes all that are available. It is cancel-safe.
@@ -282,7 +275,7 @@ impl<'a> Outbox<'a> {
         while let Some((entry, result)) = self.window.pop_finished() {
             self.connection.has_delivered |= result.is_ok();
             if entry.is_probe() {
-                self.connection.probe = Some(result.is_ok());
+                self.connection.probe = if result.is_ok() { Probe::Accepted } else { Probe::Refused };
                 continue;
             }
             if entry.is_copy() {
@@ -291,7 +284,7 @@ impl<'a> Outbox<'a> {
                 }
                 continue;
             }
-            (self.connection.probe, self.connection.problem) = (None, None);
+            (self.connection.probe, self.connection.problem) = (Probe::Pending, None);
             self.backoff.reset();
             match result {
                 Ok(()) => {
@@ -404,7 +397,7 @@ impl<'a> Outbox<'a> {
             self.waiting.pop_front();
             return Ok(Step::Continue);
         }
-        let is_isolated = |entry: &Entry| entry.losses >= LOSSES_BEFORE_ISOLATING || entry.is_probe();
+        let is_isolated = |entry: &Entry| entry.suspicion.is_isolated() || entry.is_probe();
         let is_alone = is_isolated(next)
             || self.window.front().is_some_and(is_isolated)
             || self.cautious_until.is_some_and(|until| until > now);
@@ -421,7 +414,8 @@ impl<'a> Outbox<'a> {
         if is_isolated(next) {
             let ping = self.connection.ping.map_or_else(|| connection.client.ping(), Ok)?;
             self.connection.ping = Some(ping);
-            let needs_probe = next.strikes == STRIKES_AT_PROBE && self.connection.probe.is_none();
+            let needs_probe =
+                next.suspicion == Suspicion::NeedsProbe && self.connection.probe == Probe::Pending;
             if !connection.client.has_answered(ping)
                 || (needs_probe && self.send_probe(connection, sending, now)?)
             {
@@ -518,15 +512,13 @@ impl<'a> Outbox<'a> {
             if entry.is_probe() {
                 self.failed_probes += 1;
                 if let Some(suspect) = self.waiting.front_mut() {
-                    suspect.strikes = 0;
+                    suspect.suspicion = suspect.suspicion.after_lost_probe();
                 }
                 continue;
             }
             if let Some(loss) = loss.filter(|_| is_open) {
-                let is_conclusive = entry.strikes != STRIKES_AT_PROBE || probe == Some(true);
-                entry.strikes += u8::from(entry.losses >= LOSSES_BEFORE_ISOLATING && is_conclusive);
-                entry.losses = entry.losses.saturating_add(1);
-                if entry.strikes >= STRIKES_BEFORE_SKIPPING {
+                entry.suspicion = entry.suspicion.after_loss(probe);
+                if entry.suspicion == Suspicion::Harmful {
                     let detail =
                         format!("it failed each time, while another message succeeded: {}", loss.failure);
                     self.harmful_topics.record_harmful(&entry.message, Instant::now());

@@ -13,11 +13,7 @@ use zwerm_wire::{Ack, PacketId, QoS, ReasonCode};
 use crate::connection::{QOS1_IDS, QOS2_IDS, describe, packet_id};
 use crate::limits::Limits;
 use crate::routes::Route;
-
-/// After this many refusals without a specific reason, later messages are sent to see whether they fare better.
-const REFUSALS_BEFORE_COMPARING: u8 = 3;
-/// Such a message is skipped when it is refused while a later one is accepted, and that has happened this often before.
-const OVERTAKINGS_BEFORE_SKIPPING: u8 = 2;
+use crate::suspicion::{Accepted, Refusals, Suspicion, Verdict};
 
 /// Why a message is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,13 +32,9 @@ pub(crate) struct Entry<'a> {
     pub(crate) message: Arc<Message>,
     pub(crate) route: &'a Route,
     pub(crate) taken_at: Instant,
-    /// How many connections were lost while it was unacknowledged.
-    pub(crate) losses: u8,
-    /// How many steps of the test for a harmful message it has failed. See the module `outbox`.
-    pub(crate) strikes: u8,
     pub(crate) purpose: Purpose,
-    refusals: u8,
-    overtakings: u8,
+    pub(crate) suspicion: Suspicion,
+    refusals: Refusals,
 }
 
 impl<'a> Entry<'a> {
@@ -51,11 +43,9 @@ impl<'a> Entry<'a> {
             message,
             route,
             taken_at,
-            losses: 0,
-            strikes: 0,
             purpose: Purpose::Delivery,
-            refusals: 0,
-            overtakings: 0,
+            suspicion: Suspicion::Clear,
+            refusals: Refusals::default(),
         }
     }
 
@@ -130,7 +120,8 @@ impl<'a> Window<'a> {
     }
 
     pub(crate) fn is_halted(&self) -> bool {
-        self.is_halted && !self.sent.is_empty()
+        debug_assert!(!self.is_halted || !self.is_empty(), "only a message in the window can halt it");
+        self.is_halted
     }
 
     /// Identifies the oldest message without an answer, if there is one.
@@ -184,7 +175,6 @@ impl<'a> Window<'a> {
         } else {
             self.next_qos1 = (self.next_qos1 + 1) % (QOS1_IDS.end() - QOS1_IDS.start());
         }
-        self.is_halted = self.is_halted();
         self.open += 1;
         self.open_bytes += size;
         self.sent.push_back(Sent { entry, id, size, state: State::Published });
@@ -225,10 +215,8 @@ impl<'a> Window<'a> {
             }
         }
         if let State::Refused(reason) = to {
-            sent.entry.refusals = sent.entry.refusals.saturating_add(1);
-            let is_persistent =
-                sent.entry.refusals >= REFUSALS_BEFORE_COMPARING && reason != ReasonCode::QuotaExceeded;
-            self.is_halted |= !(is_persistent || is_invalid(reason) || reason == ReasonCode::NotAuthorized);
+            sent.entry.refusals = sent.entry.refusals.after_refusal();
+            self.is_halted |= sent.entry.refusals.judge(reason, || Accepted::Nothing) == Verdict::Resend;
         }
         true
     }
@@ -240,10 +228,12 @@ impl<'a> Window<'a> {
             State::Published | State::Released => return None,
             State::Accepted => Ok(()),
             State::Refused(reason) => {
-                if !(front.entry.purpose != Purpose::Delivery
-                    || is_invalid(reason)
-                    || self.is_at_fault(reason))
-                {
+                let verdict = match front.entry.purpose {
+                    Purpose::Delivery => front.entry.refusals.judge(reason, || self.accepted_after(front)),
+                    Purpose::Probe | Purpose::Copy => Verdict::Reject,
+                };
+                if verdict != Verdict::Reject {
+                    self.is_halted |= verdict == Verdict::Resend;
                     return None;
                 }
                 let label = match reason {
@@ -255,23 +245,17 @@ impl<'a> Window<'a> {
             }
         };
         self.first_open = self.first_open.saturating_sub(1);
+        self.is_halted &= self.sent.len() > 1;
         self.sent.pop_front().map(|sent| (sent.entry, result))
     }
 
-    /// Returns whether the oldest message itself is the cause of its refusal. Only a later message that was accepted shows
-    /// that, because a broker with an outage or with wrong permissions refuses all of them.
-    fn is_at_fault(&mut self, reason: ReasonCode) -> bool {
-        let Some(front) = self.front() else { return false };
+    fn accepted_after(&self, oldest: &Sent) -> Accepted {
         let mut accepted = self.sent.iter().filter(|sent| sent.state == State::Accepted).peekable();
         if accepted.peek().is_none() {
-            return false;
+            return Accepted::Nothing;
         }
-        let is_topic_denied = reason == ReasonCode::NotAuthorized
-            && accepted.all(|sent| sent.entry.message.topic != front.message.topic);
-        let is_repeated =
-            reason != ReasonCode::QuotaExceeded && front.overtakings >= OVERTAKINGS_BEFORE_SKIPPING;
-        self.is_halted |= !(is_topic_denied || is_repeated);
-        is_topic_denied || is_repeated
+        let has_same_topic = accepted.any(|sent| sent.entry.message.topic == oldest.entry.message.topic);
+        if has_same_topic { Accepted::SameTopic } else { Accepted::OnlyOtherTopics }
     }
 
     /// Empties the window, and returns the messages to send again, each with whether it lacked an answer.
@@ -280,22 +264,14 @@ impl<'a> Window<'a> {
         *self = Self { next_qos1: self.next_qos1, progress: self.progress + 1, ..Self::default() };
         let last_accepted = sent.iter().rposition(|sent| sent.state == State::Accepted);
         let unsent = |(index, mut sent): (usize, Sent<'a>)| {
-            let is_refused =
-                matches!(sent.state, State::Refused(reason) if reason != ReasonCode::QuotaExceeded);
-            if is_refused && Some(index) < last_accepted {
-                sent.entry.overtakings = sent.entry.overtakings.saturating_add(1);
+            if let State::Refused(reason) = sent.state
+                && Some(index) < last_accepted
+            {
+                sent.entry.refusals = sent.entry.refusals.after_overtaking(reason);
             }
             let is_open = sent.is_open();
             (sent.entry, is_open)
         };
         sent.into_iter().enumerate().map(unsent).collect()
     }
-}
-
-/// Returns whether a reason says that the message itself is unacceptable.
-fn is_invalid(reason: ReasonCode) -> bool {
-    matches!(
-        reason,
-        ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid | ReasonCode::PacketTooLarge
-    )
 }

@@ -8,22 +8,24 @@ const MAX_DELAY: Duration = Duration::from_secs(60);
 const MAX_REQUESTED_DELAY: Duration = Duration::from_secs(3_600);
 
 /// Exponential backoff from 1 s to 60 s, with jitter.
-#[derive(Debug, Default)]
-pub struct Backoff {
-    failures: u32,
+#[derive(Debug)]
+pub struct Backoff(zwerm_runtime::Backoff);
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self(zwerm_runtime::Backoff::new(FIRST_DELAY, MAX_DELAY))
+    }
 }
 
 impl Backoff {
     /// Returns how long to wait after another failure. `requested` is the delay that the remote system asked for.
     pub fn next_delay(&mut self, requested: Option<Duration>) -> Duration {
-        let ceiling = FIRST_DELAY.saturating_mul(2_u32.saturating_pow(self.failures)).min(MAX_DELAY);
-        self.failures = self.failures.saturating_add(1);
-        let delay = ceiling.mul_f64(rand::random_range(0.75..=1.0));
+        let delay = self.0.next_delay().mul_f64(rand::random_range(0.75..=1.0));
         delay.max(requested.unwrap_or_default().min(MAX_REQUESTED_DELAY))
     }
 
     /// Starts again from the first delay.
     pub fn reset(&mut self) {
-        self.failures = 0;
+        self.0.reset();
     }
 }

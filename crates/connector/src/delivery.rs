@@ -9,10 +9,11 @@
 //! rejects all of them, dry runs find the first later message that is worth a probe.
 //!
 //! If an outage ends just before a probe, the probe overtakes the suspects. It is then sent again after them, so that the
-//! newest message still arrives last. Start at [`deliver`].
+//! newest message still arrives last. Start at [`deliver`]. The states are in [`Suspicion`].
 
 mod backlog;
 mod destination;
+mod suspicion;
 
 use std::convert::Infallible;
 use std::ops::Range;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use self::backlog::Backlog;
 use self::destination::Destination;
+use self::suspicion::{Evidence, Suspicion};
 use crate::failure::{Failure, Rejection};
 use crate::link::{Event, Link, Reporter};
 use crate::sink::{Rejections, SendError, Sifting, Sink};
@@ -51,10 +53,8 @@ pub async fn deliver<S: Sink>(sink: S, link: Link) -> Failure {
         reporter,
         failures: 0,
         rejected_in_a_row: 0,
-        suspects: 0,
+        suspicion: Suspicion::Clear,
         retried_suspect: 0,
-        confirmed: 0,
-        is_probe_stored: false,
         expects_rejections: false,
     };
     let Err(failure) = delivery.run().await;
@@ -73,14 +73,9 @@ struct Delivery<S: Sink> {
     failures: u32,
     /// The final rejections since a message was last stored.
     rejected_in_a_row: usize,
-    /// How many of the oldest messages were each rejected alone.
-    suspects: usize,
+    suspicion: Suspicion,
     /// The index of the suspect that last served as a probe.
     retried_suspect: usize,
-    /// For how many of the oldest messages the next rejection is final.
-    confirmed: usize,
-    /// Whether the message after the confirmed ones was stored as a probe, and need not be sent again.
-    is_probe_stored: bool,
     /// Whether the last batch was sifted and had a bad message, so that the next probably has one too.
     expects_rejections: bool,
 }
@@ -90,11 +85,16 @@ impl<S: Sink> Delivery<S> {
         self.destination.connect().await?;
         self.destination.report_recovery().await?;
         loop {
-            let max =
-                if self.confirmed > 0 { self.confirmed.min(self.max_suspects()) } else { self.max_batch };
+            let confirmed = self.suspicion.confirmed();
+            let max = if confirmed > 0 { confirmed.min(self.max_suspects()) } else { self.max_batch };
             let count = self.backlog.next_batch(&mut self.destination.sink, 0, max).await?;
             self.send_oldest(count).await?;
         }
+    }
+
+    fn record(&mut self, evidence: Evidence) {
+        self.suspicion = self.suspicion.after(evidence);
+        debug_assert!(self.suspicion.suspects() <= self.backlog.len(), "every suspect is in the backlog");
     }
 
     /// Returns how many suspects can be judged in one request.
@@ -107,7 +107,7 @@ impl<S: Sink> Delivery<S> {
         loop {
             let started = Instant::now();
             let outcome = self.send(count).await;
-            let is_final = self.confirmed > 0 || self.reporter.stops_on_rejection();
+            let is_final = self.suspicion.confirmed() > 0 || self.reporter.stops_on_rejection();
             let failure = match outcome {
                 Ok(rejections) => {
                     if count >= self.max_batch && self.may_grow(started.elapsed()) {
@@ -171,7 +171,7 @@ impl<S: Sink> Delivery<S> {
     /// Finishes a batch up to its last stored message. Nothing shows yet that those behind it are at fault.
     async fn finish_batch(&mut self, count: usize, mut rejections: Rejections) -> Result<(), Failure> {
         self.expects_rejections = !rejections.is_empty();
-        if rejections.len() == count && count <= self.confirmed {
+        if rejections.len() == count && count <= self.suspicion.confirmed() {
             for (_, rejection) in rejections {
                 self.finish_rejected(rejection).await?;
             }
@@ -182,7 +182,8 @@ impl<S: Sink> Delivery<S> {
             end -= 1;
         }
         if end == 0 {
-            (self.suspects, self.max_batch) = (self.suspects.max(count), 1);
+            self.record(Evidence::Rejected(count));
+            self.max_batch = 1;
             return Ok(());
         }
         let mut next = 0;
@@ -203,8 +204,8 @@ impl<S: Sink> Delivery<S> {
     }
 
     async fn finish_stored(&mut self, count: usize) -> Result<(), Failure> {
-        (self.failures, self.rejected_in_a_row, self.suspects, self.confirmed) = (0, 0, 0, 0);
-        self.is_probe_stored = false;
+        (self.failures, self.rejected_in_a_row) = (0, 0);
+        self.record(Evidence::OldestStored);
         self.destination.report_recovery().await?;
         self.backlog.finish_delivered(count).await
     }
@@ -212,21 +213,21 @@ impl<S: Sink> Delivery<S> {
     async fn finish_rejected(&mut self, rejection: Rejection) -> Result<(), Failure> {
         self.failures = 0;
         self.rejected_in_a_row += 1;
-        self.suspects = self.suspects.saturating_sub(1);
-        self.confirmed = self.confirmed.saturating_sub(1);
+        let is_next_stored = self.suspicion == Suspicion::Overtaken(1);
+        self.record(Evidence::OldestRejected);
         self.destination.report_recovery().await?;
         self.backlog.finish_rejected(rejection).await?;
-        if self.confirmed == 0 && self.is_probe_stored { self.finish_stored(1).await } else { Ok(()) }
+        if is_next_stored { self.finish_stored(1).await } else { Ok(()) }
     }
 
     /// Runs one round of probes after the oldest message was rejected alone.
     async fn investigate(&mut self, rejection: &Rejection, blames_contents: bool) -> Result<(), Failure> {
-        match self.probe(self.suspects.clamp(MASS_REJECTION, MAX_PROBES)).await? {
+        match self.probe(self.suspicion.suspects().clamp(MASS_REJECTION, MAX_PROBES)).await? {
             Probed::Stored => return Ok(()),
             Probed::Failed(failure) => return self.destination.reconnect_after(failure).await,
             Probed::Nothing => {}
         }
-        if self.rejected_in_a_row + self.suspects >= MASS_REJECTION {
+        if self.rejected_in_a_row + self.suspicion.suspects() >= MASS_REJECTION {
             let problem = format!(
                 "{MASS_REJECTION} or more messages in a row were all rejected ({rejection}); they stay queued until the \
                  destination accepts one"
@@ -240,8 +241,7 @@ impl<S: Sink> Delivery<S> {
         {
             // The new message is the next probe.
         } else if blames_contents {
-            // Nothing contradicts the destination's verdict on these few messages.
-            self.confirmed = 1;
+            self.record(Evidence::Uncontested);
         } else {
             let problem = format!(
                 "{rejection}; the message stays queued until the destination accepts it or a later one"
@@ -253,7 +253,7 @@ impl<S: Sink> Delivery<S> {
 
     /// Retries the oldest message after it has caused an internal error alone, in the end with one probe per attempt.
     async fn investigate_internal_error(&mut self, failure: Failure) -> Result<(), Failure> {
-        if self.confirmed > 0 {
+        if self.suspicion.confirmed() > 0 {
             return self.finish_rejected(Rejection::new("internal_error", failure.message)).await;
         }
         self.max_batch = 1;
@@ -267,26 +267,26 @@ impl<S: Sink> Delivery<S> {
     /// Makes up to `max` requests with the messages that follow the suspects, and confirms the suspects if one is stored.
     async fn probe(&mut self, max: usize) -> Result<Probed, Failure> {
         self.max_batch = 1;
-        self.suspects = self.suspects.max(1);
+        self.record(Evidence::Rejected(1));
         for _ in 0..max {
             let sink = &mut self.destination.sink;
-            if self.suspects == self.backlog.len() && !self.backlog.extend(sink, Some(Instant::now())).await?
-            {
+            let suspects = self.suspicion.suspects();
+            if suspects == self.backlog.len() && !self.backlog.extend(sink, Some(Instant::now())).await? {
                 return match self.probe_with_sample().await? {
-                    Probed::Nothing if self.suspects > 1 => Ok(self.probe_with_suspect().await),
+                    Probed::Nothing if suspects > 1 => Ok(self.probe_with_suspect().await),
                     probed => Ok(probed),
                 };
             }
             match self.count_rejected().await? {
                 Ok(0) => {}
                 Ok(count) => {
-                    self.suspects += count;
+                    self.record(Evidence::Rejected(suspects + count));
                     continue;
                 }
                 Err(failure) => return Ok(Probed::Failed(failure)),
             }
-            match self.probe_with(self.suspects).await {
-                Probed::Nothing => self.suspects += 1,
+            match self.probe_with(suspects).await {
+                Probed::Nothing => self.record(Evidence::Rejected(suspects + 1)),
                 probed => return Ok(probed),
             }
         }
@@ -298,14 +298,14 @@ impl<S: Sink> Delivery<S> {
         self.destination.sink.forget_progress(&probe[0]);
         let probed = Probed::from(self.destination.sink.send(probe).await);
         if probed == Probed::Stored {
-            (self.suspects, self.confirmed, self.is_probe_stored) = (index, index, true);
+            self.record(Evidence::ProbeStored(index));
         }
         probed
     }
 
     /// Returns how many messages in a row a dry run rejects after the suspects. The inner error is the destination's.
     async fn count_rejected(&mut self) -> Result<Result<usize, Failure>, Failure> {
-        let (start, max) = (self.suspects, self.max_suspects());
+        let (start, max) = (self.suspicion.suspects(), self.max_suspects());
         let sink = &mut self.destination.sink;
         let count = self.backlog.next_batch(sink, start, max).await?;
         if count < 2 {
@@ -328,7 +328,7 @@ impl<S: Sink> Delivery<S> {
 
     /// Probes with each of the later suspects in turn, because an outage may have ended while the oldest is really bad.
     async fn probe_with_suspect(&mut self) -> Probed {
-        self.retried_suspect = 1 + self.retried_suspect % (self.suspects - 1);
+        self.retried_suspect = 1 + self.retried_suspect % (self.suspicion.suspects() - 1);
         self.probe_with(self.retried_suspect).await
     }
 
@@ -342,7 +342,7 @@ impl<S: Sink> Delivery<S> {
         };
         let probed = Probed::from(sink.send(&[item]).await);
         if probed == Probed::Stored {
-            self.confirmed = self.suspects;
+            self.record(Evidence::SampleStored);
         }
         Ok(probed)
     }
