@@ -3,8 +3,8 @@
 //! | version | released | change |
 //! |---|---|---|
 //! | 1 | 0.1.0 | initial format: Raft votes, logs and snapshots |
-//! | 2 | after 0.1.0 | votes and logs are in separate files ([`Journal`](crate::Journal)) |
-//! | 3 | after 0.1.0 | queued messages are in separate files too |
+//! | 2 | never | votes and logs are in separate files ([`Journal`](crate::Journal)) |
+//! | 3 | 0.2.0 | queued messages are in separate files too |
 //!
 //! Each record also has its own version (see `record` in `zwerm-raft`). The format version changes when an older
 //! release would misread or damage the data.

@@ -1,7 +1,7 @@
 //! [`SledEngine`]: sled 0.34, with the four rules that keep it durable and small.
 //!
 //! 1. **Call `fdatasync` directly.** sled's `flush` waits only for `sync_file_range`, which neither commits the file's
-//!    extents nor flushes the disk's write cache. In simulated power losses it lost acknowledged data in 21 of 30 runs.
+//!    extents nor flushes the disk's write cache.
 //!    [`SledEngine::sync`](Engine::sync) flushes and then calls `fdatasync` on a separate handle to sled's data file.
 //!    The directory entries are synced once, when the database is opened.
 //! 2. **Use 8 MiB segments and values of at most 64 KiB.** sled moves a page larger than a quarter of a segment to a
@@ -9,16 +9,10 @@
 //!    MiB. The segment size is fixed when the database is created, and sled keeps five segments in memory.
 //! 3. **Use no compression, a bounded page cache, and `LowSpace` mode.**
 //! 4. **Run sled's background thread often** ([`FLUSH_INTERVAL_MS`]). Nothing else compacts segments fast enough. Without
-//!    it a database stays near its peak size: after a million messages were stored and deleted, 1.1 GB remained,
-//!    compared with 80 MB. sled overwrites a compacted segment once the segment with its moved pages and one more are
-//!    full. A sync must happen in between, or a power loss can destroy both copies. The thread syncs after each round
-//!    of compaction, and a round lasts at most half the interval, so the interval is short. For the same reason, a
-//!    commit syncs once a few MiB are unsynced ([`MAX_UNSYNCED_BYTES`]).
-//!
-//! The tests here check that a sync calls `fdatasync` on the right file, that a failure is reported and is permanent,
-//! and that `kill -9` loses no synced data. They do not prove that the *disk* keeps that data, which requires a
-//! simulated power loss below the file system and root privileges. In a separate experiment of that kind, these rules
-//! lost no data in 40 runs.
+//!    it a database stays near its peak size. sled overwrites a compacted segment once the segment with its moved pages
+//!    and one more are full. A sync must happen in between, or a power loss can destroy both copies. The thread syncs
+//!    after each round of compaction, and a round lasts at most half the interval, so the interval is short. For the
+//!    same reason, a commit syncs once a few MiB are unsynced ([`MAX_UNSYNCED_BYTES`]).
 
 use std::fs::File;
 use std::io;
@@ -36,7 +30,7 @@ use crate::{Batch, Engine, StoreError, SyncMode};
 
 /// Segment size in bytes of new databases; cannot change for an existing one.
 const SEGMENT_BYTES: usize = 8 << 20;
-/// The segment size of databases that older releases created.
+/// The segment size of databases from before 0.1.0. Every release opens them, and only a full copy could change it.
 const LEGACY_SEGMENT_BYTES: usize = 16 << 20;
 
 /// Interval of sled's background thread in milliseconds; see the fourth rule.

@@ -11,8 +11,11 @@
 //!
 //! A power loss can truncate each store by a different amount. Separation is therefore used only for key spaces in
 //! which any version of a value is acceptable: messages (`message_log`), and snapshot chunks, which nothing refers to
-//! before a sync. Earlier releases stored values below 512 bytes in the database, so reads and deletions cover it too.
-//! Start at [`SplitEngine::commit`](Engine::commit).
+//! before a sync. Start at [`SplitEngine::commit`](Engine::commit).
+//!
+//! Reads and deletions also cover the database, where format 1 stores all such values, and 0.2.0 and 0.3.0 stored those below
+//! 512 bytes. They cannot be migrated at startup: sled rarely returns space, so a node would need room for a second copy of
+//! its queues, and one without it must still start.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,31 +1,25 @@
-//! [`Stores`]: the state store and the log store of a node, and the migration of a log that an older release kept in
-//! the database.
+//! [`Stores`]: the state store and the log store of a node.
 //!
 //! A power loss can truncate the two stores by different amounts. That is safe because a snapshot is synced before the
 //! log entries that it covers are purged, and reapplying the log rewrites any lost state. Start at [`Stores::open`].
 
+mod migration;
+
 use std::sync::Arc;
-use std::time::Instant;
 
-use zwerm_sabotage::inject_bug;
-
-use crate::format::{self, SEPARATE_LOG, SEPARATE_QUEUES};
-use crate::journal::holds_data;
-use crate::keyspace::{Format, KeySpace, LogMark, RaftSnapshot, RaftVote, key_after};
+pub(crate) use self::migration::reject_orphaned_journals;
+use crate::format::{self, SEPARATE_LOG};
+use crate::keyspace::{KeySpace, LogMark};
 use crate::split_engine::SplitEngine;
 use crate::sync_counter::SyncCounter;
 use crate::watermark::{Store, Watermark};
-use crate::{Batch, Engine, Journal, JournalConfig, SegmentDisk, StoreError, WatermarkFile};
+use crate::{Engine, Journal, JournalConfig, SegmentDisk, StoreError, WatermarkFile};
 
 /// The minimum size in bytes of values that are deduplicated.
 const MIN_DEDUP_BYTES: usize = 4 << 10;
 /// The number of spare log files, which matches what one snapshot frees. Under steady load no log file then grows,
 /// which would double the time of its syncs.
 const SPARE_LOG_FILES: usize = 4;
-/// The number of key-value pairs migrated per batch.
-const MIGRATION_BATCH: usize = 64;
-/// The approximate bytes processed between syncs. An engine must not accumulate gigabytes of unsynced changes.
-const MAX_UNSYNCED_BYTES: usize = 8 << 20;
 
 /// The files that a node keeps in addition to the database.
 #[derive(Clone)]
@@ -96,42 +90,14 @@ impl Stores {
         // A killed process may have left a snapshot record unsynced, and this process will delete journal data based on
         // that record.
         state.sync()?;
-        if format < SEPARATE_LOG {
-            // With a log in the database, the journals can only be a copy of it that was interrupted.
-            let (from, end) = log_keys();
-            if state.keys(&from, &end, 1)?.is_empty() {
-                reject_orphaned_journals(&files)?;
-            }
-            if !may_migrate {
-                return Ok(Self::single(state));
-            }
-            let create = |disk| Journal::create(Arc::clone(disk), config).map(drop);
-            let moved = migrate_log(state.as_ref(), Arc::clone(&files.log), config);
-            if let Err(error) =
-                moved.and_then(|()| create(&files.chunks)).and_then(|()| create(&files.queues))
-            {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "failed to migrate the Raft log out of the database; the migration needs free space equal to the \
-                     size of the log, and is retried at the next start"
-                );
-                for disk in [files.log, files.chunks, files.queues] {
-                    remove_files(disk.as_ref())?;
-                }
-                return Ok(Self::single(state));
-            }
-            bind_journals(state.as_ref(), config.mark)?;
-        }
         let config = JournalConfig { mark: mark.unwrap_or(config.mark), ..config };
+        if !migration::run(state.as_ref(), format, &files, config, may_migrate)? {
+            return Ok(Self::single(state));
+        }
         watermark.as_ref().map_or(Ok(()), |watermark| watermark.begin(config.mark))?;
         let log_config = JournalConfig { spare_files: SPARE_LOG_FILES, ..config };
         let log = Arc::new(Journal::open_checked(files.log, log_config, slot(Store::Log))?);
-        delete_migrated(state.as_ref())?;
-        if format == SEPARATE_LOG {
-            reject_orphaned(files.queues.as_ref())?;
-            Journal::create(Arc::clone(&files.queues), config)?;
-            bind_journals(state.as_ref(), config.mark)?;
-        }
+        migration::delete_migrated(state.as_ref())?;
         let config = JournalConfig { is_rarely_synced: true, spare_files: 0, ..config };
         let chunks = Journal::open_checked(files.chunks, config, slot(Store::Snapshots))?;
         let queues = Journal::open_checked(files.queues, config, slot(Store::Queues))?;
@@ -149,32 +115,6 @@ impl Stores {
     }
 }
 
-/// Fails if any journal holds data. For a database that seems new: creating its journals would delete what may be the last
-/// copy.
-pub(crate) fn reject_orphaned_journals(files: &Files) -> Result<(), StoreError> {
-    [&files.log, &files.chunks, &files.queues].into_iter().try_for_each(|disk| reject_orphaned(disk.as_ref()))
-}
-
-fn reject_orphaned(disk: &dyn SegmentDisk) -> Result<(), StoreError> {
-    inject_bug!(KeepOrphanedJournals, return Ok(()));
-    if holds_data(disk)? {
-        let path = disk.path();
-        return Err(StoreError::Damaged(format!(
-            "the file db/db is missing or empty, but {path} holds data"
-        )));
-    }
-    Ok(())
-}
-
-/// Durably binds the journals with this mark to the database, and sets the new format version.
-fn bind_journals(state: &dyn Engine, mark: u64) -> Result<(), StoreError> {
-    let mut batch = Batch::new();
-    batch.put(LogMark::key(()), mark.to_be_bytes().to_vec());
-    batch.put(Format::key(()), SEPARATE_QUEUES.to_be_bytes().to_vec());
-    state.commit(batch)?;
-    state.sync()
-}
-
 fn read_mark(state: &dyn Engine) -> Result<u64, StoreError> {
     let mark = state.get(&LogMark::key(()))?;
     let mark = mark.and_then(|mark| Some(u64::from_be_bytes(mark.as_ref().try_into().ok()?)));
@@ -183,77 +123,16 @@ fn read_mark(state: &dyn Engine) -> Result<u64, StoreError> {
     })
 }
 
-/// Returns the key range of the log in a database: votes, log IDs and entries.
-fn log_keys() -> (Vec<u8>, Vec<u8>) {
-    (vec![RaftVote::PREFIX], vec![RaftSnapshot::PREFIX])
-}
-
-/// Copies the log to a journal and syncs it. The copy is not authoritative until `bind_journals` is called.
-fn migrate_log(
-    state: &dyn Engine,
-    disk: Arc<dyn SegmentDisk>,
-    config: JournalConfig,
-) -> Result<(), StoreError> {
-    let (mut from, end) = log_keys();
-    let started_at = Instant::now();
-    let log = Journal::create(disk, config)?;
-    let mut bytes = 0;
-    loop {
-        let page = state.scan(&from, &end, MIGRATION_BATCH, false)?;
-        let Some((last, _)) = page.last() else { break };
-        if bytes == 0 {
-            tracing::info!(
-                "migrating the Raft log from the database to separate files; this happens once and takes about one \
-                 second per 50 MB"
-            );
-        }
-        from = key_after(last);
-        let mut batch = Batch::new();
-        page.into_iter().for_each(|(key, value)| batch.put(key, value));
-        bytes += batch.bytes();
-        log.commit(batch)?;
-    }
-    log.sync()?;
-    if bytes > 0 {
-        tracing::info!(bytes, seconds = started_at.elapsed().as_secs_f32(), "Raft log migration finished");
-    }
-    Ok(())
-}
-
-fn remove_files(disk: &dyn SegmentDisk) -> Result<(), StoreError> {
-    let remove = || disk.files()?.iter().try_for_each(|file| disk.remove(file.name()));
-    remove().map_err(StoreError::io("delete a copy of the log"))
-}
-
-/// Deletes the migrated log from the database. If this is interrupted, the next start finishes it.
-fn delete_migrated(state: &dyn Engine) -> Result<(), StoreError> {
-    let (mut from, end) = log_keys();
-    let mut unsynced = 0;
-    loop {
-        let page = state.scan(&from, &end, MIGRATION_BATCH, false)?;
-        let Some((last, _)) = page.last() else { break };
-        from = key_after(last);
-        unsynced += page.iter().map(|(_, value)| value.len()).sum::<usize>();
-        let mut batch = Batch::new();
-        page.into_iter().for_each(|(key, _)| batch.delete(key));
-        state.commit(batch)?;
-        if unsynced >= MAX_UNSYNCED_BYTES {
-            unsynced = 0;
-            state.sync()?;
-        }
-    }
-    if unsynced > 0 { state.sync() } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
 
     use bytes::Bytes;
 
+    use super::migration::log_keys;
     use super::*;
-    use crate::keyspace::{LogKey, RaftLog};
-    use crate::{CrashPoint, MemoryDisk, MemoryEngine, MessageLog, SyncMode};
+    use crate::keyspace::{Format, LogKey, RaftLog, RaftSnapshot, RaftVote};
+    use crate::{Batch, CrashPoint, MemoryDisk, MemoryEngine, MessageLog, SyncMode};
 
     fn open(state: &Arc<MemoryEngine>, disk: &Disks, may_migrate: bool) -> Result<Stores, StoreError> {
         let config = JournalConfig { segment_bytes: 10_000, ..JournalConfig::new(0x5eed, SyncMode::Fsync) };
@@ -427,6 +306,35 @@ mod tests {
                 assert_eq!(log_of(state.as_ref()), []);
                 if done {
                     assert!(point > 30, "only {point} calls");
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn migration_of_format_2_survives_a_crash_at_any_point() {
+        for (surviving, is_written) in [(0, false), (0, true), (usize::MAX, false), (usize::MAX, true)] {
+            for point in 0.. {
+                let fuse = CrashPoint::default();
+                let files = || Arc::new(MemoryDisk::with_crash_point(&fuse));
+                let (state, log) = old(MemoryEngine::with_crash_point(&fuse));
+                let mut disk = (files(), files(), files());
+                drop(open(&state, &disk, true).unwrap());
+                let mut batch = Batch::new();
+                batch.put(Format::key(()), SEPARATE_LOG.to_be_bytes().to_vec());
+                state.commit(batch).unwrap();
+                state.sync().unwrap();
+                disk.2 = files();
+                fuse.crash_after(point);
+                let done = open(&state, &disk, true).is_ok();
+                fuse.reset();
+                state.crash_keeping(surviving);
+                [&disk.0, &disk.1, &disk.2].into_iter().for_each(|files| files.crash(|| is_written));
+                assert_eq!(log_of(open(&state, &disk, true).unwrap().log.as_ref()), log, "crash at {point}");
+                assert_eq!(format::check(state.as_ref()).unwrap(), format::CURRENT);
+                if done {
+                    assert!(point > 5, "only {point} calls");
                     break;
                 }
             }
