@@ -2,6 +2,8 @@
 //!
 //! Start at [`unknown_key`].
 
+use strsim::osa_distance;
+
 /// The words by which the key of a secret is recognized.
 const SECRET_WORDS: [&str; 9] =
     ["password", "passwd", "pass", "token", "secret", "credentials", "key", "apikey", "authorization"];
@@ -38,27 +40,10 @@ pub(crate) fn unknown_key(key: &str, known: &[&str]) -> String {
 
 /// Returns the word in `known` of which `word` is most likely a misspelling.
 pub(crate) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    known.iter().copied().filter(|known| is_near(word, known)).min_by_key(|known| distance(word, known))
+    known.iter().copied().filter(|known| is_near(word, known)).min_by_key(|known| osa_distance(word, known))
 }
 
 fn is_near(word: &str, known: &str) -> bool {
     let allowed = (known.len() / 4).clamp(1, 3);
-    word.len().abs_diff(known.len()) <= allowed && distance(word, known) <= allowed
-}
-
-/// Counts the insertions, deletions, replacements and swaps of neighbors that turn one word into the other.
-fn distance(left: &str, right: &str) -> usize {
-    let left = left.as_bytes();
-    let right = right.as_bytes();
-    let mut rows = vec![(0..=right.len()).collect::<Vec<_>>()];
-    for (i, a) in left.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in right.iter().enumerate() {
-            let edited = (rows[i][j] + usize::from(a != b)).min(rows[i][j + 1] + 1).min(row[j] + 1);
-            let is_swap = i > 0 && j > 0 && *a == right[j - 1] && left[i - 1] == *b;
-            row.push(if is_swap { edited.min(rows[i - 1][j - 1] + 1) } else { edited });
-        }
-        rows.push(row);
-    }
-    rows[left.len()][right.len()]
+    word.len().abs_diff(known.len()) <= allowed && osa_distance(word, known) <= allowed
 }
