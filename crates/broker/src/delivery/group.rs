@@ -51,6 +51,9 @@ pub(super) struct Candidate {
     reliable: Option<Location>,
     /// As published by its node. For local members the mailbox is asked instead.
     is_busy: bool,
+    /// Whether its shard counts it as connected, although no node has its connection. That lasts until the shard learns of
+    /// the release, or of the node's failure. After a failure, what it was given meanwhile may count as sent (P2).
+    is_absent: bool,
 }
 
 impl Candidate {
@@ -68,7 +71,15 @@ impl Candidate {
         };
         let id = affinity(location_id, u64::from(number));
         let reliable = location.filter(|_| !interest.only_qos0);
-        Self { id, is_listed: false, live, queues_qos0: interest.queues_qos0, reliable, is_busy: false }
+        Self {
+            id,
+            is_listed: false,
+            live,
+            queues_qos0: interest.queues_qos0,
+            reliable,
+            is_busy: false,
+            is_absent: false,
+        }
     }
 }
 
@@ -129,14 +140,15 @@ impl Group {
             Some(Location::Local(index)) => {
                 self.local.get(index).is_some_and(|copy| !copy.subscriber.mailbox.is_saturated())
             }
-            _ => !candidate.is_busy && !self.is_suspended(candidate),
+            _ => !candidate.is_busy && !self.is_unserved(candidate),
         }
     }
 
-    /// Whether a member is connected to another node that is suspended, and so gets nothing until that node resumes.
-    pub(super) fn is_suspended(&self, candidate: &Candidate) -> bool {
+    /// Whether a member gets nothing for now, because its connection is gone or on another node that is suspended.
+    pub(super) fn is_unserved(&self, candidate: &Candidate) -> bool {
         let node = candidate.live.and_then(Location::node);
-        node.zip(self.control.as_ref()).is_some_and(|(node, control)| control.is_suspended(node))
+        candidate.is_absent
+            || node.zip(self.control.as_ref()).is_some_and(|(node, control)| control.is_suspended(node))
     }
 }
 
@@ -171,6 +183,7 @@ impl Builder {
             queues_qos0,
             reliable,
             is_busy,
+            is_absent: false,
         });
     }
 
@@ -193,11 +206,38 @@ impl Builder {
 
     fn finish(mut self) -> (Box<[Candidate]>, Box<[Candidate]>) {
         let mut offline = Vec::new();
+        // A node that only counts its members may have any connection.
+        let is_absent = self.connected.iter().all(|member| member.is_listed);
         for (shard, (interest, listed)) in self.shards {
             let counted = |number| Candidate::counted(Destination::Shard(shard), number, interest);
-            self.connected.extend((listed..interest.online).map(counted));
+            let unlisted = (listed..interest.online).map(|number| Candidate { is_absent, ..counted(number) });
+            self.connected.extend(unlisted);
             offline.push(counted(0));
         }
         (self.connected.into(), offline.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shards 0 and 1 each count one connected member, and one node has a connection. Returns the shards with a ready member.
+    fn ready_shards(listed: &[ConnectedMember]) -> Vec<Location> {
+        let interest = Interest { members: 1, online: 1, ..Interest::default() };
+        let mut builder = Builder::new(&[0, 1].map(|shard| (Destination::Shard(shard), interest)));
+        builder.add_node(Destination::Node(7), Interest { only_qos0: true, ..interest }, listed);
+        let (connected, offline) = builder.finish();
+        let filter = TopicFilter::new("$share/workers/jobs").unwrap();
+        let group = Group { connected, offline, ..Group::new(filter, Vec::new(), None, &[]) };
+        let ready = group.connected.iter().filter(|member| group.is_ready(member));
+        ready.filter_map(|member| member.location(QoS::ExactlyOnce)).collect()
+    }
+
+    #[test]
+    fn a_member_whose_connection_no_node_has_is_not_ready() {
+        let shard = |number| Location::Remote(Destination::Shard(number));
+        assert_eq!(ready_shards(&[ConnectedMember { id: 1, shard: Some(1), is_busy: false }]), [shard(1)]);
+        assert_eq!(ready_shards(&[]), [shard(0), shard(1)], "the node does not say which member it has");
     }
 }

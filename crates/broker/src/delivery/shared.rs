@@ -117,14 +117,14 @@ impl Picker {
         })
     }
 
-    /// Chooses a member that can take the message now. If there is none, a busy member comes before one on a suspended node.
+    /// Chooses a member that can take the message now. If there is none, a busy member comes before one that no node serves.
     fn by_load<'a>(
         &mut self,
         eligible: &Eligible<'a, impl Fn(Location) -> bool>,
         message: &Message,
     ) -> Option<&'a Candidate> {
         let is_ready = |member: &Candidate| eligible.group.is_ready(member);
-        let is_served = |member: &Candidate| !eligible.group.is_suspended(member);
+        let is_served = |member: &Candidate| !eligible.group.is_unserved(member);
         if let Some(Origin { shard, sequence }) = message.origin() {
             // A new leader may publish it again, and only the same destination recognizes the duplicate. For a will that
             // matters more than load (P6). The destination of a QoS 2 message is recorded anyway.
