@@ -396,7 +396,7 @@ pub struct LimitsConfig {
     pub connect_rate: u32,
     /// The burst size for `connect_rate`.
     pub connect_burst: NonZeroU32,
-    /// Whether the node accepts more than `connect_rate` connections per second while it keeps up.
+    /// Whether `connect_rate` applies only while handshakes have to wait.
     pub adaptive_connect_rate: bool,
     /// The maximum number of concurrent TLS handshakes.
     pub max_tls_handshakes: usize,

@@ -26,7 +26,7 @@ pub struct Config {
     /// The accept rate per second and its burst, across all listeners, or `None` for no limit. Excess connections wait
     /// in the listen backlog.
     pub connect_rate: Option<(NonZeroU32, NonZeroU32)>,
-    /// Whether the accept rate rises above `connect_rate` while the node keeps up. Its burst is then only an upper bound.
+    /// Whether `connect_rate` applies only while `max_tls_handshakes` or `max_handshakes` is reached.
     pub adaptive_connect_rate: bool,
     /// The maximum number of connections across all listeners, each of which uses a file descriptor. Excess connections
     /// wait in the listen backlog.

@@ -131,7 +131,7 @@ pub struct Counters {
     pub connections_total: Counter,
     /// Connections closed immediately because a listener was at its connection limit.
     pub connections_refused_total: Counter,
-    /// The current accept rate limit in connections per second, or 0 if there is none.
+    /// The configured accept rate limit in connections per second, or 0 if there is none.
     pub connect_rate_limit: Counter,
     /// Times that accepting was throttled by the accept rate limit.
     pub accepts_paced_total: Counter,

@@ -21,7 +21,6 @@ use zwerm_transport::{
 use crate::FlappingDetector;
 use crate::connections::Connections;
 use crate::extension::Extension;
-use crate::limits::adaptation::adapt_rate;
 use crate::listeners::accept_gate::AcceptGate;
 use crate::listeners::handshake::Handshake;
 use crate::listeners::listener::{AcceptOptions, Listener};
@@ -102,6 +101,8 @@ impl Gateway {
         });
         let opened = opened.collect::<Result<Vec<_>, _>>()?;
         let counters = connections.counters();
+        let connect_rate = connections.0.config.connect_rate.map_or(0, |(rate, _)| rate.get());
+        counters.connect_rate_limit.set(connect_rate.into());
         let accept_gate = connections.accept_gate();
         let files = connections.0.files.clone();
         let memory_pressure = connections.memory_pressure();
@@ -120,7 +121,6 @@ impl Gateway {
             revocation,
             tasks,
         };
-        gateway.start_admission(&connections);
         for users in connections.0.config.user_files() {
             gateway.tasks.spawn_uncancelled(
                 "revocation of users",
@@ -163,14 +163,6 @@ impl Gateway {
             warnings.extend(own.map(|warning| format!("listener.{index}.{warning}")));
         }
         Ok(warnings)
-    }
-
-    /// Publishes the accept rate limit, and keeps adjusting it if it is adaptive.
-    fn start_admission<E>(&self, connections: &Connections<E>) {
-        let rate = connections.0.config.connect_rate.map_or(0, |(rate, _)| rate.get());
-        self.counters.connect_rate_limit.set(rate.into());
-        let adapting = adapt_rate(Arc::clone(&connections.0.admission), Arc::clone(&self.counters));
-        self.tasks.spawn("admission control", adapting);
     }
 
     /// Reloads the JWT key files when they change, and disconnects the clients of withdrawn keys.

@@ -112,7 +112,7 @@ async fn a_connection_storm_admits_every_client_and_spares_existing_ones() -> Re
     );
     ensure!(connected.len() == number);
     ensure!(paced > 0, "no accept was throttled: the storm was too small");
-    ensure!(counter("connect_rate_limit")? == 500, "a configured rate must not adapt");
+    ensure!(counter("connect_rate_limit")? == 500, "the metric must report the configured rate");
     let max = before + MEMORY_PER_CLIENT * number as u64 + MEMORY_BASE;
     ensure!(peak <= max, "the node uses {peak} B, but the limit is {max} B");
     let current = counter("sessions")?;

@@ -22,14 +22,14 @@ pub(super) const KEYS: &[Key<Config>] = &[
             "connect_burst",
             |c| &mut c.limits.connect_burst,
             "The burst size of `connect_rate`: the number of connections that are accepted at once after an idle \
-             period. With `adaptive_connect_rate`, this is the largest burst.",
+             period.",
         ),
     ),
     key(
         "adaptive_connect_rate",
         |c| &mut c.limits.adaptive_connect_rate,
-        "Whether the node raises the rate above `connect_rate` for as long as new connections do not delay the \
-         connected clients. The default changes to `false` if `connect_rate` or `connect_burst` is set.",
+        "Whether `connect_rate` applies only while `max_tls_handshakes` or `max_handshakes` is reached. \
+         The default changes to `false` if `connect_rate` or `connect_burst` is set.",
     ),
     within(
         1,

@@ -5,17 +5,14 @@
 //! that gets no permit is rejected after a random delay, because clients that are rejected at the same time would retry
 //! at the same time. Start at [`Admission::new`].
 
-use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bucket::TokenBucket;
 use super::descriptors::DescriptorBudget;
-use super::rate_controller::RateController;
 use crate::{Config, Counters};
 
 /// The admission state, shared by all listeners.
@@ -23,12 +20,9 @@ use crate::{Config, Counters};
 pub(crate) struct Admission {
     /// The accept rate limit, or `None` if there is none.
     pace: Option<Mutex<TokenBucket>>,
-    /// The controller with which the adaptation of the rate starts, or `None` if the rate is fixed or unlimited.
-    pub(super) initial_controller: Option<RateController>,
-    /// The number of connections accepted since the last call of [`take_accepted`](Self::take_accepted).
-    accepted: AtomicU32,
-    /// Notified when the rate limit delays an accept.
-    pub(super) throttled: Notify,
+    /// Whether the rate limit applies only while handshakes have to wait. Without any limit, a long storm would overflow the
+    /// wait queues, and clients would be rejected instead of delayed.
+    is_adaptive: bool,
     pub(crate) descriptors: DescriptorBudget,
     pub(crate) tls: WaitQueue,
     pub(crate) connects: WaitQueue,
@@ -40,18 +34,11 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new(config: &Config) -> Self {
         let now = Instant::now().into_std();
-        let adaptive = config.connect_rate.filter(|_| config.adaptive_connect_rate);
-        let initial_controller = adaptive.map(|(rate, burst)| RateController::new(rate, burst));
-        let pace = config.connect_rate.map(|(rate, burst)| {
-            let burst = initial_controller.as_ref().map_or(burst, RateController::burst);
-            Mutex::new(TokenBucket::new(rate, burst, now))
-        });
+        let pace = config.connect_rate.map(|(rate, burst)| Mutex::new(TokenBucket::new(rate, burst, now)));
         let line = |permits| WaitQueue::new(permits, config.max_waiting, config.busy_after);
         Self {
             pace,
-            initial_controller,
-            accepted: AtomicU32::new(0),
-            throttled: Notify::new(),
+            is_adaptive: config.adaptive_connect_rate,
             descriptors: DescriptorBudget::new(config.max_files),
             tls: line(config.max_tls_handshakes),
             connects: line(config.max_handshakes),
@@ -63,13 +50,12 @@ impl Admission {
     /// Waits until the rate limit allows another accept, which [`record_accept`](Self::record_accept) then records. Cancel safe.
     pub(crate) async fn pace(&self, counters: &Counters) {
         let Some(pace) = &self.pace else { return };
-        loop {
+        while !self.is_adaptive || self.has_queue() {
             let wait = pace.lock().wait(Instant::now().into_std());
             if wait.is_zero() {
                 return;
             }
             counters.accepts_paced_total.increment();
-            self.throttled.notify_one();
             sleep(wait).await;
         }
     }
@@ -78,29 +64,11 @@ impl Admission {
     pub(crate) fn record_accept(&self) {
         if let Some(pace) = &self.pace {
             pace.lock().take(1, Instant::now().into_std());
-            self.accepted.fetch_add(1, Ordering::Relaxed);
         }
-    }
-
-    /// Returns the number of connections accepted since the previous call.
-    pub(super) fn take_accepted(&self) -> u32 {
-        self.accepted.swap(0, Ordering::Relaxed)
-    }
-
-    /// Changes the rate limit, if there is one.
-    pub(super) fn set_rate(&self, rate: NonZeroU32, burst: NonZeroU32) {
-        if let Some(pace) = &self.pace {
-            pace.lock().set_rate(rate, burst, Instant::now().into_std());
-        }
-    }
-
-    /// Returns whether another accept would have to wait for the rate limit.
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.pace.as_ref().is_some_and(|pace| !pace.lock().wait(Instant::now().into_std()).is_zero())
     }
 
     /// Returns whether another TLS handshake or CONNECT would have to wait for a permit.
-    pub(super) fn has_queue(&self) -> bool {
+    fn has_queue(&self) -> bool {
         self.tls.is_saturated() || self.connects.is_saturated()
     }
 
@@ -155,6 +123,7 @@ impl WaitQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU32;
     use std::sync::Arc;
 
     use super::*;
@@ -192,6 +161,30 @@ mod tests {
         let took = started.elapsed();
         assert!((Duration::from_millis(1_990)..=Duration::from_millis(2_050)).contains(&took), "{took:?}");
         assert_eq!(counters.accepts_paced_total.get(), 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_adaptive_rate_applies_only_while_handshakes_have_to_wait() {
+        let admission = Admission::new(&Config {
+            connect_rate: Some((NonZeroU32::MIN, NonZeroU32::MIN)),
+            adaptive_connect_rate: true,
+            max_tls_handshakes: 1,
+            max_handshakes: 1,
+            ..Config::default()
+        });
+        let seconds_for_ten = async || {
+            let started = Instant::now();
+            for _ in 0..10 {
+                admission.pace(&Counters::default()).await;
+                admission.record_accept();
+            }
+            started.elapsed().as_secs()
+        };
+        for queue in [&admission.tls, &admission.connects] {
+            assert_eq!(seconds_for_ten().await, 0);
+            let _permit = queue.acquire().await.unwrap();
+            assert_eq!(seconds_for_ten().await, 10);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -28,14 +28,6 @@ impl TokenBucket {
         Self { rate, interval, fill_time, empty_at: now.checked_sub(fill_time).unwrap_or(now) }
     }
 
-    /// Changes the rate and the burst size. The bucket keeps its tokens, up to the new burst size.
-    pub(crate) fn set_rate(&mut self, rate: NonZeroU32, burst: NonZeroU32, now: Instant) {
-        let filled = now.saturating_duration_since(self.empty_at).min(self.fill_time);
-        let rescaled = filled.saturating_mul(self.rate.get()) / rate.get();
-        *self = Self::new(rate, burst, now);
-        self.empty_at = now.checked_sub(rescaled.min(self.fill_time)).unwrap_or(now);
-    }
-
     /// Takes up to `max` tokens, and returns how many were taken.
     pub fn take(&mut self, max: usize, now: Instant) -> usize {
         let filled = now.saturating_duration_since(self.empty_at);
@@ -93,18 +85,6 @@ mod tests {
         assert_eq!(bucket.wait(later), Duration::from_millis(50), "half a token is kept");
         bucket.refund();
         assert_eq!((bucket.take(2, later), bucket.wait(later)), (1, Duration::from_millis(50)));
-    }
-
-    #[test]
-    fn a_new_rate_keeps_the_tokens_up_to_the_new_burst() {
-        let start = Instant::now() + Duration::from_secs(100);
-        let number = |number| NonZeroU32::new(number).unwrap();
-        let mut bucket = bucket(10, 8, start);
-        bucket.set_rate(number(1_000), number(100), start);
-        assert_eq!(bucket.take(3, start), 3);
-        assert_eq!(bucket.clone().take(100, start + Duration::from_millis(10)), 15);
-        bucket.set_rate(number(100), number(2), start);
-        assert_eq!((bucket.take(100, start), bucket.wait(start)), (2, Duration::from_millis(10)));
     }
 
     #[test]

@@ -27,7 +27,7 @@ fn connection_metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition)
     );
     out.gauge(
         "connect_rate_limit",
-        "Current limit for new connections per second, or 0 if there is none",
+        "Configured limit for new connections per second, or 0 if there is none",
         gateway.connect_rate_limit.get() as f64,
     );
     out.counter(
