@@ -53,7 +53,7 @@ pub(super) struct Candidate {
     is_busy: bool,
     /// Whether its shard counts it as connected, although no node has its connection. That lasts until the shard learns of
     /// the release, or of the node's failure. After a failure, what it was given meanwhile may count as sent (P2).
-    is_absent: bool,
+    pub(super) is_absent: bool,
 }
 
 impl Candidate {
@@ -220,24 +220,48 @@ impl Builder {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use zwerm_wire::TopicName;
 
-    /// Shards 0 and 1 each count one connected member, and one node has a connection. Returns the shards with a ready member.
-    fn ready_shards(listed: &[ConnectedMember]) -> Vec<Location> {
+    use super::*;
+    use crate::config::SharedStrategy;
+    use crate::delivery::shared::Picker;
+    use crate::message::Message;
+
+    /// Shards 0 and 1 each count one connected member, and one node has a connection.
+    fn group(listed: &[ConnectedMember]) -> Group {
         let interest = Interest { members: 1, online: 1, ..Interest::default() };
         let mut builder = Builder::new(&[0, 1].map(|shard| (Destination::Shard(shard), interest)));
         builder.add_node(Destination::Node(7), Interest { only_qos0: true, ..interest }, listed);
         let (connected, offline) = builder.finish();
         let filter = TopicFilter::new("$share/workers/jobs").unwrap();
-        let group = Group { connected, offline, ..Group::new(filter, Vec::new(), None, &[]) };
-        let ready = group.connected.iter().filter(|member| group.is_ready(member));
-        ready.filter_map(|member| member.location(QoS::ExactlyOnce)).collect()
+        Group { connected, offline, ..Group::new(filter, Vec::new(), None, &[]) }
     }
 
     #[test]
-    fn a_member_whose_connection_no_node_has_is_not_ready() {
-        let shard = |number| Location::Remote(Destination::Shard(number));
-        assert_eq!(ready_shards(&[ConnectedMember { id: 1, shard: Some(1), is_busy: false }]), [shard(1)]);
-        assert_eq!(ready_shards(&[]), [shard(0), shard(1)], "the node does not say which member it has");
+    fn a_member_whose_connection_no_node_has_is_the_last_choice() {
+        use SharedStrategy::{HashClient, HashTopic, Local, Random, RoundRobin, Sticky};
+        let suspect = Location::Remote(Destination::Shard(0));
+        let counted = group(&[]);
+        let listed = group(&[ConnectedMember { id: 1, shard: Some(1), is_busy: false }]);
+        for strategy in [RoundRobin, Random, Local, Sticky, HashClient, HashTopic] {
+            let mut picker = Picker::new(strategy);
+            let mut share = |group: &Group, has_alternative: bool| {
+                let picks = (0..100).map(|number| {
+                    let topic = TopicName::new(format!("jobs/{number}")).unwrap();
+                    let message = Message::plain(
+                        number.to_string().into(),
+                        topic,
+                        QoS::ExactlyOnce,
+                        false,
+                        "job".into(),
+                    );
+                    picker.pick(group, &message, |location| has_alternative || location == suspect).unwrap()
+                });
+                picks.filter(|pick| pick.location == suspect).count()
+            };
+            assert_ne!(share(&counted, true), 0, "{strategy:?}: the node does not say which member it has");
+            assert_eq!(share(&listed, true), 0, "{strategy:?}");
+            assert_eq!(share(&listed, false), 100, "{strategy:?}");
+        }
     }
 }

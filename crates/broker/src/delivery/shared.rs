@@ -68,7 +68,9 @@ impl Picker {
         };
         inject_bug!(Affinity, key = key.filter(|_| message.origin().is_none()));
         let mut choose = |members| match key {
-            Some(key) => self.by_key(&among(members), key),
+            Some(key) => self
+                .by_key(&among(members), key, |member| !member.is_absent)
+                .or_else(|| self.by_key(&among(members), key, |_| true)),
             None => self.by_load(&among(members), message),
         };
         let candidate = choose(&group.connected).or_else(|| choose(&group.offline))?;
@@ -99,19 +101,23 @@ impl Picker {
         }
     }
 
-    /// Chooses the same member for the same key, however busy it is.
+    /// Chooses the same member for the same key, however busy it is, among those that satisfy `is_wanted`.
     fn by_key<'a>(
         &mut self,
         eligible: &Eligible<'a, impl Fn(Location) -> bool>,
         key: u64,
+        is_wanted: impl Fn(&Candidate) -> bool,
     ) -> Option<&'a Candidate> {
         if self.strategy != SharedStrategy::Sticky {
-            return eligible.highest(key, |_| true);
+            return eligible.highest(key, is_wanted);
         }
         let slot = (eligible.group.filter.clone(), key);
-        let previous = self.sticky.get(&slot).and_then(|id| eligible.highest(key, |member| member.id == *id));
+        let previous = self
+            .sticky
+            .get(&slot)
+            .and_then(|id| eligible.highest(key, |member| member.id == *id && is_wanted(member)));
         previous.or_else(|| {
-            let chosen = eligible.highest(key, |_| true)?;
+            let chosen = eligible.highest(key, is_wanted)?;
             remember(&mut self.sticky, slot, chosen.id);
             Some(chosen)
         })
