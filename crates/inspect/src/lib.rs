@@ -35,6 +35,7 @@ mod retained;
 mod retained_message;
 mod retained_tree;
 mod run;
+mod scans;
 mod serve;
 mod stored_queue;
 mod streams;
@@ -47,3 +48,4 @@ mod why;
 
 pub use inspector::Inspector;
 pub use local::{Local, PacketRules};
+pub use scans::Scans;

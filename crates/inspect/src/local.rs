@@ -10,6 +10,8 @@ use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::RevocationLists;
 use zwerm_gateway_socketio::Sockets;
 
+use crate::scans::Scans;
+
 /// The limits of the MQTT listeners, which apply to the API too.
 #[derive(Debug, Clone, Copy)]
 pub struct PacketRules {
@@ -27,6 +29,8 @@ pub struct Local {
     pub cluster: ClusterData,
     /// Carries queries between nodes.
     pub inspections: Arc<Inspections>,
+    /// Limits the scans that queries run on this node.
+    pub scans: Scans,
     /// The status of this node.
     pub view: Arc<dyn NodeView>,
     /// The operations on this node.

@@ -19,6 +19,7 @@ use crate::key::Key;
 use crate::local::Local;
 use crate::query::{Query, ask, is_down};
 use crate::run::{Keyed, Limits, Run};
+use crate::scans::Scans;
 
 /// How long the read of one object waits for a replica to apply what was committed before.
 const OBJECT_CATCH_UP: Duration = Duration::from_millis(500);
@@ -72,6 +73,7 @@ pub(crate) struct Snapshots {
     pub(crate) now_ms: u64,
     /// The number of shards in the cluster.
     total: usize,
+    scans: Scans,
 }
 
 impl Snapshots {
@@ -94,7 +96,7 @@ impl Snapshots {
         self,
         scan: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, String> {
-        tokio::task::spawn_blocking(move || scan(&self)).await.map_err(|error| error.to_string())
+        self.scans.clone().run(move || scan(&self)).await.map_err(|error| error.to_string())
     }
 }
 
@@ -135,7 +137,8 @@ impl<R: ShardRead> Query for ReadShards<R> {
             }
         }
         let total = cluster.control.state().placement().len();
-        let reply = self.read.read(Snapshots { shards, now_ms: cluster.now_ms(), total }).await?;
+        let snapshots = Snapshots { shards, now_ms: cluster.now_ms(), total, scans: local.scans.clone() };
+        let reply = self.read.read(snapshots).await?;
         Ok(ShardsRead { applied, reply })
     }
 }

@@ -12,7 +12,7 @@ use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
 use zwerm_gateway::{Logins, RevocationLists};
 use zwerm_gateway_socketio::Sockets;
-use zwerm_inspect::{Inspector, Local, PacketRules};
+use zwerm_inspect::{Inspector, Local, PacketRules, Scans};
 use zwerm_runtime::Tasks;
 use zwerm_transport::{ReloadHandle, watch};
 
@@ -63,6 +63,7 @@ impl AdminServer {
             broker,
             cluster: cluster.data.clone(),
             inspections: Arc::clone(&cluster.inspections),
+            scans: Scans::default(),
             view: Arc::clone(&view),
             control: Arc::clone(&control),
             access: Arc::clone(&access),

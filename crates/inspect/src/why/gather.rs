@@ -228,7 +228,7 @@ async fn estimate(local: &Local, party: &Party, user_hash: u64, topic: TopicName
     let broker = local.broker.clone();
     let id = party.id.clone();
     let address = last_address(party);
-    let task = tokio::task::spawn_blocking(move || broker.estimate_receive(&id, user_hash, address, &topic));
+    let task = local.scans.clone().run(move || broker.estimate_receive(&id, user_hash, address, &topic));
     task.await.ok().flatten().map(Decision::from)
 }
 
