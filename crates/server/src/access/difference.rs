@@ -78,7 +78,11 @@ fn role(old: &Role, new: &Role) -> Vec<String> {
 
 fn rules(old: &Role, new: &Role) -> Vec<String> {
     let lines = |rules: &[Arc<Rule>], others: &[Arc<Rule>], sign: char| {
-        let own = rules.iter().enumerate().filter(|(_, rule)| !others.contains(rule));
+        // A role can have the same rule several times, so each of the others matches only once.
+        let mut unmatched = others.to_vec();
+        let own = rules.iter().enumerate().filter(|(_, rule)| {
+            unmatched.iter().position(|other| other == *rule).map(|at| unmatched.swap_remove(at)).is_none()
+        });
         own.map(|(at, rule)| format!("{sign} rule {}: {rule}", at + 1)).collect::<Vec<_>>()
     };
     let mut details = lines(&old.rules, &new.rules, '-');

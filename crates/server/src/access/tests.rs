@@ -181,6 +181,8 @@ fn rules_are_added_and_dropped_at_the_given_position() {
     );
     let late = descriptions(&old, rule("plant", json!({ "deny": "all", "topic": "home/safe/door" }), false));
     assert!(late[1].starts_with("+ rule 4") && late[2].contains("rule 4 is unreachable"), "{late:?}");
+    let repeated = rule("plant", json!({ "deny": "all", "topic": "home/safe/#" }), false);
+    assert_eq!(descriptions(&old, repeated)[1], "+ rule 4: deny all home/safe/#");
     let drop = |number| json!([{ "drop_rule": { "role": "plant", "number": number } }]);
     assert_eq!(descriptions(&old, drop(1)), ["role plant: Changed", "- rule 1: deny all home/safe/#"]);
 
