@@ -102,7 +102,7 @@ async fn the_limits_on_size_keep_the_newest_messages() -> Result<()> {
 
     let lower = "connector add-stream orders orders/# --max-messages 50";
     run(&nodes, lower, 1, &["add --replace"]).await?;
-    run(&nodes, &format!("{lower} --replace"), 0, &["changed"]).await?;
+    run(&nodes, &format!("{lower} --replace"), 0, &["changed", "oldest of its 100 stored messages"]).await?;
     let half = wait_for_stream(&nodes, "orders", "50 messages", |stream| stream.usage.messages == 50).await?;
     assert_eq!(half.limited_by, Some(StreamLimit::Messages));
     assert_eq!(messages(&nodes, "orders", "").await?, kept[50..]);

@@ -11,7 +11,7 @@ use super::super::listing::{Limit, Listing};
 use super::super::target::{client_path, with_query};
 use super::super::values::{cell, payload_line};
 use super::requests::{Connectors, path};
-use super::{Named, print_change};
+use super::{Named, losses, print_change};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -112,14 +112,19 @@ pub(super) async fn add(arguments: AddArguments) -> anyhow::Result<()> {
     zwerm_connector_runtime::parse(&definition.0)?;
     let connectors = Connectors::at(&target).await?;
     // Omitted limits would return to their defaults, which could delete messages.
-    let is_other =
-        connectors.list().await?.items.iter().any(|old| old.name == name && old.definition != definition);
+    let other = connectors
+        .list()
+        .await?
+        .items
+        .into_iter()
+        .find(|old| old.name == name && old.definition != definition);
     ensure!(
-        replace || !is_other,
+        replace || other.is_none(),
         "the connector {name} exists with other settings; see `zwerm ctl connector show {name}`, and add --replace to \
          replace all of them"
     );
-    let change = connectors.put(&name, &definition).await?;
+    let mut change = connectors.put(&name, &definition).await?;
+    change.warnings.extend(other.iter().flat_map(|old| losses::of_changing(old, &definition)));
     let outcome = if change.outcome == ConnectorOutcome::Created { "new stream" } else { "changed" };
     print_change(&change, &target, [outcome, "unchanged"])
 }
