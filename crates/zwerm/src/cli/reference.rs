@@ -11,13 +11,13 @@ use super::Cli;
 struct OptionSet {
     title: &'static str,
     scope: &'static str,
-    /// The set consists of the options that both of these commands have.
+    /// The set consists of the options that both of these commands have, and that no earlier set gives them.
     defined_by: [&'static str; 2],
     /// The commands whose names start like this omit the set.
     prefixes: &'static [&'static str],
 }
 
-const OPTION_SETS: [OptionSet; 2] = [
+const OPTION_SETS: [OptionSet; 5] = [
     OptionSet {
         title: "Common options",
         scope: "Every `zwerm ctl` command accepts these options, unless its section says otherwise.",
@@ -30,6 +30,24 @@ const OPTION_SETS: [OptionSet; 2] = [
         defined_by: ["zwerm pub", "zwerm sub"],
         prefixes: &["zwerm pub", "zwerm sub"],
     },
+    OptionSet {
+        title: "Client filters",
+        scope: "These options select the clients of `zwerm ctl client list`, `kick` and `delete`.",
+        defined_by: ["zwerm ctl client list", "zwerm ctl client kick"],
+        prefixes: &["zwerm ctl client list", "zwerm ctl client kick", "zwerm ctl client delete"],
+    },
+    OptionSet {
+        title: "Trace options",
+        scope: "The `zwerm ctl trace` commands accept these options.",
+        defined_by: ["zwerm ctl trace client", "zwerm ctl trace topic"],
+        prefixes: &["zwerm ctl trace client", "zwerm ctl trace topic", "zwerm ctl trace address"],
+    },
+    OptionSet {
+        title: "Load options",
+        scope: "`zwerm bench pub-sub`, `fan-out`, `fan-in` and `shared` accept these options.",
+        defined_by: ["zwerm bench fan-out", "zwerm bench fan-in"],
+        prefixes: &["zwerm bench pub-sub", "zwerm bench fan-out", "zwerm bench fan-in", "zwerm bench shared"],
+    },
 ];
 
 impl OptionSet {
@@ -37,7 +55,16 @@ impl OptionSet {
         let [first, second] = self
             .defined_by
             .map(|name| sections.iter().find(|section| full_name(section.command) == name).unwrap());
-        first.rows.iter().filter(|row| second.rows.contains(row)).collect()
+        let earlier = OPTION_SETS.iter().take_while(|set| set.title != self.title);
+        let covered: Vec<_> = earlier
+            .filter(|set| set.applies_to(self.defined_by[0]))
+            .flat_map(|set| set.rows(sections))
+            .collect();
+        first.rows.iter().filter(|row| second.rows.contains(row) && !covered.contains(row)).collect()
+    }
+
+    fn applies_to(&self, command: &str) -> bool {
+        self.prefixes.iter().any(|prefix| command.starts_with(prefix))
     }
 }
 
@@ -160,8 +187,7 @@ impl Section<'_> {
             text += &format!("\nCommands: {}.\n", links.join(", "));
         }
         let mut own: Vec<_> = self.rows.iter().collect();
-        for set in OPTION_SETS.iter().filter(|set| set.prefixes.iter().any(|prefix| name.starts_with(prefix)))
-        {
+        for set in OPTION_SETS.iter().filter(|set| set.applies_to(name)) {
             let shared = set.rows(sections);
             let title = set.title.to_lowercase();
             let link = format!("[{title}](#{})", title.replace(' ', "-"));
@@ -212,7 +238,7 @@ fn shared_options_and_examples_appear_once() {
     let page = page();
     let ctl = page.split("\n## ").find(|part| part.starts_with("`zwerm ctl`")).unwrap();
     assert!(!ctl.contains("`--http <URL>`"));
-    for text in ["`--will-topic <TOPIC>`", "zwerm ctl user passwd anna"] {
+    for text in ["`--will-topic <TOPIC>`", "`--min-queued <N>`", "zwerm ctl user passwd anna"] {
         assert_eq!(page.matches(text).count(), 1, "{text}");
     }
 }
