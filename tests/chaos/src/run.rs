@@ -77,7 +77,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("zwerm-chaos {}", repeating_options(env::args().skip(1), seed));
     println!("{} ({}, commit {})", binary.display(), surroundings.profile, surroundings.commit);
-    let temporary = TempDir::with_prefix("zwerm-chaos-")?;
+    let mut temporary = TempDir::with_prefix("zwerm-chaos-")?;
     let dir = arguments.keep.as_deref().unwrap_or(temporary.path());
     fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let is_empty = fs::read_dir(dir)?.next().is_none();
@@ -92,13 +92,19 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let token = token_path(&dir.join("node-1"));
     let ctl = CtlConfig { binary: binary.clone(), token, policy: dir.join("policy.toml") };
     let outcome = course(arguments, &mut cluster, shape.initial_nodes, seed, ctl).await;
-    let (course, history, placed) = watchdog::conclude(cluster.nodes(), outcome)?;
-    if arguments.keep.is_some() {
-        write_history(&dir.join("history.txt"), &history, &placed)?;
-    }
+    let mut keep_files = || {
+        temporary.disable_cleanup(arguments.keep.is_none());
+        println!("The files of this run are in {}.", dir.display());
+    };
+    let (course, history, placed) =
+        watchdog::conclude(cluster.nodes(), outcome).inspect_err(|_| keep_files())?;
     let verdicts = check(&history, &check_options());
     let report = Report::new(surroundings, &course, &history, &verdicts);
     print!("{report}");
+    if arguments.keep.is_some() || !report.passed() {
+        keep_files();
+        write_history(&dir.join("history.txt"), &history, &placed)?;
+    }
     for verdict in verdicts.violations.iter().take(5) {
         println!("\n{}", verdict.render(&history, 12));
     }

@@ -37,7 +37,13 @@ pub(crate) fn command(arguments: &str) -> Command {
 }
 
 /// Runs the command and checks its result. Skips the test if the host lacks a prerequisite.
+///
+/// The files that the run leaves behind are deleted, unless the check fails.
 pub(crate) async fn run(mut command: Command, check: impl FnOnce(&Run) -> Result<()>) -> Result<()> {
+    let mut dir = tempfile::tempdir()?;
+    if command.as_std().get_envs().all(|(name, _)| name != "TMPDIR") {
+        command.env("TMPDIR", dir.path());
+    }
     let output = command.output().await?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -45,7 +51,7 @@ pub(crate) async fn run(mut command: Command, check: impl FnOnce(&Run) -> Result
     if output.status.code() == Some(MISSING_PREREQUISITE) {
         return zwerm_harness::skip(stderr.trim());
     }
-    check(&Run { status: output.status, stdout, stderr })
+    check(&Run { status: output.status, stdout, stderr }).inspect_err(|_| dir.disable_cleanup(true))
 }
 
 #[tokio::test]
