@@ -33,6 +33,8 @@ export async function checkUntrustedText(tab) {
     });
 
     await tab.go("clients");
+    // A list waits only briefly for a replica that lags, so the client may appear with the next refresh.
+    await tab.rows("Clients", SHOWN).waitFor();
     assert.equal(await tab.rows("Clients").getByText(SHOWN, { exact: true }).count(), 2);
     await assertOnlyText(tab);
     await tab.rows("Clients", SHOWN).getByRole("link").click();
