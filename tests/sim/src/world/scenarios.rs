@@ -62,6 +62,8 @@ pub(crate) enum Scenario {
 
     /// A retained will cannot be stored until its client has reconnected and published its status.
     LateWill,
+    /// A deposed shard leader's copy of a will reaches a node that the next leader did not send it to. Known to violate P9.
+    DeposedWill,
     /// A client subscribes while a released QoS 2 message cannot be stored as the retained value.
     UnstoredQos2,
     /// A node that was declared down returns with a message that it had routed before.
@@ -264,6 +266,7 @@ impl World {
             Scenario::FireAndForget => Self::fire_and_forget,
             Scenario::QuickReconnects => Self::quick_reconnects,
             Scenario::LateWill => Self::late_will,
+            Scenario::DeposedWill => Self::deposed_will,
             Scenario::UnstoredQos2 => Self::unstored_qos2,
             Scenario::CopyAfterLongCut => Self::copy_after_long_cut,
             Scenario::SlowTakeover => Self::slow_takeover,

@@ -32,6 +32,31 @@ impl World {
         self.read_retained(&topic, leader)
     }
 
+    pub(super) fn deposed_will(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let topic = self.name_led_by(leader, "status")?;
+        let dashboard = Plan::clean().subscribed(&topic, QoS::AtLeastOnce);
+        let first = self.connect(&self.name_led_by(leader, "first")?, healthy, dashboard.clone())?;
+        let device =
+            self.connect(&self.name_led_by(faulty, "device")?, leader, Plan::clean().with_status(&topic))?;
+
+        // The will is stuck on the way to its only subscriber, which leaves. The next leader has nowhere to send it.
+        self.stall(faulty, healthy);
+        self.switch_node(device, leader);
+        self.run_for(COMMIT_MS)?;
+        self.client(first).disconnect();
+        self.run_for(COMMIT_MS)?;
+        self.set_draining(faulty, true)?;
+        self.wait_until("the shard has a new leader", |world| world.leads_no_shard(faulty))?;
+        self.wait_settled(device)?;
+
+        self.connect(&self.name_led_by(leader, "second")?, healthy, dashboard)?;
+        self.publish(device, &topic, QoS::AtLeastOnce, 1)?;
+        self.heal(faulty, healthy);
+        self.set_draining(faulty, false)?;
+        self.run_for(STALL_MS)
+    }
+
     pub(super) fn unstored_qos2(&mut self) -> anyhow::Result<()> {
         let Followers { leader, healthy, faulty } = self.followers()?;
         let topic = self.name_led_by(faulty, "state")?;
