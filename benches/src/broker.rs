@@ -8,7 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use tokio::process::Command;
 use zwerm_harness::Certificates;
+
+use crate::rabbitmq;
 
 /// A broker that can be compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -23,6 +26,12 @@ pub enum Broker {
     Rmqttd,
     /// nats-server with JetStream, from Debian.
     Nats,
+    /// nats-server 2.10 or later, which syncs every write.
+    #[value(skip)]
+    SyncedNats,
+    /// RabbitMQ 4 with quorum queues, from conda-forge.
+    #[value(skip)]
+    Rabbitmq,
 }
 
 /// The ports of one node.
@@ -37,7 +46,7 @@ pub struct Ports {
 }
 
 impl Broker {
-    /// All brokers, zwerm first.
+    /// The brokers of `compare`, zwerm first.
     pub const ALL: [Self; 5] = [Self::Zwerm, Self::Mosquitto, Self::Rumqttd, Self::Rmqttd, Self::Nats];
 
     /// The name used in reports, which is also the name of the binary.
@@ -48,7 +57,8 @@ impl Broker {
             Self::Mosquitto => "mosquitto",
             Self::Rumqttd => "rumqttd",
             Self::Rmqttd => "rmqttd",
-            Self::Nats => "nats-server",
+            Self::Nats | Self::SyncedNats => "nats-server",
+            Self::Rabbitmq => "rabbitmq-server",
         }
     }
 
@@ -61,16 +71,25 @@ impl Broker {
             Self::Rumqttd => "cargo install rumqttd",
             Self::Rmqttd => "cargo install --locked rmqttd",
             Self::Nats => "apt-get install nats-server",
+            Self::SyncedNats | Self::Rabbitmq => "see benches/results/replicated.md",
         }
     }
 
-    /// The flag that makes the broker print its version.
-    #[must_use]
-    pub fn version_flag(self) -> &'static str {
-        match self {
-            Self::Zwerm | Self::Rumqttd | Self::Rmqttd | Self::Nats => "--version",
-            Self::Mosquitto => "-h",
-        }
+    /// Returns the first line of the broker's version output that contains a digit.
+    pub(crate) fn version(self) -> String {
+        let Some(binary) = self.binary() else { return "?".to_owned() };
+        let (program, argument) = match self {
+            Self::Mosquitto => (binary, "-h"),
+            Self::Rabbitmq => (binary.with_file_name("rabbitmqctl"), "version"),
+            _ => (binary, "--version"),
+        };
+        let Ok(output) = std::process::Command::new(program).arg(argument).output() else {
+            return "?".to_owned();
+        };
+        let printed =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        let line = printed.lines().find(|line| line.chars().any(|letter| letter.is_ascii_digit()));
+        line.map_or_else(|| "?".to_owned(), |line| line.trim().replace('|', " "))
     }
 
     /// Describes the broker's configuration and the resulting durability.
@@ -96,6 +115,10 @@ impl Broker {
                 "JetStream in files, three nodes: three replicas of everything, `max_ack_pending 256`; it syncs every \
                  two minutes, so less durable than zwerm"
             }
+            Self::SyncedNats => {
+                "JetStream in files with three replicas, `max_ack_pending 256`, `sync_interval always`"
+            }
+            Self::Rabbitmq => "`mqtt.durable_queue_type = quorum`, no busy waiting, no management plugin",
         }
     }
 
@@ -112,7 +135,7 @@ impl Broker {
         dirs.into_iter().map(|dir| dir.join(self.name())).find(|path| path.is_file())
     }
 
-    /// Writes the configuration of node `index` (zero-based) into its directory and returns its command-line arguments.
+    /// Writes the configuration of node `index` (zero-based) into its directory and makes `command` use it.
     /// With `tls`, Mosquitto also gets a TLS listener.
     ///
     /// # Errors
@@ -120,24 +143,27 @@ impl Broker {
     /// Fails if the directory is not writable.
     pub(crate) fn configure(
         self,
+        command: &mut Command,
         dir: &Path,
         ports: &[Ports],
         index: usize,
         tls: Option<&Certificates>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<()> {
         let file = |name: &str, text: String| -> Result<String> {
             let path = dir.join(name);
             fs::write(&path, text)?;
             Ok(path.display().to_string())
         };
-        Ok(match self {
+        let arguments = match self {
             // The test harness configures zwerm.
             Self::Zwerm => Vec::new(),
             Self::Mosquitto => {
                 vec!["-c".to_owned(), file("mosquitto.conf", mosquitto(dir, &ports[index], tls))?]
             }
             Self::Rumqttd => vec!["-c".to_owned(), file("rumqttd.toml", rumqttd(&ports[index]))?],
-            Self::Nats => vec!["-c".to_owned(), file("nats.conf", nats(dir, ports, index))?],
+            Self::Nats | Self::SyncedNats => {
+                vec!["-c".to_owned(), file("nats.conf", nats(dir, ports, index, self == Self::SyncedNats))?]
+            }
             Self::Rmqttd => {
                 let plugins = dir.join("plugins");
                 fs::create_dir_all(&plugins)?;
@@ -147,7 +173,10 @@ impl Broker {
                 }
                 vec!["-f".to_owned(), file("rmqtt.toml", rmqttd(&plugins, ports, index))?]
             }
-        })
+            Self::Rabbitmq => return rabbitmq::configure(command, dir, ports, index),
+        };
+        command.args(arguments);
+        Ok(())
     }
 }
 
@@ -180,11 +209,12 @@ fn rumqttd(ports: &Ports) -> String {
     )
 }
 
-fn nats(dir: &Path, ports: &[Ports], index: usize) -> String {
+fn nats(dir: &Path, ports: &[Ports], index: usize, is_synced: bool) -> String {
+    let sync = if is_synced { ", sync_interval: always" } else { "" };
     let Ports { mqtt, cluster, second } = &ports[index];
     let mut text = format!(
         "server_name: n{index}\nlisten: \"127.0.0.1:{second}\"\n\
-         jetstream {{ store_dir: \"{}\" }}\n\
+         jetstream {{ store_dir: \"{}\"{sync} }}\n\
          mqtt {{ listen: \"127.0.0.1:{mqtt}\", max_ack_pending: 256 }}\n",
         dir.join("jetstream").display()
     );
@@ -242,8 +272,9 @@ mod tests {
             .to_vec();
         let dir = tempfile::tempdir().unwrap();
         for broker in Broker::ALL.into_iter().filter(|broker| *broker != Broker::Zwerm) {
-            let arguments = broker.configure(dir.path(), &ports, 1, None).unwrap();
-            let text = fs::read_to_string(&arguments[1]).unwrap();
+            let mut command = Command::new(broker.name());
+            broker.configure(&mut command, dir.path(), &ports, 1, None).unwrap();
+            let text = fs::read_to_string(command.as_std().get_args().last().unwrap()).unwrap();
             assert!(text.contains("200"), "{}: {text}", broker.name());
             assert!(!text.contains("127.0.0.1:100"), "{}: {text}", broker.name());
         }

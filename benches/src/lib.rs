@@ -15,6 +15,7 @@ pub mod growth;
 mod heading;
 mod noop_machine;
 pub mod options;
+mod rabbitmq;
 mod running_broker;
 pub mod steady;
 pub mod work;

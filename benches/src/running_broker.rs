@@ -20,6 +20,7 @@ use zwerm_harness::{
 };
 
 use crate::broker::{Broker, Ports};
+use crate::rabbitmq::start_port_mapper;
 
 /// How long a broker may take to exit after SIGTERM.
 const GRACE: Duration = Duration::from_secs(10);
@@ -39,7 +40,14 @@ pub(crate) struct RunningBroker {
 #[derive(Debug)]
 enum Processes {
     Zwerm(Box<Cluster>),
-    Other { broker: Broker, children: Vec<Option<Child>>, ports: Vec<Ports>, dir: TempDir, _block: PortBlock },
+    Other {
+        broker: Broker,
+        children: Vec<Option<Child>>,
+        ports: Vec<Ports>,
+        dir: TempDir,
+        _port_mapper: Option<Box<Child>>,
+        _block: PortBlock,
+    },
 }
 
 impl RunningBroker {
@@ -77,10 +85,18 @@ impl RunningBroker {
                 second: block.port(3 * node + 2),
             })
             .collect();
+        let port_mapper = (broker == Broker::Rabbitmq).then(|| start_port_mapper(&ports)).transpose()?;
         let children =
             (0..ports.len()).map(|index| spawn(broker, &dir, &ports, index, tls.as_ref()).map(Some));
         let children = children.collect::<Result<_>>()?;
-        let running = Processes::Other { broker, children, ports, dir, _block: block };
+        let running = Processes::Other {
+            broker,
+            children,
+            ports,
+            dir,
+            _port_mapper: port_mapper.map(Box::new),
+            _block: block,
+        };
         let mut started = Self { endpoints: Vec::new(), pids: Vec::new(), running, tls };
         started.wait_ready().await?;
         Ok(started)
@@ -241,7 +257,7 @@ fn spawn(
     let program = broker.binary().with_context(|| format!("{} is not installed", broker.name()))?;
     let log = File::create(home.join("log"))?;
     let mut command = Command::new(program);
-    command.args(broker.configure(&home, ports, index, tls)?).current_dir(&home);
+    broker.configure(command.current_dir(&home), &home, ports, index, tls)?;
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
     command.spawn().with_context(|| format!("starting {}", broker.name()))
 }

@@ -2,13 +2,10 @@
 //!
 //! The entry point is [`text`].
 
-use std::process::Command;
-
 use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Plan;
 use super::table::Results;
-use crate::broker::Broker;
 use crate::heading::heading;
 use crate::work::Work;
 
@@ -30,7 +27,7 @@ pub fn text(environment: &BenchEnvironment, plan: &Plan, results: &Results) -> S
     }
     lines.push("| broker | version | settings |\n|---|---|---|".to_owned());
     for broker in results.brokers() {
-        lines.push(format!("| {} | {} | {} |", broker.name(), version(*broker), broker.config_summary()));
+        lines.push(format!("| {} | {} | {} |", broker.name(), broker.version(), broker.config_summary()));
     }
     lines.push("\n| scenario | nodes | load |\n|---|---|---|".to_owned());
     for scenario in &plan.scenarios {
@@ -47,16 +44,6 @@ pub fn text(environment: &BenchEnvironment, plan: &Plan, results: &Results) -> S
     let mut text = lines.join("\n");
     text.push('\n');
     text
-}
-
-/// Returns the first line of the broker's version output that contains a digit.
-fn version(broker: Broker) -> String {
-    let Some(program) = broker.binary() else { return "?".to_owned() };
-    let Ok(output) = Command::new(program).arg(broker.version_flag()).output() else { return "?".to_owned() };
-    let printed =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    let line = printed.lines().find(|line| line.chars().any(|letter| letter.is_ascii_digit()));
-    line.map_or_else(|| "?".to_owned(), |line| line.trim().replace('|', " "))
 }
 
 #[cfg(test)]

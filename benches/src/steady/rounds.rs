@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::setups::{CPU, SETUPS, Setup, WORKLOADS, Workload, measurement};
+use super::setups::{CPU, SETTINGS, SETUPS, Setup, WORKLOADS, Workload, measurement};
 use crate::running_broker::RunningBroker;
 
 /// What to measure.
@@ -23,6 +23,12 @@ pub struct Plan {
     pub arguments: String,
 }
 
+impl Plan {
+    pub(super) fn includes(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|text| name.contains(text))
+    }
+}
+
 /// The report of `zwerm bench steady` for each measurement of one round.
 pub type Round = BTreeMap<String, Value>;
 
@@ -31,7 +37,7 @@ pub type Round = BTreeMap<String, Value>;
 /// # Errors
 /// Fails if no measurement is selected, or if a broker fails or violates a guarantee.
 pub async fn run(plan: &Plan) -> Result<Vec<Round>> {
-    let mut selected = select(&plan.only)?;
+    let mut selected = select(plan)?;
     let mut rounds = Vec::new();
     for number in 1..=plan.rounds {
         let mut round = Round::new();
@@ -48,7 +54,7 @@ pub async fn run(plan: &Plan) -> Result<Vec<Round>> {
     Ok(rounds)
 }
 
-fn select(only: &[String]) -> Result<Vec<(&'static Workload, &'static Setup)>> {
+fn select(plan: &Plan) -> Result<Vec<(&'static Workload, &'static Setup)>> {
     let (installed, missing): (Vec<&Setup>, Vec<&Setup>) =
         SETUPS.iter().partition(|setup| setup.broker.binary().is_some());
     for Setup { name, broker, .. } in missing {
@@ -58,7 +64,7 @@ fn select(only: &[String]) -> Result<Vec<(&'static Workload, &'static Setup)>> {
     for workload in &WORKLOADS {
         for setup in &installed {
             let name = measurement(workload, setup.name);
-            if only.is_empty() || only.iter().any(|text| name.contains(text)) {
+            if plan.includes(&name) {
                 selected.push((workload, *setup));
             }
         }
@@ -66,14 +72,13 @@ fn select(only: &[String]) -> Result<Vec<(&'static Workload, &'static Setup)>> {
     ensure!(
         !selected.is_empty(),
         "no measurement that can run has a name that contains {}",
-        only.join(" or ")
+        plan.only.join(" or ")
     );
     Ok(selected)
 }
 
 async fn measure(workload: &Workload, setup: &Setup, plan: &Plan) -> Result<Value> {
-    let settings = ["limits.connect_rate=0", "node.shutdown_grace=0"];
-    let broker = RunningBroker::start_with(setup.broker, setup.nodes, &settings, workload.has_tls).await?;
+    let broker = RunningBroker::start_with(setup.broker, setup.nodes, &SETTINGS, workload.has_tls).await?;
     let mut command = Command::new(&plan.generator);
     command.args(["bench", "steady"]).args(workload.arguments.split(' ')).args(plan.arguments.split(' '));
     let report = broker.bench(command).await?;

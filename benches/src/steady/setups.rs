@@ -45,6 +45,12 @@ pub(super) const SETUPS: [Setup; 3] = [
 /// The CPU time per message, as a JSON pointer into the report of `zwerm bench steady`.
 pub(super) const CPU: &str = "/per_message/cpu_microseconds";
 
+/// The p99 latency in microseconds, as such a pointer.
+pub(super) const P99: &str = "/phases/0/latency/p99";
+
+/// The settings that shorten the time before and after a measurement of zwerm.
+pub(super) const SETTINGS: [&str; 2] = ["limits.connect_rate=0", "node.shutdown_grace=0"];
+
 /// Returns the name of one measurement.
 pub(super) fn measurement(workload: &Workload, setup: &str) -> String {
     format!("{}: {setup}", workload.name)

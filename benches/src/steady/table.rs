@@ -3,7 +3,7 @@
 use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::{Plan, Round};
-use super::setups::{BASELINE, CPU, SETUPS, WORKLOADS, Workload, measurement};
+use super::setups::{BASELINE, CPU, P99, SETUPS, WORKLOADS, Workload, measurement};
 use crate::figures::{median, rounded};
 use crate::heading::heading;
 
@@ -23,7 +23,7 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Raft calls", "/per_message/raft_calls"),
     ("Peer writes", "/per_message/peer_writes"),
     ("p50, µs", "/phases/0/latency/p50"),
-    ("p99, µs", "/phases/0/latency/p99"),
+    ("p99, µs", P99),
     ("Per second", "/phases/0/per_second"),
 ];
 
@@ -65,7 +65,7 @@ fn value(round: &Round, name: &str, pointer: &str) -> Option<f64> {
 }
 
 /// Formats the median of a figure over the rounds.
-fn cell(rounds: &[Round], figure: impl Fn(&Round) -> Option<f64>) -> String {
+pub(super) fn cell<R>(rounds: &[R], figure: impl Fn(&R) -> Option<f64>) -> String {
     let values: Vec<f64> = rounds.iter().filter_map(figure).collect();
     median(&values).map_or_else(|| "–".to_owned(), rounded)
 }
