@@ -328,7 +328,7 @@ impl Producer {
             let (delta, record) =
                 take_record(&mut records).map_err(|error| Status::invalid_argument(error.to_string()))?;
             sequence += delta;
-            is_awaited |= record.qos != QoS::AtMostOnce;
+            is_awaited |= record.qos != QoS::AtMostOnce || record.origin.is_some();
             if sequence <= self.last {
                 // This is a duplicate. If it is still pending, it is acknowledged when it completes.
                 if self.pending.binary_search_by_key(&sequence, |(pending, _)| *pending).is_err() {
@@ -343,7 +343,7 @@ impl Producer {
                 None => extend(&mut runs, sequence),
             }
         }
-        // A batch with only QoS 0 messages needs no acknowledgment.
+        // A batch with only QoS 0 messages needs no acknowledgment, unless one of them may be a will.
         Ok(if is_awaited { runs } else { Vec::new() })
     }
 

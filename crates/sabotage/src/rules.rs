@@ -113,6 +113,10 @@ pub enum Rule {
     IgnoreAbandonedQos2,
     /// A client's message waits until the will of its previous connection on that topic is published (P9).
     HoldBehindOutbox,
+    /// All leaders of a shard send a will to the same nodes and shards, so a late copy is a duplicate (P9).
+    PinRoute,
+    /// A will with QoS 0 stays in the outbox until the nodes of its subscribers have it (P9).
+    ConfirmQos0Will,
     /// The PUBCOMP of a retained message waits until the message is stored (P5).
     StoreBeforeComplete,
     /// Messages that a node routed before it was declared down are not delivered afterward (P9).
@@ -150,7 +154,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 69] = [
+    pub const ALL: [Self; 71] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -204,6 +208,8 @@ impl Rule {
         Self::RefuseStaleClaim,
         Self::IgnoreAbandonedQos2,
         Self::HoldBehindOutbox,
+        Self::PinRoute,
+        Self::ConfirmQos0Will,
         Self::StoreBeforeComplete,
         Self::FenceDeadIncarnation,
         Self::FenceSlowTakeover,

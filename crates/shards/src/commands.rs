@@ -22,8 +22,9 @@ use zwerm_state_machine::level::{
 };
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
-    Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, Pick, Reassign,
-    Receive, Release, Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed, shard_command::Command,
+    Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, Pick, PinRoute,
+    Reassign, Receive, Release, Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
+    shard_command::Command,
 };
 use zwerm_store::MIN_PART_BYTES;
 use zwerm_wire::TopicFilter;
@@ -427,6 +428,19 @@ impl Shards {
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
         self.try_submit(shard, MESSAGE_LIMITS, || Command::Pick(pick()), || Some(guard()))
+    }
+
+    /// Like [`pick`](Self::pick), for the non-shared subscriptions of a will or a retained QoS 2 message.
+    ///
+    /// # Errors
+    /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
+    pub fn pin_route(
+        &self,
+        shard: u32,
+        pin: impl FnOnce() -> PinRoute,
+        guard: impl FnOnce() -> AckGuard,
+    ) -> Result<(), ShardError> {
+        self.try_submit(shard, MESSAGE_LIMITS, || Command::PinRoute(pin()), || Some(guard()))
     }
 
     /// Waits until a shard's proposal queue has capacity for messages again.

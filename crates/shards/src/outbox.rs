@@ -31,7 +31,7 @@ use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_state_machine::message::content_size;
-use zwerm_state_machine::records::Message;
+use zwerm_state_machine::records::{Message, PinnedRoute};
 use zwerm_state_machine::{Picked, Shard, Target};
 use zwerm_wire::{QoS, TopicFilter};
 
@@ -78,6 +78,10 @@ pub struct OutboxMessage {
     pub origin: Origin,
     /// The shared subscription destinations that are already recorded. See [`Shards::pick`](crate::Shards::pick).
     pub picks: Vec<Picked>,
+    /// Whether a client's later messages on the same topic wait for this one (P9).
+    pub has_author: bool,
+    /// The other destinations, if they are recorded. See [`Shards::pin_route`](crate::Shards::pin_route).
+    pub route: Option<Arc<PinnedRoute>>,
     /// Set for a QoS 2 message without recorded picks.
     pub sole_sender: Option<SoleSender>,
     /// No leader has published an entry after this one so far.
@@ -241,6 +245,8 @@ impl Publisher<'_> {
                 target: OutboxTarget::from(&entry.target),
                 origin: Origin { shard, sequence },
                 picks: entry.picks.clone(),
+                has_author: entry.has_author(),
+                route: entry.route.clone(),
                 sole_sender,
                 horizon,
                 is_restart,

@@ -80,7 +80,8 @@ pub const FEATURES: &[(Level, &str)] = &[
          remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`; properties in the size of queued \
          messages: `Properties.is_counted`; the limit `max_tenant_connections` in `AccessRole.limits`; changes by an \
          administrator: `ShardCommand.unsubscribe_offline`, `CancelDelayed`; streams: `StreamSettings`, \
-         `QueueFull.ROLL_OVER`, `TrimStream`, `ListQueued.with_details`, `DeliverRequest.session`",
+         `QueueFull.ROLL_OVER`, `TrimStream`, `ListQueued.with_details`, `DeliverRequest.session`; the same \
+         destinations for every copy of a will: `PinRoute`, and acknowledgments of forwarded QoS 0 outbox messages",
     ),
 ];
 
@@ -192,6 +193,8 @@ pub const DATED_CLAIMS: Level = 6;
 pub const FENCED_MESSAGES: Level = 6;
 /// The level at which outbox entries are removed in any order.
 pub const OUTBOX_PROGRESS: Level = 6;
+/// The level at which the route of a will is committed before it is sent, and nodes acknowledge a will with QoS 0.
+pub const PINNED_ROUTES: Level = 6;
 /// The level at which a connector can save a checkpoint.
 pub const CHECKPOINTS: Level = 6;
 /// The level at which the properties of a message count toward the limits of queues.
@@ -361,6 +364,7 @@ impl ShardBatch {
             shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })
             | shard_command::Command::Delay(Delay { incarnation: 1.., .. }) => Some(FENCED_MESSAGES),
             shard_command::Command::OutboxProgress(_) => Some(OUTBOX_PROGRESS),
+            shard_command::Command::PinRoute(_) => Some(PINNED_ROUTES),
             shard_command::Command::Deliver(Deliver {
                 message: Some(Message { moved: Some(_), .. }),
                 ..

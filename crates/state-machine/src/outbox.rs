@@ -7,12 +7,14 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use zwerm_wire::TopicFilter;
 
-use crate::limits::{MAX_FILTERS, MAX_OUTBOX, MAX_OUTBOX_BYTES, MAX_SHARDS};
+use crate::limits::{MAX_FILTERS, MAX_NODES, MAX_OUTBOX, MAX_OUTBOX_BYTES, MAX_SHARDS};
 use crate::records::picked::Destination as DestinationRecord;
-use crate::records::{self, OutboxRecord, Pick, PickedNode, Refusal, UnpublishedEntry};
+use crate::records::{
+    self, OutboxRecord, Pick, PickedNode, PinRoute, PinnedRoute, Refusal, UnpublishedEntry,
+};
 
 /// A message that the shard's leader is to publish.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct OutboxEntry {
     /// The number of the message.
     pub message: u64,
@@ -21,6 +23,8 @@ pub struct OutboxEntry {
     /// The destinations picked for a QoS 2 message, which every leader must use. There is one per shared subscription,
     /// in no particular order.
     pub picks: Vec<Picked>,
+    /// The destinations for non-shared subscriptions, if every leader must use the same.
+    pub route: Option<Arc<PinnedRoute>>,
     /// Set for a will and for a retained QoS 2 message.
     author: Option<Author>,
     /// The size that counts against the outbox limit.
@@ -179,6 +183,14 @@ impl Outbox {
         Ok(())
     }
 
+    /// Records the route of an entry. The first one is final.
+    pub(crate) fn pin_route(&mut self, pin: &PinRoute) -> Result<(), Refusal> {
+        let route = pin.route.as_ref().filter(|route| is_valid_route(route)).ok_or(Refusal::Invalid)?;
+        let entry = self.entries.get_mut(&pin.sequence).ok_or(Refusal::Invalid)?;
+        let pinned = entry.route.get_or_insert_with(|| Arc::new(route.clone()));
+        if **pinned == *route { Ok(()) } else { Err(Refusal::Busy) }
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= MAX_OUTBOX || self.bytes >= MAX_OUTBOX_BYTES
     }
@@ -211,7 +223,9 @@ impl Outbox {
     /// Restores an entry and returns its message number, or `None` if the record is invalid.
     pub(crate) fn restore(&mut self, record: &OutboxRecord) -> Option<u64> {
         let in_range = (1..=self.last).contains(&record.sequence) && record.number > 0;
-        let is_valid = in_range && !self.entries.contains_key(&record.sequence);
+        let is_valid = in_range
+            && !self.entries.contains_key(&record.sequence)
+            && record.route.as_ref().is_none_or(is_valid_route);
         let target = match record.group.as_str() {
             "" => Target::All,
             group => Target::Group(TopicFilter::new(group).ok()?),
@@ -224,13 +238,26 @@ impl Outbox {
             topic_id: record.topic_id,
             is_will,
         });
-        let entry = OutboxEntry { message: record.number, target, picks, author, bytes: record.bytes };
+        let route = record.route.clone().map(Arc::new);
+        let entry = OutboxEntry { message: record.number, target, picks, route, author, bytes: record.bytes };
         self.put(record.sequence, is_valid.then_some(entry)?);
         Some(record.number)
     }
 }
 
+fn is_valid_route(route: &PinnedRoute) -> bool {
+    route.nodes.len() <= MAX_NODES
+        && route.shards.len() <= MAX_SHARDS as usize
+        && route.shards.iter().all(|shard| *shard < MAX_SHARDS)
+}
+
 impl OutboxEntry {
+    /// Returns whether a client's later messages on the same topic must follow this entry (P9).
+    #[must_use]
+    pub fn has_author(&self) -> bool {
+        self.author.is_some()
+    }
+
     /// Returns whether a pick is recorded for this shared subscription.
     fn is_picked(&self, group: &TopicFilter) -> bool {
         self.picks.iter().any(|picked| picked.group == *group)
@@ -238,7 +265,7 @@ impl OutboxEntry {
 
     /// Creates an entry without picks.
     pub(crate) fn new(message: u64, target: Target, bytes: u32) -> Self {
-        Self { message, target, picks: Vec::new(), author: None, bytes }
+        Self { message, target, picks: Vec::new(), route: None, author: None, bytes }
     }
 
     /// Creates the entry for a will or a retained QoS 2 message.
@@ -266,6 +293,7 @@ impl OutboxEntry {
             will_of: client(true),
             retained_of: client(false),
             topic_id: author.map_or(0, |author| author.topic_id),
+            route: self.route.as_deref().cloned(),
         }
     }
 }

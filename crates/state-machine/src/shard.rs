@@ -133,6 +133,7 @@ impl Shard {
             Some(Command::ReleaseExclusive(request)) => self.exclusives.release(request),
             Some(Command::CheckExclusive(holds)) => self.check_exclusive(holds),
             Some(Command::Pick(pick)) => self.outbox.pick(pick).and(APPLIED),
+            Some(Command::PinRoute(pin)) => self.outbox.pin_route(pin).and(APPLIED),
             Some(Command::Trim(trim)) => self.trim(trim),
             Some(Command::Reassign(reassign)) => self.reassign(reassign),
             Some(Command::Disown(disown)) => self.disown(disown),

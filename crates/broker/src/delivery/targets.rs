@@ -26,7 +26,7 @@ use crate::message::Message;
 const MAX_CACHED_TOPICS: usize = 512;
 
 /// One copy of a message for one local client.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct LocalTarget {
     pub(crate) subscriber: Arc<Subscriber>,
     pub(crate) qos: QoS,
@@ -114,6 +114,18 @@ impl Targets {
             (QoS::AtMostOnce, 0) => &[],
             (QoS::AtMostOnce, count) => self.shards.get(..count).unwrap_or_default(),
             _ => &self.shards,
+        }
+    }
+
+    /// Returns targets with the same shared subscriptions, and with these destinations for the others at every QoS.
+    pub(crate) fn redirected(&self, keeps_local: bool, nodes: &[NodeId], shards: &[u32]) -> Self {
+        Self {
+            local: if keeps_local { self.local.clone() } else { Box::default() },
+            has_duplicates: keeps_local && self.has_duplicates,
+            nodes: nodes.iter().map(|node| (*node, Interest::new(1))).collect(),
+            shards: shards.into(),
+            qos0_shards: shards.len(),
+            groups: self.groups.clone(),
         }
     }
 

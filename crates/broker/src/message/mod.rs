@@ -67,6 +67,8 @@ struct MessageExtras {
     version: u64,
     /// Whether it was given to another member of a shared subscription before.
     is_redispatched: bool,
+    /// Whether a client's later messages wait until this outbox message has arrived.
+    is_awaited: bool,
     /// The publisher's user name, if the message was read from a shard.
     user: Option<ByteString>,
     /// When the shard that it was read from stored it, or 0.
@@ -223,6 +225,20 @@ impl Message {
     /// Tags the message with its position in a shard's outbox.
     pub(crate) fn with_origin(self, origin: Origin) -> Self {
         self.with_extras(|extras| extras.origin = Some(origin))
+    }
+
+    /// Marks an outbox message that other nodes must acknowledge even at QoS 0, so that its client's next connection
+    /// cannot overtake it (P9).
+    pub(crate) fn awaited(self) -> Self {
+        zwerm_sabotage::inject_bug!(ConfirmQos0Will, return self);
+        self.with_extras(|extras| extras.is_awaited = true)
+    }
+
+    /// Returns the QoS by which a lane treats the message. A redispatched copy is not [awaited](Self::awaited).
+    pub(crate) fn lane_qos(&self) -> QoS {
+        let is_awaited =
+            self.extras.as_ref().is_some_and(|extras| extras.is_awaited && extras.origin.is_some());
+        if is_awaited { self.qos.max(QoS::AtLeastOnce) } else { self.qos }
     }
 
     fn with_extras(mut self, set: impl FnOnce(&mut MessageExtras)) -> Self {

@@ -8,6 +8,7 @@ mod outbox;
 mod peer_batches;
 mod persist;
 mod picks;
+mod pinned_route;
 mod pipeline;
 mod remote;
 mod route_trace;

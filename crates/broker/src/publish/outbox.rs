@@ -15,6 +15,7 @@ use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_cluster::{Cluster, OUTBOX_LEAD, OutboxMessage, OutboxTarget};
 
 use super::picks::Picks;
+use super::pinned_route::RoutePin;
 use super::pipeline::Pipeline;
 use crate::delivery::{LocalSessions, Redispatch};
 use crate::message::Message;
@@ -74,10 +75,12 @@ impl ShardPipeline {
     }
 
     fn admit(&mut self, out: OutboxMessage, cluster: &Cluster, local: &LocalSessions) {
+        let route = RoutePin::of(&out, cluster);
         let OutboxMessage { message, target, origin, picks, sole_sender, horizon, published, .. } = out;
         let message = match Message::from_record(&message, cluster.now_ms(), Instant::now())
             .map(|parsed| parsed.with_provenance(&message))
         {
+            Ok(message) if route.is_some() => Arc::new(message.with_origin(origin).awaited()),
             Ok(message) if target == OutboxTarget::All => Arc::new(message.with_origin(origin)),
             Ok(message) => Arc::new(message.with_origin(origin).redispatched()),
             Err(error) => {
@@ -96,7 +99,7 @@ impl ShardPipeline {
             }
             OutboxTarget::Groups(groups) => Some(groups),
         };
-        let picks = Picks { recorded: picks, sole_sender };
+        let picks = Picks { recorded: picks, sole_sender, route };
         let confirmation = Confirmation { sequence: origin.sequence, published };
         self.pipeline.admit_from_outbox(message, only, picks, horizon, confirmation);
     }

@@ -172,7 +172,8 @@ impl PeerBatches {
         position: &mut Option<BatchPosition>,
     ) -> bool {
         const PLAIN: Target = Target { plain: true, groups: Vec::new() };
-        if !targets.groups.is_empty() || message.expires() {
+        // A batch is accepted in order, but an outbox entry must not wait for the subscribers of another.
+        if !targets.groups.is_empty() || message.expires() || message.origin().is_some() {
             return false;
         }
         if message.is_fire_and_forget() {
@@ -180,10 +181,6 @@ impl PeerBatches {
                 self.add(lanes, *node, &PLAIN, message);
             }
             return true;
-        }
-        if message.origin().is_some() {
-            // A batch is accepted in order, but an outbox entry must not wait for the subscribers of another.
-            return false;
         }
         let [(node, interest)] = targets.nodes[..] else { return targets.nodes.is_empty() };
         if wants(interest, message.qos()) {

@@ -5,6 +5,7 @@
 //! the outcome is known (`lanes/src/in_doubt.rs`). Start at [`Picks::pick_missing`].
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::{GroupTarget, Origin, SoleSender};
@@ -15,6 +16,7 @@ use zwerm_state_machine::{PickLocation, Picked, records};
 use zwerm_wire::{QoS, TopicFilter};
 
 use super::destinations::{Destinations, PickedIncarnation, add_group};
+use super::pinned_route::RoutePin;
 use crate::delivery::{AckCollector, Group, LocalSessions, Location, Picker, Targets};
 use crate::message::Message;
 
@@ -30,16 +32,19 @@ pub(super) fn is_selected(group: &Group, only: Option<&[TopicFilter]>) -> bool {
     only.is_none_or(|only| only.contains(&group.filter))
 }
 
-/// The destinations picked for a QoS 2 outbox message, one per shared subscription.
+/// The destinations of an outbox message that every leader must use.
 #[derive(Debug, Default)]
 pub(super) struct Picks {
+    /// For a QoS 2 message, one per shared subscription.
     pub(super) recorded: Vec<Picked>,
     /// `None` if a previous shard leader committed some picks, and may already have sent the message.
     pub(super) sole_sender: Option<SoleSender>,
+    /// For a will or a retained QoS 2 message, those of the non-shared subscriptions.
+    pub(super) route: Option<Box<RoutePin>>,
 }
 
 /// For the messages that have none. A temporary would have to be created and dropped for each of them.
-pub(super) static NO_PICKS: Picks = Picks { recorded: Vec::new(), sole_sender: None };
+pub(super) static NO_PICKS: Picks = Picks { recorded: Vec::new(), sole_sender: None, route: None };
 
 /// The result of dispatching a message to its picks, before it goes to its other subscribers.
 #[derive(Debug, Default)]
@@ -53,6 +58,22 @@ pub(super) struct PriorDeliveries {
 }
 
 impl Picks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.recorded.is_empty() && self.route.is_none()
+    }
+
+    /// Returns whether some destination must get the message, even if it has no subscriber any more.
+    pub(super) fn has_destinations(&self) -> bool {
+        !self.recorded.is_empty()
+            || self.pinned_route().is_some_and(|route| !(route.nodes.is_empty() && route.shards.is_empty()))
+    }
+
+    /// Returns the route, once it is committed.
+    pub(super) fn pinned_route(&self) -> Option<&records::PinnedRoute> {
+        let Poll::Ready(route) = self.route.as_ref()?.poll() else { return None };
+        route
+    }
+
     /// Returns whether a destination is recorded for this group.
     fn has(&self, group: &Group) -> bool {
         self.recorded.iter().any(|picked| picked.group == group.filter)

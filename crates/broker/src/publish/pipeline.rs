@@ -26,7 +26,8 @@
 //!
 //! `persist.rs` submits messages to the shards that store them, and `remote.rs` to other nodes and persistent
 //! queues. `peer_batches.rs` batches messages per node, `picks.rs` makes exactly-once picks for shared subscriptions,
-//! `stage.rs` defines the states of a message, and `barrier.rs` orders subscription changes. Start at [`Pipeline::admit`].
+//! `pinned_route.rs` fixes the destinations of wills, `stage.rs` defines the states of a message, and `barrier.rs` orders
+//! subscription changes. Start at [`Pipeline::admit`].
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -47,6 +48,7 @@ use super::destinations::{Destinations, add_group, plain_nodes, plain_shards};
 use super::peer_batches::PeerBatches;
 use super::persist::PersistStage;
 use super::picks::{NO_PICKS, Picks, PriorDeliveries, is_selected, origin_of, redispatch_groups};
+use super::pinned_route::{self, RoutePin};
 use super::remote::{FullQueue, RemoteDispatch};
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
 use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
@@ -75,19 +77,19 @@ struct Pending<T> {
     is_resent: bool,
 }
 
-/// What is already decided about the shared subscriptions of a message.
+/// What is already decided about the destinations of a message.
 #[derive(Debug, Default)]
 struct Selection {
     /// Restricts delivery to one member of each of these shared subscriptions. `None` means all subscribers.
     only: Option<Box<[TopicFilter]>>,
-    /// The recorded picks of a QoS 2 outbox message.
+    /// The recorded destinations of an outbox message.
     picks: Picks,
 }
 
 impl Selection {
     /// Returns `None` if nothing is decided.
     fn boxed(self) -> Option<Box<Self>> {
-        (self.only.is_some() || !self.picks.recorded.is_empty() || self.picks.sole_sender.is_some())
+        (self.only.is_some() || !self.picks.is_empty() || self.picks.sole_sender.is_some())
             .then(|| Box::new(self))
     }
 }
@@ -539,6 +541,32 @@ impl<T> Pipeline<T> {
         while self.routed < self.pending.len() && self.route_next() {
             self.routed += 1;
         }
+        if self.outbox_horizon > 0 && self.can_route() {
+            self.pin_routes();
+        }
+    }
+
+    /// Submits the missing routes of stored outbox messages in order, without waiting for earlier ones to commit.
+    #[cold]
+    fn pin_routes(&mut self) {
+        for Pending { stage, selection, .. } in self.pending.iter_mut().skip(self.routed) {
+            let pin = selection.as_mut().and_then(|selection| selection.picks.route.as_deref_mut());
+            let Some(pin) = pin.filter(|pin| matches!(pin, RoutePin::Missing)) else { continue };
+            let message = match &*stage {
+                Stage::ToRoute(message) => message,
+                Stage::Storing(message, commit) if commit.is_complete() && !commit.has_failed() => message,
+                Stage::ToStore(_) | Stage::Storing(..) => return,
+                _ => continue,
+            };
+            let targets = self.resolver.resolve(message, &self.local.subscriptions);
+            match RoutePin::submit(&self.cluster, &self.notifier, message, &targets) {
+                Ok(submitted) => *pin = submitted,
+                Err(full) => {
+                    self.full.get_or_insert(full);
+                    return;
+                }
+            }
+        }
     }
 
     fn is_fenced(&self, has_lease: bool) -> bool {
@@ -754,7 +782,7 @@ impl<T> Pipeline<T> {
         routed
     }
 
-    /// Routes a message. For a QoS 2 outbox message, the picks for shared subscriptions are committed first.
+    /// Routes a message. For an outbox message, the destinations that every leader must use are committed first.
     fn pick(
         &mut self,
         message: Arc<Message>,
@@ -762,8 +790,13 @@ impl<T> Pipeline<T> {
         picks: &mut Picks,
         acknowledged: bool,
     ) -> Stage {
+        match picks.route.as_deref().map(RoutePin::poll) {
+            Some(Poll::Pending) => return Stage::ToRoute(message),
+            Some(Poll::Ready(None)) => return Stage::Aborted,
+            Some(Poll::Ready(Some(_))) | None => {}
+        }
         let Some(origin) = origin_of(&message) else {
-            return self.route(message, only, &NO_PICKS, acknowledged);
+            return self.route(message, only, picks, acknowledged);
         };
         let targets = self.resolver.resolve(&message, &self.local.subscriptions);
         let missing =
@@ -790,9 +823,10 @@ impl<T> Pipeline<T> {
         picks: &Picks,
         acknowledged: bool,
     ) -> Stage {
-        let targets = match self.resolve_targets(&message, picks, acknowledged) {
-            Ok(targets) => targets,
-            Err(reason) => return Stage::done(reason),
+        let targets = match (self.resolve_targets(&message, picks, acknowledged), picks.pinned_route()) {
+            (Ok(targets), None) => targets,
+            (Ok(targets), Some(route)) => Arc::new(pinned_route::follow(route, &targets, &self.cluster)),
+            (Err(reason), _) => return Stage::done(reason),
         };
         let prior = if origin_of(&message).is_some() {
             picks.dispatch(&self.cluster, &self.local, &self.notifier, &mut self.picker, &message, &targets)
@@ -824,7 +858,7 @@ impl<T> Pipeline<T> {
             return Err(ReasonCode::Success);
         }
         let targets = self.resolver.resolve(message, &self.local.subscriptions);
-        if targets.is_empty() && picks.recorded.is_empty() {
+        if targets.is_empty() && !picks.has_destinations() {
             self.local.counters.unmatched.add(1);
             if !message.retain() {
                 self.local.trace(Step::Dropped, message, "no authorized subscription matches the topic");

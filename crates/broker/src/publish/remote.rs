@@ -67,7 +67,7 @@ impl RemoteDispatch<'_> {
         mut remaining: Destinations,
         mut routed: Routed,
     ) -> Stage {
-        let is_fire_and_forget = message.is_fire_and_forget();
+        let is_fire_and_forget = message.is_fire_and_forget() && message.lane_qos() == QoS::AtMostOnce;
         let mut acks = AckCollector::resume(self.notifier, routed.ack_waiter.take());
         let mut full = None;
         let is_sole = remaining.len() == 1;
@@ -163,7 +163,7 @@ impl RemoteDispatch<'_> {
         message: &Message,
         mut ack_guard: impl FnMut() -> AckGuard,
     ) -> Option<FullQueue> {
-        let qos = message.qos();
+        let qos = if target.plain { message.lane_qos() } else { message.qos() };
         let is_picked =
             |lane: &Arc<Lane>| picked.is_none_or(|picked| picked.incarnation == lane.incarnation());
         let Some(lane) = self.cluster.lanes.get(node).filter(is_picked) else {

@@ -928,7 +928,7 @@ pub struct ShardCommand {
     pub at_ms: u64,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 25, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -1029,6 +1029,9 @@ pub mod shard_command {
         /// From level 6: removes the oldest messages of a stream.
         #[prost(message, tag = "38")]
         TrimStream(super::TrimStream),
+        /// From level 6: fixes the nodes and shards that an outbox entry is sent to.
+        #[prost(message, tag = "39")]
+        PinRoute(super::PinRoute),
     }
 }
 /// One entry of a shard group's log. A numbered batch is applied only once: a duplicate of a producer's last batch gets
@@ -1938,6 +1941,27 @@ pub struct PickedNode {
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
 }
+/// Fixes the destinations of an outbox entry for non-shared subscriptions, before it is sent. Rejected if the entry does not
+/// exist or already has another route.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PinRoute {
+    /// The sequence number of the outbox entry.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// Its destinations.
+    #[prost(message, optional, tag = "2")]
+    pub route: ::core::option::Option<PinnedRoute>,
+}
+/// The nodes and shards that every leader sends an outbox entry to, for their non-shared subscriptions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PinnedRoute {
+    /// The nodes, ordered by ID.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<PickedNode>,
+    /// The shards.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
 /// The result of a shard command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
@@ -2622,6 +2646,9 @@ pub struct OutboxRecord {
     /// From level 6: with `will_of` or `retained_of`, the hash of the topic; 0 means unknown.
     #[prost(fixed64, tag = "9")]
     pub topic_id: u64,
+    /// From level 6: the route that `PinRoute` has fixed.
+    #[prost(message, optional, tag = "10")]
+    pub route: ::core::option::Option<PinnedRoute>,
 }
 /// Why a node is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -133,8 +133,8 @@ impl InFlight {
     pub(super) fn remainder(&self, shard: u32, entry: OutboxRecord) -> Vec<OutboxRecord> {
         let position = (shard, entry.sequence);
         let is_served = |group: &str| self.is_served(position, group);
-        // A pick of an old shard means nothing now, and `served` shows whether the message arrived there.
-        let entry = OutboxRecord { picks: Vec::new(), ..entry };
+        // A pick or a route that names an old shard means nothing now, and `served` shows whether the message arrived there.
+        let entry = OutboxRecord { picks: Vec::new(), route: None, ..entry };
         let is_done = match self.messages.get(&position) {
             None => is_served(&entry.group),
             Some(message) if message.topic.starts_with(DELAYED_PREFIX) => self.arrived.contains(&position),

@@ -5,7 +5,8 @@ use crate::records::shard_command::Command;
 use crate::records::shard_reply::Reply;
 use crate::records::{
     Acknowledge, AcquireExclusive, Claim, Complete, Delay, Enqueue, Holder, Origin, OutboxPublished,
-    OwnerLost, Pick, Receive, Retain, ShardCommand, Subscribe, Subscription, Tick, Will,
+    OwnerLost, Pick, PinRoute, PinnedRoute, Receive, Retain, ShardCommand, Subscribe, Subscription, Tick,
+    Will,
 };
 use crate::{PickLocation, Picked, Target as OutboxTarget};
 
@@ -284,8 +285,11 @@ fn a_partly_published_outbox_reaches_everyone_once_and_in_order() {
             let picked = Picked { group: zwerm_wire::TopicFilter::new(GROUP).unwrap(), location };
             old.apply(shard, Command::Pick(Pick { sequence, picks: vec![picked.record()] }));
         }
+        let route = Some(PinnedRoute { nodes: Vec::new(), shards: vec![old.of("a")] });
+        old.apply(shard, Command::PinRoute(PinRoute { sequence: 5, route }));
         let mut new = old.resharded(to);
         assert!(new.shards.iter().flat_map(Shard::outbox).all(|(_, entry)| entry.picks.is_empty()));
+        assert!(new.shards.iter().flat_map(Shard::outbox).all(|(_, entry)| entry.route.is_none()));
         assert_eq!(new.state("publisher").outbox_len(), 3);
         new.publish_outboxes();
         for client in CLIENTS {

@@ -99,6 +99,24 @@ fn a_claim_names_the_last_unpublished_will_of_each_topic() {
 }
 
 #[test]
+fn the_first_route_of_a_will_is_final() {
+    let route =
+        |shard| PinnedRoute { nodes: vec![PickedNode { id: 7, incarnation: 2 }], shards: vec![shard] };
+    let pin = |shard| Command::PinRoute(PinRoute { sequence: 1, route: Some(route(shard)) });
+    let mut shard = Replica::new();
+    shard.claim(&with_will(transient(), "gone", 0));
+    shard.claim(&transient());
+    assert_eq!(shard.apply_rejected(pin(u32::MAX)), Refusal::Invalid);
+    shard.apply_ok(NOW, pin(3));
+    let mut shard = shard.restored();
+    assert_eq!(shard.apply_rejected(pin(4)), Refusal::Busy);
+    shard.apply_ok(NOW, pin(3));
+    assert_eq!(shard.outbox().next().unwrap().1.route.as_deref(), Some(&route(3)));
+    shard.apply_ok(NOW, Command::OutboxPublished(OutboxPublished { upto: 1 }));
+    assert_eq!(shard.apply_rejected(pin(3)), Refusal::Invalid, "it is published already");
+}
+
+#[test]
 fn the_pubrel_of_a_retained_message_names_its_entry_until_that_is_published() {
     let mut shard = Replica::new();
     let epoch = shard.claim(&aged(durable(), 0)).epoch;

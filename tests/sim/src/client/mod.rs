@@ -299,7 +299,7 @@ impl Client {
         connection.will = self.plan.will_delay_s.map(|delay| Will {
             message: env.next_message(),
             topic: self.plan.status_topic.clone().unwrap_or_else(|| format!("w/{}", self.name).into()),
-            qos: 1,
+            qos: self.plan.will_qos as u8,
             retain: self.plan.status_topic.is_some(),
             // MQTT 3.1.1 has no will delay.
             delay: if self.plan.protocol == Protocol::V5 { delay } else { 0 },
@@ -341,7 +341,7 @@ impl Client {
             Some(will) => Some(zwerm_wire::Will {
                 topic: TopicName::new(&*will.topic).ok()?,
                 payload: plan::payload(will.message, 0),
-                qos: QoS::AtLeastOnce,
+                qos: self.plan.will_qos,
                 retain: will.retain,
                 delay: will.delay,
                 properties: None,

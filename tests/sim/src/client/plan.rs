@@ -32,6 +32,7 @@ pub(crate) struct Plan {
     /// The maximum number of its own QoS 1 and 2 messages in flight.
     pub(crate) max_inflight: usize,
     pub(crate) will_delay_s: Option<u32>,
+    pub(crate) will_qos: QoS,
     /// The topic on which its will is retained, and on which it publishes a retained message on every connection.
     pub(crate) status_topic: Option<Arc<str>>,
     /// Whether the client responds on `a/x` to each message on `q/x`.
@@ -57,6 +58,7 @@ impl Plan {
             publishing: None,
             max_inflight: 8,
             will_delay_s: None,
+            will_qos: QoS::AtLeastOnce,
             status_topic: None,
             responds: false,
             receive_maximum: None,

@@ -62,8 +62,10 @@ pub(crate) enum Scenario {
 
     /// A retained will cannot be stored until its client has reconnected and published its status.
     LateWill,
-    /// A deposed shard leader's copy of a will reaches a node that the next leader did not send it to. Known to violate P9.
+    /// A deposed shard leader's copy of a will reaches a node whose subscriber had left before the next leader took over.
     DeposedWill,
+    /// A will with QoS 0 is stuck on the way to its subscriber while its client reconnects.
+    LateQos0Will,
     /// A client subscribes while a released QoS 2 message cannot be stored as the retained value.
     UnstoredQos2,
     /// A node that was declared down returns with a message that it had routed before.
@@ -267,6 +269,7 @@ impl World {
             Scenario::QuickReconnects => Self::quick_reconnects,
             Scenario::LateWill => Self::late_will,
             Scenario::DeposedWill => Self::deposed_will,
+            Scenario::LateQos0Will => Self::late_qos0_will,
             Scenario::UnstoredQos2 => Self::unstored_qos2,
             Scenario::CopyAfterLongCut => Self::copy_after_long_cut,
             Scenario::SlowTakeover => Self::slow_takeover,

@@ -299,6 +299,16 @@ fn detects_a_will_that_follows_the_status_of_the_next_connection() {
 }
 
 #[test]
+fn detects_a_late_will_of_a_deposed_leader() {
+    assert_detected("deposed-will", "PinRoute", "P9 Superseded");
+}
+
+#[test]
+fn detects_a_late_will_with_qos_0() {
+    assert_detected("late-qos0-will", "ConfirmQos0Will", "P9 Superseded");
+}
+
+#[test]
 fn detects_a_pubcomp_before_the_retained_value_is_stored() {
     assert_detected("unstored-qos2", "StoreBeforeComplete", "P5 Stale");
 }

@@ -91,6 +91,12 @@ impl<'a, 'h> Checker<'a, 'h> {
             && !self.index.may_overtake(&connections[older], &connections[successor.connection], self.options)
     }
 
+    /// Returns whether a delivery has an order with the messages of later connections. At QoS 0, only a will has one.
+    fn is_ordered(&self, arrival: &Arrival) -> bool {
+        let will = self.wills.get(&arrival.message).and_then(|it| self.index.connections[*it].will.as_ref());
+        !arrival.retain && (arrival.qos > 0 || will.is_some_and(|will| will.qos == 0))
+    }
+
     /// Finds live deliveries that follow a message of a later connection.
     fn late_deliveries(&self) -> Vec<Violation> {
         let index = self.index;
@@ -101,7 +107,7 @@ impl<'a, 'h> Checker<'a, 'h> {
         let mut progress: HashMap<(usize, u32), usize> = HashMap::new();
         let mut seen = HashSet::new();
         let mut violations = Vec::new();
-        for arrival in index.arrivals.iter().filter(|arrival| arrival.qos > 0 && !arrival.retain) {
+        for arrival in index.arrivals.iter().filter(|arrival| self.is_ordered(arrival)) {
             let Some(source) = self.source(arrival) else { continue };
             let event = &index.events[arrival.event];
             let is_first = seen.insert((arrival.session, arrival.message));

@@ -40,7 +40,7 @@ impl World {
         let device =
             self.connect(&self.name_led_by(faulty, "device")?, leader, Plan::clean().with_status(&topic))?;
 
-        // The will is stuck on the way to its only subscriber, which leaves. The next leader has nowhere to send it.
+        // The will is stuck on the way to its only subscriber, which leaves. The next leader finds no route for it.
         self.stall(faulty, healthy);
         self.switch_node(device, leader);
         self.run_for(COMMIT_MS)?;
@@ -55,6 +55,23 @@ impl World {
         self.heal(faulty, healthy);
         self.set_draining(faulty, false)?;
         self.run_for(STALL_MS)
+    }
+
+    pub(super) fn late_qos0_will(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let topic = self.name_led_by(leader, "status")?;
+        let dashboard =
+            self.connect("dashboard", healthy, Plan::clean().subscribed(&topic, QoS::AtLeastOnce))?;
+        let plan = Plan { will_qos: QoS::AtMostOnce, ..Plan::clean().with_status(&topic) };
+        let device = self.connect(&self.name_led_by(faulty, "device")?, leader, plan)?;
+        self.wait_received(dashboard, 1)?;
+
+        self.stall(faulty, healthy);
+        self.switch_node(device, leader);
+        self.run_for(STALL_MS)?;
+        self.heal(faulty, healthy);
+        self.wait_settled(device)?;
+        self.wait_received(dashboard, 3)
     }
 
     pub(super) fn unstored_qos2(&mut self) -> anyhow::Result<()> {
