@@ -142,6 +142,10 @@ impl Receiver for LaneReceiver {
         if message.has_expired(|| now) {
             local.trace(Step::Dropped, &message, DropReason::Expired.description());
             local.counters.dropped_expired.add(1);
+            if plain {
+                // Another leader's copy does not age while it is on a stalled link, so it must become a duplicate.
+                local.unless_duplicate(&message, None, || ());
+            }
             return None;
         }
         let targets = self.resolve(&message, now);
@@ -321,6 +325,19 @@ mod tests {
         let origins: Vec<_> = taken.iter().filter_map(|delivery| delivery.message.origin()).collect();
         let origin = |shard, sequence| Origin { shard, sequence };
         assert_eq!(origins, [origin(0, 4), origin(0, 5), origin(0, 6), origin(1, 5)]);
+    }
+
+    #[test]
+    fn late_copy_of_an_expired_will_is_a_duplicate() {
+        let callbacks = callbacks();
+        let mailbox = subscribe(&callbacks.local, 1, "will/#");
+        for (sequence, expires_in_ms) in [(4, 0), (4, 60_000), (5, 60_000)] {
+            let record = Record { expires_in_ms: Some(expires_in_ms), ..record(0, sequence) };
+            callbacks.receiver().deliver(record, times_at(Instant::now()), &Notifier::new());
+        }
+        let mut taken = Vec::new();
+        mailbox.take(usize::MAX, &mut taken);
+        assert!(taken.iter().map(|delivery| delivery.message.origin().unwrap().sequence).eq([5]));
     }
 
     #[test]

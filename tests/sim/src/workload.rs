@@ -358,14 +358,15 @@ impl WorkloadBuilder {
     fn add_will_clients(&mut self) {
         let watcher = Plan { subscriptions: vec![self.subscription("w/#")], ..self.plan() };
         self.add("watch", watcher);
-        for _ in 0..self.rng.within(1..5) {
+        for number in 0..self.rng.within(1..5) {
             let will_delay_s = Some(self.rng.pick(&[0, 0, 1, 2, 3]).unwrap_or_default());
             let behavior = if self.rng.percent(25) {
                 Behavior::Disconnects { every_ms: (300, 4_000), offline_ms: (10, 5_000) }
             } else {
                 Behavior::DropsConnection { every_ms: (300, 5_000), offline_ms: (10, 6_000) }
             };
-            let plan = Plan { will_delay_s, behavior, ..self.plan() };
+            let will_qos = if number == 2 { QoS::AtMostOnce } else { QoS::AtLeastOnce };
+            let plan = Plan { will_delay_s, will_qos, behavior, ..self.plan() };
             self.add("mortal", plan);
         }
     }

@@ -62,10 +62,9 @@ impl Picks {
         self.recorded.is_empty() && self.route.is_none()
     }
 
-    /// Returns whether some destination must get the message, even if it has no subscriber any more.
-    pub(super) fn has_destinations(&self) -> bool {
-        !self.recorded.is_empty()
-            || self.pinned_route().is_some_and(|route| !(route.nodes.is_empty() && route.shards.is_empty()))
+    /// Returns whether some destination must get the message, even if it has expired or has no subscriber any more.
+    pub(super) fn has_pinned_destinations(&self) -> bool {
+        self.pinned_route().is_some_and(|route| !(route.nodes.is_empty() && route.shards.is_empty()))
     }
 
     /// Returns the route, once it is committed.

@@ -547,17 +547,29 @@ impl<T> Pipeline<T> {
     }
 
     /// Submits the missing routes of stored outbox messages in order, without waiting for earlier ones to commit.
+    ///
+    /// None is chosen before that of an earlier message on its topic, or a new subscriber could get only the earlier one.
     #[cold]
     fn pin_routes(&mut self) {
+        let mut unresolved = Vec::new();
         for Pending { stage, selection, .. } in self.pending.iter_mut().skip(self.routed) {
-            let pin = selection.as_mut().and_then(|selection| selection.picks.route.as_deref_mut());
-            let Some(pin) = pin.filter(|pin| matches!(pin, RoutePin::Missing)) else { continue };
-            let message = match &*stage {
-                Stage::ToRoute(message) => message,
-                Stage::Storing(message, commit) if commit.is_complete() && !commit.has_failed() => message,
-                Stage::ToStore(_) | Stage::Storing(..) => return,
+            let (message, is_stored) = match &*stage {
+                Stage::ToRoute(message) | Stage::Picking(message, _) => (message, true),
+                Stage::Storing(message, commit) => (message, commit.is_complete() && !commit.has_failed()),
+                Stage::ToStore(message) => (message, false),
                 _ => continue,
             };
+            let Some(pin) = selection.as_mut().and_then(|selection| selection.picks.route.as_deref_mut())
+            else {
+                unresolved.push(message.topic());
+                continue;
+            };
+            if !matches!(pin, RoutePin::Missing) {
+                continue;
+            }
+            if !is_stored || unresolved.contains(&message.topic()) {
+                return;
+            }
             let targets = self.resolver.resolve(message, &self.local.subscriptions);
             match RoutePin::submit(&self.cluster, &self.notifier, message, &targets) {
                 Ok(submitted) => *pin = submitted,
@@ -852,13 +864,13 @@ impl<T> Pipeline<T> {
         picks: &Picks,
         acknowledged: bool,
     ) -> Result<Arc<Targets>, ReasonCode> {
-        if message.has_expired(Instant::now) {
+        if message.has_expired(Instant::now) && !picks.has_pinned_destinations() {
             self.local.counters.dropped_expired.add(1);
             self.local.trace(Step::Dropped, message, DropReason::Expired.description());
             return Err(ReasonCode::Success);
         }
         let targets = self.resolver.resolve(message, &self.local.subscriptions);
-        if targets.is_empty() && !picks.has_destinations() {
+        if targets.is_empty() && picks.recorded.is_empty() && !picks.has_pinned_destinations() {
             self.local.counters.unmatched.add(1);
             if !message.retain() {
                 self.local.trace(Step::Dropped, message, "no authorized subscription matches the topic");

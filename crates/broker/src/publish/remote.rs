@@ -119,11 +119,12 @@ impl RemoteDispatch<'_> {
             remaining.pop();
         }
         routed.ack_waiter = acks.into_waiter();
-        *self.full = full;
-        match self.full {
-            Some(_) => Stage::Stalled(Box::new(Stalled { message, remaining, routed })),
-            None => Stage::Routed(routed),
+        if full.is_none() {
+            // `self.full` stays, because a later message may be waiting to be stored.
+            return Stage::Routed(routed);
         }
+        *self.full = full;
+        Stage::Stalled(Box::new(Stalled { message, remaining, routed }))
     }
 
     fn stamp(&self) -> Stamp<'_> {

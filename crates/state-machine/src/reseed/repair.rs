@@ -68,12 +68,18 @@ impl Shard {
     ///
     /// The lost entries may have used up epochs and queue positions, so later commands refer to the wrong ones. A command of a
     /// client is therefore attributed to its current connection. Acknowledgments and removals are skipped because they could
-    /// remove a message that was never delivered; a duplicate is better than a loss.
+    /// remove a message that was never delivered; a duplicate is better than a loss. Routes are skipped too, because they
+    /// could be pinned to the wrong outbox entry.
     pub fn apply_batch_after_gap(&mut self, mut batch: ShardBatch) {
         batch.commands.retain(|command| {
             !matches!(
                 command.command,
-                Some(Command::Acknowledge(_) | Command::RemoveQueued(_) | Command::TrimStream(_))
+                Some(
+                    Command::Acknowledge(_)
+                        | Command::RemoveQueued(_)
+                        | Command::TrimStream(_)
+                        | Command::PinRoute(_)
+                )
             )
         });
         for command in &mut batch.commands {
