@@ -28,6 +28,12 @@ pub struct Options {
     pub no_build: bool,
 }
 
+/// Returns whether the values of `--only` select the measurement with this name.
+#[must_use]
+pub fn is_selected(only: &[String], name: &str) -> bool {
+    only.is_empty() || only.iter().any(|text| name.contains(text))
+}
+
 impl Options {
     /// Builds zwerm and raises the open file limit.
     ///

@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::runtime::Runtime;
 use zwerm_benches::disk::{LOADS, Load, MARKS, text};
-use zwerm_benches::options::Options;
+use zwerm_benches::options::{Options, is_selected};
 use zwerm_harness::BenchEnvironment;
 
 const EXAMPLES: &str = "\
@@ -31,8 +31,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let Arguments { rounds, options } = arguments;
     let only = &options.only;
-    let is_wanted =
-        |load: &Load| only.is_empty() || only.iter().any(|words| load.to_string().contains(words));
+    let is_wanted = |load: &Load| is_selected(only, &load.to_string());
     let mut columns: Vec<_> = LOADS.into_iter().filter(is_wanted).map(|load| (load, Vec::new())).collect();
     ensure!(!columns.is_empty(), "no workload name contains {}", only.join(" or "));
     options.prepare()?;

@@ -11,6 +11,7 @@ use zwerm_bench::Report;
 use super::scenario::{SCENARIOS, Scenario};
 use super::table::Results;
 use crate::broker::Broker;
+use crate::options::is_selected;
 use crate::work::Task;
 
 /// The brokers and scenarios to compare.
@@ -40,9 +41,7 @@ impl Plan {
     /// Returns the scenarios whose names contain one of `words`, or all if `words` is empty.
     #[must_use]
     pub fn select(words: &[String]) -> Vec<&'static Scenario> {
-        let wanted = |scenario: &&Scenario| {
-            words.is_empty() || words.iter().any(|word| scenario.name.contains(word.as_str()))
-        };
+        let wanted = |scenario: &&Scenario| is_selected(words, scenario.name);
         SCENARIOS.iter().filter(wanted).collect()
     }
 }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::setups::{CPU, RATE, SETUPS, Setup};
+use crate::options::is_selected;
 use crate::running_broker::RunningBroker;
 
 /// The devices for each node in a smoke test.
@@ -65,7 +66,7 @@ pub async fn run(plan: &Plan) -> Result<Vec<Round>> {
 }
 
 fn select(only: &[String]) -> Result<Vec<&'static Setup>> {
-    let is_wanted = |setup: &&Setup| only.is_empty() || only.iter().any(|text| setup.name.contains(text));
+    let is_wanted = |setup: &&Setup| is_selected(only, setup.name);
     let (installed, missing): (Vec<_>, Vec<_>) =
         SETUPS.iter().filter(is_wanted).partition(|setup| setup.broker.binary().is_some());
     for Setup { name, broker, .. } in missing {

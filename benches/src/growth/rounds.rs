@@ -8,6 +8,7 @@ use zwerm_bench::Report;
 use super::series::{Point, SERIES, Series};
 use super::table::Results;
 use crate::broker::Broker;
+use crate::options::is_selected;
 use crate::work::{Measure, Task};
 
 /// What is measured.
@@ -25,9 +26,7 @@ impl Plan {
     /// Returns the series whose names contain one of `words`, or all if `words` is empty.
     #[must_use]
     pub fn select(words: &[String]) -> Vec<&'static Series> {
-        let wanted = |series: &&Series| {
-            words.is_empty() || words.iter().any(|word| series.name.contains(word.as_str()))
-        };
+        let wanted = |series: &&Series| is_selected(words, series.name);
         SERIES.iter().filter(wanted).collect()
     }
 

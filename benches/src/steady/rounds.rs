@@ -8,6 +8,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::setups::{CPU, SETTINGS, SETUPS, Setup, WORKLOADS, Workload, measurement};
+use crate::options::is_selected;
 use crate::running_broker::RunningBroker;
 
 /// What to measure.
@@ -25,7 +26,7 @@ pub struct Plan {
 
 impl Plan {
     pub(super) fn includes(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|text| name.contains(text))
+        is_selected(&self.only, name)
     }
 }
 
