@@ -437,8 +437,16 @@ impl Message {
 
     /// Builds the command that queues the message for a shard's persistent sessions.
     pub(crate) fn enqueue_command(&self, target: &Target, stamp: Stamp<'_>, routed_by: u64) -> Enqueue {
+        let now_ms = stamp.now_ms;
+        let mut record = self.to_record(stamp);
+        if let Some(at) = self.expires_at() {
+            // The time that it has waited on this node counts. An expired message is expired by any shard's clock.
+            let left_ms =
+                u64::try_from(at.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u64::MAX);
+            record.expires_at_ms = if left_ms == 0 { 1 } else { now_ms.saturating_add(left_ms) };
+        }
         Enqueue {
-            message: Some(self.to_record(stamp)),
+            message: Some(record),
             plain: target.plain,
             groups: target.groups.iter().map(|group| group.filter.to_string()).collect(),
             members: target.groups.iter().map(|group| group.member).collect(),
@@ -556,6 +564,18 @@ mod tests {
             (retained.incarnation, retained.origin),
             (0, Some(records::Origin { shard: 1, sequence: 5 }))
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_does_not_extend_the_lifetime_of_a_queued_message() {
+        let record = records::Message { topic: "t".to_owned(), expires_at_ms: 5_000, ..Default::default() };
+        let message = Message::from_record(&record, 0, Instant::now()).unwrap();
+        for (now_ms, expires_at_ms) in [(3_000, 5_000), (6_000, 1)] {
+            tokio::time::advance(Duration::from_secs(3)).await;
+            let enqueue =
+                message.enqueue_command(&Target::default(), Stamp { now_ms, ..Stamp::default() }, 0);
+            assert_eq!(enqueue.message.unwrap().expires_at_ms, expires_at_ms);
+        }
     }
 
     #[test]
