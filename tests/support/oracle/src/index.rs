@@ -165,6 +165,8 @@ struct Client {
     session: Option<usize>,
     /// Whether a session may exist that the client cannot be sure of, as after an unanswered CONNECT.
     may_have_session: bool,
+    /// The first CONNECT since the last CONNACK.
+    first_attempt: Option<usize>,
     queue_limit: Option<usize>,
     publications: HashMap<u16, usize>,
 }
@@ -375,6 +377,7 @@ impl<'h> Indexer<'h> {
         });
         // Until the CONNACK arrives, it is unknown whether a session was created. See `connack`.
         client.may_have_session |= expiry > 0;
+        client.first_attempt.get_or_insert(position);
     }
 
     fn connack(&mut self, position: usize, number: usize, present: bool, expiry_override: Option<u32>) {
@@ -388,6 +391,7 @@ impl<'h> Indexer<'h> {
         let expiry = expiry_override.unwrap_or(connection.expiry);
         let Some(client) = self.clients.get_mut(&*connection.client) else { return };
         let before = client.session.take();
+        let unanswered = client.first_attempt.take().filter(|attempt| *attempt < connection.connect);
         let mut report = |guarantee, description: &str| {
             self.violations.push(Violation {
                 guarantee,
@@ -407,13 +411,18 @@ impl<'h> Indexer<'h> {
                 report(Guarantee::P4, "Session Present was set, but no session existed");
                 None
             }
-            (true, before) => before,
+            (true, None) => None,
+            (true, Some(before)) => {
+                // An attempt whose CONNACK was lost may have replaced an expired session with an empty one.
+                let session = &mut self.index.sessions[before];
+                if session.may_have_expired(event.at + self.options.clock_slack) {
+                    session.ended = session.ended.or(unanswered);
+                }
+                Some(before)
+            }
             (false, Some(before)) => {
                 let session = &mut self.index.sessions[before];
-                let offline = event.at.saturating_sub(session.last_received) + self.options.clock_slack;
-                let expired =
-                    session.expiry != u32::MAX && offline >= Duration::from_secs(session.expiry.into());
-                if !expired && session.ended.is_none() {
+                if !session.may_have_expired(event.at + self.options.clock_slack) && session.ended.is_none() {
                     report(Guarantee::P1, "the persistent session was lost");
                 }
                 session.ended = session.ended.or(Some(connection.connect));
@@ -654,6 +663,11 @@ impl<'h> Indexer<'h> {
 }
 
 impl Session {
+    fn may_have_expired(&self, at: Duration) -> bool {
+        self.expiry != u32::MAX
+            && at.saturating_sub(self.last_received) >= Duration::from_secs(self.expiry.into())
+    }
+
     /// Returns whether the session is persistent.
     pub(crate) fn is_durable(&self) -> bool {
         self.expiry > 0

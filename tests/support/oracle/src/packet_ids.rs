@@ -30,7 +30,9 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
         let Some(packet_id) = arrival.packet_id.filter(|_| is_checked) else { continue };
         let holder = held.entry((arrival.session, packet_id)).or_insert(arrival);
         if holder.message != arrival.message {
-            if index.release_of(holder).is_none_or(|released| released > arrival.event) {
+            let ended = index.sessions[arrival.session].ended;
+            let may_be_replaced = ended.is_some_and(|ended| (holder.event..arrival.event).contains(&ended));
+            if !may_be_replaced && index.release_of(holder).is_none_or(|released| released > arrival.event) {
                 violations.push(violation(index, holder, "was used again", arrival.event));
             }
             *holder = arrival;

@@ -22,6 +22,15 @@ fn a_drained_session_holds_no_packet_id() {
 }
 
 #[test]
+fn only_an_unanswered_attempt_can_hide_that_a_session_has_expired() {
+    let attempt = |script: Script| script.connect("s", 2, false, 60).lost("s", 2);
+    let resume = |script: Script| script.durable("s", 3, true).drained("s", 3);
+    resume(attempt(holding().wait(60))).passes();
+    resume(attempt(holding())).fails(Guarantee::P2, ViolationKind::Unreleased, 2);
+    resume(holding().wait(60)).fails(Guarantee::P2, ViolationKind::Unreleased, 2);
+}
+
+#[test]
 fn a_packet_id_is_not_used_again_before_its_release() {
     let resumed = || holding().published_qos_2("p", 3, "t").durable("s", 2, true);
     let reused = || EventKind::Delivered {
