@@ -34,11 +34,12 @@ fn generated_code_matches_the_proto_files() {
     for (proto, crate_name) in GENERATED {
         let (name, text) = generate(&root.join("proto"), proto);
         let checked_in = root.join("crates").join(crate_name).join("src/generated").join(name);
-        if std::env::var_os("ZWERM_BLESS").is_some() {
+        let is_same = fs::read_to_string(&checked_in).is_ok_and(|checked_in| checked_in == text);
+        // Rewriting an unchanged file would make Cargo rebuild nearly every crate.
+        if !is_same && std::env::var_os("ZWERM_BLESS").is_some() {
             fs::write(&checked_in, text).unwrap();
             continue;
         }
-        let is_same = fs::read_to_string(&checked_in).is_ok_and(|checked_in| checked_in == text);
         assert!(
             is_same,
             "{} does not match proto/{proto}.proto; regenerate it with ZWERM_BLESS=1 cargo test -p zwerm-tests \
