@@ -32,10 +32,13 @@ export async function killAll(): Promise<void> {
 
 const reserved = new Set<number>();
 
-/** Returns a port below the ephemeral range, so that no outgoing connection takes it while a node restarts. */
+/**
+ * Returns a port below the ephemeral range, so that no outgoing connection takes it while a node restarts, and above those
+ * that `fetch` refuses (https://fetch.spec.whatwg.org/#port-blocking).
+ */
 export async function freePort(): Promise<number> {
   for (;;) {
-    const port = randomInt(2_000, 10_000);
+    const port = randomInt(10_100, 20_000);
     if (reserved.has(port)) continue;
     reserved.add(port);
     const server = createServer().listen(port, "127.0.0.1");
@@ -63,10 +66,13 @@ export class ZwermNode {
     closeSync(log);
     this.process = child;
     await until(`${this.url} is ready`, async () => {
-      if (child.exitCode !== null) throw new Error(`zwerm exited:\n${readFileSync(`${this.path}.log`, "utf8")}`);
+      const status = child.exitCode ?? child.signalCode;
+      if (status !== null) throw new Error(`zwerm exited with ${status}`);
       const response = await fetch(`http://127.0.0.1:${this.ports.http}/readyz`).catch(() => undefined);
       await response?.arrayBuffer();
       return response?.ok ?? false;
+    }).catch((error: unknown) => {
+      throw new Error(`${String(error)}:\n${readFileSync(`${this.path}.log`, "utf8")}`);
     });
   }
 
