@@ -83,9 +83,21 @@ pub(crate) struct Session {
     /// The number of messages at which its queue overflows, if the harness has set one.
     pub(crate) queue_limit: Option<usize>,
     last_received: Duration,
+    hidden_expiries: Vec<HiddenExpiry>,
 }
 
-/// One filter of a SUBSCRIBE. If it was rejected, `until` equals `sent`.
+/// A point at which a session may have lost its state despite Session Present: it may have expired, and an attempt whose
+/// CONNACK was lost may have replaced it with an empty one.
+#[derive(Debug)]
+pub(crate) struct HiddenExpiry {
+    /// The event of the first unanswered CONNECT.
+    attempt: usize,
+    /// The connection that got Session Present. Only what earlier connections left in the session is in doubt.
+    connection: usize,
+    pub(crate) connack: usize,
+}
+
+/// One filter of a SUBSCRIBE. If it was rejected, `withdrawn` equals `sent`.
 #[derive(Debug)]
 pub(crate) struct Subscription<'h> {
     pub(crate) session: usize,
@@ -103,7 +115,9 @@ pub(crate) struct Subscription<'h> {
     /// The event from which the subscription is known to be in effect, if it was granted: its SUBACK, or the first
     /// visible effect of a later PUBLISH on the same connection.
     pub(crate) effective: Option<usize>,
-    /// The event from which it may no longer be in effect: an UNSUBSCRIBE, or another SUBSCRIBE to the same filter.
+    /// The event at which the client gave it up: an UNSUBSCRIBE, or another SUBSCRIBE to the same filter.
+    pub(crate) withdrawn: Option<usize>,
+    /// The event from which it may no longer be in effect: `withdrawn`, or an earlier [`HiddenExpiry`].
     pub(crate) until: Option<usize>,
 }
 
@@ -149,6 +163,7 @@ pub(crate) struct Stream<'h> {
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) session: usize,
+    pub(crate) connection: usize,
     pub(crate) event: usize,
     pub(crate) message: u64,
     pub(crate) qos: u8,
@@ -200,6 +215,7 @@ impl<'h> HistoryIndex<'h> {
             indexer.event(position, event);
         }
         indexer.index.find_effective_events();
+        indexer.index.find_subscription_ends();
         let denied = access::denied_topics(&history.events);
         for published in indexer.index.publications.iter_mut().filter(|it| denied.contains(it.topic)) {
             published.expires = true;
@@ -256,6 +272,14 @@ impl<'h> HistoryIndex<'h> {
             let later_effects =
                 later_effects.filter(|(sent, _)| *sent > sub.sent).map(|(_, first_effect)| *first_effect);
             sub.effective = later_effects.chain(sub.acked.map(|(acked, _)| acked)).min();
+        }
+    }
+
+    /// Sets `until` for each subscription.
+    fn find_subscription_ends(&mut self) {
+        for sub in &mut self.subscriptions {
+            let expiries = self.sessions[sub.session].hidden_expiries_after(sub.connection);
+            sub.until = expiries.map(|expiry| expiry.attempt).chain(sub.withdrawn).min();
         }
     }
 
@@ -413,16 +437,25 @@ impl<'h> Indexer<'h> {
             }
             (true, None) => None,
             (true, Some(before)) => {
-                // An attempt whose CONNACK was lost may have replaced an expired session with an empty one.
                 let session = &mut self.index.sessions[before];
-                if session.may_have_expired(event.at + self.options.clock_slack) {
-                    session.ended = session.ended.or(unanswered);
+                if let Some(attempt) = unanswered
+                    && session.may_have_expired(event.at + self.options.clock_slack)
+                {
+                    session.hidden_expiries.push(HiddenExpiry {
+                        attempt,
+                        connection: number,
+                        connack: position,
+                    });
+                    session.last_received = event.at;
                 }
                 Some(before)
             }
             (false, Some(before)) => {
                 let session = &mut self.index.sessions[before];
-                if !session.may_have_expired(event.at + self.options.clock_slack) && session.ended.is_none() {
+                // The CONNACK of the attempt that replaced the session may be late rather than lost.
+                let may_have_expired = session.may_have_expired(event.at + self.options.clock_slack)
+                    || session.hidden_expiries_after(number).next().is_some();
+                if !may_have_expired && session.ended.is_none() {
                     report(Guarantee::P1, "the persistent session was lost");
                 }
                 session.ended = session.ended.or(Some(connection.connect));
@@ -441,6 +474,7 @@ impl<'h> Indexer<'h> {
                 drained: None,
                 queue_limit: None,
                 last_received: event.at,
+                hidden_expiries: Vec::new(),
             });
             self.index.sessions.len() - 1
         });
@@ -490,6 +524,7 @@ impl<'h> Indexer<'h> {
                 sent: position,
                 acked: None,
                 effective: None,
+                withdrawn: None,
                 until: None,
             });
         }
@@ -498,8 +533,7 @@ impl<'h> Indexer<'h> {
 
     fn end_subscription(&mut self, session: usize, filter: &str, position: usize) {
         if let Some(sub) = self.live.get(&(session, filter)) {
-            let until = &mut self.index.subscriptions[*sub].until;
-            *until = until.or(Some(position));
+            self.index.subscriptions[*sub].withdrawn.get_or_insert(position);
         }
     }
 
@@ -509,7 +543,7 @@ impl<'h> Indexer<'h> {
             let subscription = &mut self.index.subscriptions[sub];
             match granted {
                 Granted::QoS(qos) => subscription.acked = Some((position, *qos)),
-                Granted::Refused => subscription.until = Some(subscription.sent),
+                Granted::Refused => subscription.withdrawn = Some(subscription.sent),
             }
         }
     }
@@ -578,7 +612,13 @@ impl<'h> Indexer<'h> {
         // A retransmitted PUBREL has no PUBLISH on its own connection, so fall back to the client's earlier ones.
         let client = || self.clients.get(&*connection.client)?.publications.get(&packet_id);
         let Some(publication) = on_connection.or_else(client) else { return };
-        let transient = connection.session.is_some_and(|session| self.index.sessions[session].expiry == 0);
+        let session = connection.session.map(|session| &self.index.sessions[session]);
+        let sent_on = self.index.publications[*publication].last_connection();
+        // A session that has lost the message still answers its PUBREL.
+        if stage == Stage::PubComp && session.is_some_and(|it| it.may_be_replaced_between(sent_on, number)) {
+            return;
+        }
+        let transient = session.is_some_and(|session| session.expiry == 0);
         if stage != Stage::PubRec || transient {
             let publication = &mut self.index.publications[*publication];
             publication.guaranteed = publication.guaranteed.or(Some(position));
@@ -603,7 +643,7 @@ impl<'h> Indexer<'h> {
             }
         }
         let subs = self.index.subscriptions.iter_mut().filter(|sub| sub.connection == number);
-        for sub in subs.filter(|sub| sub.until.is_none_or(|until| until > sub.sent)) {
+        for sub in subs.filter(|sub| sub.withdrawn.is_none_or(|withdrawn| withdrawn > sub.sent)) {
             sub.acked = sub.acked.or(Some((position, sub.requested_qos)));
         }
     }
@@ -629,6 +669,7 @@ impl<'h> Indexer<'h> {
         }
         self.index.arrivals.push(Arrival {
             session,
+            connection: number,
             event: position,
             message: *message,
             qos: *qos,
@@ -666,6 +707,16 @@ impl Session {
     fn may_have_expired(&self, at: Duration) -> bool {
         self.expiry != u32::MAX
             && at.saturating_sub(self.last_received) >= Duration::from_secs(self.expiry.into())
+    }
+
+    /// Returns the points at which the session may have lost what a connection left in it.
+    pub(crate) fn hidden_expiries_after(&self, connection: usize) -> impl Iterator<Item = &HiddenExpiry> {
+        self.hidden_expiries.iter().filter(move |expiry| expiry.connection > connection)
+    }
+
+    /// Returns whether a [`HiddenExpiry`] separates two connections.
+    pub(crate) fn may_be_replaced_between(&self, older: usize, newer: usize) -> bool {
+        self.hidden_expiries_after(older).any(|expiry| expiry.connection <= newer)
     }
 
     /// Returns whether the session is persistent.

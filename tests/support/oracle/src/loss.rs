@@ -355,7 +355,7 @@ fn lost_beyond_windows(
     let limits: HashMap<usize, usize> =
         subs.iter().filter_map(|sub| Some((sub.session, max_kept(index, options, sub, drained)?))).collect();
     kept.retain(|(_, holders)| {
-        holders.iter().all(|sub| sub.until.is_none() && limits.contains_key(&sub.session))
+        holders.iter().all(|sub| sub.withdrawn.is_none() && limits.contains_key(&sub.session))
     });
     let holders: HashSet<usize> =
         kept.iter().flat_map(|(_, holders)| holders).map(|sub| sub.session).collect();
@@ -405,7 +405,7 @@ fn max_kept(
 
 /// Returns whether a member may have been assigned a message that was published at `sent` or later.
 fn may_be_assigned(index: &HistoryIndex<'_>, sub: &Subscription<'_>, sent: usize) -> bool {
-    let gone = [sub.until, index.sessions[sub.session].gone].into_iter().flatten();
+    let gone = [sub.withdrawn, index.sessions[sub.session].gone].into_iter().flatten();
     gone.min().is_none_or(|gone| gone > sent)
 }
 
@@ -417,7 +417,7 @@ fn may_be_assigned(index: &HistoryIndex<'_>, sub: &Subscription<'_>, sent: usize
 /// notices that the connection is gone.
 fn is_in_doubt(index: &HistoryIndex<'_>, sub: &Subscription<'_>, published: &Publication<'_>) -> bool {
     let at = |event: usize| index.events[event].at;
-    let left = [sub.until, index.sessions[sub.session].gone].into_iter().flatten().min();
+    let left = [sub.withdrawn, index.sessions[sub.session].gone].into_iter().flatten().min();
     let left =
         left.filter(|left| *left < published.sent && at(published.sent) - at(*left) < MEMBERSHIP_PROPAGATION);
     let Some(left) = left.filter(|_| published.qos == 2) else { return false };
@@ -445,11 +445,16 @@ fn stays_subscribed(index: &HistoryIndex<'_>, sub: &Subscription<'_>, published:
 }
 
 /// Returns whether a member was drained after the message was acknowledged, so that it has received the message if it
-/// was assigned to it.
+/// was assigned to it. That does not follow if the message may have vanished in a hidden expiry.
 fn drained_after_ack(index: &HistoryIndex<'_>, sub: &Subscription<'_>, published: &Publication<'_>) -> bool {
-    index.sessions[sub.session]
-        .drained
-        .is_some_and(|drained| published.guaranteed.is_some_and(|guaranteed| guaranteed <= drained))
+    let session = &index.sessions[sub.session];
+    let may_have_vanished = session
+        .hidden_expiries_after(sub.connection)
+        .any(|expiry| index.at(published.sent) < index.at(expiry.connack) + MEMBERSHIP_PROPAGATION);
+    !may_have_vanished
+        && session
+            .drained
+            .is_some_and(|drained| published.guaranteed.is_some_and(|guaranteed| guaranteed <= drained))
 }
 
 /// Returns whether an offline or stalled member may keep messages that it never received (P13). It may if it is no
@@ -494,7 +499,7 @@ fn may_be_lost_with_member(
     match (published.qos, session.is_durable()) {
         (2, _) => {
             let is_limited = options.check_stale_actions
-                && sub.until.is_none()
+                && sub.withdrawn.is_none()
                 && max_kept(index, options, sub, drained).is_some();
             is_in_doubt(index, sub, published)
                 || connections.any(|connection| {

@@ -29,17 +29,21 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
         let is_checked = event.connection == *newest && checked.contains(&*event.client);
         let Some(packet_id) = arrival.packet_id.filter(|_| is_checked) else { continue };
         let holder = held.entry((arrival.session, packet_id)).or_insert(arrival);
-        if holder.message != arrival.message {
-            let ended = index.sessions[arrival.session].ended;
-            let may_be_replaced = ended.is_some_and(|ended| (holder.event..arrival.event).contains(&ended));
-            if !may_be_replaced && index.release_of(holder).is_none_or(|released| released > arrival.event) {
+        if index.sessions[arrival.session].may_be_replaced_between(holder.connection, arrival.connection) {
+            *holder = arrival;
+        } else if holder.message != arrival.message {
+            if index.release_of(holder).is_none_or(|released| released > arrival.event) {
                 violations.push(violation(index, holder, "was used again", arrival.event));
             }
             *holder = arrival;
         }
     }
     for holder in held.into_values().filter(|holder| index.release_of(holder).is_none()) {
-        let drained = index.sessions[holder.session].drained.filter(|drained| *drained > holder.event);
+        let session = &index.sessions[holder.session];
+        if session.hidden_expiries_after(holder.connection).next().is_some() {
+            continue;
+        }
+        let drained = session.drained.filter(|drained| *drained > holder.event);
         violations.extend(drained.map(|drained| violation(index, holder, "was still held", drained)));
     }
     violations
