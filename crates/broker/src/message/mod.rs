@@ -355,6 +355,12 @@ impl Message {
         }
     }
 
+    /// Returns the remaining lifetime. The clock is read only if the message expires.
+    fn expires_in_ms(&self, now: impl FnOnce() -> Instant) -> Option<u64> {
+        let left = self.expires_at()?.saturating_duration_since(now());
+        Some(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
+    }
+
     /// Returns whether the message has an expiry time.
     pub(crate) fn expires(&self) -> bool {
         self.expires_at().is_some()
@@ -409,10 +415,6 @@ impl Message {
 
     /// Returns the fields that are forwarded to other nodes. The clock is read only if the message expires.
     pub(crate) fn outgoing(&self, now: impl FnOnce() -> Instant) -> Outgoing<'_> {
-        let left = |at: Instant| {
-            let left = at.saturating_duration_since(now()).as_millis();
-            u64::try_from(left).unwrap_or(u64::MAX)
-        };
         Outgoing {
             publisher: &self.publisher,
             topic: &self.topic,
@@ -420,7 +422,7 @@ impl Message {
             retain: self.retain,
             origin: self.origin(),
             version: self.version(),
-            expires_in_ms: self.expires_at().map(left),
+            expires_in_ms: self.expires_in_ms(now),
             properties: self.properties.as_deref(),
             payload: &self.payload,
         }
@@ -437,16 +439,8 @@ impl Message {
 
     /// Builds the command that queues the message for a shard's persistent sessions.
     pub(crate) fn enqueue_command(&self, target: &Target, stamp: Stamp<'_>, routed_by: u64) -> Enqueue {
-        let now_ms = stamp.now_ms;
-        let mut record = self.to_record(stamp);
-        if let Some(at) = self.expires_at() {
-            // The time that it has waited on this node counts. An expired message is expired by any shard's clock.
-            let left_ms =
-                u64::try_from(at.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u64::MAX);
-            record.expires_at_ms = if left_ms == 0 { 1 } else { now_ms.saturating_add(left_ms) };
-        }
         Enqueue {
-            message: Some(record),
+            message: Some(self.to_record(stamp)),
             plain: target.plain,
             groups: target.groups.iter().map(|group| group.filter.to_string()).collect(),
             members: target.groups.iter().map(|group| group.member).collect(),
@@ -505,7 +499,15 @@ impl Message {
         };
         let record = message::record(&self.topic, self.payload.clone(), header, now_ms);
         let user = self.user().map_or(user, |user| user).to_owned();
-        records::Message { version: self.version(), user, ..record }
+        // The time that it has waited on this node counts, unless its interval begins only after a delay.
+        let expires_at_ms =
+            match self.expires_in_ms(Instant::now).filter(|_| !Delayed::has_prefix(&self.topic)) {
+                None => record.expires_at_ms,
+                // This is in the past by any shard's clock.
+                Some(0) => 1,
+                Some(left_ms) => now_ms.saturating_add(left_ms),
+            };
+        records::Message { version: self.version(), user, expires_at_ms, ..record }
     }
 }
 
@@ -567,15 +569,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_does_not_extend_the_lifetime_of_a_queued_message() {
+    async fn waiting_does_not_extend_the_lifetime_of_a_stored_message() {
         let record = records::Message { topic: "t".to_owned(), expires_at_ms: 5_000, ..Default::default() };
         let message = Message::from_record(&record, 0, Instant::now()).unwrap();
         for (now_ms, expires_at_ms) in [(3_000, 5_000), (6_000, 1)] {
             tokio::time::advance(Duration::from_secs(3)).await;
-            let enqueue =
-                message.enqueue_command(&Target::default(), Stamp { now_ms, ..Stamp::default() }, 0);
+            let stamp = || Stamp { now_ms, ..Stamp::default() };
+            let enqueue = message.enqueue_command(&Target::default(), stamp(), 0);
             assert_eq!(enqueue.message.unwrap().expires_at_ms, expires_at_ms);
+            let retain = message.retain_command(stamp(), PublishSource { node: 1, incarnation: 1, epoch: 1 });
+            assert_eq!(retain.message.unwrap().expires_at_ms, expires_at_ms);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_does_not_shorten_the_lifetime_of_a_delayed_message() {
+        let record = records::Message {
+            topic: "$delayed/60/t".to_owned(),
+            expires_at_ms: 2_000,
+            ..Default::default()
+        };
+        let message = Message::from_record(&record, 0, Instant::now()).unwrap();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        let delayed = Delayed::parse(message.topic()).unwrap().unwrap();
+        let delay = message.delay_command(&delayed, Stamp { now_ms: 3_000, ..Stamp::default() }, 0);
+        assert_eq!(delay.message.unwrap().expires_at_ms, 65_000);
     }
 
     #[test]
