@@ -25,7 +25,7 @@ use crate::message::Message;
 #[derive(Debug)]
 pub(super) enum RoutePin {
     Missing,
-    Submitted(Arc<PinnedRoute>, AckWaiter),
+    Submitted(PinnedRoute, AckWaiter),
     /// An earlier attempt has committed it.
     Inherited(Arc<PinnedRoute>),
     /// The node is stopping.
@@ -52,7 +52,7 @@ impl RoutePin {
         let ack_waiter = AckWaiter::new(notifier.clone());
         let command = || PinRoute { sequence: origin.sequence, route: Some(route.clone()) };
         match cluster.shards.pin_route(origin.shard, command, || ack_waiter.guard()) {
-            Ok(()) => Ok(Self::Submitted(Arc::new(route), ack_waiter)),
+            Ok(()) => Ok(Self::Submitted(route, ack_waiter)),
             Err(ShardError::Busy) => Err(FullQueue::Shard(origin.shard)),
             Err(_) => Ok(Self::Failed),
         }
@@ -62,7 +62,7 @@ impl RoutePin {
     pub(super) fn poll(&self) -> Poll<Option<&PinnedRoute>> {
         match self {
             Self::Submitted(route, commit) if commit.is_complete() => {
-                Poll::Ready((!commit.has_failed()).then_some(&**route))
+                Poll::Ready((!commit.has_failed()).then_some(route))
             }
             Self::Missing | Self::Submitted(..) => Poll::Pending,
             Self::Inherited(route) => Poll::Ready(Some(&**route)),

@@ -29,6 +29,8 @@
 //! `pinned_route.rs` fixes the destinations of wills, `stage.rs` defines the states of a message, and `barrier.rs` orders
 //! subscription changes. Start at [`Pipeline::admit`].
 
+mod outbox_steps;
+
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,11 +38,10 @@ use std::task::Poll;
 
 use bytestring::ByteString;
 use tokio::time::Instant;
+use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
 use zwerm_cluster::forward::GroupTarget;
-use zwerm_cluster::{Cluster, ShardError};
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::limits::OUTBOX_WINDOW;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use super::barrier::{BarrierSlot, Change, PendingBarrier};
@@ -48,7 +49,7 @@ use super::destinations::{Destinations, add_group, plain_nodes, plain_shards};
 use super::peer_batches::PeerBatches;
 use super::persist::PersistStage;
 use super::picks::{NO_PICKS, Picks, PriorDeliveries, is_selected, origin_of, redispatch_groups};
-use super::pinned_route::{self, RoutePin};
+use super::pinned_route;
 use super::remote::{FullQueue, RemoteDispatch};
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
 use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
@@ -374,26 +375,6 @@ impl<T> Pipeline<T> {
         self.is_aborted = true;
     }
 
-    /// Admits an outbox message with its picks and its [horizon](zwerm_cluster::OutboxMessage::horizon). `only` restricts
-    /// it to one member of each of those shared subscriptions. Outbox messages are accepted in any order.
-    ///
-    /// If the token is dropped instead of returned, the message must be admitted again to a new pipeline, because this
-    /// one then drops all later messages.
-    pub(super) fn admit_from_outbox(
-        &mut self,
-        message: Arc<Message>,
-        only: Option<Vec<TopicFilter>>,
-        picks: Picks,
-        horizon: u64,
-        token: T,
-    ) {
-        self.outbox_horizon = self.outbox_horizon.max(horizon);
-        let size = message.size();
-        let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::new(message) };
-        let selection = Selection { only: only.map(Into::into), picks }.boxed();
-        self.push(Pending { selection, ..Pending::new(Some(token), stage, size) });
-    }
-
     /// Admits a message to redispatch to one member of a shared subscription.
     pub(crate) fn admit_redispatched(&mut self, message: Arc<Message>, group: TopicFilter, token: T) {
         let size = message.size();
@@ -543,41 +524,6 @@ impl<T> Pipeline<T> {
         }
         if self.outbox_horizon > 0 && self.can_route() {
             self.pin_routes();
-        }
-    }
-
-    /// Submits the missing routes of stored outbox messages in order, without waiting for earlier ones to commit.
-    ///
-    /// None is chosen before that of an earlier message on its topic, or a new subscriber could get only the earlier one.
-    #[cold]
-    fn pin_routes(&mut self) {
-        let mut unresolved = Vec::new();
-        for Pending { stage, selection, .. } in self.pending.iter_mut().skip(self.routed) {
-            let (message, is_stored) = match &*stage {
-                Stage::ToRoute(message) | Stage::Picking(message, _) => (message, true),
-                Stage::Storing(message, commit) => (message, commit.is_complete() && !commit.has_failed()),
-                Stage::ToStore(message) => (message, false),
-                _ => continue,
-            };
-            let Some(pin) = selection.as_mut().and_then(|selection| selection.picks.route.as_deref_mut())
-            else {
-                unresolved.push(message.topic());
-                continue;
-            };
-            if !matches!(pin, RoutePin::Missing) {
-                continue;
-            }
-            if !is_stored || unresolved.contains(&message.topic()) {
-                return;
-            }
-            let targets = self.resolver.resolve(message, &self.local.subscriptions);
-            match RoutePin::submit(&self.cluster, &self.notifier, message, &targets) {
-                Ok(submitted) => *pin = submitted,
-                Err(full) => {
-                    self.full.get_or_insert(full);
-                    return;
-                }
-            }
         }
     }
 
@@ -794,39 +740,6 @@ impl<T> Pipeline<T> {
         routed
     }
 
-    /// Routes a message. For an outbox message, the destinations that every leader must use are committed first.
-    fn pick(
-        &mut self,
-        message: Arc<Message>,
-        only: Option<&[TopicFilter]>,
-        picks: &mut Picks,
-        acknowledged: bool,
-    ) -> Stage {
-        match picks.route.as_deref().map(RoutePin::poll) {
-            Some(Poll::Pending) => return Stage::ToRoute(message),
-            Some(Poll::Ready(None)) => return Stage::Aborted,
-            Some(Poll::Ready(Some(_))) | None => {}
-        }
-        let Some(origin) = origin_of(&message) else {
-            return self.route(message, only, picks, acknowledged);
-        };
-        let targets = self.resolver.resolve(&message, &self.local.subscriptions);
-        let missing =
-            picks.pick_missing(&self.cluster, self.incarnation, &mut self.picker, &message, &targets, only);
-        if missing.is_empty() || message.has_expired(Instant::now) {
-            return self.route(message, only, picks, acknowledged);
-        }
-        let ack_waiter = AckWaiter::new(self.notifier.clone());
-        match picks.record(&self.cluster, origin, missing, &ack_waiter) {
-            Ok(()) => Stage::Picking(message, ack_waiter),
-            Err(ShardError::Busy) => {
-                self.full = Some(FullQueue::Shard(origin.shard));
-                Stage::ToRoute(message)
-            }
-            Err(_) => Stage::Aborted,
-        }
-    }
-
     /// Delivers a message locally, and forwards it to other nodes and to the shards of persistent sessions.
     fn route(
         &mut self,
@@ -848,13 +761,6 @@ impl<T> Pipeline<T> {
             PriorDeliveries::default()
         };
         self.dispatch::<true, _>(message, &targets, only, prior)
-    }
-
-    /// Returns whether this is a QoS 1 outbox message that a destination may take for a duplicate because of its age.
-    fn is_far_behind(&self, message: &Message) -> bool {
-        inject_bug!(RedispatchFarBehind, return false);
-        message.origin().is_some_and(|origin| origin.sequence + OUTBOX_WINDOW <= self.outbox_horizon)
-            && message.qos() == QoS::AtLeastOnce
     }
 
     /// Returns the targets of a message, or the reason code for its publisher if it goes nowhere.
