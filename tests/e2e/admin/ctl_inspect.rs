@@ -169,8 +169,12 @@ async fn check_clients(cluster: &Cluster) -> Result<()> {
         ("--limit 2", json!(["..", "hmi"])),
         ("--protocol socketio", json!([])),
     ] {
-        let ids = json!(column(cluster, &format!("client list {options}"), "id").await?);
-        ensure!(ids == expected, "{options}: {ids}");
+        until_ok(options, DEADLINE, async || {
+            let ids = json!(column(cluster, &format!("client list {options}"), "id").await?);
+            ensure!(ids == expected, "{ids}");
+            Ok(())
+        })
+        .await?;
     }
     shows(cluster, "client show hmi", &["connected to node-2", "clean", "plant/+"]).await?;
     shows(cluster, &format!("client show {HOSTILE}"), &[ESCAPED, "persistent"]).await?;

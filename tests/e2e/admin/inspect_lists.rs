@@ -342,10 +342,14 @@ async fn check_wide_tree(cluster: &Cluster) -> Result<()> {
     let names = ["deep".to_owned()].into_iter().chain((0..1000).map(|number| format!("leaf-{number:03}")));
     expect_column(node, "/retained/tree?limit=1000&under=wide", "name", &names.collect()).await?;
     expect_column(node, "/retained?limit=1000&filter=wide/deep/%2B", "size", &json!(vec![1; 400])).await?;
-    let few = fetch(node, "/retained/tree?limit=1&under=wide").await?;
-    expect_fields(&few["items"][0], &json!({"descendants": 400, "descendants_exact": true}))?;
-    let many = &fetch(node, "/retained/tree?limit=1000&under=wide").await?["items"][0];
-    let is_lower_bound = many["descendants"].as_u64().is_some_and(|count| (1..400).contains(&count));
-    ensure!(is_lower_bound && many["descendants_exact"] == false, "{many}");
-    Ok(())
+    until_ok("the counts of descendants", DEADLINE, async || {
+        let few = fetch(node, "/retained/tree?limit=1&under=wide").await?;
+        expect_fields(&few["items"][0], &json!({"descendants": 400, "descendants_exact": true}))?;
+        let many = &fetch(node, "/retained/tree?limit=1000&under=wide").await?["items"][0];
+        let is_lower_bound = many["descendants"].as_u64().is_some_and(|count| (1..400).contains(&count));
+        ensure!(is_lower_bound && many["descendants_exact"] == false, "{many}");
+        Ok(())
+    })
+    .await
+    .map(drop)
 }

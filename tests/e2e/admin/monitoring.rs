@@ -74,12 +74,13 @@ async fn overflow_a_queue(cluster: &Cluster) -> Result<()> {
 }
 
 async fn check_totals_and_history(cluster: &Cluster) -> Result<()> {
+    let full = "The queue of client \"away\" is 100% full.";
     let report = wait_for(cluster, "cluster", |report| {
         summary_begins(report, "All 3 nodes are up. ")
             && list(&report["missing"]).is_empty()
             && list(&report["shards"]).iter().all(|group| group["leader"].is_string())
             && report["totals"]["offline_sessions"] == 1
-            && !named(&report["alarms"], "session_queue_near_limit").is_empty()
+            && matches!(named(&report["alarms"], "session_queue_near_limit")[..], [alarm] if alarm["message"] == full)
     })
     .await?;
     let totals = &report["totals"];
@@ -93,11 +94,6 @@ async fn check_totals_and_history(cluster: &Cluster) -> Result<()> {
         "{totals}"
     );
     ensure!(named(&report["alarms"], "messages_dropped").len() == 1, "{}", report["alarms"]);
-    let queue = named(&report["alarms"], "session_queue_near_limit");
-    ensure!(
-        queue.len() == 1 && queue[0]["message"] == "The queue of client \"away\" is 100% full.",
-        "{queue:?}"
-    );
     ensure!(names(&report["nodes"]) == ["node-1", "node-2", "node-3"] && report["served_by"] == "node-1");
     ensure!(
         list(&report["nodes"]).iter().all(|node| node["status"]["storage"]["sync_p99_ms"].is_f64()),

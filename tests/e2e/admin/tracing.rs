@@ -166,7 +166,9 @@ async fn history_rankings_and_publishing_cover_the_whole_cluster() -> Result<()>
     drop(first);
     stuck.subscribe("jobs", QoS::One).await?;
     let events = get(&cluster, 3, "clients/stuck/events").await?;
-    let events = events["items"].as_array().context("no items")?;
+    let mut events = events["items"].as_array().context("no items")?.clone();
+    // The times of different nodes are too close to compare.
+    events.sort_by_key(|event| event["node"].to_string());
     let kinds: Vec<_> =
         events.iter().map(|event| format!("{} {}", event["node"], event["kind"]).replace('"', "")).collect();
     ensure!(kinds == ["node-1 connected", "node-1 taken_over", "node-2 connected"], "{events:#?}");
