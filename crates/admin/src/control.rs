@@ -26,7 +26,7 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Starts draining, or updates the options of a running drain. Does not wait for completion.
     fn drain(&self, request: DrainRequest) -> ControlFuture<'_, Drain>;
 
-    /// Stops draining and accepts clients again.
+    /// Stops draining, and returns once the node accepts clients again.
     fn undrain(&self) -> ControlFuture<'_, Drain>;
 
     /// Decommissions this node: it hands over its replicas, leaves the cluster and exits. Does not wait for completion.

@@ -15,7 +15,7 @@ use crate::event_log::ClientEventLog;
 use crate::limits::admission::Admission;
 use crate::limits::flapping::FlappingDetector;
 use crate::limits::memory_pressure::MemoryPressure;
-use crate::listeners::accept_gate::{AcceptGate, GateState, Redirector};
+use crate::listeners::accept_gate::{AcceptGate, Redirector};
 use crate::{Config, Counters, ListenerConfig};
 
 /// Serves connections over any [`Link`](zwerm_transport::Link); see `serve`. Cheap to clone.
@@ -37,7 +37,7 @@ pub struct Shared<E> {
     pub counters: Arc<Counters>,
     /// The listener's authentication methods.
     pub logins: LoginChain,
-    pub(crate) closed: GateState,
+    pub(crate) accept_gate: AcceptGate,
     pub(crate) redirector: Arc<Redirector>,
     pub(crate) admission: Arc<Admission>,
     /// The memory pressure tracker.
@@ -54,7 +54,7 @@ impl<E: Sync> Shared<E> {
     /// Returns whether the gateway currently rejects new clients.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed.borrow().is_some()
+        self.accept_gate.closed.borrow().is_some()
     }
 
     /// Applies the accept rate limit to a connection that has no socket of its own.
@@ -89,7 +89,7 @@ impl<E: Clone> Connections<E> {
             broker,
             counters: Arc::default(),
             logins,
-            closed: GateState::default(),
+            accept_gate: AcceptGate::default(),
             redirector: Arc::default(),
             admission,
             memory_pressure: Arc::default(),
@@ -120,7 +120,7 @@ impl<E: Clone> Connections<E> {
     /// Returns the switch that stops and resumes accepting clients.
     #[must_use]
     pub fn accept_gate(&self) -> AcceptGate {
-        AcceptGate(self.0.closed.clone())
+        self.0.accept_gate.clone()
     }
 
     /// Returns the memory pressure tracker, which the caller keeps up to date.

@@ -214,7 +214,7 @@ impl Gateway {
             max_connections: config.max_connections,
             socket_file: config.socket_file,
             drain_timeout: connections.0.config.drain_timeout,
-            closed: connections.0.closed.subscribe(),
+            gate: connections.accept_gate(),
             admission: Arc::clone(&connections.0.admission),
             event_log: Arc::clone(&connections.0.event_log),
         };

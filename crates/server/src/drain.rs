@@ -1,9 +1,9 @@
 //! Graceful drain of a node: it stops accepting connections, transfers its leaderships, and then disconnects its
 //! clients at a limited rate.
 //!
-//! One task reconciles the node with the requested state. Operators request a drain over HTTP ([`NodeControl`]), and
-//! shutdown requests one through [`Drainer::finish`]. The gateway closes the listeners and the broker disconnects the
-//! clients. Start at [`Drainer::run`].
+//! Operators request a drain over HTTP ([`NodeControl`]), and shutdown requests one through [`Drainer::finish`]. A request
+//! changes the node's state at once, and one task does the slow steps. The gateway closes the listeners and the broker
+//! disconnects the clients. Start at [`Drainer::change`] and [`Drainer::run`].
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +34,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// complete.
 const DISCONNECT_GRACE_TENTHS: u32 = 7;
 
+/// How long a request waits for the listeners to reopen.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a session to be deleted.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,6 +64,7 @@ pub(crate) struct Drainer {
     rate: NonZeroU32,
     /// The requested drain, or `None` if the node should serve clients.
     options: watch::Sender<Option<DrainOptions>>,
+    /// Changed only while `options` is locked.
     state: watch::Sender<DrainState>,
     /// Whether the process is shutting down, after which the drain cannot be changed or undone.
     is_shutting_down: AtomicBool,
@@ -74,15 +77,20 @@ impl Drainer {
         Self { broker, cluster, accept_gate, rate, options, state, is_shutting_down: AtomicBool::new(false) }
     }
 
-    /// Carries out drain and undrain requests until `stop` is cancelled.
+    /// Completes the requested drains until `stop` is cancelled.
     pub(crate) async fn run(&self, stop: CancellationToken) {
         let mut requests = self.options.subscribe();
         loop {
             let options = *requests.borrow_and_update();
+            let request = requests.clone();
             let work = async {
-                match options {
-                    Some(options) => self.drain(options).await,
-                    None => self.serve(),
+                if let Some(options) = options {
+                    self.drain(options).await;
+                    let current = request.borrow();
+                    if !current.has_changed() {
+                        self.state.send_replace(DrainState::Drained);
+                        tracing::info!("drained: no clients left");
+                    }
                 }
                 std::future::pending::<()>().await;
             };
@@ -98,9 +106,11 @@ impl Drainer {
 
     /// Returns the progress of the drain.
     pub(crate) fn status(&self) -> Drain {
+        let state = *self.state.borrow();
+        let permanent = self.options.borrow().is_some_and(|options| options.permanent);
         Drain {
-            state: *self.state.borrow(),
-            permanent: self.options.borrow().is_some_and(|options| options.permanent),
+            state,
+            permanent,
             clients_left: self.broker.connections() as u64,
             groups_led: self.cluster.groups_led() as u64,
         }
@@ -134,14 +144,11 @@ impl Drainer {
         self.options.send_modify(|options| {
             let permanent = options.is_some_and(|options| options.permanent);
             *options = Some(DrainOptions { permanent, deadline: Some(deadline) });
+            self.apply(*options);
         });
-        // The task restarts with this request, so the state may still be that of an earlier drain. Check the
-        // connections too.
         let mut state = self.state.subscribe();
         let drained = async {
-            let is_done =
-                |state: &DrainState| *state == DrainState::Drained && self.broker.connections() == 0;
-            while !is_done(&state.borrow_and_update()) {
+            while *state.borrow_and_update() != DrainState::Drained {
                 tokio::select! {
                     changed = state.changed() => if changed.is_err() { return },
                     () = sleep(TICK) => if self.broker.redirect_addresses().is_empty() {
@@ -157,20 +164,38 @@ impl Drainer {
         }
     }
 
-    fn serve(&self) {
-        if *self.state.borrow() == DrainState::Serving {
-            return;
+    /// Requests a drain or its end, and returns the resulting status.
+    fn change(&self, options: Option<DrainOptions>) -> Result<Drain, ControlError> {
+        let mut state = None;
+        self.options.send_if_modified(|current| {
+            if self.is_shutting_down.load(Ordering::Relaxed) {
+                return false;
+            }
+            let is_changed = std::mem::replace(current, options) != options;
+            if is_changed {
+                self.apply(options);
+            }
+            state = Some(*self.state.borrow());
+            is_changed
+        });
+        let state = state.ok_or_else(|| ControlError::Refused("this node is shutting down".to_owned()))?;
+        Ok(Drain { state, ..self.status() })
+    }
+
+    /// Starts or stops rejecting clients. The caller has locked `options`.
+    fn apply(&self, options: Option<DrainOptions>) {
+        self.cluster.set_draining(options.is_some());
+        if let Some(options) = options {
+            self.accept_gate.close(options.reason());
+            self.state.send_replace(DrainState::Draining);
+        } else {
+            self.accept_gate.open();
+            self.state.send_replace(DrainState::Serving);
+            tracing::info!("drain canceled; accepting clients again");
         }
-        self.cluster.set_draining(false);
-        self.accept_gate.open();
-        self.state.send_replace(DrainState::Serving);
-        tracing::info!("drain canceled; accepting clients again");
     }
 
     async fn drain(&self, options: DrainOptions) {
-        self.state.send_replace(DrainState::Draining);
-        self.accept_gate.close(options.reason());
-        self.cluster.set_draining(true);
         let Drain { clients_left, groups_led, .. } = self.status();
         tracing::info!(clients_left, groups_led, "draining: no longer accepting connections");
         if timeout(LEADERSHIP_TRANSFER_TIMEOUT, self.wait_for_leadership_transfer()).await.is_err() {
@@ -181,8 +206,6 @@ impl Drainer {
             );
         }
         self.disconnect_clients(options).await;
-        self.state.send_replace(DrainState::Drained);
-        tracing::info!("drained: no clients left");
     }
 
     /// Waits until this node leads no group, or no other node is available to take over.
@@ -251,12 +274,24 @@ impl NodeControl for Drainer {
                 return Err(ControlError::Refused(reason.to_owned()));
             }
             let options = DrainOptions { permanent: request.permanent, deadline: None };
-            self.change(Some(options), DrainState::Draining)
+            self.change(Some(options))
         })
     }
 
     fn undrain(&self) -> ControlFuture<'_, Drain> {
-        Box::pin(async move { self.change(None, DrainState::Serving) })
+        Box::pin(async move {
+            let status = self.change(None)?;
+            if timeout(LISTEN_TIMEOUT, self.accept_gate.wait_listening()).await.is_err() {
+                let reason = if self.options.borrow().is_some() {
+                    "another drain began before the listeners had reopened"
+                } else {
+                    "the drain is canceled, but a listener has not reopened; the node keeps trying, and its log names \
+                     the address and the cause"
+                };
+                return Err(ControlError::Unavailable(reason.to_owned()));
+            }
+            Ok(status)
+        })
     }
 
     fn leave(&self) -> ControlFuture<'_, Leaving> {
@@ -336,22 +371,6 @@ fn leave_error(error: &LeaveError) -> ControlError {
     match error {
         LeaveError::Unavailable => ControlError::Unavailable(error.to_string()),
         _ => ControlError::Refused(error.to_string()),
-    }
-}
-
-impl Drainer {
-    fn change(&self, options: Option<DrainOptions>, next_state: DrainState) -> Result<Drain, ControlError> {
-        if self.is_shutting_down.load(Ordering::Relaxed) {
-            return Err(ControlError::Refused("this node is shutting down".to_owned()));
-        }
-        let changed = self.options.send_if_modified(|now| {
-            let changed = *now != options;
-            *now = options;
-            changed
-        });
-        // The task applies the request asynchronously, so report the state that it is about to enter.
-        let state = if changed { next_state } else { *self.state.borrow() };
-        Ok(Drain { state, ..self.status() })
     }
 }
 

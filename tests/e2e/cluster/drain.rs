@@ -7,11 +7,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use zwerm_harness::ctl::{ctl, ctl_fails, ctl_json};
 use zwerm_harness::rolling_load::{Load, version};
 use zwerm_harness::{
-    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, send_signal, until, until_ok,
+    Client, Cluster, DEADLINE, Options, QoS, Signal, Version, get, post, request, send_signal, until,
+    until_ok,
 };
 
 /// Returns the rows that describe the nodes in a status.
@@ -89,6 +90,30 @@ async fn a_node_can_be_drained_and_undrained() -> Result<()> {
     ensure!(error.contains("no other node is available to accept the clients"), "{error}");
     let response = ctl_json(&cluster, 3, &["node", "drain", "--force"]).await?;
     ensure!(response["state"] == "drained", "{response}");
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn drain_and_undrain_reply_only_when_they_have_taken_effect() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let (node, address) = (cluster.node(1), cluster.mqtt(1));
+    let drain = async || post(node.http(), "/api/v1/node/drain", r#"{"force": true}"#).await;
+    let undrain = async || request(node.http(), "POST", "/api/v1/node/undrain", &[], "").await;
+
+    ensure!(drain().await?.status == 200);
+    let (taken, _) =
+        until("the port to be free", DEADLINE, async || TcpListener::bind(address).await.ok()).await?;
+    let failed = undrain().await?;
+    ensure!(failed.status == 503 && failed.body.contains("a listener has not reopened"), "{failed:?}");
+    drop(taken);
+
+    for _ in 0..20 {
+        ensure!(drain().await?.status == 200);
+        ensure!(node.status().await?["drain"]["state"] != "serving");
+        ensure!(undrain().await?.status == 200);
+        TcpStream::connect(address).await?;
+        ensure!(node.status().await?["drain"]["state"] == "serving");
+    }
     cluster.finish().await
 }
 

@@ -10,24 +10,31 @@ use zwerm_transport::Bind;
 use zwerm_wire::ReasonCode;
 
 /// Closes and reopens all listeners of a gateway, any number of times. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct AcceptGate(pub(crate) GateState);
+#[derive(Debug, Clone, Default)]
+pub struct AcceptGate {
+    /// The reason why the listeners are closed, or `None` while they are open.
+    pub(crate) closed: watch::Sender<Option<ReasonCode>>,
+    /// Each listener holds a receiver while it has no socket.
+    pub(super) unbound: watch::Sender<()>,
+}
 
 impl AcceptGate {
     /// Stops listening, but leaves open connections alone. A later CONNECT on one of them is rejected with `reason`
     /// (MQTT 5.0) or as unavailable (3.x).
     pub fn close(&self, reason: ReasonCode) {
-        self.0.send_replace(Some(reason));
+        self.closed.send_replace(Some(reason));
     }
 
     /// Resumes listening on the same addresses. A failed bind is retried.
     pub fn open(&self) {
-        self.0.send_replace(None);
+        self.closed.send_replace(None);
+    }
+
+    /// Waits until every listener is bound to its address. Cancel safe.
+    pub async fn wait_listening(&self) {
+        self.unbound.closed().await;
     }
 }
-
-/// The reason why the listeners are closed, or `None` while they are open.
-pub(crate) type GateState = watch::Sender<Option<ReasonCode>>;
 
 /// Builds the Server Reference for redirected clients (section 4.11).
 #[derive(Debug, Default)]

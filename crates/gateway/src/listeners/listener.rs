@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 use zwerm_runtime::Backoff;
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
-use zwerm_wire::ReasonCode;
 
+use super::accept_gate::AcceptGate;
 use crate::Counters;
 use crate::event_log::{Client, ClientEventLog};
 use crate::limits::admission::Admission;
@@ -36,6 +36,8 @@ const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Listener<A> {
     /// The socket, or `None` while the listener is closed.
     socket: Option<A>,
+    /// Held while there is no socket, for [`AcceptGate::wait_listening`].
+    unbound: Option<watch::Receiver<()>>,
     bind: Bind,
     options: AcceptOptions,
     counters: Arc<Counters>,
@@ -50,8 +52,7 @@ pub(crate) struct AcceptOptions {
     pub(crate) socket_file: SocketFile,
     /// How long connections may take to close at shutdown.
     pub(crate) drain_timeout: Duration,
-    /// The reason why listeners are closed, or `None` while they are open.
-    pub(crate) closed: watch::Receiver<Option<ReasonCode>>,
+    pub(crate) gate: AcceptGate,
     /// The accept rate limit and the file descriptor budget.
     pub(crate) admission: Arc<Admission>,
     pub(crate) event_log: Arc<ClientEventLog>,
@@ -60,7 +61,7 @@ pub(crate) struct AcceptOptions {
 impl<A: Accept> Listener<A> {
     /// Creates a listener. `bind` is the bound address, with the actual port.
     pub(crate) fn new(socket: A, bind: Bind, options: AcceptOptions, counters: Arc<Counters>) -> Self {
-        Self { socket: Some(socket), bind, options, counters }
+        Self { socket: Some(socket), unbound: None, bind, options, counters }
     }
 
     /// Accepts connections and spawns a task for each, until `stop` is cancelled. It then waits for them to close, and
@@ -77,10 +78,17 @@ impl<A: Accept> Listener<A> {
     {
         let mut connections = JoinSet::new();
         let mut backoff = BACKOFF;
-        let mut closed = self.options.closed.clone();
+        let mut closed = self.options.gate.closed.subscribe();
         let mut queued_since = None;
         loop {
-            let is_closed = closed.borrow_and_update().is_some();
+            let is_closed = {
+                // The borrow keeps the gate from opening before this listener counts as unbound.
+                let reason = closed.borrow_and_update();
+                if reason.is_some() {
+                    self.unbound.get_or_insert_with(|| self.options.gate.unbound.subscribe());
+                }
+                reason.is_some()
+            };
             self.sync_socket(is_closed);
             tokio::select! {
                 biased;
@@ -123,6 +131,7 @@ impl<A: Accept> Listener<A> {
                 Ok(socket) => {
                     info!(address = %self.bind, "listening for MQTT clients again");
                     self.socket = Some(socket);
+                    self.unbound = None;
                 }
                 Err(error) => {
                     error!(address = %self.bind, %error, "failed to listen for MQTT clients; retrying")
@@ -213,13 +222,14 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::mpsc;
     use tokio::task::JoinHandle;
+    use zwerm_wire::ReasonCode;
 
     const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
     struct Running {
         address: SocketAddr,
         counters: Arc<Counters>,
-        closed: watch::Sender<Option<ReasonCode>>,
+        gate: AcceptGate,
         stop: CancellationToken,
         task: JoinHandle<()>,
     }
@@ -232,17 +242,16 @@ mod tests {
         F: Future<Output = ()> + Send + 'static,
     {
         let counters = Arc::new(Counters::default());
-        let closed = watch::Sender::default();
+        let gate = AcceptGate::default();
         let drain_timeout = Duration::from_millis(100);
         let admission = Arc::new(Admission::new(&crate::Config::default()));
         let socket_file = SocketFile::default();
-        let closed_to = closed.subscribe();
         let event_log = Arc::default();
         let options = AcceptOptions {
             max_connections,
             socket_file,
             drain_timeout,
-            closed: closed_to,
+            gate: gate.clone(),
             admission,
             event_log,
         };
@@ -252,7 +261,7 @@ mod tests {
         let listener = Listener::new(socket, address.into(), options, Arc::clone(&counters));
         let task =
             tokio::spawn(listener.run(move |stream, peer, _, stop| serve(stream, peer, stop), stop.clone()));
-        Running { address, counters, closed, stop, task }
+        Running { address, counters, gate, stop, task }
     }
 
     /// Sends one byte, and then waits until the client closes or the server stops.
@@ -300,11 +309,11 @@ mod tests {
         let (mut stays, was_greeted) = greeted(running.address).await;
         assert!(was_greeted);
         for _ in 0..2 {
-            running.closed.send_replace(Some(ReasonCode::UseAnotherServer));
+            running.gate.close(ReasonCode::UseAnotherServer);
             // Connections may still succeed until the listener notices the close.
             while TcpStream::connect(running.address).await.is_ok() {}
-            running.closed.send_replace(None);
-            while TcpStream::connect(running.address).await.is_err() {}
+            running.gate.open();
+            running.gate.wait_listening().await;
             assert!(greeted(running.address).await.1);
         }
         running.stop.cancel();
@@ -315,15 +324,16 @@ mod tests {
     #[tokio::test]
     async fn rebind_is_retried_until_the_address_is_free() {
         let running = start(10, greet);
-        running.closed.send_replace(Some(ReasonCode::UseAnotherServer));
+        running.gate.close(ReasonCode::UseAnotherServer);
         while TcpStream::connect(running.address).await.is_ok() {}
         let taken = std::net::TcpListener::bind(running.address).unwrap();
-        running.closed.send_replace(None);
+        running.gate.open();
         while running.counters.accept_errors_total.get() == 0 {
             tokio::task::yield_now().await;
         }
+        assert_eq!(running.gate.wait_listening().now_or_never(), None);
         drop(taken);
-        while TcpStream::connect(running.address).await.is_err() {}
+        running.gate.wait_listening().await;
         assert!(greeted(running.address).await.1);
         running.stop.cancel();
         running.task.await.unwrap();

@@ -362,7 +362,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let username = &connect.username;
         debug!(peer = %self.peer, ?client_id, ?username, "CONNECT");
         let shared = Arc::clone(&self.shared);
-        let closed = *shared.closed.borrow();
+        let closed = *shared.accept_gate.closed.borrow();
         if let Some(reason) = closed {
             debug!(peer = %self.peer, ?reason, "client rejected: the node is not accepting clients");
             return self.feed(Input::Refused(reason), Instant::now());
