@@ -35,7 +35,7 @@ pub use accept::{Accept, UnixSocket};
 pub use bind::{Bind, SocketFile};
 pub use certificates::{CertificateError, CertificateProblem, Certificates, certificates, private_key};
 pub use input::{Filled, Input};
-pub use link::{AnyLink, Link};
+pub use link::{AnyLink, Link, wait_for_budget};
 pub use memory::MemoryLink;
 pub use output::Output;
 pub use peer::Peer;

@@ -34,7 +34,8 @@ pub trait Link: Send + 'static {
     /// Reads into the spare capacity of `buffer`, and returns the number of bytes, or 0 at EOF.
     ///
     /// # Errors
-    /// Returns `WouldBlock` if no data is available. Any other error means that the connection is broken.
+    /// Returns `WouldBlock` if no data is available, or if the task has to yield (see [`wait_for_budget`]). Any other error means
+    /// that the connection is broken.
     fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize>;
 
     /// Writes a prefix of the bytes, and returns its length. It may succeed before the link is reported as writable.
@@ -88,6 +89,13 @@ pub trait Link: Send + 'static {
     fn is_read_closed(&self) -> bool {
         false
     }
+}
+
+/// Yields if the task has spent its [cooperative budget](tokio::task::coop), which connections can share. Call it before a read
+/// whose `WouldBlock` is taken to mean that the peer has sent nothing.
+pub async fn wait_for_budget() {
+    // Dropping the guard returns the unit that the check took.
+    drop(std::future::poll_fn(tokio::task::coop::poll_proceed).await);
 }
 
 /// Turns a poll with a no-op waker into a non-blocking call. Tokio's poll methods treat a partial read or write as a

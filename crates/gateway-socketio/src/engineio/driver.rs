@@ -166,6 +166,7 @@ impl<A: Application> Driver<A> {
                 Wake::Stop => self.engine.close(CloseReason::ByServer),
                 Wake::Call(Some(call)) => {
                     // Process what has already arrived on the probed WebSocket first, to preserve order.
+                    zwerm_transport::wait_for_budget().await;
                     self.probe();
                     self.handle_call(*call);
                 }

@@ -23,7 +23,7 @@ use tracing::debug;
 use zwerm_authn::{Login, Scram};
 use zwerm_broker::{AttachError, Attachment, Attempt, Detach, EventCause, SendWindow};
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
-use zwerm_transport::{Link, Output, Peer, linger};
+use zwerm_transport::{Link, Output, Peer, linger, wait_for_budget};
 use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
 
 use super::closing::{Closing, disconnect_reason, wait_flushed};
@@ -377,7 +377,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             shared.admission.delay_rejection().await;
             return self.feed(Input::Refused(ReasonCode::ServerBusy), Instant::now());
         };
-        if self.has_hung_up(Instant::now()) {
+        if self.has_hung_up().await {
             shared.counters.connects_given_up_total.increment();
             shared.admission.refund();
             return debug!(peer = %self.peer, "client disconnected while its CONNECT was queued");
@@ -416,9 +416,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Returns whether the client hung up while queued, having sent nothing after CONNECT. Such a CONNECT is dropped:
     /// the client may have reconnected, and this connection would take over its session.
-    fn has_hung_up(&mut self, now: Instant) -> bool {
+    async fn has_hung_up(&mut self) -> bool {
         if self.input.bytes().is_empty() {
-            self.fill(now);
+            wait_for_budget().await;
+            self.fill(Instant::now());
         }
         self.session.is_closed()
     }
@@ -433,7 +434,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.log_event("client rejected", error.into(), &error);
             return Err(error.reason());
         }
-        if self.has_hung_up(Instant::now()) || self.input.bytes().first() == Some(&DISCONNECT_HEADER) {
+        if self.has_hung_up().await || self.input.bytes().first() == Some(&DISCONNECT_HEADER) {
             self.shared.counters.connects_given_up_total.increment();
             debug!(peer = %self.peer, "client disconnected while its CONNECT waited for the lease");
             return Err(ReasonCode::ServerUnavailable);
@@ -708,7 +709,7 @@ mod tests {
 
     #[test]
     fn an_idle_connection_is_small() {
-        // The runtime adds 104 bytes, and the allocator has no size class between 512 and 640.
+        // A task that contains the future adds 104 bytes, and the allocator has no size class between 512 and 640.
         let task = task(Connections::serve::<TcpStream, Peer>);
         let driver = size_of::<Driver<TcpStream, NoExtension>>();
         assert!(task <= 408 && driver <= 512, "the task takes {task} bytes, its driver {driver}");

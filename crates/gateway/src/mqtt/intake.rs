@@ -58,6 +58,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 Err(error) => self.handle_malformed(&error, now),
             }
         }
+        // Without budget, a link looks drained although it is not, and a close would discard the rest (P9).
+        if self.closing.is_some() && !tokio::task::coop::has_budget_remaining() {
+            self.readable = true;
+        }
         self.shared.counters.payload_bytes_received_total.add(payload_bytes);
     }
 

@@ -14,6 +14,7 @@ mod acl;
 mod authentication;
 mod bans;
 mod browser;
+mod budget;
 mod buffered_link;
 mod client;
 mod closing;
