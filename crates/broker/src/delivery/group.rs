@@ -135,6 +135,7 @@ impl Group {
     }
 
     /// Whether a member can take a message now, as far as this node knows.
+    #[inline(always)]
     pub(super) fn is_ready(&self, candidate: &Candidate) -> bool {
         match candidate.live {
             Some(Location::Local(index)) => {

@@ -446,6 +446,7 @@ impl Queue {
         }
     }
 
+    #[inline(always)]
     fn append(&mut self, delivery: Delivery) {
         let size = delivery.message.size();
         self.bytes += size;

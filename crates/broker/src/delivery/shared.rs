@@ -180,10 +180,14 @@ impl<'a, F: Fn(Location) -> bool> Eligible<'a, F> {
     fn next(&self, start: usize, is_wanted: impl Fn(&Candidate) -> bool) -> Option<(usize, &'a Candidate)> {
         let count = self.members.len();
         let start = if start < count { start } else { start.checked_rem(count)? };
-        (start..count).chain(0..start).find_map(|index| {
+        // With a chain of two ranges, the compiler makes a call for each member, and a saturated group visits them all.
+        for index in (start..start + count).map(|index| index.checked_sub(count).unwrap_or(index)) {
             let member = self.members.get(index)?;
-            (is_wanted(member) && self.includes(member)).then_some((index, member))
-        })
+            if is_wanted(member) && self.includes(member) {
+                return Some((index, member));
+            }
+        }
+        None
     }
 
     /// Returns the member with the highest affinity to `key` among those that satisfy `is_wanted`.
