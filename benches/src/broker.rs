@@ -215,8 +215,9 @@ fn nats(dir: &Path, ports: &[Ports], index: usize, is_synced: bool) -> String {
     let mut text = format!(
         "server_name: n{index}\nlisten: \"127.0.0.1:{second}\"\n\
          jetstream {{ store_dir: \"{}\"{sync} }}\n\
-         mqtt {{ listen: \"127.0.0.1:{mqtt}\", max_ack_pending: 256 }}\n",
-        dir.join("jetstream").display()
+         mqtt {{ listen: \"127.0.0.1:{mqtt}\", max_ack_pending: 256, stream_replicas: {} }}\n",
+        dir.join("jetstream").display(),
+        ports.len()
     );
     if ports.len() > 1 {
         let routes: Vec<String> =
