@@ -157,6 +157,10 @@ pub struct Counters {
     pub certificates_broken_total: Counter,
     /// Errors returned by `accept`.
     pub accept_errors_total: Counter,
+    /// Times that the connections of a listener began to use all threads, because one was not enough.
+    pub run_queue_overloads_total: Counter,
+    /// Wake-ups of a connection that found the run queue of its listener full.
+    pub run_queue_overflows_total: Counter,
     /// Times that a client was throttled by its rate limit.
     pub clients_held_total: Counter,
     /// Times that a publisher was throttled by memory pressure.
@@ -209,6 +213,8 @@ impl Default for Counters {
             certificates_reloaded_total: Counter::default(),
             certificates_broken_total: Counter::default(),
             accept_errors_total: Counter::default(),
+            run_queue_overloads_total: Counter::default(),
+            run_queue_overflows_total: Counter::default(),
             clients_held_total: Counter::default(),
             publishers_held_total: Counter::default(),
             packets_received_total: Counter::default(),

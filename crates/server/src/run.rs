@@ -51,8 +51,8 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     // An upgrade may replace the file later, and the path then no longer resolves.
     let program = std::env::current_exe()?;
     crate::process::reserve_fd_table();
-    // Use the work-stealing runtime. Pinning each connection to one thread would save a sixth of the CPU at fan-in, but
-    // other threads could then not help one whose clients are busy.
+    // Work stealing lets other threads help one whose clients are busy. The gateway's run queues avoid its cost under a
+    // light load.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;

@@ -27,7 +27,7 @@ const SUBJECTS: [(&str, &str); 13] = [
     ("Node health", "alarm build_info uptime ready drain files_unusable panics"),
     (
         "Client connections",
-        "connections sessions subscriptions attach clients_kicked malformed handshakes tls certificate",
+        "connections sessions subscriptions attach clients_kicked malformed handshakes tls certificate run_queue",
     ),
     (
         "Authentication and authorization",

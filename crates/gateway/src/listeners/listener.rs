@@ -18,6 +18,7 @@ use zwerm_runtime::Backoff;
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
 
 use super::accept_gate::AcceptGate;
+use super::run_queue::RunQueue;
 use crate::Counters;
 use crate::event_log::{Client, ClientEventLog};
 use crate::limits::admission::Admission;
@@ -76,6 +77,7 @@ impl<A: Accept> Listener<A> {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
+        let run_queue = RunQueue::start(Arc::clone(&self.counters));
         let mut connections = JoinSet::new();
         let mut backoff = BACKOFF;
         let mut closed = self.options.gate.closed.subscribe();
@@ -108,7 +110,7 @@ impl<A: Accept> Listener<A> {
                                 permit.forget();
                             }
                             // Each connection gets a child token, to avoid contention on the lock of a shared one.
-                            connections.spawn(serve(stream, peer, waited, stop.child_token()));
+                            run_queue.spawn(&mut connections, serve(stream, peer, waited, stop.child_token()));
                         }
                     }
                     Err(error) => self.back_off(&error, &mut backoff).await,

@@ -25,6 +25,16 @@ fn connection_metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition)
         "Total connections rejected because a listener was at its connection limit",
         gateway.connections_refused_total.get(),
     );
+    out.counter(
+        "run_queue_overloads",
+        "Total times that a listener's connections spread over all threads, which is normal under load",
+        gateway.run_queue_overloads_total.get(),
+    );
+    out.counter(
+        "run_queue_overflows",
+        "Total times that a connection bypassed its listener's full run queue, which loses nothing",
+        gateway.run_queue_overflows_total.get(),
+    );
     out.gauge(
         "connect_rate_limit",
         "Configured limit for new connections per second, or 0 if there is none",
