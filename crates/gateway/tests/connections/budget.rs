@@ -3,11 +3,11 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use futures::FutureExt as _;
-use tokio::task::coop::{consume_budget, has_budget_remaining};
+use tokio::task::coop::{consume_budget, has_budget_remaining, poll_proceed};
 use zwerm_transport::{Link, MemoryLink};
 use zwerm_wire::{Packet, Protocol, QoS};
 
@@ -21,6 +21,7 @@ struct StarvedLink {
 
 impl Link for StarvedLink {
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        drop(ready!(poll_proceed(context)));
         if self.is_starved.load(Ordering::Relaxed) {
             Poll::Pending
         } else {
