@@ -20,23 +20,21 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-use zwerm_authn::{Login, Scram};
-use zwerm_broker::{AttachError, Attachment, Attempt, Detach, EventCause, SendWindow};
+use zwerm_authn::Scram;
+use zwerm_broker::{Attachment, Detach, EventCause};
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
-use zwerm_transport::{Link, Output, Peer, linger, wait_for_budget};
-use zwerm_wire::{Connect, Decoder, Protocol, ReasonCode, Role};
+use zwerm_transport::{Link, Output, Peer, linger};
+use zwerm_wire::{Connect, Decoder, ReasonCode, Role};
 
 use super::closing::{Closing, disconnect_reason, wait_flushed};
 use super::cold_state::ColdState;
 use super::leased_input::LeasedInput;
-use super::monitoring::describe;
 use super::notes::LogState;
 use super::stall::Stall;
+use crate::Counters;
 use crate::connections::{Connections, Shared};
 use crate::counters::LocalCounts;
 use crate::extension::Extension;
-
-use crate::{Counters, event_log};
 
 /// The number of pending SUBSCRIBE and UNSUBSCRIBE packets at which reading pauses.
 const MAX_PENDING_RESPONSES: usize = 16;
@@ -44,9 +42,6 @@ const MAX_PENDING_RESPONSES: usize = 16;
 /// How long a closing connection waits for its client's packets to take effect. It is longer than the time it takes to
 /// suspend a node, and shorter than the default time to declare it down, which would publish the client's will.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The first byte of a DISCONNECT packet.
-const DISCONNECT_HEADER: u8 = 0xe0;
 
 thread_local! {
     /// An output buffer that the sessions of a thread borrow in turn.
@@ -131,7 +126,7 @@ pub(super) struct Driver<L, E: Extension> {
     /// The pending close, if any. Boxed because it is needed only once.
     pub(super) closing: Option<Box<Closing>>,
     /// For how long the CONNECT may have waited in the accept queue.
-    waited_ms: u16,
+    pub(super) waited_ms: u16,
 }
 
 /// The event that ended a wait.
@@ -353,156 +348,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    /// Authenticates the client and claims its client ID. The connection does nothing else meanwhile, and both steps
-    /// are bounded.
-    async fn attach(&mut self, mut connect: Box<Connect>) {
-        let read_at = Instant::now();
-        apply_certificate_name(&self.peer, &mut connect);
-        let client_id = &connect.client_id;
-        let username = &connect.username;
-        debug!(peer = %self.peer, ?client_id, ?username, "CONNECT");
-        let shared = Arc::clone(&self.shared);
-        let closed = *shared.accept_gate.closed.borrow();
-        if let Some(reason) = closed {
-            debug!(peer = %self.peer, ?reason, "client rejected: the node is not accepting clients");
-            return self.feed(Input::Refused(reason), Instant::now());
-        }
-        if let Some(refused) = self.check_connect(&connect) {
-            return self.feed(refused, Instant::now());
-        }
-        let Some(permit) = shared.connect_permit().await else {
-            debug!(peer = %self.peer, "client rejected: too many pending CONNECTs, or memory is exhausted");
-            drop(connect);
-            shared.counters.connects_busy_total.increment();
-            shared.admission.delay_rejection().await;
-            return self.feed(Input::Refused(ReasonCode::ServerBusy), Instant::now());
-        };
-        if self.has_hung_up().await {
-            shared.counters.connects_given_up_total.increment();
-            shared.admission.refund();
-            return debug!(peer = %self.peer, "client disconnected while its CONNECT was queued");
-        }
-        let scram = self.exchange.take().and_then(|scram| scram.proof);
-        let input = match shared.logins.log_in(&mut connect, scram, &self.peer).await {
-            Ok(login) => match self.wait_for_lease().await {
-                Ok(()) => self.claim(&connect, login, read_at).await,
-                Err(_) if self.session.is_closed() => return,
-                Err(reason) => Input::Refused(reason),
-            },
-            Err(denial) => {
-                shared.counters.authentications_failed_total.increment();
-                let name = connect.username.as_deref().unwrap_or_default();
-                let reason = denial.reason();
-                self.log_event(
-                    "client rejected",
-                    event_log::cause_of_denial(denial),
-                    &format!("{}, user name {name:?}{denial}", event_log::DisplayReason(reason)),
-                );
-                Input::Refused(reason)
-            }
-        };
-        drop(permit);
-        let session = match &input {
-            Input::Attached(attached) => Some((attached.session_expiry, attached.session_present)),
-            _ => None,
-        };
-        self.feed(input, Instant::now());
-        if let Some((attachment, (expiry, is_resumed))) = self.attachment.as_ref().zip(session) {
-            attachment
-                .monitor()
-                .connected(describe(&self.link, &self.peer, &self.session, expiry), is_resumed);
-        }
-    }
-
-    /// Returns whether the client hung up while queued, having sent nothing after CONNECT. Such a CONNECT is dropped:
-    /// the client may have reconnected, and this connection would take over its session.
-    async fn has_hung_up(&mut self) -> bool {
-        if self.input.bytes().is_empty() {
-            wait_for_budget().await;
-            self.fill(Instant::now());
-        }
-        self.session.is_closed()
-    }
-
-    /// Waits if this node has no lease, and rejects the CONNECT if its client has given up meanwhile. Such a client has
-    /// usually connected to another node, and would lose that connection, or with Clean Start its session.
-    async fn wait_for_lease(&mut self) -> Result<(), ReasonCode> {
-        if self.shared.broker.lease().is_valid() {
-            return Ok(());
-        }
-        if let Err(error) = self.shared.broker.wait_for_lease().await {
-            self.log_event("client rejected", error.into(), &error);
-            return Err(error.reason());
-        }
-        if self.has_hung_up().await || self.input.bytes().first() == Some(&DISCONNECT_HEADER) {
-            self.shared.counters.connects_given_up_total.increment();
-            debug!(peer = %self.peer, "client disconnected while its CONNECT waited for the lease");
-            return Err(ReasonCode::ServerUnavailable);
-        }
-        Ok(())
-    }
-
-    async fn claim(&mut self, connect: &Connect, login: Login, read_at: Instant) -> Input {
-        let expires_at = login.until.map(Instant::into_std);
-        let identity = self.shared.logins.identity(connect.username.as_deref(), login, &self.peer);
-        if let Some(refused) = self.check_mounted_id(&connect.client_id, &identity) {
-            return refused;
-        }
-        let window =
-            SendWindow { messages: self.session.inflight_limit(), qos2: self.session.inflight_limit_qos2() };
-        let is_closed = self.link.is_read_closed();
-        // The wait is an upper bound, so it must not cause the refusal of a client that is still there.
-        let read_at = read_at - Duration::from_millis(if is_closed { self.waited_ms.into() } else { 0 });
-        let attempt = Attempt { read_at, is_closed, window: Some(window) };
-        match self.shared.broker.attach_attempt(connect, identity, attempt).await {
-            Ok(attached) => {
-                if attached.must_ignore_qos2(self.link.is_read_closed()) {
-                    self.cold.get_or_insert_default().ignores_qos2 = true;
-                }
-                // A client without an ID is assigned a new one each time.
-                if attached.assigned_client_id.is_none() {
-                    self.shared
-                        .flapping
-                        .record_connect(attached.attachment.client_id(), Instant::now().into_std());
-                }
-                self.apply_tenancy(&attached.attachment);
-                self.attachment = Some(attached.attachment);
-                self.log_state = None;
-                self.has_deliveries = true;
-                let is_requested = connect.properties.request_response_information == Some(true);
-                let response_information = self.shared.config.response_information.clone();
-                Input::Attached(zwerm_session::Attached {
-                    session_present: attached.session_present,
-                    assigned_client_id: attached.assigned_client_id,
-                    response_information: response_information.filter(|_| is_requested),
-                    session_expiry: attached.session_expiry,
-                    durable: attached.durable,
-                    expires_at,
-                    received: attached.received,
-                    released: attached.released,
-                })
-            }
-            Err(error) => {
-                if connect.protocol == Protocol::V5
-                    && matches!(
-                        error,
-                        AttachError::Mount(_)
-                            | AttachError::ConnectionLimit
-                            | AttachError::TenantLimit
-                            | AttachError::WillTooLarge
-                    )
-                {
-                    self.cold.get_or_insert_default().rejection = Some(error);
-                }
-                if error == AttachError::Banned {
-                    self.shared.counters.connects_banned_total.increment();
-                }
-                self.log_event("client rejected", error.into(), &error);
-                Input::Refused(error.reason())
-            }
-        }
-    }
-
     async fn wait(&mut self, timer: &mut DeadlineTimer<'_>, stop: &CancellationToken) -> Wake {
         let holds = !self.output.is_empty() || self.link.has_buffered_output();
         let reading = self.may_read();
@@ -613,14 +458,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 }
 
-/// Replaces the credentials in CONNECT with the user name from the client certificate, if there is one.
-fn apply_certificate_name(peer: &Peer, connect: &mut Connect) {
-    if let Some(username) = peer.username() {
-        connect.username = Some(username.clone());
-        connect.password = None;
-    }
-}
-
 /// Returns the next response from the broker, or waits forever if none is pending. Cancel safe.
 pub(super) async fn next_response(responses: &mut Option<Box<PendingResponses>>) -> Input {
     let Some(waiting) = responses else { return pending().await };
@@ -655,9 +492,8 @@ async fn flush_and_close(mut link: impl Link, mut output: Output, cause: Cause) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::SocketAddr;
     use tokio::net::TcpStream;
-    use zwerm_wire::{ConnectProperties, Protocol, Publish};
+    use zwerm_wire::Publish;
 
     use crate::extension::{HttpHandler, PublishSequencer};
 
@@ -713,26 +549,5 @@ mod tests {
         let task = task(Connections::serve::<TcpStream, Peer>);
         let driver = size_of::<Driver<TcpStream, NoExtension>>();
         assert!(task <= 408 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
-    }
-
-    #[test]
-    fn certificate_name_overrides_connect_user_name() {
-        let original = Connect {
-            protocol: Protocol::V5,
-            bridge: false,
-            clean_start: true,
-            keep_alive: 0,
-            client_id: "c".into(),
-            will: None,
-            username: Some("root".into()),
-            password: Some("secret".into()),
-            properties: ConnectProperties::default(),
-        };
-        let unknown = Peer::from("127.0.0.1:1".parse::<SocketAddr>().unwrap());
-        let mut connect = original.clone();
-        apply_certificate_name(&unknown, &mut connect);
-        assert_eq!(connect, original);
-        apply_certificate_name(&unknown.with_username("pump-7".into()), &mut connect);
-        assert_eq!((connect.username.as_deref(), connect.password), (Some("pump-7"), None));
     }
 }

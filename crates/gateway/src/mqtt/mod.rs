@@ -5,6 +5,7 @@
 
 mod closing;
 mod cold_state;
+mod connect;
 mod connect_checks;
 mod delivery;
 mod driver;
