@@ -27,7 +27,8 @@ const SUBJECTS: [(&str, &str); 13] = [
     ("Node health", "alarm build_info uptime ready drain files_unusable panics"),
     (
         "Client connections",
-        "connections sessions subscriptions attach clients_kicked malformed handshakes tls certificate run_queue",
+        "connections sessions subscriptions attach clients_kicked malformed handshakes tls certificate run_queue \
+         accept_errors",
     ),
     (
         "Authentication and authorization",

@@ -26,6 +26,11 @@ fn connection_metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition)
         gateway.connections_refused_total.get(),
     );
     out.counter(
+        "accept_errors",
+        "Total failures to accept a connection, for example for lack of file descriptors",
+        gateway.accept_errors_total.get(),
+    );
+    out.counter(
         "run_queue_overloads",
         "Total times that a listener's connections spread over all threads, which is normal under load",
         gateway.run_queue_overloads_total.get(),
