@@ -157,7 +157,7 @@ pub struct Counters {
     pub certificates_broken_total: Counter,
     /// Errors returned by `accept`.
     pub accept_errors_total: Counter,
-    /// Times that the connections of a listener began to use all threads, because one was not enough.
+    /// Times that the connections of a listener began to use all threads, because the process was busy.
     pub run_queue_overloads_total: Counter,
     /// Wake-ups of a connection that found the run queue of its listener full.
     pub run_queue_overflows_total: Counter,

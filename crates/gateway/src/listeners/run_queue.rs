@@ -1,8 +1,8 @@
-//! Runs the connections of a lightly loaded listener on one thread.
+//! Runs the connections of a listener on one thread while the node is lightly loaded.
 //!
 //! Tokio wakes another thread whenever two tasks are ready at once, which costs more than handling a small message. Ready
 //! connections therefore enter a queue, and one task, the runner, polls them in turn. Each connection still has its own
-//! task, which owns its future, and which polls it instead while the runner is overloaded or the queue is full. A busy node
+//! task, which owns its future, and which polls it instead while the process is busy or the queue is full. A busy node
 //! thus uses all cores. Start at [`RunQueue::spawn`].
 
 use std::future::poll_fn;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::task::{ArcWake, waker_ref};
+use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -25,18 +26,17 @@ use crate::Counters;
 
 /// The number of connections that can wait for the runner. More than these are worth another thread.
 const CAPACITY: usize = 32;
-/// The runner must rest this many times as long as it works, because the tasks that it wakes need its thread too.
-const REST_PER_WORK: u32 = 2;
-/// It is overloaded once it has worked this much longer than that allows.
-const MAX_EXCESS: Duration = Duration::from_millis(2);
-/// How long connections bypass an overloaded runner. It is long against [`MAX_EXCESS`], so that trying again costs little.
-const BYPASS: Duration = Duration::from_millis(100);
+/// The share of one core above which the process is busy. All of its work counts, because the tasks that connections wake,
+/// such as lanes, also wait for the runner's thread.
+const MAX_LOAD: f64 = 0.4;
+/// The shortest time over which the load is measured.
+const LOAD_WINDOW: Duration = Duration::from_millis(10);
 
 /// The run queue of one listener. It must outlive the tasks that it spawns.
 #[derive(Debug)]
 pub(super) struct RunQueue {
-    queue: Arc<Queue>,
-    _runner: AbortOnDropHandle<()>,
+    /// `None` on a single worker, which has no other thread to wake.
+    runner: Option<(Arc<Queue>, AbortOnDropHandle<()>)>,
 }
 
 #[derive(Debug)]
@@ -66,20 +66,26 @@ impl Drop for AbortGuard {
 
 impl RunQueue {
     pub(super) fn start(counters: Arc<Counters>) -> Self {
+        if Handle::current().metrics().num_workers() == 1 {
+            return Self { runner: None };
+        }
+        Self::with_cpu_clock(counters, || ClockId::CLOCK_PROCESS_CPUTIME_ID.now().ok().map(Duration::from))
+    }
+
+    fn with_cpu_clock(counters: Arc<Counters>, clock: CpuClock) -> Self {
         let (ready, receiver) = mpsc::channel(CAPACITY);
         let queue = Arc::new(Queue { ready, is_bypassed: AtomicBool::new(false), counters });
-        let runner = tokio::spawn(Arc::clone(&queue).run(receiver));
-        Self { queue, _runner: AbortOnDropHandle::new(runner) }
+        // It needs no supervision, because it runs nothing but connections, whose panics must not end the node.
+        let runner = tokio::spawn(Arc::clone(&queue).run(receiver, LoadMeter::new(clock)));
+        Self { runner: Some((queue, AbortOnDropHandle::new(runner))) }
     }
 
     /// Spawns a task in `tasks` that ends when `future` finishes or panics. Aborting it drops the future.
     pub(super) fn spawn(&self, tasks: &mut JoinSet<()>, future: impl Future<Output = ()> + Send + 'static) {
-        // A single worker has no other thread to wake.
-        if Handle::current().metrics().num_workers() == 1 {
-            tasks.spawn(future);
-        } else {
-            tasks.spawn(Arc::clone(&self.queue).drive(Box::pin(future)));
-        }
+        match &self.runner {
+            Some((queue, _)) => tasks.spawn(Arc::clone(queue).drive(Box::pin(future))),
+            None => tasks.spawn(future),
+        };
     }
 }
 
@@ -98,27 +104,26 @@ impl Queue {
     }
 
     /// The body of the runner.
-    async fn run(self: Arc<Self>, mut ready: mpsc::Receiver<Arc<Connection>>) {
-        let mut load = Load { excess: Duration::ZERO, resting_since: Instant::now() };
+    async fn run(self: Arc<Self>, mut ready: mpsc::Receiver<Arc<Connection>>, mut load: LoadMeter) {
         while let Some(connection) = ready.recv().await {
-            let began = Instant::now();
             connection.run();
-            if load.add_work(began, Instant::now()) > MAX_EXCESS {
-                self.bypass(&mut ready).await;
+            if load.since.elapsed() >= LOAD_WINDOW && load.was_busy() {
+                self.bypass(&mut ready, &mut load).await;
             }
         }
     }
 
-    /// Leaves all connections to their own tasks for [`BYPASS`], including those that are in the queue or about to enter it.
-    async fn bypass(&self, ready: &mut mpsc::Receiver<Arc<Connection>>) {
+    /// Leaves all connections to their own tasks until the load falls, including those in the queue or about to enter it.
+    async fn bypass(&self, ready: &mut mpsc::Receiver<Arc<Connection>>, load: &mut LoadMeter) {
         self.counters.run_queue_overloads_total.increment();
         self.is_bypassed.store(true, Ordering::Relaxed);
-        let handing_back = async {
-            while let Some(connection) = ready.recv().await {
-                connection.hand_back();
+        loop {
+            match timeout(LOAD_WINDOW, ready.recv()).await {
+                Ok(Some(connection)) => connection.hand_back(),
+                Err(_) if load.was_busy() => {}
+                _ => break,
             }
-        };
-        let _ = timeout(BYPASS, handing_back).await;
+        }
         self.is_bypassed.store(false, Ordering::Relaxed);
     }
 }
@@ -167,21 +172,26 @@ impl ArcWake for Connection {
     }
 }
 
-/// A leaky bucket of the runner's working time.
-#[derive(Debug)]
-struct Load {
-    excess: Duration,
-    resting_since: Instant,
+/// Returns the CPU time that the process has used, if the system reports it.
+type CpuClock = fn() -> Option<Duration>;
+
+/// Measures the load of the process in consecutive windows.
+struct LoadMeter {
+    clock: CpuClock,
+    since: Instant,
+    cpu_time: Option<Duration>,
 }
 
-impl Load {
-    /// Returns by how much the work so far exceeds what [`REST_PER_WORK`] allows.
-    fn add_work(&mut self, began: Instant, ended: Instant) -> Duration {
-        let allowed = (began - self.resting_since) / REST_PER_WORK;
-        // The limit makes it forget a pause of the process.
-        self.excess = self.excess.min(MAX_EXCESS).saturating_sub(allowed) + (ended - began);
-        self.resting_since = ended;
-        self.excess
+impl LoadMeter {
+    fn new(clock: CpuClock) -> Self {
+        Self { clock, since: Instant::now(), cpu_time: clock() }
+    }
+
+    /// Starts a new window, and returns whether the load in the last one was above [`MAX_LOAD`] or unknown.
+    fn was_busy(&mut self) -> bool {
+        let last = std::mem::replace(self, Self::new(self.clock));
+        let allowed = (self.since - last.since).mul_f64(MAX_LOAD);
+        self.cpu_time.zip(last.cpu_time).is_none_or(|(now, before)| now > before + allowed)
     }
 }
 

@@ -1,7 +1,9 @@
 //! Tests of the run queue. Most use one thread and a paused clock, and observe which task polls a future.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::future::pending;
+use std::sync::atomic::AtomicU64;
 
 use futures::FutureExt;
 use tokio::sync::oneshot;
@@ -10,6 +12,27 @@ use tokio::time::{advance, sleep};
 
 use super::*;
 
+thread_local! {
+    static CPU_TIME: Cell<Duration> = Cell::default();
+}
+
+fn start() -> RunQueue {
+    RunQueue::with_cpu_clock(Arc::default(), || Some(CPU_TIME.get()))
+}
+
+fn queue(run_queue: &RunQueue) -> &Arc<Queue> {
+    &run_queue.runner.as_ref().unwrap().0
+}
+
+/// Lets several windows pass, in which other tasks use `load` cores.
+async fn run_at(load: f64) {
+    let step = LOAD_WINDOW / 10;
+    for _ in 0..50 {
+        CPU_TIME.set(CPU_TIME.get() + step.mul_f64(load));
+        sleep(step).await;
+    }
+}
+
 /// Starts a connection that runs `then` once the returned sender is dropped, and waits for its first poll.
 async fn waiting(
     run_queue: &RunQueue,
@@ -17,7 +40,7 @@ async fn waiting(
 ) -> (oneshot::Sender<()>, JoinHandle<()>) {
     let (wake, woken) = oneshot::channel();
     let (started, has_started) = oneshot::channel();
-    let task = tokio::spawn(Arc::clone(&run_queue.queue).drive(Box::pin(async {
+    let task = tokio::spawn(Arc::clone(queue(run_queue)).drive(Box::pin(async {
         started.send(()).unwrap();
         woken.await.unwrap_err();
         then.await;
@@ -33,6 +56,7 @@ async fn tasks_used(run_queue: &RunQueue, connections: usize, mut work: Duration
     for _ in 0..connections {
         let (used, work) = (Arc::clone(&used), std::mem::take(&mut work));
         let record = async move {
+            CPU_TIME.set(CPU_TIME.get() + work);
             advance(work).now_or_never();
             used.lock().insert(task::id());
         };
@@ -45,37 +69,47 @@ async fn tasks_used(run_queue: &RunQueue, connections: usize, mut work: Duration
 
 #[tokio::test(start_paused = true)]
 async fn one_task_polls_the_connections_that_fit_into_the_queue() {
-    let run_queue = RunQueue::start(Arc::default());
+    let run_queue = start();
     assert_eq!(tasks_used(&run_queue, CAPACITY, Duration::ZERO).await, 1);
     assert_eq!(tasks_used(&run_queue, CAPACITY + 5, Duration::ZERO).await, 1 + 5);
-    assert_eq!(run_queue.queue.counters.run_queue_overflows_total.get(), 5);
+    assert_eq!(queue(&run_queue).counters.run_queue_overflows_total.get(), 5);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overloaded_runner_is_bypassed_for_a_while() {
-    let run_queue = RunQueue::start(Arc::default());
-    assert_eq!(tasks_used(&run_queue, 10, 2 * MAX_EXCESS).await, 10, "those that were queued");
+async fn the_queue_is_bypassed_for_as_long_as_the_process_is_busy() {
+    let run_queue = start();
+    assert_eq!(tasks_used(&run_queue, 10, LOAD_WINDOW).await, 10, "those that were queued");
+    run_at(0.6).await;
     assert_eq!(tasks_used(&run_queue, 10, Duration::ZERO).await, 10, "those that wake later");
-    sleep(2 * BYPASS).await;
+    run_at(0.2).await;
     assert_eq!(tasks_used(&run_queue, 10, Duration::ZERO).await, 1);
-    assert_eq!(run_queue.queue.counters.run_queue_overloads_total.get(), 1);
+    assert_eq!(queue(&run_queue).counters.run_queue_overloads_total.get(), 1);
 }
 
-#[test]
-fn short_bursts_overload_the_runner_only_if_it_rests_too_little() {
-    for (work_us, rest_us, is_overloaded) in [(100, 900, false), (1_500, 3_100, false), (40, 60, true)] {
-        let mut load = Load { excess: Duration::ZERO, resting_since: Instant::now() };
-        let found = (0..1_000).any(|_| {
-            let began = load.resting_since + Duration::from_micros(rest_us);
-            load.add_work(began, began + Duration::from_micros(work_us)) > MAX_EXCESS
-        });
-        assert_eq!(found, is_overloaded, "{work_us} {rest_us}");
+#[tokio::test(start_paused = true)]
+async fn the_work_of_other_tasks_counts_as_load() {
+    let run_queue = start();
+    for (load, tasks) in [(0.3, 1), (0.5, 10)] {
+        run_at(load).await;
+        assert_eq!(tasks_used(&run_queue, 10, Duration::ZERO).await, tasks, "{load}");
     }
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_queue_is_bypassed_if_the_load_is_unknown() {
+    let run_queue = RunQueue::with_cpu_clock(Arc::default(), || None);
+    run_at(0.0).await;
+    assert_eq!(tasks_used(&run_queue, 10, Duration::ZERO).await, 10);
+}
+
+#[test]
+fn a_connection_adds_little_to_its_future() {
+    assert!(size_of::<Connection>() <= 64, "{}", size_of::<Connection>());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_panic_ends_its_connection_but_not_the_runner() {
-    let run_queue = RunQueue::start(Arc::default());
+    let run_queue = start();
     let (wake, task) = waiting(&run_queue, async { panic!("on purpose") }).await;
     drop(wake);
     task.await.unwrap();
@@ -84,7 +118,7 @@ async fn a_panic_ends_its_connection_but_not_the_runner() {
 
 #[tokio::test(start_paused = true)]
 async fn aborting_a_task_drops_its_future() {
-    let run_queue = RunQueue::start(Arc::default());
+    let run_queue = start();
     let (wake, task) = waiting(&run_queue, pending()).await;
     task.abort();
     assert!(task.await.unwrap_err().is_cancelled());
@@ -95,8 +129,11 @@ async fn aborting_a_task_drops_its_future() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_wake_up_is_lost_between_threads() {
     const TURNS: usize = 100;
+    static WINDOWS: AtomicU64 = AtomicU64::new(0);
+    let busy_in_every_other_window =
+        || Some(Duration::from_secs(WINDOWS.fetch_add(1, Ordering::Relaxed) / 2));
+    let run_queue = RunQueue::with_cpu_clock(Arc::default(), busy_in_every_other_window);
     for pairs in 1..=2 * CAPACITY {
-        let run_queue = RunQueue::start(Arc::default());
         let mut tasks = JoinSet::new();
         let finished = Arc::new(Mutex::new(0));
         for _ in 0..pairs {
