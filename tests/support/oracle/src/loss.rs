@@ -37,6 +37,8 @@ struct Received {
     /// The live (non-retained) deliveries for each session and stream, as pairs of event and publication in order of
     /// arrival.
     live: HashMap<(usize, usize), Vec<(usize, usize)>>,
+    /// The event at which the newest message that a session received was published.
+    newest: HashMap<usize, usize>,
 }
 
 /// Finds lost messages.
@@ -89,10 +91,12 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
 
 impl Received {
     fn new(index: &HistoryIndex<'_>) -> Self {
-        let mut received = Self { all: HashSet::new(), live: HashMap::new() };
+        let mut received = Self { all: HashSet::new(), live: HashMap::new(), newest: HashMap::new() };
         for arrival in &index.arrivals {
             let Some(publication) = arrival.publication else { continue };
             received.all.insert((arrival.session, publication));
+            let newest = received.newest.entry(arrival.session).or_default();
+            *newest = index.publications[publication].sent.max(*newest);
             if !arrival.retain {
                 let stream = index.publications[publication].stream;
                 let live = received.live.entry((arrival.session, stream)).or_default();
@@ -159,7 +163,9 @@ fn may_have_overflowed(
 ) -> bool {
     let Some(limit) = index.sessions[sub.session].queue_limit else { return false };
     let sent = index.at(index.publications[publication].sent);
-    let settled = live.iter().rfind(|(delivery, _)| is_acknowledged_by(index, *delivery, sent));
+    let earlier =
+        &live[..live.partition_point(|(delivery, _)| index.at(*delivery) + ACKNOWLEDGMENT_DELAY < sent)];
+    let settled = earlier.iter().rfind(|(delivery, _)| is_acknowledged_by(index, *delivery, sent));
     let from = settled.map_or(0, |(_, earlier)| index.publications[*earlier].sent);
     let next = live.iter().find(|(_, later)| *later > publication);
     let until = next.map_or(index.events.len(), |(event, _)| *event);
@@ -187,9 +193,7 @@ fn lost_qos_0(
     sub: &Subscription<'_>,
 ) -> Vec<(usize, Violation)> {
     let Some((acked, granted)) = sub.acked else { return Vec::new() };
-    let progress = index.arrivals.iter().filter(|arrival| arrival.session == sub.session);
-    let progress = progress.filter_map(|arrival| Some(index.publications[arrival.publication?].sent));
-    let progress = progress.chain(index.sessions[sub.session].drained).max();
+    let progress = received.newest.get(&sub.session).copied().max(index.sessions[sub.session].drained);
     let client = &index.sessions[sub.session].client;
     let is_listening = |from: usize, until: usize| {
         let own = index.connections.iter().filter(|connection| connection.client == *client);
