@@ -75,15 +75,15 @@ impl Broker {
         }
     }
 
-    /// Returns the first line of the broker's version output that contains a digit.
+    /// Returns the broker's version, which for most is the first line of their version output that contains a digit.
     pub(crate) fn version(self) -> String {
         let Some(binary) = self.binary() else { return "?".to_owned() };
-        let (program, argument) = match self {
-            Self::Mosquitto => (binary, "-h"),
-            Self::Rabbitmq => (binary.with_file_name("rabbitmqctl"), "version"),
-            _ => (binary, "--version"),
+        let argument = match self {
+            Self::Rabbitmq => return rabbitmq::version(&binary).unwrap_or_else(|| "?".to_owned()),
+            Self::Mosquitto => "-h",
+            _ => "--version",
         };
-        let Ok(output) = std::process::Command::new(program).arg(argument).output() else {
+        let Ok(output) = std::process::Command::new(binary).arg(argument).output() else {
             return "?".to_owned();
         };
         let printed =

@@ -17,6 +17,14 @@ pub(crate) fn start_port_mapper(ports: &[Ports]) -> Result<Child> {
     command.stdin(Stdio::null()).kill_on_drop(true).spawn().context("starting epmd")
 }
 
+/// Reads the version from the installed files, because `rabbitmqctl version` leaves a port mapper behind that listens on
+/// all interfaces.
+pub(crate) fn version(server: &Path) -> Option<String> {
+    let plugins = fs::canonicalize(server).ok()?.parent()?.with_file_name("plugins");
+    let mut entries = fs::read_dir(plugins).ok()?.flatten();
+    entries.find_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("rabbit-")?.to_owned()))
+}
+
 /// Writes the files of node `index` into `dir`, and sets the environment of its command.
 pub(crate) fn configure(command: &mut Command, dir: &Path, ports: &[Ports], index: usize) -> Result<()> {
     let Ports { mqtt, cluster, .. } = &ports[index];
@@ -63,4 +71,26 @@ fn share_cookie(dir: &Path) -> Result<()> {
     }
     fs::copy(shared, dir.join(".erlang.cookie"))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn version_is_read_from_the_installation_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, link) = (dir.path().join("lib/rabbitmq"), dir.path().join("rabbitmq-server"));
+        for path in ["sbin", "plugins/rabbit_common-1.0.0"] {
+            fs::create_dir_all(home.join(path)).unwrap();
+        }
+        fs::write(home.join("sbin/wrapper"), "").unwrap();
+        symlink(home.join("sbin/wrapper"), &link).unwrap();
+        assert_eq!(version(&link), None);
+
+        fs::create_dir(home.join("plugins/rabbit-4.2.5")).unwrap();
+        assert_eq!(version(&link).as_deref(), Some("4.2.5"));
+    }
 }
