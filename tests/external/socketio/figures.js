@@ -1,7 +1,7 @@
 // What a server of Socket.IO costs: memory of a client that is only there, processor time of an event with a callback and of
 // an event to all. The load is the same for each server, and only the server's own process is counted.
 //
-//   cargo build --release -p zwerm-benches --bin events
+//   cargo build --release -p zwerm-benches
 //   node figures.js NAME=COMMAND...     for example
 //   node figures.js 'socket.io=node reference.js --port PORT --ping-interval 25000 --ping-timeout 20000' \
 //     'zwerm=./figures.sh PORT MQTT HTTP PEERS' 'socketioxide=oxide/target/release/oxide PORT'
@@ -129,8 +129,8 @@ class Server {
 
   /** Microseconds for each event that is answered, with clients that leave the server no rest. */
   async flooded() {
-    const program = fileURLToPath(new URL("../../../target/release/events", import.meta.url));
-    const words = ["--pid", this.process.pid, "--ws", `127.0.0.1:${this.port}`];
+    const program = fileURLToPath(new URL("../../../target/release/zwerm-benches", import.meta.url));
+    const words = ["events", "--pid", this.process.pid, "--ws", `127.0.0.1:${this.port}`];
     if (this.mqttPort) words.push("--mqtt", `127.0.0.1:${this.mqttPort}`);
     const { stdout } = await promisify(execFile)(program, words.map(String));
     return Number(stdout);
