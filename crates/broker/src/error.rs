@@ -20,8 +20,8 @@ pub enum AttachError {
     /// A newer connection with the same client ID became the owner first.
     #[error("a newer connection took over the client ID")]
     TakenOver,
-    /// The CONNECT was delayed, and the cluster has accepted a later one with the same client ID meanwhile.
-    #[error("the CONNECT was delayed, and the client has connected again since")]
+    /// The CONNECT was delayed, and the cluster has accepted one with the same client ID that may be newer.
+    #[error("the CONNECT was delayed, and another connection of the client may be newer")]
     Stale,
     /// The will has a reserved topic, which only the broker publishes to.
     #[error("the will topic is reserved, such as $SYS, so clients may not publish to it")]

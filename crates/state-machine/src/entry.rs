@@ -46,7 +46,7 @@ pub struct Entry {
     pub expiry_s: u32,
     /// When the connection ended, in milliseconds since the Unix epoch. Meaningless while connected.
     pub disconnected_at_ms: u64,
-    /// When the client's newest CONNECT arrived, or 0 if no claim has said so; see `stale_claims.rs`.
+    /// The latest time at which an accepted CONNECT of the client may have arrived, or 0 if that is unknown.
     pub(crate) arrived_ms: u64,
     /// The number of its persistent session, if any. A session resumed with an expiry of 0 ends with that connection.
     pub(crate) session: Option<u64>,

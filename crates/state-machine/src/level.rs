@@ -74,7 +74,8 @@ pub const FEATURES: &[(Level, &str)] = &[
     (
         6,
         "refusing stale claims, and ordering a connection after the outbox entries of its predecessor: `Claim.arrived_ms`, \
-         `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; QoS 2 messages in flight: `Claim.qos2_window`; \
+         `Claim.uncertainty_ms`, `Claimed.unpublished`, `CheckOutbox`, `OutboxPending`; \
+         QoS 2 messages in flight: `Claim.qos2_window`; \
          fencing the messages of dead incarnations: `Enqueue.incarnation`, `Delay.incarnation`, \
          `ForwardBatch.routed_by`; publishing past unconfirmed outbox entries: `OutboxProgress`; what a bridge \
          remembers about retained messages: `SaveCheckpoint`, `Connector.checkpoint`; properties in the size of queued \
@@ -349,7 +350,9 @@ impl ShardBatch {
             any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
                 Some(COUNTED_PROPERTIES)
             }
-            shard_command::Command::Claim(claim) if claim.arrived_ms > 0 || claim.qos2_window > 0 => {
+            shard_command::Command::Claim(claim)
+                if claim.arrived_ms > 0 || claim.uncertainty_ms > 0 || claim.qos2_window > 0 =>
+            {
                 Some(DATED_CLAIMS)
             }
             shard_command::Command::UnsubscribeOffline(_) | shard_command::Command::CancelDelayed(_) => {

@@ -76,7 +76,8 @@ impl Shard {
         }
         let session = self.attach_session(&client, claim, old.as_deref(), is_resumed);
         let resumed = session.filter(|_| is_resumed).and_then(|session| self.sessions.get(&session));
-        let arrived_ms = old.as_ref().map_or(0, |old| old.arrived_ms).max(claim.arrived_ms).min(now_ms);
+        let latest_ms = claim.arrived_ms.saturating_add(claim.uncertainty_ms.into());
+        let arrived_ms = old.as_ref().map_or(0, |old| old.arrived_ms).max(latest_ms).min(now_ms);
         let reply = Claimed {
             epoch: self.epoch,
             session_present: is_resumed,

@@ -1,7 +1,8 @@
 //! Refuses the claim of a CONNECT that its client has given up, if a later one was accepted meanwhile (P9).
 //!
 //! A claim carries the earliest time at which its CONNECT may have arrived, and keeps it however often it is proposed. The
-//! shard remembers the newest such time for each client ID: in its registry entry, and for a while after that is gone.
+//! shard remembers the latest time at which an accepted CONNECT of each client may have arrived: in its registry entry, and
+//! for a while after that is gone. If a pause hides the order of two attempts, the second to be applied is therefore refused.
 //! Start at [`Shard::is_stale`].
 //!
 //! # Why it is safe
@@ -70,7 +71,7 @@ impl EndedConnections {
 }
 
 impl Shard {
-    /// Returns whether a claim is late, and a clearly newer CONNECT of its client was accepted.
+    /// Returns whether a claim is late, and an accepted CONNECT of its client may be clearly newer.
     pub(crate) fn is_stale(&self, claim: &Claim, now_ms: u64) -> bool {
         inject_bug!(RefuseStaleClaim, return false);
         if claim.arrived_ms == 0 || now_ms.saturating_sub(claim.arrived_ms) <= LATE_MS {

@@ -23,7 +23,7 @@ use zwerm_state_machine::records::{self, Claim, Claimed, QueueLimit, Refusal, Re
 use zwerm_wire::{Connect, ConnectProperties, PacketId, Protocol, ReasonCode, Will};
 
 use super::attachment::Attachment;
-use super::attempt::Attempt;
+use super::attempt::{Arrival, Attempt};
 use super::clients::{Clients, Registered};
 use super::context::ClientContext;
 use super::teardown::{ConnectionIds, Detach, Ownership};
@@ -394,7 +394,7 @@ impl Claims {
         // small.
         let may_be_durable = expiry_s > 0 || !connect.clean_start;
         let owner = self.owner(permissions);
-        let arrived_ms = attempt.arrived_ms(&self.context);
+        let Arrival { arrived_ms, uncertainty_ms } = attempt.arrival(&self.context);
         let window = attempt.window.filter(|_| may_be_durable);
         inject_bug!(BoundPossiblySent, window = None);
         let mut claim = Claim {
@@ -405,6 +405,7 @@ impl Claims {
             expiry_s,
             will,
             arrived_ms,
+            uncertainty_ms,
             window: window.map_or(0, |window| window.unfinished().into()),
             qos2_window: window.filter(|_| arrived_ms > 0).map_or(0, |window| window.qos2.into()),
             queue: may_be_durable.then(|| self.queue_limit(permissions)),

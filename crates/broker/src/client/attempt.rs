@@ -1,22 +1,21 @@
 //! What a gateway knows about a connection attempt beyond its CONNECT, and the time that the attempt's claim carries.
 //!
-//! `state-machine/src/stale_claims.rs` explains how the shard uses that time. Start at [`Attempt::arrived_ms`].
-
-use std::ops::Range;
+//! `state-machine/src/stale_claims.rs` explains how the shard uses that time. Start at [`Attempt::arrival`].
 
 use tokio::time::{Duration, Instant};
 use zwerm_cluster::level::DATED_CLAIMS;
 use zwerm_state_machine::limits::CLAIM_TOLERANCE_MS;
 
 use super::context::ClientContext;
+use super::interruptions::Interruptions;
 use crate::durable::SendWindow;
 
 /// For how long after a pause a CONNECT that is read counts as having arrived during it. A fresh one can be refused for
 /// that, so the time is short unless the client has closed the connection.
 const AFTER_PAUSE: Duration = Duration::from_millis(200);
 const AFTER_PAUSE_IF_CLOSED: Duration = Duration::from_secs(1);
-/// The attempts that waited in one pause are read in any order. One that is still open counts as this much newer than one
-/// that was given up.
+/// Of the attempts that waited in a pause, one that is still open counts as this much newer than one that was given up. It is
+/// then less likely to be refused because of another node, which has its own estimate of when the pause began.
 const OPEN_LEAD: Duration = Duration::from_millis(2 * CLAIM_TOLERANCE_MS);
 
 /// The circumstances of a CONNECT.
@@ -30,29 +29,42 @@ pub struct Attempt {
     pub window: Option<SendWindow>,
 }
 
+/// When a CONNECT arrived, as in the fields of a claim.
+#[derive(Debug, Default)]
+pub(super) struct Arrival {
+    pub(super) arrived_ms: u64,
+    pub(super) uncertainty_ms: u32,
+}
+
 impl Attempt {
     /// Describes an attempt that begins now.
     pub(crate) fn now() -> Self {
         Self { read_at: Instant::now(), is_closed: false, window: None }
     }
 
-    /// Returns the earliest cluster time at which the CONNECT may have arrived, or 0 below feature level 6. The caller must
-    /// have seen a valid lease, because the clock is set with each grant.
-    pub(super) fn arrived_ms(&self, context: &ClientContext) -> u64 {
+    /// Returns the cluster time at which the CONNECT arrived, or zeros below feature level 6. The caller must have seen a
+    /// valid lease, because the clock is set with each grant.
+    pub(super) fn arrival(&self, context: &ClientContext) -> Arrival {
         if context.cluster.control.level() < DATED_CLAIMS {
-            return 0;
+            return Arrival::default();
         }
         let now = Instant::now();
-        let age = now.saturating_duration_since(self.arrived_at(context.interruptions.last_pause(now)));
-        context.cluster.now_ms().saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)).max(1)
+        let earliest = self.arrived_at(&context.interruptions, now);
+        let ms_until = |end: Instant| {
+            u32::try_from(end.saturating_duration_since(earliest).as_millis()).unwrap_or(u32::MAX)
+        };
+        Arrival {
+            arrived_ms: context.cluster.now_ms().saturating_sub(ms_until(now).into()).max(1),
+            uncertainty_ms: if self.is_closed { 0 } else { ms_until(self.read_at) },
+        }
     }
 
-    /// Returns when the CONNECT counts as having arrived. That is never before the start of the node's last pause, or it
-    /// would be refused because of a connection that preceded it.
-    fn arrived_at(&self, last_pause: Option<Range<Instant>>) -> Instant {
+    /// Returns when the CONNECT counts as having arrived. That is never before the start of the pause in which it
+    /// waited, or it would be refused because of a connection that preceded it.
+    fn arrived_at(&self, interruptions: &Interruptions, now: Instant) -> Instant {
         let (after_pause, lead) =
             if self.is_closed { (AFTER_PAUSE_IF_CLOSED, Duration::ZERO) } else { (AFTER_PAUSE, OPEN_LEAD) };
-        let pause = last_pause.filter(|pause| self.read_at <= pause.end + after_pause);
+        let pause = interruptions.first_pause(self.read_at - after_pause, now);
         pause.map_or(self.read_at, |pause| self.read_at.min(pause.start + lead))
     }
 }
@@ -75,12 +87,16 @@ mod tests {
             (5_500, true, 5_500),
         ] {
             let attempt = Attempt { read_at: at(read_ms), is_closed, window: None };
-            assert_eq!(
-                attempt.arrived_at(Some(at(1_000)..at(4_000))),
-                at(arrived_ms),
-                "{read_ms} {is_closed}"
-            );
-            assert_eq!(attempt.arrived_at(None), at(read_ms));
+            let interruptions = Interruptions::new(at(1_000));
+            for ms in [4_000, 4_800, 5_600] {
+                interruptions.tick(at(ms), true);
+            }
+            // A second pause before the claim changes nothing.
+            for now in [at(5_700), at(9_000), at(9_100)] {
+                assert_eq!(attempt.arrived_at(&interruptions, now), at(arrived_ms), "{read_ms} {is_closed}");
+                interruptions.tick(now, true);
+            }
+            assert_eq!(attempt.arrived_at(&Interruptions::new(at(read_ms)), at(read_ms)), at(read_ms));
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Duration, Instant};
 const MAX_TICK: Duration = Duration::from_millis(500);
 /// The part of a pause that still counts, so that timers also expire on a node whose ticks are always late.
 const LATE_TICK: Duration = Duration::from_millis(100);
-/// The longest time between two ticks in which no client gives up a CONNECT.
+/// The longest pause in which no client gives up a CONNECT.
 const MAX_BRIEF_PAUSE: Duration = Duration::from_secs(1);
 /// The number of interruptions that are remembered. Beyond it, the oldest is forgotten.
 const MAX_INTERRUPTIONS: usize = 256;
@@ -34,17 +34,22 @@ struct History {
     was_serving: bool,
     /// The interruptions up to the last tick, oldest first.
     past: VecDeque<Range<Instant>>,
-    /// The last time at which the process is known to have run, before any pause that no tick has recorded yet.
+    /// The last time at which the process is known to have run.
     ran_at: Instant,
-    /// The last time between two ticks that exceeded [`MAX_BRIEF_PAUSE`].
-    last_pause: Option<Range<Instant>>,
+    /// The times without a tick or a CONNECT that exceeded [`MAX_BRIEF_PAUSE`], oldest first.
+    pauses: VecDeque<Range<Instant>>,
 }
 
 impl History {
-    fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
-        (now > self.last_tick + MAX_BRIEF_PAUSE)
-            .then_some(self.ran_at..now)
-            .or_else(|| self.last_pause.clone())
+    /// Records that the process is running, which ends a pause.
+    fn record_running(&mut self, now: Instant) {
+        if now > self.ran_at + MAX_BRIEF_PAUSE {
+            self.pauses.push_back(self.ran_at..now);
+            if self.pauses.len() > MAX_INTERRUPTIONS {
+                self.pauses.pop_front();
+            }
+        }
+        self.ran_at = self.ran_at.max(now);
     }
 
     /// Returns the interruption since the last tick, if there is one.
@@ -64,7 +69,7 @@ impl Interruptions {
             was_serving: true,
             past: VecDeque::new(),
             ran_at: now,
-            last_pause: None,
+            pauses: VecDeque::new(),
         }))
     }
 
@@ -81,19 +86,17 @@ impl Interruptions {
             }
         }
         history.was_serving = is_serving;
-        history.last_pause = history.last_pause(now);
-        history.ran_at = now;
+        history.record_running(now);
         now.saturating_duration_since(std::mem::replace(&mut history.last_tick, now)).min(MAX_TICK)
     }
 
-    /// Returns the last time in which this process may not have run for long enough that clients gave up. No later pause
+    /// Returns the first pause that ended at `since` or later, and was long enough that clients gave up. No future pause
     /// starts before `now`, so a CONNECT that waits in one never counts as older than one that this node has read before.
-    pub(super) fn last_pause(&self, now: Instant) -> Option<Range<Instant>> {
+    pub(super) fn first_pause(&self, since: Instant, now: Instant) -> Option<Range<Instant>> {
         let mut history = self.0.lock();
-        if now <= history.last_tick + MAX_BRIEF_PAUSE {
-            history.ran_at = now;
-        }
-        history.last_pause(now)
+        history.record_running(now);
+        let first = history.pauses.partition_point(|pause| pause.end < since);
+        history.pauses.get(first).cloned()
     }
 
     /// Returns for how long the node was interrupted between `since` and `now`.
@@ -114,11 +117,16 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let interruptions = Interruptions::new(start);
-        assert_eq!(interruptions.last_pause(at(300)), None);
-        assert_eq!(interruptions.last_pause(at(5_000)), Some(at(300)..at(5_000)), "no tick has run yet");
-        interruptions.tick(at(5_001), true);
-        interruptions.tick(at(5_400), true);
-        assert_eq!(interruptions.last_pause(at(5_500)), Some(at(300)..at(5_001)));
+        assert_eq!(interruptions.first_pause(start, at(300)), None);
+        assert_eq!(
+            interruptions.first_pause(start, at(5_000)),
+            Some(at(300)..at(5_000)),
+            "no tick has run yet"
+        );
+        assert_eq!(interruptions.first_pause(at(8_800), at(9_000)), Some(at(5_000)..at(9_000)));
+        interruptions.tick(at(9_001), true);
+        assert_eq!(interruptions.first_pause(start, at(9_500)), Some(at(300)..at(5_000)));
+        assert_eq!(interruptions.first_pause(at(9_300), at(9_500)), None);
     }
 
     const TICK: Duration = Duration::from_millis(400);

@@ -1116,13 +1116,17 @@ pub struct Claim {
     #[prost(bool, tag = "21")]
     pub silent: bool,
     /// From level 6: the earliest time at which the CONNECT may have arrived; 0 means unknown. A late claim is rejected with
-    /// STALE_EPOCH if a newer CONNECT of the client was accepted.
+    /// STALE_EPOCH if an accepted CONNECT of the client may be newer.
     #[prost(uint64, tag = "22")]
     pub arrived_ms: u64,
     /// From level 6: the maximum number of QoS 2 messages that the owner sends before the shard has recorded their PUBREC;
     /// 0 means unknown.
     #[prost(uint32, tag = "23")]
     pub qos2_window: u32,
+    /// From level 6: how much later than `arrived_ms` the CONNECT may have arrived. It is 0 if the client has closed the
+    /// connection, which must not cause the rejection of its retry.
+    #[prost(uint32, tag = "24")]
+    pub uncertainty_ms: u32,
 }
 /// From level 4: asks for the presence events of a command, and provides their details. Unknown values are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2437,7 +2441,7 @@ pub struct ClientRecord {
     /// From level 4: the connection produces no presence events.
     #[prost(bool, tag = "12")]
     pub silent: bool,
-    /// From level 6: the newest `Claim.arrived_ms` that was accepted for the client.
+    /// From level 6: the newest `Claim.arrived_ms`, plus its uncertainty, that was accepted for the client.
     #[prost(uint64, tag = "16")]
     pub arrived_ms: u64,
 }

@@ -45,6 +45,18 @@ fn a_claim_is_accepted_if_it_is_prompt_undated_or_not_clearly_older() {
 }
 
 #[test]
+fn of_two_claims_in_unknown_order_the_second_is_refused_until_it_is_retried() {
+    let paused = Claim { uncertainty_ms: 2_000, ..aged(durable(), 3_000) };
+    let mut shard = Replica::new();
+    shard.claim(&paused);
+    let mut shard = shard.restored();
+    for other in [paused, aged(durable(), 2_000)] {
+        assert_eq!(shard.apply_rejected(Command::Claim(other)), Refusal::StaleEpoch);
+    }
+    assert!(shard.claim(&aged(durable(), 900)).session_present);
+}
+
+#[test]
 fn a_clock_that_was_ahead_locks_no_client_out() {
     let mut shard = Replica::new();
     shard.claim(&Claim { arrived_ms: NOW + 60_000, ..durable() });

@@ -53,6 +53,8 @@ pub(crate) enum Scenario {
     AbandonedCleanStart,
     /// A client sends CONNECT and a QoS 2 message to a paused node, leaves the socket open and uses another node.
     ConnectAtPausedNode,
+    /// Clients give up and retry while all nodes are paused, and some leave their sockets open.
+    RetriesInOnePause,
     /// The network delays a CONNECT with a QoS 2 message until its client has completed the exchange elsewhere.
     DelayedConnect,
     /// Clients send CONNECT and PUBLISH to a healthy cluster, and close their sockets at once.
@@ -264,6 +266,7 @@ impl World {
             Scenario::DroppedWhileSent => Self::dropped_while_sent,
             Scenario::AbandonedCleanStart => Self::abandoned_clean_start,
             Scenario::ConnectAtPausedNode => Self::connect_at_paused_node,
+            Scenario::RetriesInOnePause => Self::retries_in_one_pause,
             Scenario::DelayedConnect => Self::delayed_connect,
             Scenario::FireAndForget => Self::fire_and_forget,
             Scenario::QuickReconnects => Self::quick_reconnects,

@@ -289,6 +289,11 @@ fn detects_an_abandoned_attempt_that_takes_over_after_a_pause() {
 }
 
 #[test]
+fn detects_an_abandoned_attempt_that_takes_over_from_a_retry_in_the_same_pause() {
+    assert_detected("retries-in-one-pause", "RefuseStaleClaim", "P9 Superseded");
+}
+
+#[test]
 fn detects_a_qos_2_message_replayed_by_an_abandoned_attempt() {
     assert_detected("delayed-connect", "IgnoreAbandonedQos2", "P2 Twice");
 }

@@ -50,6 +50,27 @@ impl World {
         self.reuse_packet_id(device)
     }
 
+    pub(super) fn retries_in_one_pause(&mut self) -> anyhow::Result<()> {
+        let Followers { leader, healthy, faulty } = self.followers()?;
+        let nodes = [leader, healthy, faulty];
+        nodes.iter().try_for_each(|node| self.stop(*node))?;
+        let mut devices = Vec::new();
+        for (first, second) in nodes.into_iter().flat_map(|first| nodes.map(|second| (first, second))) {
+            for leak_percent in [0, 100] {
+                let name = format!("device{}", devices.len());
+                let device = self.add_client(&name, first, Plan::persistent().impatient(leak_percent));
+                self.client(device).queue_publish(TOPIC, QoS::AtLeastOnce, false);
+                devices.push((device, second));
+            }
+        }
+        self.run_for(ATTEMPT_MS)?;
+        devices.iter().for_each(|&(device, second)| self.switch_node(device, second));
+        self.run_for(ATTEMPT_MS)?;
+        nodes.iter().try_for_each(|node| self.resume(*node))?;
+        self.run_for(CATCH_UP_MS)?;
+        devices.iter().try_for_each(|&(device, _)| self.publish(device, TOPIC, QoS::AtLeastOnce, 1))
+    }
+
     pub(super) fn delayed_connect(&mut self) -> anyhow::Result<()> {
         let Followers { leader, healthy, faulty } = self.followers()?;
         self.connect("subscriber", leader, Plan::clean().subscribed(TOPIC, QoS::ExactlyOnce))?;
