@@ -1,15 +1,10 @@
 //! Replays the committed fuzz corpus on stable Rust.
 
-use std::path::Path;
-
-use crate::fuzz_body;
+use crate::{fuzz_body, fuzz_corpus};
 
 #[test]
 fn corpus_violates_no_invariant() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/steps");
-    let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    files.sort();
-    let steps: Vec<usize> = files.iter().map(|file| fuzz_body::run(&std::fs::read(file).unwrap())).collect();
-    let open = steps.iter().filter(|steps| **steps > 0).count();
-    assert!(open > 100, "only {open} of {} sessions were opened", files.len());
+    let corpus = fuzz_corpus::read();
+    let open = corpus.values().filter(|input| fuzz_body::run(input) > 0).count();
+    assert!(open > 100, "only {open} of {} sessions were opened", corpus.len());
 }

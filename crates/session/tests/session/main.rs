@@ -11,6 +11,8 @@ mod endings;
 mod fuzz;
 #[cfg(test)]
 mod fuzz_body;
+#[path = "../../../wire/tests/packets/fuzz_corpus.rs"]
+mod fuzz_corpus;
 #[cfg(test)]
 mod handshake;
 mod inbound;

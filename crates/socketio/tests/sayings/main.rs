@@ -1,17 +1,15 @@
 //! Replays the corpus in `fuzz/`, and mutations of it, on stable Rust.
 
 mod fuzz_body;
-
-use std::path::Path;
+#[path = "../../../wire/tests/packets/fuzz_corpus.rs"]
+mod fuzz_corpus;
 
 /// The maximum number of mutations of each input. A short input gets as many as it has bytes.
 const MAX_MUTATIONS: usize = 200;
 
 #[test]
 fn corpus_and_its_mutations_satisfy_the_invariants() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/say");
-    let mut inputs: Vec<Vec<u8>> =
-        std::fs::read_dir(dir).unwrap().map(|entry| std::fs::read(entry.unwrap().path()).unwrap()).collect();
+    let mut inputs: Vec<Vec<u8>> = fuzz_corpus::read().into_values().collect();
     inputs.sort();
     let packets: usize = inputs.iter().map(|input| fuzz_body::run(input)).sum();
     assert!(packets > inputs.len() / 4, "only {packets} packets in {} inputs", inputs.len());

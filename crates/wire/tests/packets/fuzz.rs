@@ -5,24 +5,26 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::fuzz_corpus::{self, ARCHIVE, Corpus};
 use crate::{cases, fuzz_body};
 
 /// How many mutated inputs are tried; about two seconds in a debug build.
 const MUTATIONS: usize = 200_000;
 
-fn corpus_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/decode")
-}
-
-/// File name to content, in the order of the names.
-fn corpus() -> BTreeMap<String, Vec<u8>> {
-    let entries = std::fs::read_dir(corpus_dir()).unwrap().map(|entry| entry.unwrap());
-    entries
-        .map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap()))
-        .collect()
+fn pack(corpus: &Corpus) -> Vec<u8> {
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
+    for (path, input) in corpus {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(input.len() as u64);
+        header.set_mode(0o644);
+        archive.append_data(&mut header, path, input.as_slice()).unwrap();
+    }
+    archive.into_inner().unwrap().finish().unwrap()
 }
 
 /// Names a corpus file by the FNV-1a hash of its content.
@@ -35,31 +37,49 @@ fn name_of(input: &[u8]) -> String {
 
 #[test]
 fn the_corpus_holds_every_line_of_the_table() {
-    let bless = std::env::var_os("ZWERM_BLESS").is_some();
+    let mut corpus = fuzz_corpus::read();
     let mut missing = Vec::new();
     for case in cases::all() {
         let input = [&[fuzz_body::choice(case.protocol, case.role)], &*case.bytes].concat();
-        let path = corpus_dir().join(name_of(&input));
-        if bless {
-            std::fs::create_dir_all(corpus_dir()).unwrap();
-            std::fs::write(&path, &input).unwrap();
-        }
-        if std::fs::read(&path).ok() != Some(input) {
+        let path = Path::new("corpus/decode").join(name_of(&input));
+        if corpus.get(&path) != Some(&input) {
+            corpus.insert(path, input);
             missing.push(case.line);
         }
     }
-    assert!(missing.is_empty(), "run with ZWERM_BLESS=1: lines {missing:?} are not in the corpus");
+    if !missing.is_empty() {
+        let bless = std::env::var_os("ZWERM_BLESS").is_some();
+        assert!(bless, "run with ZWERM_BLESS=1: lines {missing:?} are not in the corpus");
+        // Other tests read the archive meanwhile, so replace it atomically.
+        let temporary = format!("{ARCHIVE}.new");
+        std::fs::write(&temporary, pack(&corpus)).unwrap();
+        std::fs::rename(temporary, ARCHIVE).unwrap();
+    }
+}
+
+#[test]
+fn an_empty_or_damaged_archive_is_rejected() {
+    let corpus = Corpus::from([("corpus/decode/input".into(), vec![1, 2, 3])]);
+    let mut packed = pack(&corpus);
+    assert_eq!(fuzz_corpus::unpack(&packed).unwrap(), corpus);
+    assert!(fuzz_corpus::unpack(&pack(&Corpus::new())).is_err());
+    for length in 0..packed.len() {
+        assert!(fuzz_corpus::unpack(&packed[..length]).is_err(), "truncated to {length} bytes");
+    }
+    let checksum = packed.len() - 8;
+    packed[checksum] ^= 1;
+    assert!(fuzz_corpus::unpack(&packed).is_err());
 }
 
 #[test]
 fn corpus_violates_no_invariant() {
-    let packets: usize = corpus().values().map(|input| fuzz_body::run(input)).sum();
+    let packets: usize = fuzz_corpus::read().values().map(|input| fuzz_body::run(input)).sum();
     assert!(packets > 150, "only {packets} inputs of the corpus are packets");
 }
 
 #[test]
 fn no_mutation_of_the_corpus_breaks_the_decoder() {
-    let seeds: Vec<Vec<u8>> = corpus().into_values().collect();
+    let seeds: Vec<Vec<u8>> = fuzz_corpus::read().into_values().collect();
     let accepted: Vec<Vec<u8>> = seeds.iter().filter(|input| fuzz_body::run(input) > 0).cloned().collect();
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let mut packets = 0;

@@ -3,6 +3,7 @@
 mod arbitrary;
 mod cases;
 mod fuzz_body;
+mod fuzz_corpus;
 
 mod allocations;
 mod conformance;
