@@ -1,4 +1,6 @@
 //! Runs the browser tests of the dashboard, which are in `tests/external/dashboard`, against three nodes behind nginx.
+//!
+//! Start at the list in `browser_tests!`.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -6,6 +8,56 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, node_js, repository, skip};
+
+/// Defines a test for each list of files, and `TEST_FILES` with all of them.
+macro_rules! browser_tests {
+    ($($name:ident: [$($file:literal),+],)+) => {
+        const TEST_FILES: &[&str] = &[$($($file,)+)+];
+        $(
+            #[tokio::test]
+            async fn $name() -> Result<()> {
+                run_in_browser(&[$($file),+]).await
+            }
+        )+
+    };
+}
+
+// Each test has its own cluster and browser. Its files run in order, and see what the earlier ones leave behind.
+browser_tests! {
+    clients_and_traces: ["clients.js", "messages.js", "untrusted-text.js"],
+    topics_and_streams: ["topics.js", "streams.js"],
+    administration_and_an_outage: ["access.js", "nodes.js", "login.js", "outage.js"],
+    connectors_and_accessibility: ["connectors.js", "accessibility.js"],
+}
+
+const DIRECTORY: &str = "tests/external/dashboard";
+
+/// The entries of the directory that contain no checks.
+const SUPPORT_FILES: &[&str] = &[
+    "browser.js",
+    "cluster.js",
+    "factory.js",
+    "main.js",
+    "node_modules",
+    "package-lock.json",
+    "package.json",
+    "populate.js",
+    "screenshots.js",
+    "views.js",
+];
+
+#[test]
+fn every_file_belongs_to_a_test() -> Result<()> {
+    for entry in fs::read_dir(repository().join(DIRECTORY))? {
+        let file_name = entry?.file_name();
+        let name = &*file_name.to_string_lossy();
+        ensure!(
+            name.starts_with('.') || TEST_FILES.iter().chain(SUPPORT_FILES).any(|file| *file == name),
+            "no test runs {DIRECTORY}/{name}: add it to `browser_tests!` or to `SUPPORT_FILES`"
+        );
+    }
+    Ok(())
+}
 
 /// Starts three nodes with WebSocket listeners. Node 3 has a token file, so its dashboard requires a login.
 async fn start_cluster() -> Result<Cluster> {
@@ -22,10 +74,9 @@ async fn start_cluster() -> Result<Cluster> {
     Ok(cluster)
 }
 
-#[tokio::test]
-async fn every_page_works_in_a_browser() -> Result<()> {
+async fn run_in_browser(files: &[&str]) -> Result<()> {
     let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
-    let scripts = repository().join("tests/external/dashboard");
+    let scripts = repository().join(DIRECTORY);
     ensure!(
         scripts.join("node_modules").is_dir(),
         "the browser driver is missing: run ./tests/tools/prepare"
@@ -39,8 +90,10 @@ async fn every_page_works_in_a_browser() -> Result<()> {
     let http = list(Node::http);
     let ws = list(|node| node.address(Transport::Ws));
     let endpoints: Vec<SocketAddr> = cluster.nodes().iter().map(Node::mqtt).collect();
+    let files = files.join(",");
+    let chromium = chromium.display().to_string();
     let arguments =
-        ["--http", &http, "--ws", &ws, "--proxy", &proxy, "--chromium", &chromium.display().to_string()];
+        ["--files", &files, "--http", &http, "--ws", &ws, "--proxy", &proxy, "--chromium", &chromium];
     let mut program = Program::start(&node_js()?, &scripts.join("main.js"), &endpoints, &arguments)?;
     while let Some(line) = program.next().await? {
         if let OutputLine::Event { node: Some(number), .. } = line {

@@ -11,7 +11,7 @@ const isLoginFailure = ({ code }) => code === 0x86 || code === 0x87;
 
 const connectAsAnna = (password, node = 1) => connect(node, "anna-phone", { username: "anna", password });
 
-export async function checkAccess(tab) {
+export default async function checkAccess(tab) {
   await scenario("access: a role and a user that are added in the browser apply to a client", () => roleAndUser(tab));
   await scenario("access: rules can be tested, added, reordered, edited and removed", () => rules(tab));
   await scenario("access: an edit does not overwrite a concurrent change", () => conflict(tab));

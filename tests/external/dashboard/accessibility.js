@@ -1,13 +1,18 @@
-// Checks every page with axe, in both themes and at both widths, and that no page is wider than the screen.
+// Checks every page with axe, in both themes and at both widths, and that no page is wider than the screen. It runs
+// after connectors.js, whose connectors, alarms and tokens it shows.
 
 import assert from "node:assert/strict";
 import axe from "axe-core";
 import { scenario } from "./browser.js";
 import { api, connect } from "./cluster.js";
+import { populate } from "./populate.js";
 import { inEveryAppearance, views } from "./views.js";
 
-async function findProblems() {
-  const { violations } = await window.axe.run({ resultTypes: ["violations"], preload: false });
+/** A theme changes only colors, so the other rules run once for each width. */
+const COLOR_RULES = { type: "rule", values: ["color-contrast", "link-in-text-block"] };
+
+async function findProblems(settings) {
+  const { violations } = await window.axe.run({ resultTypes: ["violations"], preload: false, ...settings });
   const problems = violations.flatMap(({ id, nodes }) =>
     nodes.slice(0, 3).map((node) => `${id}: ${node.target}: ${node.failureSummary}`),
   );
@@ -15,7 +20,8 @@ async function findProblems() {
   return problems;
 }
 
-export async function checkAccessibility(tab) {
+export default async function checkAccessibility(tab) {
+  await populate();
   const sensor = await connect(2, "thermometer");
   await sensor.subscribeAsync("hall/#");
   await api("PUT", "connectors/hall", { type: "stream", from: ["hall/#"] });
@@ -33,7 +39,8 @@ export async function checkAccessibility(tab) {
       await open();
       const problems = [];
       await inEveryAppearance(tab, async (theme, width) => {
-        problems.push(...(await tab.page.evaluate(findProblems)).map((problem) => `${theme}, ${width} px: ${problem}`));
+        const found = await tab.page.evaluate(findProblems, theme === "dark" ? { runOnly: COLOR_RULES } : {});
+        problems.push(...found.map((problem) => `${theme}, ${width} px: ${problem}`));
       });
       assert.deepEqual(problems, []);
     });

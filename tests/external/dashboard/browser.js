@@ -9,9 +9,30 @@ import { createLoginCode, options, publicUrl } from "./cluster.js";
 /** Generous, because it has to cover the detection of a dead node on a busy machine. */
 const TIMEOUT_MS = 45_000;
 
+const DISABLED_FEATURES = [
+  // Even headless Chromium renders the popups of the address bar for each window, which takes two seconds of CPU time.
+  "PreloadTopChromeWebUI",
+  "WebUIOmniboxAimPopup",
+  "WebUIOmniboxPopup",
+  // Playwright disables these, but Chromium uses only the last --disable-features option.
+  "AimEnabled",
+  "AvoidCorsURLLoaderRestartOnRedirect",
+  "AvoidUnnecessaryBeforeUnloadCheckSync",
+  "DestroyProfileOnBrowserClose",
+  "HttpsFirstBalancedModeAutoEnable",
+  "HttpsUpgrades",
+  "LensOverlay",
+  "MediaRouter",
+  "NetworkTimeServiceQuerying",
+  "OptimizationHints",
+  "PaintHolding",
+  "PreconnectToSearch",
+  "ThirdPartyStoragePartitioning",
+];
+
 export const browser = await chromium.launch({
   executablePath: options.chromium,
-  args: ["--no-sandbox", "--disable-gpu"],
+  args: ["--no-sandbox", "--disable-gpu", `--disable-features=${DISABLED_FEATURES.join(",")}`],
 });
 
 const problems = [];

@@ -7,7 +7,7 @@ import { PERSISTENT, connect, connectSocket, nextEvent } from "./cluster.js";
 
 const ADMINISTRATIVE_ACTION = 0x98;
 
-export async function checkClients(tab) {
+export default async function checkClients(tab) {
   await scenario("clients: an empty list says how to start", async () => {
     await tab.go("clients");
     await tab.sees("No clients yet");

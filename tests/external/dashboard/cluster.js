@@ -17,6 +17,7 @@ export const { values: options } = parseArgs({
     ws: text("127.0.0.1:8083,127.0.0.1:8084,127.0.0.1:8085"),
     proxy: text(""),
     chromium: text("/usr/bin/chromium"),
+    files: text(""),
     only: text(""),
     out: text("."),
     "warm-up": text("300"),

@@ -30,7 +30,7 @@ function startRejectingBroker() {
   return listen(createTcpServer((socket) => socket.on("error", () => {}).once("data", () => socket.end(connack))));
 }
 
-export async function checkConnectors(tab) {
+export default async function checkConnectors(tab) {
   const sensor = await connect(2, "smoke-detector");
   const publish = (topic, payload) => sensor.publishAsync(topic, payload, { qos: 1 });
   const figure = (label) => tab.page.locator(".figure").filter({ hasText: label });
@@ -154,9 +154,4 @@ export async function checkConnectors(tab) {
     await tab.go("overview");
     await tab.rows("Recent alarms", "No node can run the connector keyless.").first().waitFor();
   });
-}
-
-/** Deletes the connectors, whose alarms would otherwise appear in later checks. */
-export async function removeConnectors() {
-  for (const { name } of (await api("GET", "connectors")).items) await api("DELETE", `connectors/${name}`);
 }

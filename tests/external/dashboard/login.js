@@ -18,7 +18,7 @@ const ACTIONS = {
 
 const traceEnded = ({ page }) => page.waitForEvent("requestfailed", (request) => request.url().includes("v1/trace"));
 
-export async function checkLogin(admin) {
+export default async function checkLogin(admin) {
   await scenario("login: a link works once, and leaves the address bar", oneTimeLink);
   await scenario("login: a token from the browser logs in, and its session ends when it is revoked", () =>
     tokenSession(admin),

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { scenario } from "./browser.js";
 import { connect } from "./cluster.js";
 
-export async function checkMessages(tab) {
+export default async function checkMessages(tab) {
   const [publisher, subscriber] = [await connect(2, "robot-1"), await connect(3, "panel-1")];
   await subscriber.subscribeAsync("cell/#", { qos: 1 });
   await scenario("trace: the list of messages can be paused, and continues while a client is open", () =>

@@ -16,7 +16,7 @@ const payloadOf = (scope) => scope.getByRole("group", { name: "Payload" });
 const payloadsIn = (tab, table) => tab.rows(table).locator('[data-label="Payload"]').allTextContents();
 const openTopic = (tab, topic, more) => tab.go(`topics?${new URLSearchParams({ topic, ...more })}`);
 
-export async function checkStreams(tab) {
+export default async function checkStreams(tab) {
   const sensor = await connect(2, "level-sensor");
   async function publish(topic, payloads, options) {
     for (let start = 0; start < payloads.length; start += 30) {

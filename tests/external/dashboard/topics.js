@@ -29,11 +29,9 @@ async function watch(tab, filter, more = {}) {
   await tab.sees(/^Live$/);
 }
 
-export async function checkTopics(tab) {
+export default async function checkTopics(tab) {
   const [publisher, subscriber] = [await connect(2, "robot-2"), await connect(3, "panel-2")];
   await subscriber.subscribeAsync("cell/#", { qos: 1 });
-  // A message can be deleted between the requests that list and read it.
-  tab.expectFailedRequests(/404.*retained\/message/);
   for (const [name, body] of [
     ["retained messages can be browsed, viewed in three formats and deleted", retained],
     ["a message from the form reaches a subscriber", publishing],

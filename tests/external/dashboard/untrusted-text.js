@@ -18,7 +18,7 @@ export async function assertOnlyText(tab) {
   assert.doesNotMatch(await tab.page.locator("body").textContent(), /(?!\n)[\p{Cc}\p{Cf}]/u);
 }
 
-export async function checkUntrustedText(tab) {
+export default async function checkUntrustedText(tab) {
   let client;
   await scenario("text: client IDs, user names, filters and queued messages", async () => {
     await changePolicy({ add_user: { name: NAME, password: "a password" } });
