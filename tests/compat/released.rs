@@ -50,6 +50,13 @@ const V0_3_0: Release =
 /// Commit 38c9d16d, with feature level 5.
 const V0_4_0: Release =
     Release { version: [0, 4, 0], archive: "kept-0.4.0.tar.gz", surface: "surface-0.4.0.tsv" };
+/// Commit 0fbc66bf, with feature level 6.
+const V0_5_0: Release =
+    Release { version: [0, 5, 0], archive: "kept-0.5.0.tar.gz", surface: "surface-0.5.0.tsv" };
+
+/// The newest feature level that is released, and the number of lines in `samples.tsv` up to that level.
+const RELEASED_LEVEL: u32 = 6;
+const RELEASED_SAMPLES: usize = 532;
 
 /// The zones of the three nodes from 0.3.0 on, as `kept_0_3.py` defines them.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
@@ -113,6 +120,9 @@ async fn check_data(data: &ReleaseData, cluster: &Cluster, arguments: &[&str]) -
     check(cluster, "kept.py", arguments).await?;
     let urls = http_of_all(cluster);
     let mut arguments = [&["--http", &urls, "--folder", text(data.dir.path())?], arguments].concat();
+    if data.release >= V0_5_0 {
+        check(cluster, "kept_0_5.py", &arguments).await?;
+    }
     if data.release >= V0_4_0 {
         check(cluster, "kept_0_4.py", &arguments).await?;
         arguments.push("--backup-has-ids");
@@ -210,7 +220,22 @@ async fn check_surface(release: Release) -> Result<()> {
     if release >= V0_4_0 {
         check(&cluster, "surface_0_4.py", &arguments).await?;
     }
+    if release >= V0_5_0 {
+        check(&cluster, "surface_0_5.py", &arguments).await?;
+    }
     cluster.finish().await
+}
+
+/// A new sample gets the newest level. If that is released, its nodes would claim to support what they do not know.
+#[test]
+fn released_feature_levels_gain_nothing() {
+    let samples = crate::lines().iter().filter(|sample| sample.level <= RELEASED_LEVEL).count();
+    assert_eq!(
+        samples,
+        RELEASED_SAMPLES,
+        "feature level {RELEASED_LEVEL} is released: restore samples.tsv, and add level {} before new samples",
+        RELEASED_LEVEL + 1
+    );
 }
 
 #[tokio::test]
@@ -353,4 +378,31 @@ async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
 #[tokio::test]
 async fn the_public_api_of_0_4_0_still_works() -> Result<()> {
     check_surface(V0_4_0).await
+}
+
+#[tokio::test]
+async fn the_data_of_0_5_0_opens_intact() -> Result<()> {
+    check_data_directories(V0_5_0).await
+}
+
+#[tokio::test]
+async fn the_backup_of_0_5_0_is_restored_intact() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_5_0).await?, "cluster.zwermbak", None).await
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn the_backup_of_0_5_0_is_intact_with_fewer_shards() -> Result<()> {
+    check_backup(&ReleaseData::unpack(V0_5_0).await?, "cluster.zwermbak", Some(5)).await
+}
+
+#[tokio::test]
+#[ignore = "slow: ./tests/run --full"]
+async fn the_data_of_0_5_0_is_recovered_intact() -> Result<()> {
+    check_recovery(V0_5_0).await
+}
+
+#[tokio::test]
+async fn the_public_api_of_0_5_0_still_works() -> Result<()> {
+    check_surface(V0_5_0).await
 }

@@ -28,7 +28,7 @@ pub const OLDEST: Level = 1;
 /// The newest feature level that this version supports.
 pub const NEWEST: Level = 6;
 
-/// The features that each level introduced, in order.
+/// The features that each level introduced, in order. Levels up to 6 are released, and must not change.
 pub const FEATURES: &[(Level, &str)] = &[
     (1, "everything that predates feature levels"),
     (

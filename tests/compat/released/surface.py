@@ -92,10 +92,10 @@ def commands(program, path=()):
         if "--help" in forms or "--version" in forms:
             continue
         tried = [f" {value}" for value in listed or TRIED] if takes_value else [""]
-        works = [value for value in tried if run(program, [*path, forms[0], *value.split(), "--help"])[0] == 0]
+        accepted = (value for value in tried if run(program, [*path, forms[0], *value.split(), "--help"])[0] == 0)
+        works = list(accepted if listed else itertools.islice(accepted, 1))
         if not works:
             sys.exit(f"{path} {forms}: no value that is tried is understood")
-        works = works if listed else works[:1]
         turns = range(max(len(forms), len(works)))
         flags.append([forms[turn % len(forms)] + works[turn % len(works)] for turn in turns])
     for turn in range(max(map(len, flags), default=0)):
@@ -179,6 +179,8 @@ TOGETHER = [
      "auth.postgres.acl_query": "SELECT topic FROM acls WHERE name = $1 AND acc = $2",
      "auth.postgres.acl_no_match": "continue", "auth.postgres.acl_refresh": "86400",
      "auth.postgres.password_hash": "auto", "auth.postgres.salt_encoding": "utf-8"},
+    EMQX_DATABASE | {"auth.postgres.acl_query": "SELECT permission, action, topic FROM acls WHERE name = ${username}",
+                     "auth.postgres.password_hash": "sha256", "auth.postgres.acl_strict_wildcards": "true"},
     *(EMQX_DATABASE | {"auth.postgres.password_hash": name, "auth.postgres.salt_position": position}
       for name, position in zip(["plain", "md5", "sha", "sha256", "sha512", "bcrypt"], ["suffix", "disable", "prefix"] * 2)),
     *(EMQX_DATABASE | {"auth.postgres.password_hash": "pbkdf2", "auth.postgres.pbkdf2_mac": name,

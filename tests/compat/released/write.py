@@ -9,8 +9,8 @@ surface.py wants to know. The release must pass its own tests: ZWERM_BIN=PROGRAM
 
 kept.tar.gz and surface.tsv are from version 0.1.0 (commit 95a1594). The files of 0.2.0 are from commit 7815b46, and also
 contain the data of kept_0_2.py. Those of 0.3.0 are from commit ca4f501, and also contain the data of kept_0_3.py and the
-lines of surface_0_3.py. Those of 0.4.0 are from commit 38c9d16d, and add kept_0_4.py and surface_0_4.py. This program needs
-a release that has all features of 0.4.0.
+lines of surface_0_3.py. Those of 0.4.0 are from commit 38c9d16d, and add kept_0_4.py and surface_0_4.py. Those of 0.5.0 are
+from commit 0fbc66bf, and add kept_0_5.py and surface_0_5.py. This program needs a release that has all features of 0.5.0.
 """
 
 import contextlib
@@ -29,9 +29,11 @@ from pathlib import Path
 import kept_0_2
 import kept_0_3
 import kept_0_4
+import kept_0_5
 import surface
 import surface_0_3
 import surface_0_4
+import surface_0_5
 from admin_api import Api
 from kept import KEPT, USER, WRITTEN, Nodes
 
@@ -87,7 +89,7 @@ def running(program, folder, *settings, environment=None, web=False, zones=None)
             arguments += [argument for peer in ADDRESSES for argument in ("--peer", f"{peer}:7100")]
             arguments += [argument for setting in settings for argument in ("--set", setting)]
             with open(folder / f"node-{number}.log", "ab") as log:
-                processes.append(subprocess.Popen([program, "serve", *arguments], env=environment, stderr=log))
+                processes.append(subprocess.Popen([program, "serve", *arguments], cwd=folder, env=environment, stderr=log))
         for address in ADDRESSES:
             until(f"readiness of {address}", lambda address=address: asked(address, "/readyz"))
         yield processes
@@ -108,8 +110,9 @@ def write_kept(program, folder, version):
     """Makes kept-VERSION.tar.gz."""
     subprocess.run([program, "passwd", folder / "users", USER[0]], input=USER[1], text=True, check=True)
     # The ballast would add 64 MiB of padding to each data directory. The node that is paused must keep its clients.
+    # The path of the secrets is relative, because the nodes store it with the errors of connectors.
     settings = [f"cluster.snapshot_entries={SNAPSHOT_ENTRIES}", "storage.ballast=0", "mqtt.queue_qos0=true",
-                f"connectors.secrets_dir={folder / 'secrets'}", f"mqtt.session_queue_messages={kept_0_4.QUEUE_LIMIT}",
+                "connectors.secrets_dir=secrets", f"mqtt.session_queue_messages={kept_0_4.QUEUE_LIMIT}",
                 "cluster.failure_timeout=3600"]
     with running(program, folder, *settings, environment=clocks(), web=True, zones=kept_0_3.ZONES) as processes:
         endpoints = [(address, 1883) for address in ADDRESSES]
@@ -120,8 +123,11 @@ def write_kept(program, folder, version):
         ctl = functools.partial(kept_0_2.run_ctl, program, f"http://{ADDRESSES[0]}:8080")
         kept_0_2.put_access(ctl)
         apis = [Api(f"http://{address}:8080") for address in ADDRESSES]
-        # kept_0_3.put causes the last snapshot of the control group. The suspension is therefore only in its log.
+        kept_0_5.put(nodes, apis[0], ctl, folder)
+        kept_0_5.put_bridge(nodes, apis[0], endpoints[0], kept_0_5.SNAPSHOT_BRIDGE)
+        # kept_0_3.put causes the last snapshot of the control group. What follows is therefore only in its log.
         _connected = [*kept_0_4.put(nodes, apis[0], ctl, folder), kept_0_3.put(nodes, apis, ctl, folder)]
+        kept_0_5.put_bridge(nodes, apis[0], endpoints[0], kept_0_5.LOG_BRIDGE)
         kept_0_4.put_suspension(endpoints, apis[0], processes[-1])
         until("readiness of the resumed node", lambda: asked(ADDRESSES[-1], "/readyz"))
         for address in ADDRESSES:
@@ -131,7 +137,7 @@ def write_kept(program, folder, version):
         until("an empty outbox", lambda: back_up(program, folder / "cluster.zwermbak")["outbox"] == 0)
     with tarfile.open(Path(__file__).with_name(f"kept-{version}.tar.gz"), "w:gz") as archive:
         for name in ["node-1", "node-2", "node-3", "cluster.zwermbak", "users", kept_0_2.SOCKET_FILE,
-                     kept_0_3.GENERATED_FILE, kept_0_4.DEAD_LETTERS_FILE]:
+                     kept_0_3.GENERATED_FILE, kept_0_4.DEAD_LETTERS_FILE, kept_0_5.STREAMS_FILE]:
             archive.add(folder / name, name)
 
 
@@ -147,6 +153,7 @@ def write_surface(program, folder, version, sources):
         surface.write(program, (ADDRESSES[0], 1883), [f"http://{address}:8080" for address in ADDRESSES], file)
         surface_0_3.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", sources, file)
         surface_0_4.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", file)
+        surface_0_5.write(program, (ADDRESSES[0], 1883), f"http://{ADDRESSES[0]}:8080", file)
         file.with_name(f"openapi-{version}.json").write_bytes(asked(ADDRESSES[0], "/api/v1/openapi.json"))
 
 

@@ -20,6 +20,10 @@ fn document_of_0_4_0() -> Value {
     serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.4.0.json")).unwrap()
 }
 
+fn document_of_0_5_0() -> Value {
+    serde_json::from_str(include_str!("../../../../tests/compat/released/openapi-0.5.0.json")).unwrap()
+}
+
 /// What a document states, in a form that does not depend on the names or the composition of its schemas.
 #[derive(Default)]
 struct Facts {
@@ -129,9 +133,12 @@ fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
 #[test]
 fn nothing_was_removed_and_no_input_became_required() {
     let current = generate_openapi().unwrap();
-    for (version, released) in
-        [("0.2.0", document()), ("0.3.0", document_of_0_3_0()), ("0.4.0", document_of_0_4_0())]
-    {
+    for (version, released) in [
+        ("0.2.0", document()),
+        ("0.3.0", document_of_0_3_0()),
+        ("0.4.0", document_of_0_4_0()),
+        ("0.5.0", document_of_0_5_0()),
+    ] {
         let found = incompatibilities(&released, &current);
         assert!(found.is_empty(), "incompatible with {version}:\n{}", found.join("\n"));
     }
