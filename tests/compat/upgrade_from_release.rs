@@ -1,5 +1,6 @@
 //! A rolling upgrade and a rollback with the real binary of the previous release, as `docs/operations/upgrades.md` describes
-//! them. The test does not depend on whether the current version has a newer feature level than the release.
+//! them. The test runs at the release's feature level. If the current version adds none, it runs again one level lower, so that
+//! holding and raising the level are always tested.
 //!
 //! `./tests/run --full` runs it. To run it alone:
 //!
@@ -10,10 +11,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
+use zwerm_harness::cli::zwerm;
 use zwerm_harness::ctl::ctl_json;
 use zwerm_harness::rolling_load::Load;
 use zwerm_harness::{Cluster, DEADLINE, Node, skip, until};
-use zwerm_state_machine::level::NEWEST;
+use zwerm_state_machine::level::{NEWEST, STREAMS};
 
 use crate::upgrade_devices::Devices;
 
@@ -39,6 +41,8 @@ struct LoadedCluster {
     devices: Devices,
     /// The users and API tokens that were created so far, which have the same names.
     names: Vec<String>,
+    /// The payloads in the stream, if there is one.
+    history: Option<Vec<String>>,
 }
 
 impl LoadedCluster {
@@ -47,7 +51,7 @@ impl LoadedCluster {
         let load = Load::start(nodes.clone()).await;
         let mut devices = Devices::new(nodes);
         devices.join();
-        Self { cluster, load, devices, names: Vec::new() }
+        Self { cluster, load, devices, names: Vec::new(), history: None }
     }
 
     async fn wait_for_progress(&mut self) -> Result<()> {
@@ -66,6 +70,35 @@ impl LoadedCluster {
         self.cluster.all_ready().await?;
         let version = &self.cluster.node(number).status().await?["version"];
         ensure!(version == binary.version, "node {number} runs {version} instead of {}", binary.version);
+        self.append_to_stream(number).await
+    }
+
+    async fn add_stream(&mut self) -> Result<()> {
+        ctl_json(&self.cluster, 1, &["connector", "add-stream", "history", "history"]).await?;
+        self.history = Some(Vec::new());
+        self.append_to_stream(1).await
+    }
+
+    /// Publishes a message to the stream, if there is one, and checks that every node lists all its messages in order.
+    async fn append_to_stream(&mut self, node: usize) -> Result<()> {
+        let Some(history) = &mut self.history else { return Ok(()) };
+        let payload = history.len().to_string();
+        let address = self.cluster.node(node).mqtt();
+        let (host, port) = (address.ip().to_string(), address.port().to_string());
+        let output =
+            zwerm(&["pub", "-h", &host, "-p", &port, "-q", "2", "-t", "history", "-m", &payload]).await?;
+        ensure!(output.status.success(), "publishing: {}", String::from_utf8_lossy(&output.stderr));
+        history.push(payload);
+        let expected = json!(history);
+        for number in 1..=NODES {
+            until(&format!("node {number} to list the messages {expected}"), DEADLINE, async || {
+                let list =
+                    ctl_json(&self.cluster, number, &["connector", "messages", "history"]).await.ok()?;
+                let payloads: Vec<_> = list.as_array()?.iter().map(|row| &row["payload"]["text"]).collect();
+                (json!(payloads) == expected).then_some(())
+            })
+            .await?;
+        }
         Ok(())
     }
 
@@ -128,35 +161,55 @@ async fn the_previous_release_is_upgraded_and_rolled_back_under_load_without_los
     let Ok(path) = std::env::var("ZWERM_RELEASE_BIN") else {
         return skip("ZWERM_RELEASE_BIN is not set to the output of tests/tools/previous-release");
     };
+    let newest = u64::from(NEWEST);
+    if upgrade_and_roll_back(&path, None).await? == newest {
+        upgrade_and_roll_back(&path, Some(newest - 1)).await.context("starting one feature level lower")?;
+    }
+    Ok(())
+}
+
+/// Starts the release at `path` at `max_level`, or else at its newest feature level, and returns that level.
+async fn upgrade_and_roll_back(path: &str, max_level: Option<u64>) -> Result<u64> {
     // A launcher receives the current binary as its first argument. This one runs the release in its place.
-    let launcher = ["sh", "-c", r#"shift; exec "$0" "$@""#, &path];
-    let mut cluster = Cluster::configure(NODES.try_into()?, &SETTINGS)?;
+    let launcher = ["sh", "-c", r#"shift; exec "$0" "$@""#, path];
+    let limit = max_level.map(|level| format!("cluster.max_level={level}"));
+    let mut settings = SETTINGS.to_vec();
+    settings.extend(limit.as_deref());
+    let mut cluster = Cluster::configure(NODES.try_into()?, &settings)?;
     for number in 1..=NODES {
         cluster.node_mut(number).set_launcher(&launcher);
     }
     cluster.run().await?;
     let status = cluster.node(1).status().await?;
     let version = status["version"].as_str().context("the status has no version")?;
-    let release_level = status["levels"]["newest"].as_u64().context("the status has no feature level")?;
+    let start_level =
+        max_level.or(status["levels"]["newest"].as_u64()).context("the status has no feature level")?;
     ensure!(version != CURRENT.version, "{path} is not an earlier release");
     let release = Binary { version, launcher: &launcher };
 
     let mut loaded = LoadedCluster::new(cluster).await;
     loaded.add_user_and_token(1).await?;
-    loaded.check_nodes(release_level).await?;
+    loaded.check_nodes(start_level).await?;
+    if start_level >= u64::from(STREAMS) {
+        loaded.add_stream().await?;
+    }
 
     // One node that holds the feature level keeps a rollback possible, even after all nodes were upgraded.
-    let hold = format!("cluster.max_level={release_level}");
+    let hold = format!("cluster.max_level={start_level}");
     loaded.cluster.node_mut(1).set_settings(&[&SETTINGS[..], &[&hold]].concat());
+    for number in 2..=NODES {
+        loaded.cluster.node_mut(number).set_settings(&SETTINGS);
+    }
     loaded.restart_all(&CURRENT).await.context("upgrading with the feature level held")?;
-    loaded.check_nodes(release_level).await?;
+    loaded.check_nodes(start_level).await?;
 
     loaded.restart_all(&release).await.context("rolling back")?;
-    loaded.check_nodes(release_level).await?;
+    loaded.check_nodes(start_level).await?;
 
     loaded.cluster.node_mut(1).set_settings(&SETTINGS);
     loaded.restart_all(&CURRENT).await.context("upgrading")?;
     loaded.check_nodes(NEWEST.into()).await?;
     loaded.devices.join();
-    loaded.finish().await
+    loaded.finish().await?;
+    Ok(start_level)
 }

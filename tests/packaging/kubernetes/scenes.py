@@ -473,7 +473,7 @@ def restricted(stage):
         {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "nothing", "namespace": "restricted"},
          "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}}))
     release = Release("restricted", values={"networkPolicy": {"egress": []}})
-    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.5.0", ok=False)
+    refused = release.kubectl("run", "careless", "--image=docker.io/library/zwerm:0.6.0", ok=False)
     if "violates PodSecurity" not in refused.stderr:
         raise AssertionError(f"the standard is not enforced: {refused.stdout}{refused.stderr}")
     release.install()
