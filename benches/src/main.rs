@@ -30,5 +30,11 @@ fn main() -> Result<()> {
         Command::Growth(arguments) => growth::run(arguments),
         Command::RaftCost(arguments) => raft_cost::run(arguments),
         Command::Steady(arguments) => steady::run(arguments),
+    }?;
+    if cfg!(debug_assertions) {
+        eprintln!(
+            "warning: this build is not optimized, so its figures are not representative; add --release"
+        );
     }
+    Ok(())
 }

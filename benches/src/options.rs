@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 use zwerm_harness::{BenchEnvironment, GeneratedSection, build_zwerm};
@@ -39,8 +39,12 @@ impl Options {
     ///
     /// # Errors
     ///
-    /// Fails if the build fails or the limit cannot be raised.
+    /// Fails if the build fails, the limit cannot be raised, or a development build would write a document.
     pub fn prepare(&self) -> Result<()> {
+        ensure!(
+            self.document.is_none() || !cfg!(debug_assertions),
+            "--document needs an optimized build: use `cargo run --release`"
+        );
         if !self.no_build {
             build_zwerm()?;
         }

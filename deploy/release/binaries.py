@@ -50,7 +50,7 @@ def install_rust_target(architecture: Architecture) -> None:
 
 
 def compile_zwerm(architecture: Architecture) -> Path:
-    # The native build has no further flags, so it shares its cache with `cargo build --release`.
+    # The native build has no further flags, so it shares its cache with `cargo build --release -p zwerm`.
     command = ["cargo", "build", "--release", "--locked", "--package", "zwerm"]
     environment = {}
     metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version", "1", cwd=ROOT))

@@ -43,7 +43,7 @@ fn generated_code_matches_the_proto_files() {
         assert!(
             is_same,
             "{} does not match proto/{proto}.proto; regenerate it with ZWERM_BLESS=1 cargo test -p zwerm-tests \
-             --test compat",
+             --test compat generated_code",
             checked_in.display(),
         );
     }

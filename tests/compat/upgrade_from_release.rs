@@ -2,12 +2,7 @@
 //! them. The test runs at the release's feature level. If the current version adds none, it runs again one level lower, so that
 //! holding and raising the level are always tested.
 //!
-//! `./tests/run --full` runs it. To run it alone:
-//!
-//! ```text
-//! cargo build --workspace --bins
-//! ZWERM_RELEASE_BIN=$(tests/tools/previous-release) cargo test --workspace --test compat previous_release -- --ignored
-//! ```
+//! `./tests/run --full` runs it. To run it alone, use `./tests/run --full previous_release`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;

@@ -225,7 +225,7 @@ async fn the_protocol_suite_passes_for_socket_io_2() -> Result<()> {
 #[tokio::test]
 async fn engine_io_passes_without_socket_io() -> Result<()> {
     let program = zwerm_binary()?.with_file_name("engineio");
-    ensure!(program.is_file(), "{} is missing: run cargo build --workspace --bins", program.display());
+    ensure!(program.is_file(), "{} is missing: run ./tests/run", program.display());
     for version in ["3", "4"] {
         let stderr = NamedTempFile::new()?;
         let mut command = Command::new(&program);

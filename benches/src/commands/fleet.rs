@@ -17,7 +17,7 @@ use zwerm_harness::{BenchEnvironment, zwerm_binary};
 const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p zwerm-benches -- fleet --document benches/results/fleet.md
-  ZWERM_BIN=target/release/zwerm cargo run -p zwerm-benches -- fleet --only admission
+  ZWERM_BIN=target/release/zwerm cargo run --release -p zwerm-benches -- fleet --only admission
 
 ZWERM_BIN selects the binary to measure. mosquitto is taken from the PATH.";
 

@@ -18,7 +18,7 @@ const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p zwerm-benches -- steady --document benches/results/steady.md
   cargo run --release -p zwerm-benches -- steady --replicated --only zwerm --only RabbitMQ
-  ZWERM_BIN=target/release/zwerm cargo run -p zwerm-benches -- steady --rounds 1 --only 'Retained state: 1 node'
+  ZWERM_BIN=target/release/zwerm cargo run --release -p zwerm-benches -- steady --rounds 1 --only 'Retained state: 1 node'
 
 ZWERM_BIN selects the binary to measure. The other brokers are taken from the PATH.";
 

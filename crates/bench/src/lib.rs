@@ -43,13 +43,7 @@ pub use report::{Joins, Latency, Messages, Phase, Report};
 /// messages were lost or reordered, if QoS 2 messages were duplicated, or if unexpected messages arrived.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let report = measure(arguments)?;
-    let text = if arguments.common.json {
-        let mut json = serde_json::to_string_pretty(&report)?;
-        json.push('\n');
-        json
-    } else {
-        report.to_string()
-    };
+    let text = report.render(arguments.common.json)?;
     io::stdout().write_all(text.as_bytes()).context("failed to write the report")?;
     let violations = report.violations();
     ensure!(violations.is_empty(), "{}", violations.join("; "));

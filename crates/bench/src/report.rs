@@ -9,6 +9,9 @@ use serde::Serialize;
 use crate::costs::Costs;
 use crate::peer_traffic::PeerTraffic;
 
+/// Accompanies every result of a build with debug assertions, so that it is copied together with the figures.
+const DEVELOPMENT_BUILD_WARNING: &str = "this build is not optimized, so these figures are not representative; measure with `cargo build --release -p zwerm`";
+
 /// The outcome of a scenario.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
@@ -168,6 +171,24 @@ impl Phase {
 }
 
 impl Report {
+    /// Formats the report as text or as JSON, with a warning if this is a development build.
+    pub(crate) fn render(&self, is_json: bool) -> serde_json::Result<String> {
+        #[derive(Serialize)]
+        struct Document<'a> {
+            #[serde(flatten)]
+            report: &'a Report,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            warning: Option<&'a str>,
+        }
+
+        let warning = cfg!(debug_assertions).then_some(DEVELOPMENT_BUILD_WARNING);
+        Ok(match warning {
+            _ if is_json => serde_json::to_string_pretty(&Document { report: self, warning })? + "\n",
+            Some(warning) => format!("{self}WARNING    {warning}\n"),
+            None => self.to_string(),
+        })
+    }
+
     /// Returns the phase with this name.
     #[must_use]
     pub fn phase(&self, name: &str) -> Option<&Phase> {
@@ -279,6 +300,18 @@ mod tests {
         assert_eq!([violations(0, true), violations(1, true), violations(2, true)], [0, 2, 3]);
         assert_eq!([violations(1, false), violations(2, false)], [1, 2]);
         assert!(report(Messages { qos: 2, ..Messages::default() }, true).violations().is_empty());
+    }
+
+    #[test]
+    fn only_the_results_of_a_development_build_carry_a_warning() {
+        let report = report(Messages::default(), true);
+        let text = report.render(false).unwrap();
+        assert!(text.starts_with("pub-sub: one pair\n"), "{text}");
+        assert_eq!(text.contains("not optimized"), cfg!(debug_assertions), "{text}");
+
+        let mut json: serde_json::Value = serde_json::from_str(&report.render(true).unwrap()).unwrap();
+        assert_eq!(json.as_object_mut().unwrap().remove("warning").is_some(), cfg!(debug_assertions));
+        assert_eq!(json, serde_json::to_value(&report).unwrap());
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub fn reference() -> String {
 
 const INTRODUCTION: &str = "\
 <!-- Generated from crates/config/src/keys/ and checked by a test. Do not edit this page. To regenerate it, run:
-     ZWERM_BLESS=1 ./tests/run reference -->
+     ZWERM_BLESS=1 cargo test --workspace reference -->
 
 # Configuration reference
 

@@ -1041,6 +1041,6 @@ fn the_reference_document_is_up_to_date() {
     let document = fs::read_to_string(path).unwrap_or_default();
     assert!(
         document == reference(),
-        "docs/reference/configuration.md is stale; run: ZWERM_BLESS=1 ./tests/run reference"
+        "docs/reference/configuration.md is stale; run: ZWERM_BLESS=1 cargo test --workspace reference"
     );
 }

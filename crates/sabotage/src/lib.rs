@@ -1,8 +1,8 @@
 //! Bug injection for mutation tests: the simulation disables one of the broker's safety rules, and checks that the
 //! oracle notices.
 //!
-//! Both macros expand to nothing unless a build has the feature `enabled` and debug assertions. Cargo unifies features in
-//! a build of the whole workspace, so the second condition is what keeps the bugs out of every release build. To read the
+//! Both macros expand to nothing unless a build has the feature `enabled` and debug assertions. `./tests/run` makes such a
+//! build. The second condition keeps the bugs out of a release build even with `--all-features`. To read the
 //! product, skip their statements. Start at [`inject_bug!`].
 
 pub mod crash;

@@ -1,6 +1,6 @@
 //! Measures the lists with many persistent sessions and retained messages on three nodes. Times are only printed.
 //!
-//! Run it with `cargo build --release && cargo test --release -p zwerm-tests --test e2e inspect_scale -- --ignored
+//! Run it with `cargo build --release -p zwerm && cargo test --release -p zwerm-tests --test e2e inspect_scale -- --ignored
 //! --nocapture --test-threads 1`. `ZWERM_SESSIONS` and `ZWERM_RETAINED` set the sizes.
 
 use std::net::SocketAddr;

@@ -226,7 +226,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     anyhow::ensure!(
         zwerm_sabotage::IS_ENABLED,
-        "a release build lacks the assertions and hooks that the simulation needs; build it with `--profile long`"
+        "this build lacks the assertions and hooks that the simulation needs; run it with `./tests/run --sim`"
     );
     let options = arguments.per_seed_options();
     let Some(seed) = arguments.seed else {

@@ -91,7 +91,7 @@ pub(crate) fn run(batch: &SeedBatch, options: &[String]) -> anyhow::Result<bool>
 /// Returns the command that runs a seed again with a full trace.
 pub(crate) fn replay_command(seed: u64, options: &[String]) -> String {
     let options: String = options.iter().map(|option| format!(" {option}")).collect();
-    format!("cargo run -p zwerm-sim -- --seed {seed}{options} --trace")
+    format!("./tests/run --sim --seed {seed}{options} --trace")
 }
 
 fn spawn(seed: u64, options: &[String]) -> anyhow::Result<Child> {

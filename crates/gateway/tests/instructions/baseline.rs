@@ -84,10 +84,11 @@ pub(crate) fn this_build() -> String {
     // Some crates choose their code at run time. Valgrind hides the extensions that are newer than AVX2.
     #[cfg(target_arch = "x86_64")]
     parts.extend(is_x86_feature_detected!("avx2").then(|| "AVX2".to_owned()));
-    parts.push(if cfg!(debug_assertions) { "dev" } else { "release" }.to_owned());
+    // Cargo puts a test into `target/PROFILE/deps`.
+    let test = std::env::current_exe().unwrap();
+    parts.push(test.iter().nth_back(2).unwrap().to_string_lossy().into_owned());
     // An incremental build has more codegen units, and the compiler does not inline across them.
-    let is_incremental =
-        option_env!("CARGO_INCREMENTAL").map_or(cfg!(debug_assertions), |value| value != "0");
+    let is_incremental = option_env!("CARGO_INCREMENTAL").is_some_and(|value| value != "0");
     parts.push(if is_incremental { "incremental" } else { "not incremental" }.to_owned());
     parts.extend(option_env!("RUSTFLAGS").filter(|flags| !flags.is_empty()).map(str::to_owned));
     parts.join(", ")

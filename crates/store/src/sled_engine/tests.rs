@@ -248,13 +248,12 @@ fn space_is_reclaimed_after_deletion_while_writes_continue() {
     }
 }
 
+/// Names the directory of the child process, which runs the same test.
 const CHILD: &str = "ZWERM_STORE_TEST_CHILD";
 
 /// The child process that gets killed. It commits and syncs an increasing number, and prints each one to stdout.
-#[test]
-fn child_that_writes_until_it_is_killed() {
-    let Some(dir) = std::env::var_os(CHILD) else { return };
-    let engine = open(Path::new(&dir));
+fn write_until_killed(dir: &Path) {
+    let engine = open(dir);
     for number in 0_u32.. {
         let mut batch = Batch::new();
         batch.put(*b"left", number.to_be_bytes().to_vec());
@@ -268,10 +267,13 @@ fn child_that_writes_until_it_is_killed() {
 
 #[test]
 fn a_killed_process_loses_nothing_that_was_synced_and_no_half_batch_is_seen() {
+    if let Some(dir) = std::env::var_os(CHILD) {
+        write_until_killed(Path::new(&dir));
+    }
     let dir = tempfile::tempdir().unwrap();
     for kill_after in [7, 40] {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["child_that_writes_until_it_is_killed", "--nocapture"])
+            .args(["a_killed_process_loses_nothing_that_was_synced", "--nocapture"])
             .env(CHILD, dir.path())
             .stdout(Stdio::piped())
             .spawn()

@@ -70,7 +70,7 @@ impl OptionSet {
 
 const INTRODUCTION: &str = "\
 <!-- Generated from the command definitions and checked by a test. Do not edit this page. To regenerate it, run:
-     ZWERM_BLESS=1 ./tests/run reference -->
+     ZWERM_BLESS=1 cargo test --workspace reference -->
 
 # Command-line (CLI) reference
 
@@ -252,6 +252,6 @@ fn the_cli_reference_is_up_to_date() {
     }
     assert!(
         fs::read_to_string(path).is_ok_and(|document| document == page),
-        "docs/reference/cli.md is stale; run: ZWERM_BLESS=1 ./tests/run reference"
+        "docs/reference/cli.md is stale; run: ZWERM_BLESS=1 cargo test --workspace reference"
     );
 }

@@ -1,7 +1,7 @@
 //! Benchmarks of the bridge, which print their results. `ZWERM_BIN` must name a release build:
 //!
 //! ```sh
-//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test e2e bench_bridge -- --ignored --nocapture
+//! ZWERM_BIN=$PWD/target/release/zwerm cargo test --profile system -p zwerm-tests --test e2e bench_bridge -- --ignored --nocapture
 //! ```
 
 use std::fs;

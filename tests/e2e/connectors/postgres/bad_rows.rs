@@ -1,7 +1,7 @@
 //! A few bad rows among many good ones.
 //!
 //! ```sh
-//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test e2e bench_bad_rows -- --ignored --nocapture
+//! ZWERM_BIN=$PWD/target/release/zwerm cargo test --profile system -p zwerm-tests --test e2e bench_bad_rows -- --ignored --nocapture
 //! ```
 
 use std::net::Ipv4Addr;

@@ -1,7 +1,7 @@
 //! Compares the rate at which the sink drains a backlog with that of `psql` inserting the same rows in batches.
 //!
 //! ```sh
-//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test e2e bench_postgres -- --ignored --nocapture
+//! ZWERM_BIN=$PWD/target/release/zwerm cargo test --profile system -p zwerm-tests --test e2e bench_postgres -- --ignored --nocapture
 //! ```
 //!
 //! `ZWERM_BENCH_ROWS` sets the size of a round. Both sides use TLS, commit 1,000 rows at a time and discard duplicates.

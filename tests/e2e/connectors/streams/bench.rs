@@ -1,7 +1,7 @@
 //! Compares a stream with a persistent queue, and measures what cold readers cost the publishers of its shard.
 //!
 //! ```sh
-//! ZWERM_BIN=$PWD/target/release/zwerm cargo test -p zwerm-tests --test e2e bench_streams -- --ignored --nocapture
+//! ZWERM_BIN=$PWD/target/release/zwerm cargo test --profile system -p zwerm-tests --test e2e bench_streams -- --ignored --nocapture
 //! ```
 //!
 //! `ZWERM_BENCH_ROWS` sets the number of messages in a round. The node has one shard.

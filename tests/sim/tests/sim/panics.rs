@@ -7,7 +7,7 @@ fn simulate_with(bug: &str) -> Run {
     let file = format!("{}/{bug}", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&file, bug).unwrap();
     let failed = run(command(&["--seeds", "1..2", "--scenario", "takeover"]).env("INJECTED_BUG_FILE", file));
-    failed.assert_failed_with("replay: cargo run -p zwerm-sim -- --seed 1 --scenario=takeover --trace");
+    failed.assert_failed_with("replay: ./tests/run --sim --seed 1 --scenario=takeover --trace");
     failed
 }
 

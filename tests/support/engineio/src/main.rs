@@ -1,7 +1,7 @@
 //! An Engine.IO echo server at `/engine.io/`, as required by the protocol's own test suites.
 //!
 //! ```text
-//! cargo run -p zwerm-tests --bin engineio -- 127.0.0.1:3000
+//! cargo run -p zwerm-engineio-echo --bin engineio -- 127.0.0.1:3000
 //! ```
 //!
 //! An optional second argument sets the ping timeout in milliseconds (200 by default). A third argument of `4` rejects

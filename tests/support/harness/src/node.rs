@@ -200,7 +200,7 @@ impl Node {
         self.tolerates_sled_panics = true;
     }
 
-    /// Causes a bug in the running node. Only the binary of a workspace build supports this.
+    /// Causes a bug in the running node. Only the binary that `./tests/run` builds supports this.
     ///
     /// # Errors
     /// Fails if the request cannot be written.

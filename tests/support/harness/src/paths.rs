@@ -31,10 +31,7 @@ pub fn zwerm_binary() -> Result<PathBuf> {
     let test = env::current_exe().context("failed to locate the test executable")?;
     let found = test.ancestors().skip(1).take(3).map(|dir| dir.join("zwerm")).find(|path| path.is_file());
     found.with_context(|| {
-        format!(
-            "no zwerm binary found near {}: run ./tests/run, or cargo build --workspace --bins",
-            test.display()
-        )
+        format!("no zwerm binary found near {}: run ./tests/run, or set ZWERM_BIN", test.display())
     })
 }
 

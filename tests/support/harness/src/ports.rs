@@ -1,11 +1,10 @@
 //! Reserves ports that no other test uses.
 //!
-//! Reservations are file locks, so they work across processes and concurrent test runs, and are released when the
-//! process exits. Start at [`PortBlock::reserve`].
+//! A reservation is a UDP socket on the first of the TCP ports. It works across processes and users, and is released
+//! when the process exits. Start at [`PortBlock::reserve`].
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
 use anyhow::{Context, Result, bail};
 
@@ -20,7 +19,7 @@ const BLOCK_SIZE: u16 = 80;
 #[derive(Debug)]
 pub struct PortBlock {
     first: u16,
-    _lock: File,
+    _lock: UdpSocket,
 }
 
 impl PortBlock {
@@ -30,11 +29,14 @@ impl PortBlock {
     /// Fails if there is no such block.
     pub fn reserve() -> Result<Self> {
         for first in (FIRST_PORT..END_PORT).step_by(usize::from(BLOCK_SIZE)) {
-            let lock = open_lock(&format!("ports-{first}"))?;
-            match lock.try_lock() {
-                Ok(()) if (first..first + BLOCK_SIZE).all(is_free) => return Ok(Self { first, _lock: lock }),
-                Ok(()) | Err(TryLockError::WouldBlock) => {}
-                Err(TryLockError::Error(error)) => return Err(error).context("locking a block of ports"),
+            match UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
+                Ok(lock) if (first..first + BLOCK_SIZE).all(is_free) => {
+                    return Ok(Self { first, _lock: lock });
+                }
+                Err(error) if error.kind() != ErrorKind::AddrInUse => {
+                    return Err(error).context("locking a block of ports");
+                }
+                _ => {}
             }
         }
         bail!("no {BLOCK_SIZE} consecutive free ports between {FIRST_PORT} and {END_PORT}")
@@ -49,18 +51,6 @@ impl PortBlock {
         assert!(index < BLOCK_SIZE, "a block has {BLOCK_SIZE} ports");
         self.first + index
     }
-}
-
-fn open_lock(name: &str) -> Result<File> {
-    let dir: PathBuf = std::env::temp_dir().join("zwerm-tests");
-    fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    let path = dir.join(name);
-    OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(false)
-        .open(&path)
-        .with_context(|| format!("opening {}", path.display()))
 }
 
 fn is_free(port: u16) -> bool {
