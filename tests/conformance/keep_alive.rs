@@ -57,7 +57,8 @@ async fn a_client_that_pings_stays(env: Env) -> Result<()> {
 async fn outbound_traffic_does_not_reset_keep_alive(env: Env) -> Result<()> {
     let topic = env.topic("t");
     let mut publisher = env.client("p").await?;
-    let mut client = env.connect(&env.clean("a").keep_alive(1)).await?;
+    // The timer also runs while the client waits for SUBACK, which may take 5 s (P15).
+    let mut client = env.connect(&env.clean("a").keep_alive(4)).await?;
     client.subscribe(&[(&topic, 0)]).await?;
     let traffic = async {
         loop {

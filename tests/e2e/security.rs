@@ -8,6 +8,7 @@ mod ctl_tls;
 mod http_auth;
 pub(crate) mod http_authorization;
 mod https;
+mod passwd;
 mod peer_auth;
 mod policy_file;
 pub(crate) mod postgres_auth;

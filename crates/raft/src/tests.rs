@@ -66,7 +66,7 @@ async fn survives_leader_loss_and_full_restart(disk: fn() -> Disk) {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn survives_leader_loss_and_power_loss_in_memory() {
     survives_leader_loss_and_full_restart(Disk::memory).await;
 }
@@ -96,7 +96,7 @@ async fn linearizable_read_sees_the_last_commit_after_a_full_power_loss() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_missed_a_purge_gets_a_snapshot_in_chunks_and_keeps_it() {
     let config = Config {
         snapshot_after_entries: 30,
@@ -194,7 +194,7 @@ async fn entries_kept_after_a_snapshot_are_limited_in_bytes() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn partitioned_leader_commits_nothing_and_follows_after_healing() {
     let cluster = Cluster::start(
         3,
@@ -218,7 +218,7 @@ async fn partitioned_leader_commits_nothing_and_follows_after_healing() {
     let new = cluster.group(others[0]).leader().unwrap();
     let taken = async {
         while cluster.group(new).propose(command(2, 10)).await.is_err() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     with_timeout("the majority keeps committing", taken).await;
@@ -290,7 +290,7 @@ async fn followers_apply_right_after_the_leader_and_not_at_the_next_heartbeat() 
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_on_request() {
     let cluster = Cluster::start(3, 1, fast_config(), Disk::memory).await;
     let from = cluster.leader().await;

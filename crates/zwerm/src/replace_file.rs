@@ -133,19 +133,4 @@ mod tests {
         assert_eq!(fs::read_to_string(&file).unwrap(), "shorter");
         assert_eq!(fs::metadata(&file).unwrap().ino(), before);
     }
-
-    /// This test needs root, because only root can change the owner of a file.
-    #[test]
-    fn owner_is_preserved_when_root_replaces_a_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("users");
-        fs::write(&file, "").unwrap();
-        if std::os::unix::fs::chown(&file, Some(65_534), Some(65_533)).is_err() {
-            return;
-        }
-        fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
-        replace(&file, b"new").unwrap();
-        let now = fs::metadata(&file).unwrap();
-        assert_eq!((now.uid(), now.gid(), now.mode() & 0o777), (65_534, 65_533, 0o640));
-    }
 }

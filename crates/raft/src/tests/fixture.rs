@@ -109,8 +109,15 @@ impl Disk {
         Self::Sled(Arc::new(tempfile::tempdir().unwrap()))
     }
 
+    /// Opens the stores. sled's background threads can hold the lock of a database for a moment after it was dropped.
     pub(super) fn open(&self) -> Stores {
-        self.try_open().unwrap()
+        let started = std::time::Instant::now();
+        loop {
+            match self.try_open() {
+                Err(StoreError::Locked(_)) if started.elapsed() < TIMEOUT => std::thread::yield_now(),
+                opened => return opened.unwrap(),
+            }
+        }
     }
 
     pub(super) fn try_open(&self) -> Result<Stores, StoreError> {
@@ -311,7 +318,7 @@ impl Cluster {
                 {
                     return *leader;
                 }
-                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
         with_timeout("one leader", agreed).await

@@ -107,7 +107,7 @@ fn a_damaged_snapshot_that_is_finished_is_reported_and_left_alone() {
     drop(open(dir.path()));
     let snapshot = dir.path().join("snap.FFFFFFFFFFFFFFFF");
     std::fs::write(&snapshot, b"no snapshot of this database").unwrap();
-    let error = SledEngine::open(dir.path(), CACHE, SyncMode::Fsync).unwrap_err();
+    let error = unlocked(|| SledEngine::open(dir.path(), CACHE, SyncMode::Fsync)).unwrap_err();
     assert!(matches!(error, StoreError::Damaged(_)), "{error:?}");
     assert!(snapshot.exists());
 }

@@ -191,6 +191,15 @@ mod tests {
         format!("{:#}", result.unwrap_err())
     }
 
+    /// Waits for a lock or a port to be released. A child that another test is spawning briefly has a copy of every descriptor.
+    fn until_released(check: impl Fn() -> anyhow::Result<()>) {
+        let started = std::time::Instant::now();
+        while let Err(error) = check() {
+            assert!(started.elapsed().as_secs() < 30, "{error:#}");
+            std::thread::yield_now();
+        }
+    }
+
     #[test]
     fn per_node_environment_variables_are_rejected() {
         let names = |name: &str| [OsString::from(name)].into_iter();
@@ -213,7 +222,7 @@ mod tests {
             "{error}"
         );
         drop(identity);
-        refuse_running(&nodes).unwrap();
+        until_released(|| refuse_running(&nodes));
     }
 
     #[test]
@@ -223,13 +232,14 @@ mod tests {
         node.http = taken.local_addr().unwrap();
         node.mqtt.set_port(0);
         node.cluster.set_port(0);
+        node.ws = None;
         let error = message(refuse_taken_ports(std::slice::from_ref(&node), "choose other ports"));
         assert!(
             error.starts_with(&format!("cannot use {} (--http-port, node 1); stop the process", node.http)),
             "{error}"
         );
         drop(taken);
-        refuse_taken_ports(&[node], "choose other ports").unwrap();
+        until_released(|| refuse_taken_ports(std::slice::from_ref(&node), "choose other ports"));
     }
 
     #[test]
