@@ -42,7 +42,7 @@ fn generated_code_matches_the_proto_files() {
         }
         assert!(
             is_same,
-            "{} does not match proto/{proto}.proto; regenerate it with ZWERM_BLESS=1 cargo test -p zwerm-tests \
+            "{} does not match proto/{proto}.proto; regenerate it with ZWERM_BLESS=1 cargo test --workspace \
              --test compat generated_code",
             checked_in.display(),
         );

@@ -30,7 +30,7 @@ use zwerm_state_machine::level::NEWEST;
 
 const FILE_HEADER: &str = "\
 # level, what, fields, bytes. Never change a line: a new meaning gets a new number and a new line, appended by
-# ZWERM_BLESS=1 cargo test -p zwerm-tests --test compat
+# ZWERM_BLESS=1 cargo test --workspace --test compat -- golden_sample generated_code
 ";
 
 fn samples_file() -> PathBuf {

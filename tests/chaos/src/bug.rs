@@ -1,6 +1,6 @@
 //! The bugs that `--inject` simulates in a node, to prove that a run fails on them.
 //!
-//! The panics need the `zwerm` binary of a workspace build, which watches a file for instructions. Start at `inject`.
+//! The panics need the `zwerm` binary that `./tests/run` builds, which watches a file for instructions. Start at `inject`.
 
 use std::fs;
 use std::time::Duration;

@@ -115,7 +115,7 @@ struct Arguments {
     /// Instead, show that TCP can deliver a message long after a takeover, and that the oracle accepts this
     #[arg(long, conflicts_with_all = ["pods", "power_cuts", "inject", "seconds", "every", "only", "calm", "json", "scoreboard", "keep"])]
     retransmission: bool,
-    /// Simulate a bug in the first node, to check that the run fails; the panics need the binary of a workspace build
+    /// Simulate a bug in the first node, to check that the run fails; the panics need `ZWERM_BIN=$PWD/target/system/zwerm`
     #[arg(long, value_enum, value_name = "BUG")]
     inject: Option<Bug>,
     /// Inject no faults; run only the load and the oracle

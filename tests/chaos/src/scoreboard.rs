@@ -40,8 +40,11 @@ fn measured(report: &Report) -> String {
         "Host: {} cores ({}), {} GiB, {}; the nodes, clients and fault injector all ran on it.\n",
         surroundings.cores, surroundings.processor, surroundings.memory_gib, surroundings.kernel
     ));
-    let release = if surroundings.profile == "release" { " --release" } else { "" };
-    line(format!("To reproduce: `cargo run{release} -p zwerm-chaos -- {}`\n", report.options));
+    let profile = match surroundings.profile.as_str() {
+        name @ ("dev" | "system" | "long") => format!("--profile {name}"),
+        _ => "--release".to_owned(),
+    };
+    line(format!("To reproduce: `cargo run {profile} -p zwerm-chaos -- {}`\n", report.options));
     line(markdown(COLUMNS.map(|(name, _)| name), report.rows.iter().chain([total]).map(Row::cells)));
     if !report.interruptions.is_empty() {
         line(interruption_table::render(&report.interruptions));

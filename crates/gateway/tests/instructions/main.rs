@@ -18,7 +18,7 @@ use workloads::{CANARY, WORKLOADS};
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/instructions/baseline.tsv");
 
-const BLESS_COMMAND: &str = "ZWERM_BLESS=1 ./tests/run instruction_counts";
+const BLESS_COMMAND: &str = "CARGO_INCREMENTAL=0 ZWERM_BLESS=1 ./tests/run instruction_counts";
 
 #[test]
 #[ignore = "instruction_counts_match_the_baseline runs it under callgrind"]

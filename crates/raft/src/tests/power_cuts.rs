@@ -259,25 +259,33 @@ async fn cluster_with_deposed_leader(victim: &Victim) -> Cluster {
     cluster
 }
 
+/// Crashes the receiver of a snapshot at each disk operation in turn.
+async fn crash_snapshot_receiver(loss: Loss) {
+    for calls in 0.. {
+        println!("{loss:?} after {calls} calls");
+        let victim = Victim::new();
+        let cluster = cluster_with_deposed_leader(&victim).await;
+        victim.crash_point.crash_after(calls);
+        victim.run(&cluster.network, async |_| ()).await;
+        let is_done = !victim.crash_point.has_crashed();
+        let shown = victim.restart_after_power_loss(&cluster.network, loss).await.commands;
+        assert!(shown == expected_view(commands().count()), "its state differs from that of the other nodes");
+        cluster.shutdown().await;
+        if is_done {
+            break;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn crash_at_any_call_of_a_snapshot_transfer_is_recovered() {
-    for loss in LOSSES {
-        for calls in 0.. {
-            println!("{loss:?} after {calls} calls");
-            let victim = Victim::new();
-            let cluster = cluster_with_deposed_leader(&victim).await;
-            victim.crash_point.crash_after(calls);
-            victim.run(&cluster.network, async |_| ()).await;
-            let is_done = !victim.crash_point.has_crashed();
-            let shown = victim.restart_after_power_loss(&cluster.network, loss).await.commands;
-            assert!(
-                shown == expected_view(commands().count()),
-                "its state differs from that of the other nodes"
-            );
-            cluster.shutdown().await;
-            if is_done {
-                break;
-            }
-        }
+    crash_snapshot_receiver(Loss::Some).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: cargo test --workspace -- --ignored"]
+async fn crash_at_any_call_of_a_snapshot_transfer_is_recovered_after_the_other_losses() {
+    for loss in LOSSES.into_iter().filter(|loss| !matches!(loss, Loss::Some)) {
+        crash_snapshot_receiver(loss).await;
     }
 }
