@@ -197,10 +197,13 @@ async fn observe(server: &Server, steps: &[Step], active: &[usize]) -> [Vec<Stri
 }
 
 /// Returns what each tenant observes beside the other, and what it observes alone.
-async fn compare(policy: &str, flood: Flood, steps: &[Step]) -> [[Vec<String>; 2]; 2] {
+async fn compare(policy: &str, flood: Option<Flood>, steps: &[Step]) -> [[Vec<String>; 2]; 2] {
     let run = async |active: &[usize]| {
         let server = Server::start_with_mailboxes(MAILBOX.into()).await;
-        let _flood = if active.len() > 1 { flood.start(&server).await } else { Vec::new() };
+        let _flood = match flood {
+            Some(flood) if active.len() > 1 => flood.start(&server).await,
+            _ => Vec::new(),
+        };
         set_policy(&server.broker(), policy).await;
         let observed = observe(&server, steps, active).await;
         server.shutdown().await;
@@ -222,7 +225,7 @@ fn neither_of_two_tenants_observes_the_other() {
     };
     let steps = prop::collection::vec((0..2_usize, 0..2_usize, operation()), 60..100);
     let result = TestRunner::new(config).run(&(select(Flood::all()), steps), |(flood, steps)| {
-        let [together, alone] = runtime.block_on(compare(TENANTS, flood, &steps));
+        let [together, alone] = runtime.block_on(compare(TENANTS, Some(flood), &steps));
         messages.fetch_add(
             together.concat().iter().filter(|line| line.contains("message")).count(),
             Ordering::Relaxed,
@@ -237,7 +240,8 @@ fn neither_of_two_tenants_observes_the_other() {
 #[tokio::test]
 async fn the_comparison_detects_tenants_that_share_a_mount_point() {
     let steps = [(0, 0, Operation::Subscribe(0)), (1, 1, Operation::Disconnect { with_will: true })];
-    let [together, alone] = compare(&TENANTS.replace("%u", "both"), Flood::all()[0], &steps).await;
+    // The new mount point would disconnect the clients of a flood, while `observe` counts the connections.
+    let [together, alone] = compare(&TENANTS.replace("%u", "both"), None, &steps).await;
     assert_ne!(together, alone);
 }
 
