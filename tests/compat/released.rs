@@ -281,7 +281,6 @@ async fn the_backup_of_0_1_0_is_intact_with_more_shards() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_backup_of_0_2_0_is_intact_with_fewer_shards() -> Result<()> {
     check_backup(&ReleaseData::unpack(V0_2_0).await?, "cluster.zwermbak", Some(3)).await
 }
@@ -302,7 +301,6 @@ async fn the_backup_of_0_2_0_is_restored_intact() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_data_of_0_2_0_is_recovered_intact() -> Result<()> {
     check_recovery(V0_2_0).await
 }
@@ -343,13 +341,11 @@ async fn the_backup_of_0_3_0_is_restored_intact() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_backup_of_0_3_0_is_intact_with_fewer_shards() -> Result<()> {
     check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", Some(5)).await
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
     check_recovery(V0_3_0).await
 }
@@ -370,13 +366,11 @@ async fn the_backup_of_0_4_0_is_restored_intact() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_backup_of_0_4_0_is_intact_with_fewer_shards() -> Result<()> {
     check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", Some(5)).await
 }
 
 #[tokio::test]
-#[ignore = "slow: ./tests/run --full"]
 async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
     check_recovery(V0_4_0).await
 }

@@ -283,6 +283,7 @@ async fn crash_at_any_call_of_a_snapshot_transfer_is_recovered() {
 }
 
 #[tokio::test(start_paused = true)]
+// This takes two minutes without optimization. The test above covers every crash point with one kind of loss.
 #[ignore = "slow: cargo test --workspace -- --ignored"]
 async fn crash_at_any_call_of_a_snapshot_transfer_is_recovered_after_the_other_losses() {
     for loss in LOSSES.into_iter().filter(|loss| !matches!(loss, Loss::Some)) {

@@ -22,6 +22,7 @@ fn report_has_counts_and_renders_the_events_of_a_violation() {
 
 /// A check that is quadratic in the number of events would not finish.
 #[test]
+// This takes 30 s without optimization, and checks only that the oracle scales. The other tests check its rules.
 #[ignore = "slow: cargo test --workspace -- --ignored"]
 fn a_history_of_a_million_deliveries_can_be_checked() {
     let names: Vec<String> = (0..10).map(|number| format!("s{number}")).collect();
