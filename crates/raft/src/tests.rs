@@ -22,7 +22,7 @@ use zwerm_store::{MemoryEngine, Stores};
 use crate::{
     Config, DiskWork, GroupId, HandleError, Host, HostError, MemoryNetwork, NodeId, ProposeError, Role,
 };
-use fixture::{Cluster, Disk, GROUP, command, fast_config, with_timeout};
+use fixture::{Cluster, Disk, GROUP, command, fast_config, inline_config, with_timeout};
 
 /// Asserts that every node has applied exactly these commands.
 async fn assert_all_applied(cluster: &Cluster, commands: &[Bytes], index: u64) {
@@ -32,8 +32,8 @@ async fn assert_all_applied(cluster: &Cluster, commands: &[Bytes], index: u64) {
     }
 }
 
-async fn survives_leader_loss_and_full_restart(disk: fn() -> Disk) {
-    let mut cluster = Cluster::start(3, 1, fast_config(), disk).await;
+async fn survives_leader_loss_and_full_restart(config: Config, disk: fn() -> Disk) {
+    let mut cluster = Cluster::start(3, 1, config, disk).await;
     let first = cluster.leader().await;
     let mut commands = vec![command(0, 10), command(1, 100_000)];
     for (count, command) in (1_u64..).zip(&commands) {
@@ -68,12 +68,12 @@ async fn survives_leader_loss_and_full_restart(disk: fn() -> Disk) {
 
 #[tokio::test(start_paused = true)]
 async fn survives_leader_loss_and_power_loss_in_memory() {
-    survives_leader_loss_and_full_restart(Disk::memory).await;
+    survives_leader_loss_and_full_restart(inline_config(), Disk::memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survives_leader_loss_and_full_restart_on_sled() {
-    survives_leader_loss_and_full_restart(Disk::sled).await;
+    survives_leader_loss_and_full_restart(fast_config(), Disk::sled).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,7 +103,7 @@ async fn a_node_that_missed_a_purge_gets_a_snapshot_in_chunks_and_keeps_it() {
         keep_entries: 5,
         max_request_bytes: 20_000,
         log_cache_bytes: 0,
-        ..fast_config()
+        ..inline_config()
     };
     let mut cluster = Cluster::start(3, 1, config, Disk::memory).await;
     let leader = cluster.leader().await;
@@ -133,12 +133,7 @@ async fn a_node_that_missed_a_purge_gets_a_snapshot_in_chunks_and_keeps_it() {
 #[tokio::test(start_paused = true)]
 async fn filling_a_group_writes_snapshots_in_proportion_to_its_state() {
     const COMMANDS: u64 = 400;
-    let config = Config {
-        disk_work: DiskWork::Inline(Arc::new(|| Duration::from_millis(1))),
-        snapshot_after_entries: 10,
-        max_deferred_bytes: u64::MAX,
-        ..fast_config()
-    };
+    let config = Config { snapshot_after_entries: 10, max_deferred_bytes: u64::MAX, ..inline_config() };
     let cluster = Cluster::start(1, 1, config, Disk::memory).await;
     // The state consists of all commands, so the index of a snapshot is also its size in commands.
     let mut snapshots = BTreeSet::new();
@@ -199,7 +194,7 @@ async fn partitioned_leader_commits_nothing_and_follows_after_healing() {
     let cluster = Cluster::start(
         3,
         1,
-        Config { propose_timeout: Duration::from_millis(300), ..fast_config() },
+        Config { propose_timeout: Duration::from_millis(300), ..inline_config() },
         Disk::memory,
     )
     .await;
@@ -292,7 +287,7 @@ async fn followers_apply_right_after_the_leader_and_not_at_the_next_heartbeat() 
 
 #[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_on_request() {
-    let cluster = Cluster::start(3, 1, fast_config(), Disk::memory).await;
+    let cluster = Cluster::start(3, 1, inline_config(), Disk::memory).await;
     let from = cluster.leader().await;
     cluster.propose(&command(0, 10)).await;
     let to = from % 3 + 1;
@@ -303,9 +298,9 @@ async fn leadership_is_handed_over_on_request() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_member_is_added_as_a_learner_made_a_voter_and_another_removed() {
-    let mut cluster = Cluster::start(3, 1, fast_config(), Disk::memory).await;
+    let mut cluster = Cluster::start(3, 1, inline_config(), Disk::memory).await;
     let leader = cluster.leader().await;
     let index = cluster.propose(&command(0, 10)).await.index;
     cluster.start_node(4).await;
@@ -322,9 +317,9 @@ async fn a_member_is_added_as_a_learner_made_a_voter_and_another_removed() {
     cluster.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_replaced_as_the_only_voter_hands_its_group_over() {
-    let mut cluster = Cluster::start(1, 1, fast_config(), Disk::memory).await;
+    let mut cluster = Cluster::start(1, 1, inline_config(), Disk::memory).await;
     let mut index = cluster.propose(&command(0, 10)).await.index;
     cluster.start_node(2).await;
     cluster.group(1).add_learner(2).await.unwrap();
@@ -353,9 +348,9 @@ async fn a_leader_that_is_replaced_as_the_only_voter_hands_its_group_over() {
     cluster.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_that_was_closed_and_erased_is_an_empty_learner_when_it_comes_back() {
-    let mut cluster = Cluster::start(3, 2, fast_config(), Disk::memory).await;
+    let mut cluster = Cluster::start(3, 2, inline_config(), Disk::memory).await;
     let leader = cluster.leader().await;
     let index = cluster.propose(&command(0, 10)).await.index;
     let gone = leader % 3 + 1;

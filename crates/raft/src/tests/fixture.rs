@@ -13,7 +13,8 @@ use zwerm_store::{Engine, Files, JournalConfig, MemoryDisk, MemoryEngine, StoreE
 
 use super::throttle::{PageThrottle, ThrottledNetwork};
 use crate::{
-    Config, Group, GroupId, GroupStatus, Host, Machine, MemoryNetwork, NodeId, ProposeError, Proposed,
+    Config, DiskWork, Group, GroupId, GroupStatus, Host, Machine, MemoryNetwork, NodeId, ProposeError,
+    Proposed,
 };
 
 /// A timeout that is long enough for a loaded machine, so that only a failure reaches it.
@@ -169,6 +170,17 @@ pub(super) fn fast_config() -> Config {
     }
 }
 
+/// Like [`fast_config`], but for a paused clock: the disk work runs in tasks instead of threads.
+pub(super) fn inline_config() -> Config {
+    Config { disk_work: DiskWork::Inline(Arc::new(|| Duration::from_millis(1))), ..fast_config() }
+}
+
+fn is_clock_paused() -> bool {
+    let before = tokio::time::Instant::now();
+    std::thread::sleep(Duration::from_micros(10));
+    before.elapsed().is_zero()
+}
+
 impl Cluster {
     /// Starts nodes 1 to `count` with `groups` groups each and forms the groups.
     pub(super) async fn start(count: u64, groups: u32, config: Config, disk: fn() -> Disk) -> Self {
@@ -229,7 +241,12 @@ impl Cluster {
         let stores = self.disks.entry(node).or_insert_with(Disk::memory).open();
         let socket =
             Arc::new(ThrottledNetwork { socket: self.network.socket(node), tolls: Arc::clone(&self.tolls) });
-        let host = Host::start(node, (self.config)(node), stores.clone(), socket).await.unwrap();
+        let config = (self.config)(node);
+        assert!(
+            matches!(config.disk_work, DiskWork::Inline(_)) || !is_clock_paused(),
+            "a paused clock skips to the next timeout while the log's thread works: use `inline_config`"
+        );
+        let host = Host::start(node, config, stores.clone(), socket).await.unwrap();
         self.network.attach(host.clone());
         let mut groups = BTreeMap::new();
         for group in (0..self.groups).map(GroupId) {
