@@ -10,7 +10,7 @@ use crate::costs::Costs;
 use crate::peer_traffic::PeerTraffic;
 
 /// Accompanies every result of a build with debug assertions, so that it is copied together with the figures.
-const DEVELOPMENT_BUILD_WARNING: &str = "this build is not optimized, so these figures are not representative; measure with `cargo build --release -p zwerm`";
+const DEVELOPMENT_BUILD_WARNING: &str = "this build is not optimized, so these figures are not representative; run `cargo build --release -p zwerm`, and measure with target/release/zwerm";
 
 /// The outcome of a scenario.
 #[derive(Debug, Clone, Serialize)]

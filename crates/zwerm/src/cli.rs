@@ -84,7 +84,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<()> {
     if cfg!(debug_assertions) && matches!(command, Command::Up(_) | Command::Bench(_)) {
         note(
-            "note: this build is not optimized; for production and measurements, build with `cargo build --release -p zwerm`",
+            "note: this build is not optimized; for production and measurements, run `cargo build --release -p zwerm` and use target/release/zwerm",
         );
     }
     match command {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -22,6 +23,10 @@ async fn oversized_body_is_rejected() {
 /// Opens more connections than the server has slots for, and none of them completes.
 #[tokio::test]
 async fn health_checks_work_at_the_connection_limit() {
+    // This process holds both ends of each connection, beside those of the other tests.
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.current.map(|soft| soft.max(4_096).min(limit.maximum.unwrap_or(u64::MAX)));
+    setrlimit(Resource::Nofile, Rlimit { current, ..limit }).unwrap();
     let node = start().await;
     node.view.endless.store(true, Ordering::Relaxed);
     let mut hanging = Vec::new();

@@ -28,10 +28,17 @@ pub fn zwerm_binary() -> Result<PathBuf> {
         ensure!(path.is_file(), "ZWERM_BIN is set to {}, which is not a file", path.display());
         return Ok(path);
     }
+    // Cargo sets this only for the tests of the binary's own package.
+    if let Some(path) = env::var_os("CARGO_BIN_EXE_zwerm") {
+        return Ok(path.into());
+    }
     let test = env::current_exe().context("failed to locate the test executable")?;
     let found = test.ancestors().skip(1).take(3).map(|dir| dir.join("zwerm")).find(|path| path.is_file());
     found.with_context(|| {
-        format!("no zwerm binary found near {}: run ./tests/run, or set ZWERM_BIN", test.display())
+        format!(
+            "no zwerm binary found near {}: build it with the same profile, or set ZWERM_BIN",
+            test.display()
+        )
     })
 }
 
