@@ -177,7 +177,10 @@ pub(super) fn inline_config() -> Config {
 
 fn is_clock_paused() -> bool {
     let before = tokio::time::Instant::now();
-    std::thread::sleep(Duration::from_micros(10));
+    let real = std::time::Instant::now();
+    while real.elapsed().is_zero() {
+        std::hint::spin_loop();
+    }
     before.elapsed().is_zero()
 }
 
