@@ -341,11 +341,15 @@ async fn the_backup_of_0_3_0_is_restored_intact() -> Result<()> {
 }
 
 #[tokio::test]
+// CI does the same with the oldest and the newest release.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_backup_of_0_3_0_is_intact_with_fewer_shards() -> Result<()> {
     check_backup(&ReleaseData::unpack(V0_3_0).await?, "cluster.zwermbak", Some(5)).await
 }
 
 #[tokio::test]
+// CI does the same with the oldest and the newest release.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
     check_recovery(V0_3_0).await
 }
@@ -366,11 +370,15 @@ async fn the_backup_of_0_4_0_is_restored_intact() -> Result<()> {
 }
 
 #[tokio::test]
+// CI does the same with the oldest and the newest release.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_backup_of_0_4_0_is_intact_with_fewer_shards() -> Result<()> {
     check_backup(&ReleaseData::unpack(V0_4_0).await?, "cluster.zwermbak", Some(5)).await
 }
 
 #[tokio::test]
+// CI does the same with the oldest and the newest release.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
     check_recovery(V0_4_0).await
 }

@@ -129,6 +129,8 @@ async fn python_socketio_passes_the_cheat_sheet() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the same client passes the cheat sheet in Node.js, and `guide` uses a browser.
+#[ignore = "slow: ./tests/run --full"]
 async fn a_web_page_passes_the_cheat_sheet() -> Result<()> {
     let Some(chromium) = chromium() else { return skip(NO_CHROMIUM) };
     let cluster = cheat_sheet_cluster().await?;

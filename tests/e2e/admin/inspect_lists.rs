@@ -66,6 +66,8 @@ async fn lists_are_complete_on_every_node_and_survive_the_loss_of_one() -> Resul
 }
 
 #[tokio::test]
+// In CI, `admin::ctl_inspect` lists through a balancer.
+#[ignore = "slow: ./tests/run --full"]
 async fn lists_are_complete_through_a_balancer() -> Result<()> {
     check_lists(true).await
 }

@@ -163,6 +163,8 @@ async fn mosquitto_sub_receives_its_offline_queue_on_another_node_after_a_kill()
 }
 
 #[tokio::test]
+// In CI, the other tests in this file cover the failover of sessions.
+#[ignore = "slow: ./tests/run --full"]
 async fn paho_sessions_survive_node_changes_and_kills() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let endpoints: Vec<_> = cluster.nodes().iter().map(Node::mqtt).collect();

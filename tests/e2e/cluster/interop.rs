@@ -24,6 +24,8 @@ async fn paho_and_mqtt_js_pass_their_matrices_in_3_1_1_and_5_0() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, `cluster::transports` runs these clients, and the conformance tests cross nodes.
+#[ignore = "slow: ./tests/run --full"]
 async fn rumqttc_and_mosquitto_pass_between_every_pair_of_nodes() -> Result<()> {
     let brokers = Brokers::three().await?;
     let endpoints = brokers.endpoints();

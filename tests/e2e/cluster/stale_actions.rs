@@ -28,6 +28,8 @@ const DEVICES: usize = 40;
 const FENCE: &str = "fence";
 
 #[tokio::test]
+// In CI, `cluster::pauses` and the impatient clients of the simulation cover stale actions.
+#[ignore = "slow: ./tests/run --full"]
 async fn abandoned_attempts_and_late_wills_do_not_act_after_their_successors() -> Result<()> {
     let mut cluster = Cluster::start_with(3, &["cluster.failure_timeout=3600", "cluster.shards=6"]).await?;
     for node in cluster.nodes() {

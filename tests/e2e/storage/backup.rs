@@ -404,6 +404,8 @@ async fn a_backup_taken_under_load_restores_on_new_nodes() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the other test in this file restores a backup that was taken under load.
+#[ignore = "slow: ./tests/run --full"]
 async fn backups_during_cross_shard_delivery_lose_and_duplicate_nothing() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let dir = tempfile::tempdir()?;

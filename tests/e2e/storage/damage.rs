@@ -150,6 +150,8 @@ async fn damage_at_random(rounds: u64) -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the membership tests of `zwerm-cluster` and the simulated scenarios replace a disk.
+#[ignore = "slow: ./tests/run --full"]
 async fn replacing_every_node_with_an_empty_one_loses_nothing() -> Result<()> {
     let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
     let traffic = Traffic::default();

@@ -54,6 +54,8 @@ async fn guarantees_hold_under_longer_faults_of_every_kind() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, `storage::damage`, `storage::disk_space` and the simulated rollbacks cover these faults.
+#[ignore = "slow: ./tests/run --full"]
 async fn guarantees_hold_with_corrupted_rolled_back_and_full_disks() -> Result<()> {
     guarantees_hold(
         &format!("--seed 1 --seconds 25 --every 7 --all-kinds --residents 0 {STORAGE_FAULTS}"),

@@ -13,6 +13,8 @@ fn assert_deterministic(arguments: &[&str]) -> String {
 }
 
 #[test]
+// This takes eight simulations. In CI, the next test checks determinism.
+#[ignore = "slow: ./tests/run --full"]
 fn same_seed_gives_the_same_trace_and_different_seeds_differ() {
     let seeds = ["1", "2", "14", "19"];
     let traces: BTreeSet<_> = seeds.iter().map(|seed| assert_deterministic(&["--seed", seed])).collect();

@@ -3,6 +3,8 @@
 use crate::simulator::simulate;
 
 #[test]
+// This takes two simulations, and checks only an option of the simulator.
+#[ignore = "slow: ./tests/run --full"]
 fn power_cuts_flag_adds_crashes_to_a_seed_without_any() {
     let starts = |options: &[&str]| {
         let output = simulate(&[&["--seed", "1248778", "--trace"], options].concat()).assert_passed();

@@ -42,11 +42,15 @@ fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
 }
 
 #[test]
+// In CI, `storage::damage` reads a damaged message on real nodes.
+#[ignore = "slow: ./tests/run --full"]
 fn read_detects_a_lost_message() {
     assert_rule_is_needed("lost-message-is-read", "MissingMessage", "the damage was not detected");
 }
 
 #[test]
+// In CI, `storage::damage` covers the scrub on real nodes.
+#[ignore = "slow: ./tests/run --full"]
 fn scrub_detects_a_lost_message() {
     assert_rule_is_needed("lost-message-is-scrubbed", "Scrub", "the damage was not detected");
 }
@@ -61,6 +65,8 @@ fn a_lost_message_is_not_missing_from_a_new_replica() {
 }
 
 #[test]
+// In CI, `storage::damage` covers damage without a majority on real nodes.
+#[ignore = "slow: ./tests/run --full"]
 fn damaged_node_keeps_serving_while_the_cluster_needs_it() {
     assert_rule_is_needed(
         "damage-without-majority",
@@ -77,6 +83,8 @@ fn assert_random_faults_are_survived(seeds: &str) {
 }
 
 #[test]
+// In CI, `storage::damage` damages real nodes at random.
+#[ignore = "slow: ./tests/run --full"]
 fn random_storage_faults_of_seeds_0_to_3_are_survived() {
     assert_random_faults_are_survived("0..4");
 }
