@@ -355,6 +355,8 @@ async fn the_data_of_0_3_0_is_recovered_intact() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the oldest and the newest release are checked.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_public_api_of_0_3_0_still_works() -> Result<()> {
     check_surface(V0_3_0).await
 }
@@ -384,6 +386,8 @@ async fn the_data_of_0_4_0_is_recovered_intact() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the oldest and the newest release are checked.
+#[ignore = "slow: ./tests/run --full"]
 async fn the_public_api_of_0_4_0_still_works() -> Result<()> {
     check_surface(V0_4_0).await
 }

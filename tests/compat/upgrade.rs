@@ -165,6 +165,8 @@ async fn upgrade_and_convert_routes(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the rolling upgrade above passes the same feature level under load.
+#[ignore = "slow: ./tests/run --full"]
 async fn routes_are_converted_under_load_without_loss() -> Result<()> {
     let settings = [&CONVERTED_SETTINGS[..], &["cluster.max_level=3"]].concat();
     let mut cluster = Cluster::start_with(CONVERTED_NODES.try_into()?, &settings).await?;

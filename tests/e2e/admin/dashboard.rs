@@ -11,10 +11,11 @@ use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, nod
 
 /// Defines a test for each list of files, and `TEST_FILES` with all of them.
 macro_rules! browser_tests {
-    ($($name:ident: [$($file:literal),+],)+) => {
+    ($($(#[$attribute:meta])* $name:ident: [$($file:literal),+],)+) => {
         const TEST_FILES: &[&str] = &[$($($file,)+)+];
         $(
             #[tokio::test]
+            $(#[$attribute])*
             async fn $name() -> Result<()> {
                 run_in_browser(&[$($file),+]).await
             }
@@ -25,8 +26,12 @@ macro_rules! browser_tests {
 // Each test has its own cluster and browser. Its files run in order, and see what the earlier ones leave behind.
 browser_tests! {
     clients_and_traces: ["clients.js", "messages.js", "untrusted-text.js"],
+    // In CI, the other two tests drive the dashboard, and the API of these pages has its own tests.
+    #[ignore = "slow: ./tests/run --full"]
     topics_and_streams: ["topics.js", "streams.js"],
     administration_and_an_outage: ["access.js", "nodes.js", "login.js", "outage.js"],
+    // In CI, the other two tests drive the dashboard, and the API of these pages has its own tests.
+    #[ignore = "slow: ./tests/run --full"]
     connectors_and_accessibility: ["connectors.js", "accessibility.js"],
 }
 

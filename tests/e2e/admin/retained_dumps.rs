@@ -68,6 +68,8 @@ async fn mosquitto_sub_removes_a_whole_tree() -> Result<()> {
 }
 
 #[tokio::test]
+// In CI, the other tests here dump retained messages, and the simulation checks P5 under traffic.
+#[ignore = "slow: ./tests/run --full"]
 async fn a_dump_under_live_traffic_is_complete() -> Result<()> {
     const TOPICS: usize = 100_000;
     let cluster = Cluster::start_with(3, &["cluster.shards=4"]).await?;

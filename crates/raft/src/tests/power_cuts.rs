@@ -12,22 +12,15 @@ use zwerm_store::keyspace::{KeySpace, RaftLog, RaftSnapshot, RaftSnapshotChunk};
 use zwerm_store::{Batch, CrashPoint, Engine, MemoryDisk, MemoryEngine, StoreError, Stores, Write};
 
 use super::archive::{Archive, check_records, forget, store};
-use super::fixture::{Cluster, Disk, GROUP, View, fast_config};
-use crate::{Config, DiskWork, Group, Host, MemoryNetwork, NodeId};
+use super::fixture::{Cluster, Disk, GROUP, View, inline_config};
+use crate::{Config, Group, Host, MemoryNetwork, NodeId};
 
 const VICTIM: NodeId = 1;
 /// The time on the paused clock after which all background work has finished.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 fn config() -> Config {
-    let disk_work = DiskWork::Inline(Arc::new(|| Duration::from_millis(1)));
-    Config {
-        disk_work,
-        snapshot_after_entries: 8,
-        keep_entries: 1,
-        max_request_bytes: 8_000,
-        ..fast_config()
-    }
+    Config { snapshot_after_entries: 8, keep_entries: 1, max_request_bytes: 8_000, ..inline_config() }
 }
 
 /// Returns commands that store messages in the database and in both journals, and delete some. There are enough for

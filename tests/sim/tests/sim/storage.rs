@@ -30,6 +30,8 @@ fn peers_detect_a_rollback() {
 }
 
 #[test]
+// In CI, `peers_detect_a_rollback` checks the detection of rollbacks.
+#[ignore = "slow: ./tests/run --full"]
 fn control_group_detects_a_rollback_across_restarts() {
     assert_rule_is_needed("rollback-across-restarts", "LaterIncarnation", "the damage was not detected");
 }
@@ -56,6 +58,8 @@ fn scrub_detects_a_lost_message() {
 }
 
 #[test]
+// In CI, `storage::damage` of the end-to-end tests rebuilds replicas that have lost messages.
+#[ignore = "slow: ./tests/run --full"]
 fn a_lost_message_is_not_missing_from_a_new_replica() {
     assert_rule_is_needed(
         "lost-message-is-not-copied",
