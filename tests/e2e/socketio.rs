@@ -102,8 +102,6 @@ async fn cheat_sheet_cluster() -> Result<Cluster> {
 }
 
 #[tokio::test]
-// In CI, the protocol suites check each version, and python-socketio runs the cheat sheet.
-#[ignore = "slow: ./tests/run --full"]
 async fn each_protocol_and_parser_passes_the_cheat_sheet() -> Result<()> {
     let cluster = cheat_sheet_cluster().await?;
     run_cheat_sheet(&cluster, &["4.8"], &[]).await?;

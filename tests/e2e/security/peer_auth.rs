@@ -218,7 +218,7 @@ async fn rolling_restart(cluster: &mut Cluster, load: &Load, settings: &[&str]) 
 }
 
 #[tokio::test]
-// In CI, the other tests here authenticate peers with a secret.
+// In CI, the TLS tests of `zwerm-peers` migrate from plaintext and rotate a secret, without load.
 #[ignore = "slow: ./tests/run --full"]
 async fn a_cluster_enables_tls_and_rotates_its_secret_under_load() -> Result<()> {
     let secrets = Secrets::new()?;
