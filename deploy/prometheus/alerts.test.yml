@@ -345,8 +345,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, name: memory_pressure, job: zwerm, severity: warning}
             exp_annotations:
-              summary: 'a throttles publishers for lack of memory.'
-              description: 'Raise the memory limit, add nodes, or find slow subscribers with `zwerm ctl top slow`.'
+              summary: 'a is running out of memory.'
+              description: 'Raise the memory limit or add nodes. `zwerm status` shows what fills the memory.'
               manual: docs/operations/monitoring.md#memory_pressure
 
   - name: ZwermMessagesDropped

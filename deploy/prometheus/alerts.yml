@@ -195,8 +195,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} throttles publishers for lack of memory.'
-          description: 'Raise the memory limit, add nodes, or find slow subscribers with `zwerm ctl top slow`.'
+          summary: '{{ $labels.instance }} is running out of memory.'
+          description: 'Raise the memory limit or add nodes. `zwerm status` shows what fills the memory.'
           manual: docs/operations/monitoring.md#memory_pressure
 
       - alert: ZwermMessagesDropped

@@ -14,6 +14,7 @@ use zwerm_cluster::{
     AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, Lease, NodeContext, OutboxMessage,
     ShardError,
 };
+use zwerm_runtime::MemoryBudget;
 use zwerm_runtime::{Tasks, Watchdog};
 use zwerm_wire::{Connect, ReasonCode};
 
@@ -349,6 +350,18 @@ impl Broker {
     #[must_use]
     pub fn subscriptions(&self) -> usize {
         self.context.local.subscriptions.len()
+    }
+
+    /// Estimates the memory of those subscriptions in bytes.
+    #[must_use]
+    pub fn subscription_bytes(&self) -> usize {
+        self.context.local.subscriptions.memory()
+    }
+
+    /// Returns the memory budget of this node.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.context.local.memory
     }
 
     /// Returns how many of those subscriptions are shared.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use zwerm_runtime::MemoryBudget;
+
 /// The limits and options of a broker. They should be the same on all nodes.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -30,6 +32,8 @@ pub struct Config {
     /// How long this node may be without a lease before it sends its clients elsewhere. It exceeds the failure timeout
     /// by 2 s, and does not run while this node is paused or no other node could serve them.
     pub partition_timeout: Duration,
+    /// The memory budget of the node.
+    pub memory: MemoryBudget,
 }
 
 impl Default for Config {
@@ -47,6 +51,7 @@ impl Default for Config {
             stream_readers: 256,
             attach_timeout: Duration::from_secs(10),
             partition_timeout: Duration::from_secs(12),
+            memory: MemoryBudget::default(),
         }
     }
 }

@@ -61,6 +61,9 @@ pub enum AttachError {
     /// The clients with this mount point have as many connections as their role allows.
     #[error("the tenant has reached the max_tenant_connections limit of its role")]
     TenantLimit,
+    /// A new persistent session or a will does not fit into memory.
+    #[error("the cluster has no memory for a new persistent session or will (limits.memory)")]
+    MemoryFull,
     /// The will is larger than a message that the client may publish.
     #[error("the will exceeds the max_packet_size limit of the client's role")]
     WillTooLarge,
@@ -85,7 +88,7 @@ impl AttachError {
                 ReasonCode::NotAuthorized
             }
             Self::Banned => ReasonCode::Banned,
-            Self::ConnectionLimit | Self::TenantLimit => ReasonCode::QuotaExceeded,
+            Self::ConnectionLimit | Self::TenantLimit | Self::MemoryFull => ReasonCode::QuotaExceeded,
             Self::WillTooLarge => ReasonCode::PacketTooLarge,
             Self::NotOwner | Self::ReservedClientId => ReasonCode::ClientIdentifierNotValid,
             Self::NoSession | Self::Rejected => ReasonCode::ImplementationSpecificError,

@@ -11,8 +11,10 @@ use crate::access::AclDenial;
 use crate::delivery::DropReason;
 use crate::error::AttachError;
 
-/// The number of events that a node keeps. The oldest is dropped for a new one.
+/// The most events that a node keeps. The oldest is dropped for a new one.
 const MAX_EVENTS: usize = 65_536;
+/// The typical memory of an event.
+const EVENT_BYTES: usize = 256;
 
 /// What happened to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,14 +149,21 @@ impl ClientEvent {
 }
 
 /// A ring of events, each with a hash of its client ID, because an ID can be 64 KiB long.
-#[derive(Debug, Default)]
-pub(crate) struct ClientHistory(Mutex<VecDeque<(u64, ClientEvent)>>);
+#[derive(Debug)]
+pub(crate) struct ClientHistory {
+    events: Mutex<VecDeque<(u64, ClientEvent)>>,
+    max_events: usize,
+}
 
 impl ClientHistory {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { events: Mutex::default(), max_events: (max_bytes / EVENT_BYTES).clamp(1, MAX_EVENTS) }
+    }
+
     pub(crate) fn record(&self, client_id: &str, event: ClientEvent) {
         let entry = (stable_id(client_id), event);
-        let mut events = self.0.lock();
-        if events.len() == MAX_EVENTS {
+        let mut events = self.events.lock();
+        if events.len() == self.max_events {
             events.pop_front();
         }
         events.push_back(entry);
@@ -171,7 +180,7 @@ impl ClientHistory {
     /// Returns the latest `max` events of a client, oldest first.
     pub(crate) fn of(&self, client_id: &str, max: usize) -> Vec<ClientEvent> {
         let wanted = stable_id(client_id);
-        let events = self.0.lock();
+        let events = self.events.lock();
         let own = events.iter().rev().filter(|(client, _)| *client == wanted);
         let mut found: Vec<_> = own.take(max).map(|(_, event)| event.clone()).collect();
         found.reverse();
@@ -185,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_ring_keeps_the_latest_events_of_each_client_in_order() {
-        let history = ClientHistory::default();
+        let history = ClientHistory::new(usize::MAX);
         let event = |number: usize| {
             ClientEvent::new(ClientEventKind::Connected, EventCause::Other, None, &number.to_string())
         };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use zwerm_control::{LeaseConfig, WallClock};
 use zwerm_lanes::LaneLimits;
 use zwerm_raft::NodeId;
+use zwerm_runtime::MemoryBudget;
 use zwerm_state_machine::level::Levels;
 
 use crate::scrub::ScrubConfig;
@@ -44,6 +45,8 @@ pub struct Config {
     /// The approximate bytes of queued messages that each shard may keep only in its Raft log and in memory. Messages
     /// that are consumed promptly are then never written twice.
     pub max_unwritten_bytes: usize,
+    /// The memory budget of the node.
+    pub memory: MemoryBudget,
     /// The longest time in seconds that a session may outlive its connection. `u32::MAX` means no limit.
     pub session_expiry_maximum: u32,
     /// The feature levels that this node supports.

@@ -52,9 +52,9 @@ pub use zwerm_peers::{
 };
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
 pub use zwerm_shards::{
-    CaughtUp, Connections, Fence, Found, OUTBOX_LEAD, OutboxMessage, OutboxTarget, QueueReader,
-    QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit, SpaceVerdict,
-    TakeoverResult,
+    CaughtUp, Connections, Fence, Found, MIN_OUT_OF_LINE_BYTES, OUTBOX_LEAD, OutboxMessage, OutboxTarget,
+    QueueReader, QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit,
+    SpaceVerdict, TakeoverResult,
 };
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;

@@ -67,7 +67,7 @@ impl Cluster {
         }
         let control_plane = base.control_plane(&config);
         let forwarding = base.forwarding(&config, Arc::<dyn BrokerCallbacks>::clone(&local));
-        let shard_services = base.shard_services(&control_plane, &local);
+        let shard_services = base.shard_services(&config, &control_plane, &local);
         let (outbox, messages) = mpsc::channel(OUTBOX_CAPACITY);
         base.spawn_control_tasks(&config, &control_plane, &local);
         let relays = Arc::new(Relays::new(base.ctx.clone(), base.peers.clone()));
@@ -324,7 +324,7 @@ impl BaseServices {
         let in_doubt = Arc::<InDoubtDeliveries>::default();
         let lanes = Lanes::new(ctx, config.lanes, Arc::clone(&in_doubt), peers.clone(), tasks.clone());
         let lanes = Arc::new(lanes);
-        let inbound = Arc::default();
+        let inbound = Arc::new(InboundState::new(config.memory.clone()));
         let to = Arc::clone(&lanes);
         let back = Arc::clone(&callbacks);
         let resolver = InDoubtResolver::new(ctx.clone(), peers.clone(), to, Arc::clone(&in_doubt), back);
@@ -334,12 +334,13 @@ impl BaseServices {
 
     fn shard_services(
         &self,
+        config: &Config,
         control_plane: &ControlPlane,
         local: &Arc<dyn BrokerCallbacks>,
     ) -> ShardServices {
         let Self { ctx, tasks, peers, membership, groups, proposals, .. } = self;
         let member = || Arc::clone(membership);
-        let shards = Arc::new(Shards::new(ctx.clone(), member()));
+        let shards = Arc::new(Shards::new(ctx.clone(), member(), config.memory.clone()));
         let replicas = Arc::new(Replicas::new(ctx.clone(), Arc::clone(groups)));
         let clone_replicas = || Arc::clone(&replicas);
         let connections = Arc::<dyn BrokerCallbacks>::clone(local);

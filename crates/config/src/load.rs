@@ -47,6 +47,18 @@ impl Config {
     /// # Errors
     /// Returns the first problem found, with its key and origin.
     pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
+        Self::load_with(sources, |_, _| ())
+    }
+
+    /// Like [`load`](Self::load), but lets `adapt` change defaults that depend on the machine. Its second argument tells whether a
+    /// key was set.
+    ///
+    /// # Errors
+    /// The same as `load`.
+    pub fn load_with(
+        sources: &Sources,
+        adapt: impl FnOnce(&mut Self, &dyn Fn(&str) -> bool),
+    ) -> Result<Self, ConfigError> {
         let mut loader = Loader { config: Self::default(), origins: Origins::default() };
         if let Some(path) = &sources.file {
             let text = read(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
@@ -59,12 +71,13 @@ impl Config {
             loader.untyped(&flag.key, &flag.value, &Origin::Flag(flag.flag.clone()))?;
         }
         // A rate or burst that the operator chose is a fixed limit, unless the operator also asks for adaptation.
-        let is_set = |key| loader.origins.is_set(key);
+        let is_set = |key: &str| loader.origins.is_set(key);
         if !is_set("limits.adaptive_connect_rate") {
             loader.config.limits.adaptive_connect_rate =
                 !is_set("limits.connect_rate") && !is_set("limits.connect_burst");
         }
         check::check(&loader.config, &loader.origins)?;
+        adapt(&mut loader.config, &is_set);
         Ok(loader.config)
     }
 }

@@ -181,6 +181,7 @@ struct HeartbeatSchedule<'a> {
     awaited: watch::Receiver<u64>,
     /// Triggers an extra heartbeat, because a small volume can fill up between two regular ones.
     full: watch::Receiver<bool>,
+    memory_full: watch::Receiver<bool>,
     findings: watch::Receiver<Findings>,
     sequence: u64,
     /// Whether a lease was granted on this stream, so that the leader knows whose reports it carries.
@@ -206,6 +207,7 @@ impl<'a> HeartbeatSchedule<'a> {
             applied,
             awaited: renewer.targets.barrier.watch_awaited(),
             full: renewer.ctx.own.watch_full(),
+            memory_full: renewer.ctx.own.watch_memory_full(),
             findings: renewer.symptoms.watch_findings(),
             sequence: 0,
             is_granted: false,
@@ -223,6 +225,7 @@ impl<'a> HeartbeatSchedule<'a> {
             biased;
             _ = self.interval.tick() => true,
             _ = self.full.changed() => true,
+            _ = self.memory_full.changed() => true,
             _ = self.findings.changed() => true,
             _ = self.applied.changed() => false,
             () = async { drop(self.awaited.wait_for(|awaited| *awaited > sent_awaited).await) } => false,

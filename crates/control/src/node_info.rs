@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use zwerm_peers::proto::NodeInfo;
-use zwerm_state_machine::level::{Level, Levels, STORAGE_FAULTS, ZONES};
+use zwerm_state_machine::level::{Level, Levels, MEMORY_BUDGETS, STORAGE_FAULTS, ZONES};
 use zwerm_state_machine::records::Node;
 
 use crate::context::NodeContext;
@@ -59,6 +59,7 @@ impl NodeInfoSource {
             level,
             damaged: level >= STORAGE_FAULTS && own.is_damaged(),
             full: level >= STORAGE_FAULTS && own.is_full(),
+            memory_full: level >= MEMORY_BUDGETS && own.is_memory_full(),
             progress: None,
             // A node that restarts may not know the level yet, and would appear to have lost its zone. The receiver
             // therefore checks the level, and older versions ignore the field.
@@ -83,6 +84,7 @@ pub(crate) fn to_node_record(node_info: &NodeInfo, level: Level) -> Node {
         newest_level: node_info.newest_level,
         damaged: node_info.damaged,
         full: node_info.full,
+        memory_full: node_info.memory_full,
         zone: if level >= ZONES { node_info.zone.clone() } else { String::new() },
     }
 }

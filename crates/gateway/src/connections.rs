@@ -8,13 +8,13 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use zwerm_authn::{Authenticator, LoginChain};
 use zwerm_broker::Broker;
+use zwerm_runtime::MemoryBudget;
 use zwerm_session::Limits;
 use zwerm_transport::ReloadHandle;
 
 use crate::event_log::ClientEventLog;
 use crate::limits::admission::Admission;
 use crate::limits::flapping::FlappingDetector;
-use crate::limits::memory_pressure::MemoryPressure;
 use crate::listeners::accept_gate::{AcceptGate, Redirector};
 use crate::{Config, Counters, ListenerConfig};
 
@@ -40,8 +40,8 @@ pub struct Shared<E> {
     pub(crate) accept_gate: AcceptGate,
     pub(crate) redirector: Arc<Redirector>,
     pub(crate) admission: Arc<Admission>,
-    /// The memory pressure tracker.
-    pub memory_pressure: Arc<MemoryPressure>,
+    /// The memory budget of the node.
+    pub memory: MemoryBudget,
     /// The rate-limited log of client events.
     pub event_log: Arc<ClientEventLog>,
     pub(crate) flapping: Arc<FlappingDetector>,
@@ -66,7 +66,7 @@ impl<E: Sync> Shared<E> {
     /// Waits for a permit to authenticate and attach a client. Returns `None` if memory is exhausted, the queue is
     /// full or the wait times out. Cancel safe.
     pub async fn connect_permit(&self) -> Option<SemaphorePermit<'_>> {
-        if !self.memory_pressure.admits_clients() {
+        if !self.memory.admits_clients() {
             return None;
         }
         self.admission.connects.acquire().await
@@ -77,6 +77,7 @@ impl<E: Clone> Connections<E> {
     /// Creates the shared state for a broker. It does not open the listeners in `config`.
     #[must_use]
     pub fn new(config: Config, broker: Broker, extension: E) -> Self {
+        let memory = broker.memory().clone();
         let admission = Arc::new(Admission::new(&config));
         let authenticator =
             Authenticator::new(config.allow_anonymous, config.users.clone(), config.login_failures);
@@ -92,7 +93,7 @@ impl<E: Clone> Connections<E> {
             accept_gate: AcceptGate::default(),
             redirector: Arc::default(),
             admission,
-            memory_pressure: Arc::default(),
+            memory,
             event_log: Arc::default(),
             files: ReloadHandle::default(),
             extension,
@@ -121,12 +122,6 @@ impl<E: Clone> Connections<E> {
     #[must_use]
     pub fn accept_gate(&self) -> AcceptGate {
         self.0.accept_gate.clone()
-    }
-
-    /// Returns the memory pressure tracker, which the caller keeps up to date.
-    #[must_use]
-    pub fn memory_pressure(&self) -> Arc<MemoryPressure> {
-        Arc::clone(&self.0.memory_pressure)
     }
 
     /// Returns the counters of all connections.

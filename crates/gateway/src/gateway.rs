@@ -24,7 +24,7 @@ use crate::extension::Extension;
 use crate::listeners::accept_gate::AcceptGate;
 use crate::listeners::handshake::Handshake;
 use crate::listeners::listener::{AcceptOptions, Listener};
-use crate::{Config, Counters, ListenerConfig, Logins, MemoryPressure, RevocationLists};
+use crate::{Config, Counters, ListenerConfig, Logins, RevocationLists};
 
 /// The lower bound in bytes of the WebSocket message size limit, so that clients can batch small packets however low
 /// the maximum packet size is.
@@ -59,7 +59,6 @@ pub struct Gateway {
     addresses: Vec<Bind>,
     counters: Arc<Counters>,
     accept_gate: AcceptGate,
-    memory_pressure: Arc<MemoryPressure>,
     flapping: Arc<FlappingDetector>,
     files: ReloadHandle,
     logins: Logins,
@@ -105,22 +104,12 @@ impl Gateway {
         counters.connect_rate_limit.set(connect_rate.into());
         let accept_gate = connections.accept_gate();
         let files = connections.0.files.clone();
-        let memory_pressure = connections.memory_pressure();
         let flapping = Arc::clone(&connections.0.flapping);
         let tasks = Tasks::until(shutdown.clone(), connections.0.broker.watchdog().clone());
         let logins = Logins::new(connections.0.logins.clone(), connections.0.config.backends.clone());
         let revocation = RevocationLists::default();
-        let mut gateway = Self {
-            addresses: Vec::new(),
-            counters,
-            accept_gate,
-            memory_pressure,
-            flapping,
-            files,
-            logins,
-            revocation,
-            tasks,
-        };
+        let mut gateway =
+            Self { addresses: Vec::new(), counters, accept_gate, flapping, files, logins, revocation, tasks };
         for users in connections.0.config.user_files() {
             gateway.tasks.spawn_uncancelled(
                 "revocation of users",
@@ -217,6 +206,8 @@ impl Gateway {
             gate: connections.accept_gate(),
             admission: Arc::clone(&connections.0.admission),
             event_log: Arc::clone(&connections.0.event_log),
+            memory: connections.0.memory.clone(),
+            is_layered: config.tls.is_some() || config.websocket.is_some(),
         };
         let counters = Arc::clone(&self.counters);
         match socket {
@@ -284,12 +275,6 @@ impl Gateway {
     #[must_use]
     pub fn revocation(&self) -> RevocationLists {
         self.revocation.clone()
-    }
-
-    /// Returns the memory pressure tracker, which the caller keeps up to date.
-    #[must_use]
-    pub fn memory_pressure(&self) -> Arc<MemoryPressure> {
-        Arc::clone(&self.memory_pressure)
     }
 
     /// Returns the detector of clients that share a client ID.

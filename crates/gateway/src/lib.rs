@@ -21,7 +21,6 @@ pub use extension::{Extension, HttpHandler, PublishSequencer, Route, Takeover};
 pub use gateway::{Gateway, StartError};
 pub use limits::bucket::TokenBucket;
 pub use limits::flapping::FlappingDetector;
-pub use limits::memory_pressure::MemoryPressure;
 pub use limits::rates::{ClientRate, RateLimiter};
 pub use listeners::accept_gate::AcceptGate;
 pub use listeners::handshake::Router;

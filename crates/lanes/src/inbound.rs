@@ -20,6 +20,7 @@ use tonic::{Status, Streaming};
 use zwerm_control::NodeContext;
 use zwerm_peers::proto::{ForwardAck, ForwardBatch, InDoubtQuery, SettleReply, SettleRequest};
 use zwerm_raft::NodeId;
+use zwerm_runtime::MemoryBudget;
 use zwerm_wire::{QoS, TopicFilter};
 
 use crate::ack::{AckWaiter, Notifier};
@@ -72,6 +73,7 @@ pub struct InboundState {
     redispatched: Mutex<RedispatchDedup<(NodeId, u64)>>,
     /// Set when the node is stopping and accepts no more batches.
     closed: Arc<AtomicBool>,
+    memory: MemoryBudget,
 }
 
 impl std::fmt::Debug for InboundState {
@@ -107,6 +109,7 @@ struct InboundLane {
     from: NodeId,
     context: NodeContext,
     closed: Arc<AtomicBool>,
+    memory: MemoryBudget,
     ended: bool,
 }
 
@@ -140,6 +143,7 @@ pub fn accept_lane(
         from,
         context,
         closed,
+        memory: state.memory.clone(),
         ended: false,
     };
     Box::pin(stream::unfold(lane, |mut lane| async move {
@@ -150,6 +154,12 @@ pub fn accept_lane(
 }
 
 impl InboundState {
+    /// Creates the state of a node that has received nothing.
+    #[must_use]
+    pub fn new(memory: MemoryBudget) -> Self {
+        Self { memory, ..Self::default() }
+    }
+
     /// Stops accepting batches, because a stopping node can no longer redispatch messages.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
@@ -231,7 +241,10 @@ impl InboundLane {
             // Both branches are cancel safe: a batch stays in the stream, and a notification is kept.
             let runs = tokio::select! {
                 batch = self.batches.next() => match batch? {
-                    Ok(batch) => self.handle_batch(batch),
+                    Ok(batch) => {
+                        self.memory.admit_forwarded().await;
+                        self.handle_batch(batch)
+                    }
                     Err(status) => Err(status),
                 },
                 () = self.notifier.wait() => self.completed(),

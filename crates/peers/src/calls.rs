@@ -65,6 +65,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// The size in bytes above which a command or Raft call uses the bulk connection.
 const BULK_THRESHOLD: usize = 64 * 1024;
+/// The size in bytes above which a Raft call gets its own stream, because both ends of a stream keep their largest buffer.
+const OWN_STREAM_THRESHOLD: usize = 3 << 19;
 
 /// The HTTP/2 flow-control windows in bytes, per call and per connection.
 #[derive(Debug, Clone, Copy)]
@@ -232,8 +234,9 @@ impl Peers {
             );
             return;
         };
-        let [raft, large, batches] = [(&control, Rpc::Raft), (&bulk, Rpc::Raft), (&control, Rpc::Batches)]
-            .map(|(client, rpc)| Arc::new(RaftLink::new(client.clone(), rpc)));
+        let [raft, large, batches] =
+            [(&control, Rpc::Raft), (&bulk, Rpc::LargeRaft), (&control, Rpc::Batches)]
+                .map(|(client, rpc)| Arc::new(RaftLink::new(client.clone(), rpc)));
         let [proposals, read_indices, lookups] = [Rpc::Proposals, Rpc::ReadIndices, Rpc::Lookups]
             .map(|rpc| Arc::new(RaftLink::new(control.clone(), rpc)));
         let address = address.to_owned();
@@ -511,10 +514,12 @@ impl Peers {
 
     /// Sends one Raft call and waits for its reply.
     pub async fn raft(&self, node: NodeId, call: RaftCall) -> Result<RaftReply, CallError> {
-        let is_large = call.payload.len() > BULK_THRESHOLD;
         let link = self.with_peer(node, |peer| {
-            (!peer.contact.is_unreachable())
-                .then(|| Arc::clone(if is_large { &peer.large } else { &peer.raft }))
+            (!peer.contact.is_unreachable()).then(|| match call.payload.len() {
+                ..=BULK_THRESHOLD => Arc::clone(&peer.raft),
+                bytes if bytes <= OWN_STREAM_THRESHOLD => Arc::clone(&peer.large),
+                _ => Arc::new(RaftLink::new(peer.bulk.clone(), Rpc::LargeRaft)),
+            })
         })?;
         link.ok_or(CallError::Timeout)?.call(call).await
     }

@@ -32,6 +32,7 @@ pub struct LocalNode {
     stopping: AtomicBool,
     damaged: AtomicBool,
     full: watch::Sender<bool>,
+    memory_full: watch::Sender<bool>,
 }
 
 impl LocalNode {
@@ -42,8 +43,8 @@ impl LocalNode {
         let current = watch::Sender::new(boot_incarnation);
         let draining = watch::Sender::new(false);
         let stopping = AtomicBool::new(false);
-        let (damaged, full) = Default::default();
-        Self { id, name, boot_incarnation, current, draining, stopping, damaged, full }
+        let (damaged, full, memory_full) = Default::default();
+        Self { id, name, boot_incarnation, current, draining, stopping, damaged, full, memory_full }
     }
 
     /// Returns whether this node is moving its clients and leaderships to other nodes.
@@ -93,6 +94,23 @@ impl LocalNode {
     #[must_use]
     pub fn watch_full(&self) -> watch::Receiver<bool> {
         self.full.subscribe()
+    }
+
+    /// Returns whether the state that this node holds has reached its memory budget.
+    #[must_use]
+    pub fn is_memory_full(&self) -> bool {
+        *self.memory_full.borrow()
+    }
+
+    /// Sets [`is_memory_full`](Self::is_memory_full). A change is reported immediately.
+    pub fn set_memory_full(&self, full: bool) {
+        self.memory_full.send_if_modified(|known| std::mem::replace(known, full) != full);
+    }
+
+    /// Watches [`is_memory_full`](Self::is_memory_full).
+    #[must_use]
+    pub fn watch_memory_full(&self) -> watch::Receiver<bool> {
+        self.memory_full.subscribe()
     }
 
     /// Waits until this node is draining. Cancel safe.

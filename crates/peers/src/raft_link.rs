@@ -40,6 +40,8 @@ struct OpenStream {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Rpc {
     Raft,
+    /// The same RPC for large calls. They wait with their callers, so one that is cancelled leaves no copy in a queue.
+    LargeRaft,
     Batches,
     Proposals,
     ReadIndices,
@@ -109,13 +111,14 @@ impl RaftLink {
         if let Some(open) = slot.as_ref().filter(|open| open.pending.lock().is_some()) {
             return Ok((open.calls.clone(), Arc::clone(&open.pending)));
         }
-        let (calls, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let capacity = if matches!(self.rpc, Rpc::LargeRaft) { 1 } else { QUEUE_CAPACITY };
+        let (calls, receiver) = mpsc::channel(capacity);
         // Boxed so that this rarely used future does not enlarge that of every call.
         let opening = Box::pin(async {
             let mut client = self.client.clone();
             let calls = Coalesced::new(ReceiverStream::new(receiver));
             match self.rpc {
-                Rpc::Raft => client.raft(calls).await,
+                Rpc::Raft | Rpc::LargeRaft => client.raft(calls).await,
                 Rpc::Batches => client.batches(calls).await,
                 Rpc::Proposals => client.proposals(calls).await,
                 Rpc::ReadIndices => client.read_indices(calls).await,

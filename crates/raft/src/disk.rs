@@ -4,10 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 use zwerm_store::{Engine, StoreError};
 
 use crate::Health;
+
+const MAX_CONCURRENT_SNAPSHOTS: usize = 2;
 
 /// Returns the duration of a simulated disk's next sync. The log writer calls it once per sync and sleeps that long on
 /// the runtime's clock between the commit and the sync, so that a crash in between loses the commit.
@@ -55,11 +58,18 @@ pub(crate) struct Disk {
     engine: Arc<dyn Engine>,
     work: DiskWork,
     health: Health,
+    /// The permits for writing or loading a snapshot. All groups fill at the same rate, and would otherwise do so at once.
+    pub(crate) snapshots: Arc<Semaphore>,
 }
 
 impl Disk {
     pub(crate) fn new(engine: Arc<dyn Engine>, work: DiskWork) -> Self {
-        Self { engine, work, health: Health::default() }
+        Self {
+            engine,
+            work,
+            health: Health::default(),
+            snapshots: Arc::new(Semaphore::new(MAX_CONCURRENT_SNAPSHOTS)),
+        }
     }
 
     /// Reports any damage that an operation finds, such as a missing snapshot chunk, to `health`.

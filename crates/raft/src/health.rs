@@ -188,6 +188,10 @@ impl Engine for ObservedEngine {
         self.engine.deduplicates()
     }
 
+    fn index_bytes(&self) -> usize {
+        self.engine.index_bytes()
+    }
+
     fn size_on_disk(&self) -> Result<u64, StoreError> {
         self.engine.size_on_disk()
     }

@@ -29,6 +29,7 @@ use crate::pacing::{GatherDeadline, Pacing};
 use crate::peer::PeerFactory;
 use crate::records::{RecordReceiver, RecordSender};
 use crate::replica::{Raft, Replica};
+use crate::send_window::SendWindows;
 use crate::serve::Server;
 use crate::snapshot::{SnapshotReceiver, SnapshotStore};
 use crate::status::{self, StatusReporter};
@@ -51,6 +52,7 @@ struct Inner {
     network: Arc<dyn Network>,
     writer: Arc<Writer>,
     total: HostBytes,
+    windows: Arc<SendWindows>,
     gather_deadline: GatherDeadline,
     started_at: Instant,
     groups: RwLock<Groups>,
@@ -136,6 +138,7 @@ impl Host {
         let writer = Arc::new(writer);
         let ticker = Mutex::default();
         let total = HostBytes::default();
+        let windows = Arc::new(SendWindows::new(config.max_request_bytes));
         let inner = Arc::new(Inner {
             node,
             config,
@@ -145,6 +148,7 @@ impl Host {
             network,
             writer,
             total,
+            windows,
             gather_deadline: GatherDeadline::default(),
             started_at: Instant::now(),
             groups,
@@ -246,6 +250,7 @@ impl Host {
             records: outgoing,
             notifications: Arc::clone(&notifications),
             log: log.clone(),
+            windows: Arc::clone(&self.inner.windows),
         };
         let raft = Raft::new(*node, openraft, peers, log.clone(), replica)
             .await

@@ -33,6 +33,7 @@ mod replica;
 mod rounds;
 pub mod salvage;
 mod seed;
+mod send_window;
 mod serve;
 mod snapshot;
 mod stall;

@@ -12,9 +12,9 @@ mod memory;
 
 pub use memory::MemoryNetwork;
 
-/// The minimum throughput assumed of any network and disk, in bytes per second. It is well below that of supported
-/// hardware.
-const MIN_BYTES_PER_SECOND: f64 = 4.0 * 1024.0 * 1024.0;
+/// The throughput in bytes per second below which a call is repeated. A retry only adds to the load of a slow link, so this is a last
+/// resort. The transport fails a call much earlier if its connection makes no progress.
+const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
 
 /// Returns the extra timeout for a call or proposal of this size. Without it, a large request could time out and be
 /// resent forever.

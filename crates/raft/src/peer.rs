@@ -29,6 +29,7 @@ use crate::log::store::LogStore;
 use crate::pipeline::pipeline;
 use crate::proto::{self, append_reply, record_reply, reply, request, snapshot_reply, transfer_reply};
 use crate::records::RecordSender;
+use crate::send_window::SendWindows;
 use crate::snapshot::{Snapshot, SnapshotData};
 use crate::{Config, GroupId, Network, NodeId, transfer_time};
 
@@ -44,6 +45,7 @@ pub(crate) struct PeerFactory {
     pub(crate) records: Option<RecordSender>,
     pub(crate) notifications: Arc<CommitNotifications>,
     pub(crate) log: LogStore,
+    pub(crate) windows: Arc<SendWindows>,
 }
 
 /// Client of one group on one other node.
@@ -57,6 +59,7 @@ pub(crate) struct Peer {
     records: Option<RecordSender>,
     notifications: Arc<CommitNotifications>,
     log: LogStore,
+    windows: Arc<SendWindows>,
     /// openraft suggests the heartbeat interval for every append. That is shorter than a sync on a slow disk, so the same
     /// entries would be resent forever.
     append_timeout: Duration,
@@ -79,6 +82,7 @@ impl RaftNetworkFactory<Types> for PeerFactory {
             records: self.records.clone(),
             notifications: Arc::clone(&self.notifications),
             log: self.log.clone(),
+            windows: Arc::clone(&self.windows),
             append_timeout: self.config.sync_call_timeout,
             _guard: self.config.watchdog.on_panic("Raft replication"),
         }
@@ -126,7 +130,11 @@ impl Peer {
     async fn append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RPCError<Types>> {
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-        let reply = self.call(RPCTypes::AppendEntries, self.append_timeout, append_request(rpc)).await?;
+        let request = append_request(rpc);
+        // Leases depend on the control group, which must not wait for payloads.
+        let bytes = if self.group == self.config.control_group { 0 } else { request.encoded_len() };
+        let _in_flight = self.windows.admit(self.target, bytes).await;
+        let reply = self.call(RPCTypes::AppendEntries, self.append_timeout, request).await?;
         let reply::Reply::Append(proto::AppendReply { result: Some(result) }) = reply else {
             return Err(unexpected().into());
         };

@@ -210,7 +210,10 @@ impl RaftStateMachine<Types> for Replica {
         let mut reader = snapshot.reader();
         let restore =
             self.call_blocking(move |machine| Ok((machine.restore(&mut reader, index), reader.failure)));
+        // Until it is loaded, the old state and the new one are both in memory.
+        let permit = self.disk.snapshots.acquire().await;
         let (restored, failure) = restore.await.map_err(io::Error::other)?;
+        drop(permit);
         if let Some(error) = failure {
             self.disk.read_failed(&error);
             return Err(io::Error::other(error));
@@ -265,6 +268,7 @@ impl SnapshotBuilder {
             store.save(&meta, &data)?;
             Ok(data)
         };
+        let _permit = self.disk.snapshots.acquire().await;
         let snapshot = self.disk.run(build).await.map_err(io::Error::other)?;
         self.log_size.record_snapshot(snapshot.len());
         Ok(Snapshot { meta: self.meta.clone(), snapshot })

@@ -29,6 +29,7 @@ use crate::proto::{
 };
 use crate::records::{self, StorePageError};
 use crate::replica::Raft;
+use crate::send_window::MAX_SMALL_BYTES;
 use crate::snapshot::{Received, Snapshot, SnapshotReceiver};
 use crate::ticker::TickState;
 use crate::{Config, FaultKind, GroupId, HandleError, Health, transfer_time};
@@ -130,9 +131,13 @@ impl Server {
     /// Answers one request.
     pub(crate) async fn handle(&self, request: Bytes) -> Result<Bytes, HandleError> {
         let sync_timeout = self.sync_timeout + transfer_time(request.len());
+        let is_large = request.len() > MAX_SMALL_BYTES;
         let request = proto::Request::decode(request).map_err(Malformed::from)?;
         let reply = match proto::required(request.request, "request")? {
             request::Request::Append(append) => {
+                if is_large && self.priority == Priority::Data {
+                    Box::pin(self.wait_applied(sync_timeout)).await?;
+                }
                 reply::Reply::Append(self.append(append, sync_timeout).await?)
             }
             request::Request::Vote(vote) => {
@@ -149,6 +154,21 @@ impl Server {
             request::Request::Transfer(transfer) => reply::Reply::Transfer(self.transfer(transfer).await?),
         };
         Ok(proto::Reply { reply: Some(reply) }.encode_to_vec().into())
+    }
+
+    /// Waits until what is committed here is applied. openraft loads all such entries at once, so they must not pile up.
+    async fn wait_applied(&self, within: Duration) -> Result<(), HandleError> {
+        let committed = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index);
+        match self
+            .raft
+            .wait(Some(within))
+            .applied_index_at_least(committed, "earlier entries are applied")
+            .await
+        {
+            Ok(_) => Ok(()),
+            Err(WaitError::Timeout(..)) => Err(HandleError::Timeout),
+            Err(WaitError::ShuttingDown) => Err(HandleError::Closed),
+        }
     }
 
     async fn append(

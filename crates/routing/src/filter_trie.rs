@@ -25,6 +25,16 @@ pub struct FilterTrie<K: Ord + Clone, V: Clone> {
     /// Filters with wildcards.
     root: Arc<Node<K, V>>,
     len: usize,
+    filter_bytes: usize,
+}
+
+/// Estimates the part of a subscription's memory that depends on its filter: the text in a trie and in the list of its owner, and
+/// a node for each `+`.
+#[must_use]
+pub fn filter_bytes(filter: &TopicFilter) -> usize {
+    const NODE_BYTES: usize = 96;
+    let text = filter.as_str();
+    text.len() * 9 / 4 + text.matches('+').count().min(MAX_DEPTH) * NODE_BYTES
 }
 
 /// A trie node, which covers all filters with a common prefix of levels.
@@ -65,7 +75,7 @@ impl<K: Ord + Clone, V: Clone> FilterTrie<K, V> {
     /// Creates an empty trie.
     #[must_use]
     pub fn new() -> Self {
-        Self { exact: HashTrie::default(), root: Arc::default(), len: 0 }
+        Self { exact: HashTrie::default(), root: Arc::default(), len: 0, filter_bytes: 0 }
     }
 
     /// Subscribes `key` to `filter`. Returns the previous value, if any.
@@ -76,7 +86,10 @@ impl<K: Ord + Clone, V: Clone> FilterTrie<K, V> {
         } else {
             self.exact.get_or_default(text).insert(filter, key, value)
         };
-        self.len += usize::from(old.is_none());
+        if old.is_none() {
+            self.len += 1;
+            self.filter_bytes += filter_bytes(filter);
+        }
         old
     }
 
@@ -94,7 +107,10 @@ impl<K: Ord + Clone, V: Clone> FilterTrie<K, V> {
             }
             removed
         };
-        self.len -= usize::from(removed.is_some());
+        if removed.is_some() {
+            self.len -= 1;
+            self.filter_bytes -= filter_bytes(filter);
+        }
         removed
     }
 
@@ -136,6 +152,12 @@ impl<K: Ord + Clone, V: Clone> FilterTrie<K, V> {
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    /// Returns the sum of [`filter_bytes`] over all filter and key pairs.
+    #[must_use]
+    pub fn filter_bytes(&self) -> usize {
+        self.filter_bytes
     }
 
     /// Returns whether the trie is empty.

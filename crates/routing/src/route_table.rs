@@ -309,10 +309,11 @@ impl RouteTable {
         self.compact.shapes()
     }
 
-    /// Estimates the table's memory from the numbers of compact routes and of routes with text.
+    /// Estimates the table's memory from the numbers of compact routes and of routes with text, or from long filters.
     #[must_use]
     pub fn approximate_bytes(&self) -> usize {
-        self.compact.len() * COMPACT_ROUTE_BYTES + self.trie.len() * TEXT_ROUTE_BYTES
+        self.compact.len() * COMPACT_ROUTE_BYTES
+            + (self.trie.len() * TEXT_ROUTE_BYTES).max(self.trie.filter_bytes())
     }
 
     /// Returns the number of routes (pairs of destination and filter).

@@ -1,11 +1,13 @@
-//! What the tasks of a node need beyond Tokio: supervision, backoff and latency histograms. Start at [`Tasks`].
+//! What the tasks of a node need beyond Tokio: supervision, a memory budget, backoff and latency histograms. Start at [`Tasks`].
 
 mod backoff;
 mod histogram;
+mod memory;
 mod tasks;
 mod watchdog;
 
 pub use backoff::Backoff;
 pub use histogram::{Histogram, HistogramSnapshot};
+pub use memory::{MemoryBudget, MemoryShare, Watermarks};
 pub use tasks::Tasks;
 pub use watchdog::{PanicGuard, Watchdog};

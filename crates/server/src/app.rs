@@ -121,10 +121,15 @@ impl App {
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);
         let (stores, sync_timers) = storage::open(&config, &identity, memory).await?;
-        let unstarted = UnstartedBroker::new(settings::broker(&config));
+        memory::warnings(&config).iter().for_each(|warning| tracing::warn!("{warning}"));
+        let budget = memory::budget(memory);
+        let cluster =
+            memory::fit_cluster(settings::cluster(&config, identity.id, identity.incarnation), &budget);
+        let unstarted =
+            UnstartedBroker::new(zwerm_broker::Config { memory: budget, ..settings::broker(&config) });
         let sizing = Sizing::for_dir(&config.node.data_dir);
         let (cluster, outbox) = Cluster::start(
-            sizing.cluster(settings::cluster(&config, identity.id, identity.incarnation)),
+            sizing.cluster(cluster),
             stores.clone(),
             security.dial(),
             security.incoming(peers),
@@ -180,6 +185,13 @@ impl App {
         // `stop` is separate from `shutdown`, because everything keeps running while the node drains.
         let stop = CancellationToken::new();
         let tasks = Tasks::until(stop.clone(), cluster.watchdog.clone());
+        let memory_reading = memory::Monitor::start(
+            config.limits.memory.0,
+            cluster.clone(),
+            broker.clone(),
+            stores.clone(),
+            &tasks,
+        );
         let keys = KeyFetcher::new(&config.auth.jwt, gateway.tokens.as_ref());
         let policy = PolicyFile::require(&config, &identity, &broker).map(|file| (file, broker.clone()));
         tasks.spawn_uncancelled("policy gate", required_policy::require(&config.auth, &broker, &stop));
@@ -205,6 +217,7 @@ impl App {
             &gateway,
             peers,
             storage,
+            memory_reading,
             Arc::clone(&drainer),
             shutdown.clone(),
         ));
@@ -238,11 +251,7 @@ impl App {
         let draining = Arc::clone(&drainer);
         let until = stop.clone();
         tasks.spawn_service("drainer", async move { draining.run(until).await });
-        if let Some(limit) = memory {
-            let configured = config.limits.memory.0;
-            let watching = memory::watch(gateway.memory_pressure(), limit, move || memory::limit(configured));
-            tasks.spawn("memory watcher", watching);
-        }
+
         let mut left = false;
         let mut failed = None;
         if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.data.cluster_id()).await {

@@ -41,5 +41,6 @@ mod sys;
 mod telemetry;
 mod token_keys;
 
+pub use memory::fit_defaults_to_memory;
 pub use run::{check, run};
 pub use telemetry::start_logging;

@@ -25,6 +25,7 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         .map(|warning| format!("warning: auth.policy_file: {}", one_line(warning)))
         .collect();
     warnings.extend(listener_warnings.iter().map(|warning| format!("warning: {warning}")));
+    warnings.extend(crate::memory::warnings(config).iter().map(|warning| format!("warning: {warning}")));
     let unbound = config.auth.postgres.unbound().chain(config.auth.http.unbound());
     warnings.extend(unbound.map(|problem| format!("warning: {}", one_line(&problem))));
     warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
@@ -53,7 +54,11 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     crate::process::reserve_fd_table();
     // Work stealing lets other threads help one whose clients are busy. The gateway's run queues avoid its cost under a
     // light load.
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .on_thread_start(zwerm_allocator::begin_batching)
+        .on_thread_stop(zwerm_allocator::end_batching)
+        .build()?;
     runtime.block_on(async {
         let (shutdown, watcher) = on_signal()?;
         let deadline = ShutdownDeadline::start(Duration::from_secs(config.node.shutdown_grace))?;

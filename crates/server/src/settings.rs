@@ -57,6 +57,7 @@ pub(crate) fn cluster(config: &Config, id: u64, start: u64) -> zwerm_cluster::Co
         lanes: zwerm_cluster::forward::LaneLimits::default(),
         commit_interval: Duration::from_millis(config.cluster.commit_interval_ms),
         max_unwritten_bytes: MAX_UNWRITTEN_BYTES,
+        memory: zwerm_runtime::MemoryBudget::default(),
         session_expiry_maximum: config.mqtt.session_expiry_maximum,
         scrub: zwerm_cluster::ScrubConfig {
             interval: Duration::from_secs(config.storage.scrub_interval),

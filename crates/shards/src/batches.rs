@@ -15,7 +15,7 @@ use zwerm_control::{NodeContext, ProposalRouter, group_of};
 use zwerm_lanes::ack::WakeBatch;
 use zwerm_peers::proto::KickRequest;
 use zwerm_raft::Pace;
-use zwerm_runtime::Tasks;
+use zwerm_runtime::{MemoryShare, Tasks};
 use zwerm_state_machine::level::STREAMED_CALLS;
 use zwerm_state_machine::records::{
     Owner, Release, ShardBatch, ShardCommand, ShardReplies, ShardReply, shard_command::Command,
@@ -24,6 +24,7 @@ use zwerm_state_machine::records::{
 
 use crate::commands::Shards;
 use crate::cycle::{Cycle, Urgency};
+use crate::large_window::LargeWindow;
 use crate::proposal_queue::{Job, Responder, ShardClient, ShardQueue};
 use crate::takeover::Takeovers;
 
@@ -62,9 +63,13 @@ impl Batches {
 
     /// Creates a proposal queue for each shard and serves them until shutdown. Called once.
     pub fn start(&self, shards: u32) {
+        let large = LargeWindow::new(self.shards.memory.share(MemoryShare::Proposals));
         let start_queue = |shard| {
-            let (client, queue) =
-                ShardClient::new(Arc::clone(&self.shards.counters), Arc::clone(&self.cycle));
+            let (client, queue) = ShardClient::new(
+                Arc::clone(&self.shards.counters),
+                Arc::clone(&self.cycle),
+                Arc::clone(&large),
+            );
             let serving = self.clone();
             self.tasks.spawn_essential("proposal queue", async move { serving.serve(shard, &queue).await });
             client
@@ -131,7 +136,11 @@ impl Batches {
         let mut commands = Vec::with_capacity(jobs.len());
         let mut answers = Vec::with_capacity(jobs.len());
         let mut tickets = Vec::with_capacity(jobs.len());
-        for Job { command, responder, ticket, .. } in jobs {
+        let mut permits = Vec::new();
+        for Job { command, responder, ticket, large, .. } in jobs {
+            if let Some(permit) = large {
+                permits.push(permit);
+            }
             tickets.extend(ticket);
             commands.push(ShardCommand { command: Some(command), at_ms: 0 });
             answers.push(responder);
@@ -146,6 +155,7 @@ impl Batches {
         let pace_ms = u32::try_from(pace.as_millis()).unwrap_or(u32::MAX);
         let reply = self.router.propose_batch(group_of(shard), batch, pace_ms).await;
         drop(tickets);
+        drop(permits);
         let replies = ShardReplies::decode(reply).map(|replies| replies.replies).unwrap_or_default();
         if replies.len() != answers.len() {
             // The sequence number was not the producer's next one, so nothing was applied.

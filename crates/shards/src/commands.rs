@@ -15,12 +15,12 @@ use futures::future::try_join_all;
 use zwerm_control::{Membership, NodeContext};
 use zwerm_lanes::ack::AckGuard;
 use zwerm_routing::Destination;
-use zwerm_runtime::Backoff;
+use zwerm_runtime::{Backoff, MemoryBudget, MemoryShare};
 use zwerm_state_machine::level::{
-    DISOWN, FENCED_MESSAGES, Level, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
+    DISOWN, FENCED_MESSAGES, Level, MEMORY_BUDGETS, ORDERED_TAKEOVER, RETAINED_OUT_OF_LINE, STORAGE_FAULTS,
     SUPERSEDED_RETAINED, WILL_OVERRIDE, WORK_QUEUES,
 };
-use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_TRIMMED};
+use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_SUPERSEDED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
     Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, Pick, PinRoute,
     Reassign, Receive, Release, Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
@@ -39,6 +39,11 @@ use crate::space_limit::SpaceLimit;
 const OUTBOX_CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often this node's replica is checked for that, because those intervals grow too long for a failover.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The size from which a retained payload is kept on disk. The copy in the Raft log is then reused, so it is not written twice.
+pub const MIN_OUT_OF_LINE_BYTES: usize = MIN_PART_BYTES;
+/// The memory of a record of a superseded retained message.
+const SUPERSEDED_RECORD_BYTES: usize = 192;
 
 /// Resolves when an entry has left the outbox of a replica, or with `None` if there is none.
 async fn left_outbox(replica: Option<&ShardView>, sequence: Option<u64>) -> Option<()> {
@@ -67,8 +72,9 @@ pub struct Shards {
     queues: OnceLock<Vec<ShardClient>>,
     /// The counters shared by all proposal queues.
     pub counters: Arc<ShardCounters>,
-    /// The shards that are out of disk space.
+    /// The shards that are out of disk space or memory.
     pub space: SpaceLimit,
+    pub(crate) memory: MemoryBudget,
     /// The limit on message bytes in all proposal queues together.
     message_bytes: AtomicUsize,
 }
@@ -76,9 +82,17 @@ pub struct Shards {
 impl Shards {
     /// Creates the interface, with no proposal queues yet.
     #[must_use]
-    pub fn new(context: NodeContext, membership: Arc<Membership>) -> Self {
+    pub fn new(context: NodeContext, membership: Arc<Membership>, memory: MemoryBudget) -> Self {
         let (queues, counters, space) = Default::default();
-        Self { context, membership, queues, counters, space, message_bytes: AtomicUsize::new(usize::MAX) }
+        Self {
+            context,
+            membership,
+            queues,
+            counters,
+            space,
+            memory,
+            message_bytes: AtomicUsize::new(usize::MAX),
+        }
     }
 
     /// Installs the proposal queues, in shard order.
@@ -98,7 +112,20 @@ impl Shards {
     fn share_message_bytes(&self) {
         let Some(queues) = self.queues.get() else { return };
         let share = self.message_bytes.load(Ordering::SeqCst) / queues.len().max(1);
-        queues.iter().for_each(|queue| queue.limit_message_bytes(share));
+        queues
+            .iter()
+            .for_each(|queue| queue.limit_message_bytes(share.min(self.share(MemoryShare::Proposals))));
+    }
+
+    /// Returns one shard's part of a share of the memory.
+    pub(crate) fn share(&self, share: MemoryShare) -> usize {
+        self.memory.share(share) / self.queues.get().map_or(1, |queues| queues.len().max(1))
+    }
+
+    /// Returns the value for [`Retain::max_superseded`].
+    fn max_superseded(&self, level: Level) -> u32 {
+        let fitting = self.share(MemoryShare::Superseded) / SUPERSEDED_RECORD_BYTES;
+        if level >= MEMORY_BUDGETS && fitting < MAX_SUPERSEDED { fitting.max(1) as u32 } else { 0 }
     }
 
     /// Keeps [`space`](Self::space) up to date until the node stops.
@@ -255,7 +282,7 @@ impl Shards {
         }
     }
 
-    /// Queues a message for all matching persistent sessions in a shard. On error, neither closure is called.
+    /// Queues a message for all matching persistent sessions in a shard. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -296,7 +323,7 @@ impl Shards {
         }
     }
 
-    /// Queues a message for one persistent session. On error, neither closure is called.
+    /// Queues a message for one persistent session. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -309,7 +336,7 @@ impl Shards {
         self.try_submit(shard, MESSAGE_LIMITS, || Command::Deliver(message()), || Some(guard()))
     }
 
-    /// Stores an incoming QoS 2 message of a persistent session until its PUBREL. On error, neither closure is called.
+    /// Stores an incoming QoS 2 message of a persistent session until its PUBREL. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -322,7 +349,7 @@ impl Shards {
         self.try_submit(shard, MESSAGE_LIMITS, || Command::Receive(message()), || Some(guard()))
     }
 
-    /// Publishes the message that [`receive`](Self::receive) stored. On error, neither closure is called.
+    /// Publishes the message that [`receive`](Self::receive) stored. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -336,7 +363,7 @@ impl Shards {
     }
 
     /// Removes acknowledged messages from a client's queue. This frees space in the shard, so it is still accepted when
-    /// the proposal queue is full for new messages. On error, neither closure is called.
+    /// the proposal queue is full for new messages. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -370,7 +397,7 @@ impl Shards {
     }
 
     /// Stores the retained message of a topic, or deletes it if the payload is empty. The guard is dropped on commit.
-    /// On error, neither closure is called.
+    /// On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_retain`](Self::wait_retain).
@@ -383,11 +410,12 @@ impl Shards {
         let level = self.context.control.level();
         let retain = || {
             let retain = retain();
-            // From this size on, the copy in the Raft log is reused, so the payload is not written twice.
+
             let is_large =
-                retain.message.as_ref().is_some_and(|message| message.payload.len() >= MIN_PART_BYTES);
+                retain.message.as_ref().is_some_and(|message| message.payload.len() >= MIN_OUT_OF_LINE_BYTES);
             Command::Retain(Retain {
                 track_superseded: level >= SUPERSEDED_RETAINED,
+                max_superseded: self.max_superseded(level),
                 out_of_line: is_large && level >= RETAINED_OUT_OF_LINE,
                 ..retain
             })
@@ -396,7 +424,7 @@ impl Shards {
     }
 
     /// Stores a delayed message until it is due. The guard is dropped on commit, or rejected if too many messages are
-    /// waiting. On error, neither closure is called.
+    /// waiting. On error, `guard` is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).
@@ -416,8 +444,8 @@ impl Shards {
     /// Records the shared subscription destinations chosen for a QoS 2 outbox message, before it is sent. A later
     /// publisher of the same message then uses the same destinations, which deduplicate it.
     ///
-    /// The guard is dropped on commit, or rejected if a different choice is already recorded. On error, neither
-    /// closure is called.
+    /// The guard is dropped on commit, or rejected if a different choice is already recorded. On error, `guard`
+    /// is not called.
     ///
     /// # Errors
     /// [`ShardError::Busy`]: retry after [`wait_capacity`](Self::wait_capacity).

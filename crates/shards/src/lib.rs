@@ -11,6 +11,7 @@ mod completeness;
 mod cycle;
 mod exclusive;
 mod expiry_limit;
+mod large_window;
 mod leader_tasks;
 mod losses;
 mod maintenance;
@@ -35,7 +36,7 @@ mod takeover;
 
 pub use audit::Auditor;
 pub use batches::Batches;
-pub use commands::Shards;
+pub use commands::{MIN_OUT_OF_LINE_BYTES, Shards};
 pub use completeness::{AuditPage, audit_page};
 pub use exclusive::Exclusives;
 pub use leader_tasks::LeaderTasks;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{FeatureGate, GroupOpener, InitialRole, Volume, group_of};
+use zwerm_runtime::MemoryShare;
 use zwerm_state_machine::records::Placement;
 
 use crate::commands::Shards;
@@ -47,7 +48,8 @@ impl ReplicaOpener {
         let shard = placement.shard;
         let id = group_of(shard);
         let volume = &self.volume;
-        let messages = MessageStore::new(id, Arc::clone(&volume.engine), volume.disk_work.clone());
+        let messages = MessageStore::new(id, Arc::clone(&volume.engine), volume.disk_work.clone())
+            .within(self.shards.memory.clone(), self.shards.share(MemoryShare::MessageCaches));
         let view = Arc::new(ShardView::new(messages));
         let losses = LossReporter::new(shard, Arc::clone(&self.shards.counters));
         let replica = ShardReplica::new(self.feature_gate.clone(), id, volume, Arc::clone(&view), losses);

@@ -21,6 +21,7 @@ use zwerm_state_machine::records::{
 };
 
 use crate::cycle::{Cycle, Tick, Ticket, Urgency};
+use crate::large_window::{LARGE_BYTES, LargePermit, LargeWindow};
 
 /// The number of commands at which a batch stops waiting, because its own cost is then small compared to theirs.
 const FULL_BATCH: usize = 32;
@@ -28,6 +29,8 @@ const FULL_BATCH: usize = 32;
 const FULL_BATCH_BYTES: usize = 32 << 10;
 /// How long QoS 0 messages wait for a full queue that does not move. Their other subscribers wait with them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How soon a caller tries again if only the window for large messages is full, because its message may be small.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The limits of one proposal queue. The command that crosses a limit is still accepted.
 #[derive(Debug, Clone, Copy)]
@@ -125,12 +128,13 @@ pub(crate) struct Job {
     pub(crate) responder: Responder,
     pub(crate) urgency: Urgency,
     pub(crate) ticket: Option<Ticket>,
+    pub(crate) large: Option<LargePermit>,
 }
 
 impl Job {
     pub(crate) fn new(command: Command, responder: Responder) -> Self {
         let len = command.encoded_len();
-        Self { command, len, responder, urgency: Urgency::Immediate, ticket: None }
+        Self { command, len, responder, urgency: Urgency::Immediate, ticket: None, large: None }
     }
 
     fn deferred(command: Command, responder: Responder) -> Self {
@@ -150,10 +154,14 @@ struct QueueState {
     /// The number of jobs of each urgency.
     counts: [usize; Urgency::ALL.len()],
     closed: bool,
-    /// A lower byte limit than that of [`MESSAGE_LIMITS`], used on small volumes.
+    /// A lower byte limit than that of [`MESSAGE_LIMITS`], for small volumes and little memory.
     message_bytes: Option<usize>,
+    /// A lower limit on their number, for messages that may each add much to the state.
+    message_count: Option<usize>,
     /// When [`ShardClient::is_stalled`] was first called since the consumer last took jobs.
     full_since: Option<Instant>,
+    /// [`LargeWindow::finished`] at the last such call.
+    large_finished: u64,
 }
 
 impl QueueState {
@@ -162,8 +170,9 @@ impl QueueState {
     }
 
     fn has_capacity(&self, room: ProposalLimits) -> bool {
-        let is_over_limit =
-            room.is_for_messages && self.message_bytes.is_some_and(|limit| self.bytes >= limit);
+        let is_over_limit = room.is_for_messages
+            && (self.message_bytes.is_some_and(|limit| self.bytes >= limit)
+                || self.message_count.is_some_and(|limit| self.jobs.len() >= limit));
         self.jobs.len() < room.commands && self.bytes < room.bytes && !is_over_limit
     }
 }
@@ -175,6 +184,7 @@ struct ProposalQueue {
     not_full: Notify,
     counters: Arc<ShardCounters>,
     cycle: Arc<Cycle>,
+    large: Arc<LargeWindow>,
 }
 
 /// A handle for submitting commands to one shard. Cheap to clone.
@@ -201,15 +211,24 @@ enum PushError {
 }
 
 impl ShardClient {
-    pub(crate) fn new(counters: Arc<ShardCounters>, cycle: Arc<Cycle>) -> (Self, ShardQueue) {
+    pub(crate) fn new(
+        counters: Arc<ShardCounters>,
+        cycle: Arc<Cycle>,
+        large: Arc<LargeWindow>,
+    ) -> (Self, ShardQueue) {
         let (state, more_urgent, not_full) = Default::default();
-        let proposal_queue = Arc::new(ProposalQueue { state, more_urgent, not_full, counters, cycle });
+        let proposal_queue = Arc::new(ProposalQueue { state, more_urgent, not_full, counters, cycle, large });
         (Self(Arc::clone(&proposal_queue)), ShardQueue(proposal_queue))
     }
 
     /// Rejects messages while at least this many bytes are queued. An empty queue always accepts one.
     pub(crate) fn limit_message_bytes(&self, bytes: usize) {
         self.0.state.lock().message_bytes = Some(bytes.max(1));
+    }
+
+    /// Rejects messages while at least this many commands are queued. An empty queue always accepts one.
+    pub fn limit_message_count(&self, count: usize) {
+        self.0.state.lock().message_count = Some(count.max(1));
     }
 
     fn job(&self, command: Command, responder: Responder) -> Job {
@@ -362,14 +381,14 @@ impl ShardClient {
     }
 
     /// Queues a command without waiting. Its guard is dropped on commit, or rejected if the state machine ignores the
-    /// command or this node shuts down. On [`ShardError::Busy`], neither closure is called.
+    /// command or this node shuts down. On [`ShardError::Busy`], `guard` is not called.
     pub(crate) fn try_submit(
         &self,
         room: ProposalLimits,
         command: impl FnOnce() -> Command,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
-        self.try_submit_job(room, |responder| self.job(command(), responder), guard)
+        self.try_submit_job(room, || self.job(command(), Responder::Discard), guard)
     }
 
     /// Like [`try_submit`](Self::try_submit), for a command that nobody waits for.
@@ -378,13 +397,13 @@ impl ShardClient {
         command: impl FnOnce() -> Command,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
-        self.try_submit_job(PRIORITY_LIMITS, |responder| Job::deferred(command(), responder), guard)
+        self.try_submit_job(PRIORITY_LIMITS, || Job::deferred(command(), Responder::Discard), guard)
     }
 
     fn try_submit_job(
         &self,
         room: ProposalLimits,
-        job: impl FnOnce(Responder) -> Job,
+        job: impl FnOnce() -> Job,
         guard: impl FnOnce() -> Option<AckGuard>,
     ) -> Result<(), ShardError> {
         {
@@ -398,30 +417,53 @@ impl ShardClient {
             }
         }
         // The closures run without the lock, so concurrent callers may exceed the limit by one command each.
-        let responder =
+        let mut job = job();
+        if room.is_for_messages && job.len > LARGE_BYTES {
+            job.large = self.0.large.try_enter(job.len);
+            if job.large.is_none() {
+                self.0.counters.busy.fetch_add(1, Ordering::Relaxed);
+                return Err(ShardError::Busy);
+            }
+        }
+        job.responder =
             guard().map_or(Responder::Discard, |guard| Responder::Completion(Completion(Some(guard))));
         let unbounded = ProposalLimits { commands: usize::MAX, bytes: usize::MAX, is_for_messages: false };
-        self.try_push(job(responder), unbounded).map_err(|_| ShardError::Unavailable)
+        self.try_push(job, unbounded).map_err(|_| ShardError::Unavailable)
     }
 
     /// Returns whether the queue, which the caller has found full, has not moved for [`STALL_TIMEOUT`].
     pub(crate) fn is_stalled(&self) -> bool {
-        self.0.state.lock().full_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT
+        let mut state = self.0.state.lock();
+        let finished = self.0.large.finished();
+        // If the queue itself has room, the caller waits for the window, and the progress of that counts.
+        if std::mem::replace(&mut state.large_finished, finished) != finished
+            && state.has_capacity(MESSAGE_LIMITS)
+        {
+            state.full_since = None;
+        }
+        state.full_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT
     }
 
-    /// Waits until there is capacity for another message, or the queue is closed. Cancel safe.
+    /// Waits until there may be capacity for another message, or the queue is closed. Cancel safe.
     pub(crate) async fn wait_capacity(&self) {
-        loop {
-            let room = self.0.not_full.notified();
-            tokio::pin!(room);
-            room.as_mut().enable();
-            {
-                let state = self.0.state.lock();
-                if state.closed || state.has_capacity(MESSAGE_LIMITS) {
-                    return;
-                }
+        // They are created before the check, so that no notification is missed.
+        let not_full = self.0.not_full.notified();
+        let freed = self.0.large.freed.notified();
+        let has_capacity = {
+            let state = self.0.state.lock();
+            if state.closed {
+                return;
             }
-            room.await;
+            state.has_capacity(MESSAGE_LIMITS)
+        };
+        if has_capacity && self.0.large.has_room() {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = not_full => {}
+            () = freed => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if has_capacity => {}
         }
     }
 }
@@ -455,6 +497,7 @@ impl ShardQueue {
     /// Returns the queued jobs up to the limits `commands` and `bytes`, but at least one if there is one.
     pub(crate) fn take(&self, commands: usize, bytes: usize) -> Vec<Job> {
         let mut state = self.0.state.lock();
+        let bytes = state.message_bytes.map_or(bytes, |limit| limit.max(LARGE_BYTES).min(bytes));
         let mut jobs = Vec::<Job>::with_capacity(state.jobs.len().min(commands));
         let mut taken = 0;
         while let Some(job) = state.jobs.front() {
@@ -502,7 +545,11 @@ mod tests {
     use super::*;
 
     fn proposal_queue() -> (ShardClient, ShardQueue) {
-        ShardClient::new(Arc::default(), Arc::new(Cycle::new(Duration::from_millis(4))))
+        ShardClient::new(
+            Arc::default(),
+            Arc::new(Cycle::new(Duration::from_millis(4))),
+            LargeWindow::new(usize::MAX),
+        )
     }
 
     fn enqueue(size: usize) -> Command {
@@ -521,7 +568,7 @@ mod tests {
 
     #[test]
     fn queue_is_bounded_and_reserves_capacity_for_priority_commands() {
-        for (size, capacity) in [(1, 2_048), (1 << 20, 8), (64 << 20, 1)] {
+        for (size, capacity) in [(1, 2_048), (60_000, 140), (1 << 20, 4), (64 << 20, 1)] {
             let (client, queue) = proposal_queue();
             let waiter = AckWaiter::new(Notifier::new());
             for _ in 0..capacity {
@@ -535,6 +582,21 @@ mod tests {
             while !queue.take(100, 1 << 20).is_empty() {}
             assert_eq!(try_submit(&client, MESSAGE_LIMITS, size, &waiter), Ok(()));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_holds_back_only_large_ones_until_it_is_committed() {
+        let (client, queue) = proposal_queue();
+        let waiter = AckWaiter::new(Notifier::new());
+        try_submit(&client, MESSAGE_LIMITS, 8 << 20, &waiter).unwrap();
+        let in_flight = queue.take(1, 1);
+        assert_eq!(try_submit(&client, MESSAGE_LIMITS, 100_000, &waiter), Err(ShardError::Busy));
+        assert_eq!(try_submit(&client, MESSAGE_LIMITS, 1_000, &waiter), Ok(()));
+        let mut room = std::pin::pin!(client.wait_capacity());
+        assert!(futures::poll!(&mut room).is_pending());
+        drop(in_flight);
+        assert!(futures::poll!(&mut room).is_ready());
+        assert_eq!(try_submit(&client, MESSAGE_LIMITS, 100_000, &waiter), Ok(()));
     }
 
     #[tokio::test]

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{FeatureGate, Volume};
 use zwerm_raft::{CompletenessCheck, GroupId, Machine, NodeId, RecordFilter, Records, SnapshotEncoder};
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::ShardBatch;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::{Effects, Shard, payloads};
@@ -155,11 +156,6 @@ impl ShardView {
     }
 }
 
-/// The applied command bytes after which messages are always written. It must be below the size of the readers' cache
-/// (`queue/store.rs`). Writing in the middle of a batch is safe: no published state refers to the new messages yet, and
-/// readers of a deleted message wait for the next state (`queue/local.rs`).
-const MAX_UNWRITTEN_BYTES: usize = 1 << 20;
-
 /// The bytes of acknowledged messages whose space may stay allocated while a backlog is consumed. Freeing it after every
 /// batch would put a blocking thread between each acknowledgment and its reply.
 const MAX_UNFREED_BYTES: u64 = 512 << 10;
@@ -178,6 +174,10 @@ pub(crate) struct ShardReplica {
     /// acknowledged.
     unwritten: usize,
     may_wait: usize,
+    /// The bytes after which messages are always written: half of the readers' cache (`queue/store.rs`). Writing in the middle of a
+    /// batch is safe: no published state refers to the new messages yet, and readers of a deleted message wait for the next state
+    /// (`queue/local.rs`).
+    max_unwritten: usize,
     /// The bytes that were acknowledged since space was last freed, or the maximum after any other command.
     unfreed: u64,
     /// The backup pin, sampled once after the last commit so that all entries of a batch see the same value. A backup
@@ -207,6 +207,7 @@ impl ShardReplica {
         view: Arc<ShardView>,
         losses: LossReporter,
     ) -> Self {
+        let max_unwritten = view.messages.cache_bytes / 2;
         Self {
             feature_gate,
             group: group.0,
@@ -216,7 +217,8 @@ impl ShardReplica {
             engine: Arc::clone(&volume.engine),
             unwritten: 0,
             unfreed: 0,
-            may_wait: volume.max_unwritten_bytes.min(MAX_UNWRITTEN_BYTES),
+            may_wait: volume.max_unwritten_bytes.min(max_unwritten / 2),
+            max_unwritten,
             pinned_below: None,
             is_batch_start: true,
             touched: Vec::new(),
@@ -226,7 +228,7 @@ impl ShardReplica {
     }
 
     /// Performs the side effects of one log entry, which was proposed at `at_ms`.
-    fn take_effects(&mut self, at_ms: u64) {
+    fn take_effects(&mut self, at_ms: u64, command_bytes: usize) {
         let Effects { stored, deleted, touched, overflowed, expired } = self.machine.take_effects();
         for session in overflowed.iter().filter_map(|client| self.machine.session(client)) {
             self.view.overflows.record(session.number(), at_ms);
@@ -244,8 +246,10 @@ impl ShardReplica {
                 self.log.forget(*number);
             }
         }
-        self.unwritten += stored.len() * MESSAGE_OVERHEAD;
-        if self.unwritten >= MAX_UNWRITTEN_BYTES {
+        // Wills are stored by commands that do not contain them.
+        let stored_bytes = stored.iter().map(|(_, message)| content_size(message)).sum();
+        self.unwritten += command_bytes.max(stored_bytes) + stored.len() * MESSAGE_OVERHEAD;
+        if self.unwritten >= self.max_unwritten {
             // Write now, before the cache evicts messages that are not on disk.
             self.commit();
         }
@@ -337,7 +341,7 @@ impl Machine for ShardReplica {
         {
             self.commit();
         }
-        self.unwritten += command.len();
+        let command_bytes = command.len();
         // An undecodable command is treated as unknown. A leader of this version lets neither into the log.
         let batch = ShardBatch::decode_presized(command);
         let (stamped, needs) =
@@ -352,7 +356,7 @@ impl Machine for ShardReplica {
             batch.commands.iter().all(|command| matches!(command.command, Some(Command::Acknowledge(_))));
         let released = if only_acknowledges { queued.saturating_sub(self.queued_size()) } else { u64::MAX };
         self.unfreed = self.unfreed.saturating_add(released);
-        self.take_effects(batch.commands.last().map_or(0, |command| command.at_ms));
+        self.take_effects(batch.commands.last().map_or(0, |command| command.at_ms), command_bytes);
         replies.encode_to_vec().into()
     }
 
@@ -403,7 +407,7 @@ impl Machine for ShardReplica {
             return !self.may_wait() || (self.log.has_forgotten() && self.should_free());
         }
         // The overhead of the command's messages is not known before it is applied.
-        self.unwritten + command_bytes >= MAX_UNWRITTEN_BYTES * 3 / 4
+        self.unwritten + command_bytes >= self.max_unwritten * 3 / 4
     }
 
     fn should_write_records(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Tracks which shards accept no new data because their replicas are out of disk space.
+//! Tracks which shards accept no new data because their replicas are out of disk space or memory.
 //!
 //! The node that receives a message decides, before it routes the message. The shards themselves reject nothing, so
 //! data that was admitted or acknowledged earlier is still stored, in the reserve below the limit. Start at
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use zwerm_control::NodeContext;
 use zwerm_raft::NodeId;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::STORAGE_FAULTS;
+use zwerm_state_machine::level::{MEMORY_BUDGETS, STORAGE_FAULTS};
 
 /// What happens to an operation that would add data to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,15 +26,18 @@ pub enum SpaceVerdict {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The shards that are out of disk space.
     full: BTreeSet<u32>,
+    memory_full: BTreeSet<u32>,
     is_trimming: bool,
 }
 
 impl State {
     fn verdict(&self, shard: u32, can_reject: bool) -> SpaceVerdict {
-        if !self.full.contains(&shard) {
+        let is_disk_full = self.full.contains(&shard);
+        if !is_disk_full && !self.memory_full.contains(&shard) {
             SpaceVerdict::Accept
-        } else if can_reject && !self.is_trimming {
+        } else if can_reject && !(self.is_trimming && is_disk_full) {
             SpaceVerdict::Reject
         } else {
             SpaceVerdict::Wait
@@ -42,7 +45,7 @@ impl State {
     }
 }
 
-/// The shards that are out of disk space, as seen by this node.
+/// The shards that are out of disk space or memory, as seen by this node.
 #[derive(Debug, Default)]
 pub struct SpaceLimit {
     /// Whether any shard is full. While none is, this is all that the publish path reads.
@@ -61,16 +64,28 @@ impl SpaceLimit {
     /// Returns whether this shard is full.
     #[must_use]
     pub fn is_full(&self, shard: u32) -> bool {
+        self.is_disk_full(shard) || self.is_memory_full(shard)
+    }
+
+    /// Returns whether this shard is out of disk space.
+    #[must_use]
+    pub fn is_disk_full(&self, shard: u32) -> bool {
         self.is_reached() && self.state.borrow().full.contains(&shard)
     }
 
-    /// Returns the shards that are full at one moment.
+    /// Returns whether this shard is out of memory.
+    #[must_use]
+    pub fn is_memory_full(&self, shard: u32) -> bool {
+        self.is_reached() && self.state.borrow().memory_full.contains(&shard)
+    }
+
+    /// Returns the shards that are out of disk space at one moment.
     #[must_use]
     pub fn full(&self) -> BTreeSet<u32> {
         self.state.borrow().full.clone()
     }
 
-    /// Returns the number of shards that are full.
+    /// Returns the number of shards that are out of disk space.
     #[must_use]
     pub fn full_shards(&self) -> usize {
         self.state.borrow().full.len()
@@ -102,23 +117,32 @@ impl SpaceLimit {
     /// Follows the flags of this node and of the others until the node stops.
     pub(crate) async fn follow(&self, context: &NodeContext) {
         let mut own = context.own.watch_full();
+        let mut own_memory = context.own.watch_memory_full();
         let mut topology = context.control.watch_topology();
         loop {
             let is_full = *own.borrow_and_update();
-            self.set_full(full_shards(&context.control.state(), context.own.id, is_full));
-            // Both senders live as long as `context`.
+            let is_memory_full = *own_memory.borrow_and_update();
+            let control = context.control.state();
+            self.set_full(
+                full_shards(&control, context.own.id, is_full),
+                memory_full_shards(&control, context.own.id, is_memory_full),
+            );
+            drop(control);
+            // The senders live as long as `context`.
             tokio::select! {
                 changed = own.changed() => drop(changed),
+                changed = own_memory.changed() => drop(changed),
                 changed = topology.changed() => drop(changed),
             }
         }
     }
 
-    fn set_full(&self, full: BTreeSet<u32>) {
-        self.is_reached.store(!full.is_empty(), Ordering::Relaxed);
+    fn set_full(&self, full: BTreeSet<u32>, memory_full: BTreeSet<u32>) {
+        self.is_reached.store(!full.is_empty() || !memory_full.is_empty(), Ordering::Relaxed);
         self.state.send_if_modified(|state| {
-            let is_changed = state.full != full;
+            let is_changed = state.full != full || state.memory_full != memory_full;
             state.full = full;
+            state.memory_full = memory_full;
             is_changed
         });
     }
@@ -137,6 +161,21 @@ fn full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u3
     };
     let placements = control.placement().iter();
     let full = placements.filter(|placement| lacks_space(placement.voters.iter().map(replica)));
+    full.map(|placement| placement.shard).collect()
+}
+
+/// Returns the shards of which any running replica is out of memory. A majority does not decide here, because the other replicas
+/// would have to apply what it accepts, and be killed.
+fn memory_full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u32> {
+    let is_reported = control.level() >= MEMORY_BUDGETS;
+    let is_full = |id: &NodeId| match control.node(*id) {
+        _ if *id == own || !is_reported => is_own_full,
+        node => node.is_some_and(|node| node.up && node.memory_full),
+    };
+    let full = control
+        .placement()
+        .iter()
+        .filter(|placement| placement.voters.iter().chain(&placement.next).any(is_full));
     full.map(|placement| placement.shard).collect()
 }
 
@@ -178,14 +217,14 @@ mod tests {
     #[test]
     fn operations_wait_if_they_cannot_be_rejected_or_trimming_will_make_space() {
         let limit = SpaceLimit::default();
-        limit.set_full([1].into());
+        limit.set_full([1].into(), BTreeSet::new());
         let verdicts = || [limit.verdict(0, true), limit.verdict(1, true), limit.verdict(1, false)];
         assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Reject, SpaceVerdict::Wait]);
         limit.set_trimming(true);
         assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Wait, SpaceVerdict::Wait]);
         let mut waiting = Box::pin(limit.wait(1, false));
         assert!(waiting.as_mut().now_or_never().is_none());
-        limit.set_full(BTreeSet::new());
+        limit.set_full(BTreeSet::new(), BTreeSet::new());
         assert!(waiting.now_or_never().is_some() && !limit.is_reached());
     }
 }

@@ -122,6 +122,10 @@ impl Entry {
         self.will.as_ref().map(|will| will.delay_s)
     }
 
+    pub(crate) fn will_size(&self) -> usize {
+        self.will.as_ref().map_or(0, |will| will.bytes.len())
+    }
+
     pub(crate) fn discard_will(&mut self) {
         self.will = None;
     }

@@ -34,6 +34,7 @@ impl Shard {
         };
         if let Some(session) = self.session_mut(number) {
             session.received.insert(packet_id, received);
+            self.tally.received += 1;
         }
         APPLIED
     }
@@ -55,6 +56,7 @@ impl Shard {
                 // An emptied B-tree keeps its root.
                 session.received.clear();
             }
+            self.tally.received -= 1;
         }
         if retained_topic_id == 0 {
             self.outbox.push(OutboxEntry::new(message, Target::All, bytes));

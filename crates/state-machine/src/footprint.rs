@@ -123,6 +123,8 @@ fn footprint(title: &str, shard: Shard) -> u64 {
         let info = measure(|| drop(structure));
         (info.bytes_current.unsigned_abs(), info.count_current.unsigned_abs())
     }
+    let crate::ShardMemory { retained, sessions, subscriptions, messages } = shard.memory();
+    let estimate = (retained + sessions + subscriptions + messages) as u64 / DEVICES;
     let routes = shard.routes().clone();
     let parts = [
         ("timers", freed(shard.timers)),
@@ -133,7 +135,8 @@ fn footprint(title: &str, shard: Shard) -> u64 {
         ("retained messages", freed((shard.retained, shard.superseded))),
     ];
     let total = parts.iter().map(|(_, (bytes, _))| bytes).sum::<u64>() / DEVICES;
-    println!("{title}: {total} B");
+    println!("{title}: {total} B, estimated as {estimate} B");
+    assert!((total..total * 2).contains(&estimate), "the estimate must be safe, and not wasteful");
     for (structure, (bytes, count)) in parts {
         println!(
             "    {structure}: {} B in {:.1} allocations",

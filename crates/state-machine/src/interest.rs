@@ -164,6 +164,15 @@ impl Interest {
         self.groups.iter()
     }
 
+    /// Returns about how many non-shared subscriptions repeat the filter of another one.
+    pub(crate) fn repeated(&self) -> usize {
+        if self.route_refcounts.is_empty() {
+            0
+        } else {
+            (self.plain.len() + self.groups.len()).saturating_sub(self.routes.len())
+        }
+    }
+
     pub(crate) fn routes(&self) -> &Routes {
         &self.routes
     }

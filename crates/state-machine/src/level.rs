@@ -26,7 +26,7 @@ pub type Level = u32;
 pub const OLDEST: Level = 1;
 
 /// The newest feature level that this version supports.
-pub const NEWEST: Level = 6;
+pub const NEWEST: Level = 7;
 
 /// The features that each level introduced, in order. Levels up to 6 are released, and must not change.
 pub const FEATURES: &[(Level, &str)] = &[
@@ -84,7 +84,11 @@ pub const FEATURES: &[(Level, &str)] = &[
          `QueueFull.ROLL_OVER`, `TrimStream`, `ListQueued.with_details`, `DeliverRequest.session`; the same \
          destinations for every copy of a will: `PinRoute`, and acknowledgments of forwarded QoS 0 outbox messages",
     ),
+    (7, "memory budgets: `Node.memory_full`, `Retain.max_superseded`"),
 ];
+
+/// The level at which nodes report that their memory is full, and can lower the limit on records of superseded messages.
+pub const MEMORY_BUDGETS: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
 pub const REPLICAS: Level = 2;
@@ -274,6 +278,11 @@ impl ControlCommand {
     pub fn required_level(&self) -> Option<Level> {
         Some(match self.command.as_ref()? {
             Command::NodeUp(NodeUp { node: Some(node) }) | Command::Join(Join { node: Some(node), .. })
+                if node.memory_full =>
+            {
+                MEMORY_BUDGETS
+            }
+            Command::NodeUp(NodeUp { node: Some(node) }) | Command::Join(Join { node: Some(node), .. })
                 if !node.zone.is_empty() =>
             {
                 ZONES
@@ -347,6 +356,7 @@ impl ShardBatch {
     #[must_use]
     pub fn required_level(&self) -> Option<Level> {
         let needs = |command: &ShardCommand| match command.command.as_ref()? {
+            shard_command::Command::Retain(Retain { max_superseded: 1.., .. }) => Some(MEMORY_BUDGETS),
             any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
                 Some(COUNTED_PROPERTIES)
             }

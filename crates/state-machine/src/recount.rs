@@ -2,6 +2,7 @@
 //! is written, and only with debug assertions. Start at [`Shard::assert_counts`].
 
 use crate::Shard;
+use crate::memory::{self, MemoryTally};
 use crate::session::QueueUsage;
 
 /// A summary of message references that needs no allocation and does not depend on their order.
@@ -48,6 +49,23 @@ impl Shard {
         let mut queued = QueueUsage::default();
         self.sessions.values().for_each(|session| queued.add(session.queue.usage()));
         debug_assert_eq!(self.queued, queued, "the total of a shard is the sum of its live queues");
+
+        let filters = self.sessions.values().flat_map(|session| session.subscriptions.keys());
+        let tally = MemoryTally {
+            retained_bytes: (&self.retained)
+                .into_iter()
+                .map(|(topic, entry)| memory::of_retained(topic, entry))
+                .sum(),
+            client_bytes: self.clients.iter().map(|(client, entry)| memory::of_client(client, entry)).sum(),
+            subscription_bytes: filters.map(memory::of_subscription).sum(),
+            received: self
+                .sessions
+                .values()
+                .chain(self.ended.values())
+                .map(|session| session.received.len())
+                .sum(),
+        };
+        debug_assert_eq!(self.tally, tally, "the memory of a shard is the sum of what it holds");
     }
 }
 

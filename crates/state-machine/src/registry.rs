@@ -13,6 +13,7 @@ use zwerm_sabotage::inject_bug;
 use crate::Shard;
 use crate::entry::Entry;
 use crate::limits::{MAX_CLIENT_ID, MAX_DISOWNED, MAX_WILL};
+use crate::memory;
 use crate::message;
 use crate::outbox::{Author, OutboxEntry};
 use crate::outcome::{APPLIED, Outcome};
@@ -276,10 +277,13 @@ impl Shard {
     /// Sets or removes an entry and its timer.
     pub(crate) fn set_entry(&mut self, client: &SmolStr, entry: Option<Entry>) {
         let new_ms = entry.as_ref().and_then(Entry::due_ms);
+        let size = |entry: &Entry| memory::of_client(client, entry);
+        self.tally.client_bytes += entry.as_ref().map_or(0, size);
         let old = match entry {
             Some(entry) => self.clients.insert(client.clone(), Arc::new(entry)),
             None => self.clients.remove(client),
         };
+        self.tally.client_bytes -= old.as_deref().map_or(0, size);
         self.touched.push(client.clone());
         let old_ms = old.and_then(|old| old.due_ms());
         self.timers.reset(&Timer::Client(client.clone()), old_ms, new_ms);

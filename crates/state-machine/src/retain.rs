@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::Shard;
+use crate::memory;
 use crate::message;
 use crate::outbox_dedup::{self, Destination};
 use crate::outcome::Outcome;
@@ -42,6 +43,9 @@ impl Shard {
         let mut version = 0;
         if retain.track_superseded {
             self.record_superseded(old.as_ref(), message, stored);
+            if retain.max_superseded > 0 {
+                self.superseded.limit_to(retain.max_superseded as usize);
+            }
             self.epoch += 1;
             version = self.epoch;
         }
@@ -82,10 +86,13 @@ impl Shard {
     /// Sets or removes the message of a topic and its timer. Returns true if there was a previous one.
     pub(crate) fn set_retained(&mut self, topic: TopicName, entry: Option<RetainedEntry>) -> bool {
         let new_ms = entry.as_ref().and_then(RetainedEntry::expires_at_ms);
+        let size = |entry: &RetainedEntry| memory::of_retained(&topic, entry);
+        self.tally.retained_bytes += entry.as_ref().map_or(0, size);
         let old = match entry {
             Some(entry) => self.retained.insert(&topic, entry),
             None => self.retained.remove(&topic),
         };
+        self.tally.retained_bytes -= old.as_ref().map_or(0, size);
         if let Some(number) = old.as_ref().and_then(|old| old.out_of_line) {
             self.messages.release(number.get());
         }

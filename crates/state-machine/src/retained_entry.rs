@@ -58,6 +58,10 @@ impl RetainedEntry {
         Some(self.expires_at_ms).filter(|at_ms| *at_ms > 0)
     }
 
+    pub(crate) fn size(&self) -> usize {
+        self.encoded.len()
+    }
+
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }

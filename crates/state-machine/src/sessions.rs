@@ -11,6 +11,7 @@ use zwerm_wire::{QoS, TopicFilter};
 
 use crate::Shard;
 use crate::limits::{MAX_FILTERS, MAX_RECLAIMED, MAX_SUBSCRIPTIONS};
+use crate::memory;
 use crate::outbox::{OutboxEntry, Target};
 use crate::outcome::{APPLIED, Outcome};
 use crate::records::shard_reply::Reply;
@@ -64,6 +65,7 @@ impl Shard {
         let Some(mut session) = self.sessions.remove(&number) else { return };
         for filter in session.subscriptions.keys() {
             self.interest.set(filter, number, None, false);
+            self.tally.subscription_bytes -= memory::of_subscription(filter);
         }
         self.queued.subtract(session.queue.usage());
         Arc::make_mut(&mut session).subscriptions = SmallMap::new();
@@ -88,6 +90,7 @@ impl Shard {
             } else if let Some((packet_id, received)) = session.received.get_min().copied() {
                 // Its PUBREL never came, so the message is discarded unpublished.
                 session.received.remove(&packet_id);
+                self.tally.received -= 1;
                 self.messages.release(received.message);
                 budget -= 1;
             } else {
@@ -148,6 +151,9 @@ impl Shard {
         for (filter, options) in wanted {
             let Some(session) = self.sessions.get_mut(&number).map(Arc::make_mut) else { break };
             let old = session.subscriptions.get(&filter).copied();
+            if old.is_none() {
+                self.tally.subscription_bytes += memory::of_subscription(&filter);
+            }
             // Most devices repeat their subscriptions on every connection.
             if old != Some(options) {
                 let filter = self.interest.intern(&filter).clone();
@@ -185,6 +191,7 @@ impl Shard {
             let removed = self.session_mut(number).and_then(|session| session.subscriptions.remove(&filter));
             if removed.is_some() {
                 self.interest.set(&filter, number, None, true);
+                self.tally.subscription_bytes -= memory::of_subscription(&filter);
             }
             existed.push(removed.is_some());
         }

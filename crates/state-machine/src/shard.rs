@@ -17,6 +17,7 @@ use crate::entry::Entry;
 use crate::exclusive::Exclusives;
 use crate::interest::Interest;
 use crate::limits::MAX_DUE;
+use crate::memory::MemoryTally;
 use crate::messages::Messages;
 use crate::outbox::{Outbox, OutboxEntry};
 use crate::outbox_dedup::OutboxDedup;
@@ -60,6 +61,7 @@ pub struct Shard {
     pub(crate) interest: Interest,
     /// The total size of all queues, except those of ended sessions.
     pub(crate) queued: QueueUsage,
+    pub(crate) tally: MemoryTally,
     pub(crate) drop_counts: DropCounts,
     /// The message IDs from before a restore, by session number.
     pub(crate) kept_ids: OrdMap<u64, Vec<KeptIds>>,

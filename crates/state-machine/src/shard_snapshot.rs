@@ -11,6 +11,7 @@ use zwerm_wire::TopicFilter;
 
 use crate::drop_counts::DropCount;
 use crate::entry::Entry;
+use crate::memory;
 use crate::message;
 use crate::records::shard_record::Record;
 use crate::records::{
@@ -199,12 +200,14 @@ impl Shard {
         }
         for received in session.received.values() {
             self.add_reference(received.message)?;
+            self.tally.received += 1;
         }
         match is_online {
             None => self.ended.insert(number, Arc::new(session)),
             Some(is_online) => {
                 for (filter, options) in session.subscriptions() {
                     self.interest.set(filter, number, Some(*options), is_online);
+                    self.tally.subscription_bytes += memory::of_subscription(filter);
                 }
                 self.sessions.insert(number, Arc::new(session))
             }

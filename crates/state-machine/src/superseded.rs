@@ -67,7 +67,13 @@ impl SupersededRetained {
         self.bytes += key.len();
         self.eviction_order.insert(sequence, Arc::clone(&key));
         self.newest.insert(key, Newest { epoch, sequence });
-        while self.eviction_order.len() > MAX_SUPERSEDED || self.bytes > MAX_SUPERSEDED_BYTES {
+        self.limit_to(MAX_SUPERSEDED);
+    }
+
+    /// Evicts the oldest records beyond this number, or beyond its share of the limit on bytes.
+    pub(crate) fn limit_to(&mut self, records: usize) {
+        let bytes = records.saturating_mul(MAX_SUPERSEDED_BYTES / MAX_SUPERSEDED);
+        while self.eviction_order.len() > records || self.bytes > bytes {
             let Some(oldest) = self.eviction_order.get_min().map(|(sequence, _)| *sequence) else { return };
             self.evict(oldest);
         }

@@ -65,6 +65,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Fails if the file system cannot be queried.
     fn size_on_disk(&self) -> Result<u64, StoreError>;
 
+    /// Returns the memory of the engine's index in bytes, if that grows with the number of keys. It does not wait for the disk.
+    fn index_bytes(&self) -> usize {
+        0
+    }
+
     /// Does a bounded step of compaction, if that would free more than `slack` bytes of a file set. The step temporarily takes
     /// at most `room` bytes. Returns whether it did something, in which case another call may do more.
     ///

@@ -200,6 +200,10 @@ impl Engine for Journal {
         self.writer.lock().size().map_err(StoreError::io("read the size of a journal"))
     }
 
+    fn index_bytes(&self) -> usize {
+        self.shared.read().index_bytes()
+    }
+
     fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
         self.writer.lock().reclaim(slack, room)
     }

@@ -215,6 +215,10 @@ impl Engine for SplitEngine {
         Ok(self.database.size_on_disk()? + self.chunks.size_on_disk()? + self.queues.size_on_disk()?)
     }
 
+    fn index_bytes(&self) -> usize {
+        self.chunks.index_bytes() + self.queues.index_bytes()
+    }
+
     fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
         // The log journal is a separate engine, and is compacted on its own.
         Ok(self.chunks.reclaim(slack, room)? | self.queues.reclaim(slack, room)?)

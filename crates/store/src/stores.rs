@@ -105,6 +105,12 @@ impl Stores {
         Ok(Self { state: Arc::new(state), log })
     }
 
+    /// Returns the memory of the indexes of both stores in bytes.
+    #[must_use]
+    pub fn index_bytes(&self) -> usize {
+        self.state.index_bytes() + if self.is_single() { 0 } else { self.log.index_bytes() }
+    }
+
     /// Returns the disk usage of both stores in bytes.
     ///
     /// # Errors

@@ -35,6 +35,9 @@ pub trait Accept: Send + Sync + Sized {
     /// Sets the socket options of an accepted connection.
     fn prepare(stream: &Self::Stream) -> io::Result<()>;
 
+    /// Limits the unsent bytes that the kernel buffers for each later connection, where that is possible.
+    fn limit_unsent(&self, _bytes: u32) {}
+
     /// Returns the bound address, with the actual port.
     fn bind(&self) -> io::Result<Bind>;
 }
@@ -57,6 +60,13 @@ impl Accept for TcpListener {
 
     async fn accept(&self) -> io::Result<(TcpStream, Peer)> {
         self.accept().await.map(|(stream, address)| (stream, address.into()))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn limit_unsent(&self, bytes: u32) {
+        if let Err(error) = SockRef::from(self).set_tcp_notsent_lowat(bytes) {
+            debug!(%error, "failed to limit the send buffers of a listener");
+        }
     }
 
     fn prepare(stream: &TcpStream) -> io::Result<()> {

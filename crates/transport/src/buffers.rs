@@ -22,6 +22,12 @@ pub fn take() -> BytesMut {
     spare.unwrap_or_else(|| BytesMut::with_capacity(SIZE))
 }
 
+/// Returns an empty buffer into which a layer reads for a caller that wants `wanted` bytes. What the caller does not take stays in
+/// memory, so a small read gets a small buffer.
+pub(crate) fn take_for(wanted: usize) -> BytesMut {
+    if wanted < SIZE / 2 { BytesMut::with_capacity(wanted.max(SIZE / 32)) } else { take() }
+}
+
 /// Returns a buffer to the pool, unless a slice of it is still in use or the pool is full.
 pub fn recycle(mut buffer: BytesMut) {
     buffer.clear();

@@ -65,6 +65,26 @@ impl Input {
         result.map(|count| filled(count, free))
     }
 
+    /// Reads once, into a buffer of `capacity` bytes for what is already there and what follows.
+    ///
+    /// # Errors
+    /// As [`Link::read`].
+    pub fn fill_to(&mut self, capacity: usize, link: &mut impl Link) -> io::Result<Filled> {
+        debug_assert!(
+            capacity > self.bytes.len(),
+            "a read into a full buffer would look like the end of the stream"
+        );
+        if self.bytes.capacity() < capacity {
+            let mut exact = BytesMut::with_capacity(capacity);
+            exact.extend_from_slice(&self.bytes);
+            buffers::recycle(std::mem::replace(&mut self.bytes, exact));
+        }
+        let free = self.bytes.capacity() - self.bytes.len();
+        let result = link.read(&mut self.bytes);
+        self.release_if_empty();
+        result.map(|count| filled(count, free))
+    }
+
     fn append(&mut self, bytes: &[u8]) {
         if self.bytes.is_empty() {
             self.bytes = BytesMut::from(bytes);

@@ -81,6 +81,18 @@ impl Output {
         Ok(total)
     }
 
+    /// Copies small remainders out of their pooled buffers, which a stalled connection would otherwise keep.
+    pub fn shrink(&mut self) {
+        let is_small = |bytes: &[u8]| bytes.len() < buffers::SIZE / 4;
+        for piece in self.pieces.iter_mut().filter(|piece| is_small(piece)) {
+            *piece = Bytes::copy_from_slice(piece);
+        }
+        if is_small(&self.tail) {
+            let exact = BytesMut::from(&*self.tail);
+            buffers::recycle(std::mem::replace(&mut self.tail, exact));
+        }
+    }
+
     /// Takes all buffered bytes.
     pub fn take(&mut self) -> Bytes {
         let mut taken = BytesMut::with_capacity(self.len());

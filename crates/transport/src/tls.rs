@@ -126,7 +126,7 @@ impl<L: Link> Tls<L> {
             if self.incoming.is_empty() {
                 poll_fn(|context| self.link.poll_readable(context)).await?;
             }
-            match self.advance() {
+            match self.advance(buffers::SIZE) {
                 Err(TlsError::Link(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => result?,
             }
@@ -160,9 +160,9 @@ impl<L: Link> Tls<L> {
     }
 
     /// Feeds input to rustls, reading from the link at most once.
-    fn advance(&mut self) -> Result<(), TlsError> {
+    fn advance(&mut self, wanted: usize) -> Result<(), TlsError> {
         if self.incoming.is_empty() {
-            self.fill()?;
+            self.fill(wanted)?;
         }
         let mut bytes = &*self.incoming;
         let taken = if self.ended { 0 } else { self.connection.read_tls(&mut bytes)? };
@@ -177,8 +177,8 @@ impl<L: Link> Tls<L> {
         Ok(())
     }
 
-    fn fill(&mut self) -> io::Result<()> {
-        let mut spare = buffers::take();
+    fn fill(&mut self, wanted: usize) -> io::Result<()> {
+        let mut spare = buffers::take_for(wanted);
         let result = self.link.read(&mut spare);
         if spare.is_empty() {
             buffers::recycle(spare);
@@ -215,7 +215,7 @@ impl<L: Link> Tls<L> {
             if let Some(error) = self.read_state.take_failure() {
                 return Err(error);
             }
-            self.advance()?;
+            self.advance(buffer.capacity() - buffer.len())?;
         }
     }
 }

@@ -15,6 +15,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext};
 
 use crate::buffers;
+use crate::frame_splitter::{FrameSplitter, Pieces};
 use crate::link::{Link, LinkWriter, ReadState};
 
 /// The maximum size in bytes of an outbound message, which bounds the buffer that a connection keeps afterwards.
@@ -31,7 +32,7 @@ const MESSAGES_PER_READ: usize = 64;
 
 /// A WebSocket after its handshake.
 pub struct WebSocket<L> {
-    socket: Socket<L>,
+    socket: FrameSplitter<Socket<L>>,
     frames: WebSocketContext,
     /// The unread rest of the last message.
     message: Bytes,
@@ -58,12 +59,14 @@ pub struct Socket<L> {
     /// Input that tungstenite has not consumed yet. It holds no memory while empty.
     incoming: BytesMut,
     is_active: bool,
+    /// The bytes for which the reader above has room.
+    wanted: usize,
 }
 
 impl<L: Link> Socket<L> {
     /// Wraps a link. `early` holds the bytes that arrived with the handshake.
     pub fn new(link: L, early: BytesMut) -> Self {
-        Self { link, incoming: early, is_active: false }
+        Self { link, incoming: early, is_active: false, wanted: buffers::SIZE }
     }
 
     /// Returns whether bytes have arrived since the last call.
@@ -80,7 +83,7 @@ impl<L: Link> Socket<L> {
 impl<L: Link> Read for Socket<L> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.incoming.is_empty() {
-            let mut spare = buffers::take();
+            let mut spare = buffers::take_for(self.wanted);
             let result = self.link.read(&mut spare);
             if spare.is_empty() {
                 buffers::recycle(spare);
@@ -118,7 +121,7 @@ impl<L: Link> WebSocket<L> {
             .max_message_size(Some(max_message_size))
             .max_frame_size(Some(max_message_size));
         Self {
-            socket: Socket::new(link, early),
+            socket: FrameSplitter::new(Socket::new(link, early), Pieces::Messages, max_message_size),
             frames: WebSocketContext::new(Role::Server, Some(config)),
             message: Bytes::new(),
             read_state: ReadState::initially_readable(),
@@ -139,9 +142,14 @@ impl<L: Link> WebSocket<L> {
             if let Some(error) = self.read_state.take_failure() {
                 return Err(error);
             }
+            // Even an empty slice would keep tungstenite from reusing its buffer.
+            self.message = Bytes::new();
+            self.socket.stream.wanted = buffer.capacity() - buffer.len();
             match self.frames.read(&mut self.socket) {
                 Ok(Message::Binary(bytes)) => self.message = bytes,
-                Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => self.socket.forget_activity(),
+                Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {
+                    self.socket.stream.forget_activity()
+                }
                 Ok(Message::Text(_)) => return Err(self.fail(CloseCode::Unsupported, TEXT_FRAME_REASON)),
                 Ok(Message::Close(_)) | Err(Error::ConnectionClosed | Error::AlreadyClosed) => {
                     self.ended = true
@@ -203,12 +211,12 @@ impl<L: Link> Link for WebSocket<L> {
         if self.read_state.is_readable {
             Poll::Ready(Ok(()))
         } else {
-            self.socket.link.poll_readable(context)
+            self.socket.stream.link.poll_readable(context)
         }
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.link.poll_writable(context)
+        self.socket.stream.link.poll_writable(context)
     }
 
     fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
@@ -218,7 +226,7 @@ impl<L: Link> Link for WebSocket<L> {
         let _held = self.flush();
         if self.ended && !self.is_buffered {
             // After the closing handshake, the server closes the underlying connection (RFC 6455 section 7.1.1).
-            let _finished = self.socket.link.finish();
+            let _finished = self.socket.stream.link.finish();
         }
         match self.read_state.finish_read(buffer.len() - before, stopped) {
             // The messages had no payload, and returning 0 would signal EOF.
@@ -253,11 +261,11 @@ impl<L: Link> Link for WebSocket<L> {
         let closed = self.frames.close(&mut self.socket, Some(close));
         self.written(closed)?;
         // The underlying link is closed only after the client's Close frame.
-        if self.ended { self.socket.link.finish() } else { Ok(()) }
+        if self.ended { self.socket.stream.link.finish() } else { Ok(()) }
     }
 
     fn has_buffered_output(&self) -> bool {
-        self.is_buffered || self.socket.link.has_buffered_output()
+        self.is_buffered || self.socket.stream.link.has_buffered_output()
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -270,15 +278,15 @@ impl<L: Link> Link for WebSocket<L> {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.socket.link.is_encrypted()
+        self.socket.stream.link.is_encrypted()
     }
 
     fn take_activity(&mut self) -> bool {
-        self.socket.take_activity()
+        self.socket.stream.take_activity()
     }
 
     fn is_read_closed(&self) -> bool {
-        self.socket.link.is_read_closed()
+        self.socket.stream.link.is_read_closed()
     }
 }
 
@@ -334,22 +342,35 @@ mod tests {
         assert!(websocket.has_buffered_output());
         let blocked = websocket.write(&[IoSlice::new(b"later")]).unwrap_err();
         assert_eq!(blocked.kind(), io::ErrorKind::WouldBlock);
-        websocket.socket.link.write_limits.extend([2, 100, 100]);
+        websocket.socket.stream.link.write_limits.extend([2, 100, 100]);
         // The first write takes part of the pong, and the second takes the rest.
         websocket.flush().unwrap();
         assert!(!websocket.has_buffered_output());
         assert_eq!(websocket.write(&[IoSlice::new(b"la"), IoSlice::new(b"ter")]).unwrap(), 5);
-        assert_eq!(websocket.socket.link.written, b"\x8a\x011\x82\x05later");
+        assert_eq!(websocket.socket.stream.link.written, b"\x8a\x011\x82\x05later");
     }
 
     #[test]
     fn answers_to_a_flood_of_pings_are_bounded() {
         let mut websocket = websocket((0..40_000).map(ping).collect(), &[]);
         assert_eq!(read_all(&mut websocket).1, Some(io::ErrorKind::WouldBlock));
-        websocket.socket.link.write_limits.extend([usize::MAX; 10]);
+        websocket.socket.stream.link.write_limits.extend([usize::MAX; 10]);
         websocket.flush().unwrap();
-        let taken = websocket.socket.link.written.len();
+        let taken = websocket.socket.stream.link.written.len();
         assert!((1..=MAX_BUFFERED_BYTES + 200).contains(&taken), "{taken}");
+    }
+
+    #[test]
+    fn a_large_frame_is_returned_before_its_end_has_arrived() {
+        let payload: Vec<u8> = (0..100_001_u32).map(|at| (at % 251) as u8).collect();
+        let frame = masked(OpCode::Data(Data::Binary), &payload);
+        let mut chunks = frame.chunks(999).map(<[u8]>::to_vec);
+        let link = ScriptedLink { chunks: chunks.by_ref().take(50).collect(), ..ScriptedLink::default() };
+        let mut websocket = WebSocket::new(link, BytesMut::new(), 1 << 20);
+        let (first, _) = read_all(&mut websocket);
+        assert!(first.len() > 45_000);
+        websocket.socket.stream.link.chunks.extend(chunks);
+        assert_eq!([first, read_all(&mut websocket).0].concat(), payload);
     }
 
     #[test]
@@ -379,7 +400,7 @@ mod tests {
             [masked(OpCode::Data(Data::Binary), b"good"), masked(OpCode::Data(Data::Text), b"bad")].concat();
         let mut websocket = websocket(vec![chunk], &[usize::MAX; 4]);
         assert_eq!(read_all(&mut websocket), (b"good".to_vec(), Some(io::ErrorKind::InvalidData)));
-        assert!(websocket.socket.link.written.starts_with(&[0x88]), "a Close frame");
+        assert!(websocket.socket.stream.link.written.starts_with(&[0x88]), "a Close frame");
     }
 
     proptest! {

@@ -90,6 +90,13 @@ impl Decoder {
         self.take_packet(buf).inspect_err(|error| self.failed = Some(Box::new(error.clone())))
     }
 
+    /// Returns the size of the unfinished packet that [`decode`](Self::decode) has left in `buf`, once its fixed header is there.
+    #[must_use]
+    pub fn unfinished_size(buf: &[u8]) -> Option<usize> {
+        let remaining = varint::read(buf.get(1..)?).ok()??;
+        Some(1 + remaining.width + remaining.value as usize)
+    }
+
     fn take_packet(&mut self, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
         let Some((&first, rest)) = buf.split_first() else { return Ok(None) };
         let packet = self.admit(first)?;

@@ -77,6 +77,23 @@ fn measure_and_append(
     Err(EncodeError::PacketTooLarge { size, limit })
 }
 
+/// Appends a PUBLISH of whose payload the caller sends `payload_bytes` more bytes itself.
+///
+/// # Errors
+/// Same as [`encode`].
+pub fn encode_head(
+    packet: &Packet,
+    payload_bytes: usize,
+    protocol: Protocol,
+    out: &mut BytesMut,
+) -> Result<(), EncodeError> {
+    let body = measure_body(packet, protocol)? + payload_bytes;
+    packet_size(body)?;
+    write::u8(out, first_byte(packet));
+    write::length(out, body)?;
+    put_body(packet, protocol, out)
+}
+
 /// Returns the encoded size of the packet in bytes.
 ///
 /// # Errors

@@ -33,7 +33,7 @@ mod varint;
 mod write;
 
 pub use decoder::{CONNECT_LIMIT, Decoder};
-pub use encode::{encode, encode_within, encoded_len};
+pub use encode::{encode, encode_head, encode_within, encoded_len};
 pub use error::{Culprit, DecodeError, EncodeError};
 pub use packet::*;
 pub use packet_type::PacketType;

@@ -19,9 +19,11 @@ mod up;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
+use zwerm_allocator::CountingAllocator;
+
 /// Messages are constantly allocated on one thread and freed on another, which is slow with glibc.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// The settings of the allocator, which mimalloc reads from the environment at process start.
 const ALLOCATOR_SETTINGS: [(&str, &str); 2] = [

@@ -114,7 +114,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return Ok(io::stdout().write_all(zwerm_config::reference().as_bytes())?);
     }
     let sources = arguments.sources();
-    let config = Config::load(&sources)?;
+    let config = Config::load_with(&sources, zwerm_server::fit_defaults_to_memory)?;
     let misspelled = zwerm_config::misspelled_variables(&std::env::vars_os().collect::<Vec<_>>());
     if arguments.check {
         for warning in misspelled

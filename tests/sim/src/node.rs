@@ -386,6 +386,7 @@ impl Node {
             // Simulated clients are so slow that their messages would never share a cycle with the default.
             commit_interval: Duration::from_millis(if self.settings.has_low_thresholds { 32 } else { 4 }),
             max_unwritten_bytes: MAX_UNWRITTEN_BYTES,
+            memory: Default::default(),
             session_expiry_maximum: u32::MAX,
             scrub: ScrubConfig::default(),
             clock: Arc::new(clock),

@@ -26,6 +26,7 @@ use super::attachment::Attachment;
 use super::attempt::{Arrival, Attempt};
 use super::clients::{Clients, Registered};
 use super::context::ClientContext;
+use super::memory_check::restrict_claim;
 use super::teardown::{ConnectionIds, Detach, Ownership};
 use super::tenancy::{Tenancy, permissions_of};
 use super::token_keys::disconnect_if_withdrawn;
@@ -168,7 +169,10 @@ impl Claims {
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
         let will_record = will.map(|will| self.will_record(will, &permissions));
-        let claim = self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
+        let mut claim = self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
+        restrict_claim(context, permissions.kind(), &mut claim)
+            .inspect_err(|_| context.local.counters.attach_failed.add(1))?;
+        let claim = PendingClaim::new(context, claim, resume_only);
         let TakeoverResult { claimed, claim_guard, .. } =
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
@@ -183,7 +187,8 @@ impl Claims {
         // predecessor.
         let taken_over = close_previous(context, &client_id, &claimed);
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        let mailbox = Arc::new(Mailbox::new(context.queue, Notifier::new()).with_client(permissions, key));
+        let mailbox = Mailbox::new(context.queue, Notifier::new()).within(context.local.memory.clone());
+        let mailbox = Arc::new(mailbox.with_client(permissions, key));
         match guard.attach(claimed.epoch, claim_guard.is_awaited(), &mailbox) {
             Registered::Superseded => return Err(AttachError::TakenOver),
             Registered::Active => {}
@@ -378,7 +383,7 @@ impl Claims {
         record
     }
 
-    /// Builds the claim, which is sent when it is first polled.
+    /// Builds the claim for a CONNECT.
     fn new_claim(
         &self,
         connect: &Connect,
@@ -387,7 +392,7 @@ impl Claims {
         permissions: &ClientPermissions,
         will: Option<records::Will>,
         incarnation: u64,
-    ) -> PendingClaim {
+    ) -> Claim {
         let cluster = &self.context.cluster;
         let expiry_s = connect.properties.session_expiry.unwrap_or_default();
         // A claim that cannot involve a persistent session needs no queue limits. Omitting them keeps most claims
@@ -415,7 +420,7 @@ impl Claims {
             ..Claim::default()
         };
         add_claim_details(&mut claim, cluster, connect.protocol, permissions);
-        PendingClaim::new(&self.context, claim)
+        claim
     }
 
     /// Returns the limits of a client's queue. A stream has its own instead of the node's.
@@ -431,6 +436,7 @@ impl Claims {
         client_id: &str,
         claim: PendingClaim,
     ) -> Result<TakeoverResult, AttachError> {
+        let resume_only = claim.resume_only;
         let claimed = tokio::time::timeout(self.timeout, claim).await;
         match claimed.unwrap_or(Err(ShardError::Unavailable)) {
             Ok(succession) => Ok(succession),
@@ -440,7 +446,8 @@ impl Claims {
                     Refusal::Busy | Refusal::StaleIncarnation => AttachError::Unavailable,
                     Refusal::StaleEpoch => AttachError::Stale,
                     Refusal::NotOwner => AttachError::NotOwner,
-                    Refusal::NoSession => AttachError::NoSession,
+                    Refusal::NoSession if resume_only => AttachError::NoSession,
+                    Refusal::NoSession => AttachError::MemoryFull,
                     _ => AttachError::Rejected,
                 })
             }
@@ -534,9 +541,8 @@ struct PendingClaim {
 }
 
 impl PendingClaim {
-    fn new(context: &Arc<ClientContext>, claim: Claim) -> Self {
+    fn new(context: &Arc<ClientContext>, claim: Claim, resume_only: bool) -> Self {
         let client_id = claim.client_id.clone();
-        let resume_only = claim.continues;
         let cluster = context.cluster.clone();
         let abandoned = CancellationToken::new();
         let token = abandoned.clone();

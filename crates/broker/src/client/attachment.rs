@@ -339,7 +339,17 @@ impl Attachment {
             .as_ref()
             .is_some_and(|pipeline| pipeline.is_busy() || self.exceeds_held_limit(pipeline));
         let busy = is_full || self.durable.as_ref().is_some_and(|durable| durable.is_busy());
-        if busy { Admission::Busy } else { Admission::Ready }
+        let lacks_memory = self.ownership.context.local.memory.is_low() && self.exceeds_min_buffer();
+        if busy || lacks_memory { Admission::Busy } else { Admission::Ready }
+    }
+
+    /// Returns whether this publisher must wait while memory is low. It has the same exception as
+    /// [`exceeds_held_limit`](Self::exceeds_held_limit).
+    #[cold]
+    fn exceeds_min_buffer(&self) -> bool {
+        let has_pending = self.pipeline.as_ref().is_some_and(|pipeline| pipeline.exceeds_min_buffer())
+            || self.durable.as_ref().is_some_and(|durable| durable.waits_for_space());
+        has_pending && !self.ownership.mailbox.is_congested()
     }
 
     /// Returns whether so much waits for slow subscribers that this publisher must not be read. A client whose own

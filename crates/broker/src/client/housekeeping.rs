@@ -8,6 +8,10 @@ use tokio::time::{Duration, Instant};
 use zwerm_wire::ReasonCode;
 
 use super::context::ClientContext;
+use crate::delivery::Mailbox;
+
+/// How long after memory was low all connections are woken, to release the spare capacity of their queues or to resume reading.
+const WAKE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Disconnects slow clients and wakes connections when the lease is back. If the lease is missing for longer than
 /// `timeout`, the node counts as partitioned and redirects its clients.
@@ -18,6 +22,7 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
     let mut without_lease = Duration::ZERO;
     // Do not warn about a missing lease before the node has joined a cluster.
     let mut was_held = false;
+    let mut wake_at = None;
     let mut resumed = context.cluster.lease.resumed();
     loop {
         // Both are cancel safe.
@@ -36,6 +41,15 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
         }
         let now = Instant::now();
         let observed = context.interruptions.tick(now, context.can_serve());
+        if context.local.memory.is_low() {
+            for mailbox in context.clients.matching(Mailbox::is_behind) {
+                context.local.watch_if_holding_memory(mailbox);
+            }
+            wake_at.get_or_insert(now + WAKE_INTERVAL);
+        }
+        if wake_at.take_if(|at| *at <= now).is_some() {
+            context.clients.wake_all();
+        }
         context.local.kick_slow(now, |since| context.lost_time(since));
         if context.cluster.lease.is_valid() {
             (without_lease, was_held) = (Duration::ZERO, true);

@@ -12,6 +12,7 @@ mod context;
 mod delivery_check;
 mod housekeeping;
 mod interruptions;
+mod memory_check;
 mod permission;
 mod review;
 mod teardown;

@@ -11,6 +11,7 @@ use tokio::time::{Duration, Instant};
 use zwerm_cluster::ack::AckGuard;
 use zwerm_cluster::forward::Origin;
 use zwerm_cluster::{Cluster, Lease};
+use zwerm_runtime::{MemoryBudget, MemoryShare};
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use super::acceptance::AckCollector;
@@ -41,6 +42,7 @@ pub(crate) struct LocalSessions {
     pub(crate) counters: Arc<Counters>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) tracer: Arc<Tracer>,
+    pub(crate) memory: MemoryBudget,
     /// Boxed, so that its lock does not share a cache line with what every message reads.
     pub(crate) history: Box<ClientHistory>,
     pub(crate) rejections: Box<Rejections>,
@@ -68,7 +70,8 @@ impl LocalSessions {
             rules: Arc::new(Rules::new(Arc::clone(&counters), config.include_mount_point)),
             counters,
             tracer: Arc::default(),
-            history: Box::default(),
+            memory: config.memory.clone(),
+            history: Box::new(ClientHistory::new(config.memory.share(MemoryShare::History))),
             rejections: Box::default(),
             connector_drops: Box::default(),
             stream_readers: Box::new(StreamReaders::new(config.stream_readers)),
@@ -358,6 +361,13 @@ impl LocalSessions {
         }
         // Wake the connection, which would otherwise take the short batch to mean that the mailbox is empty.
         mailbox.notifier().notify();
+    }
+
+    /// Makes a client that holds memory subject to [`kick_slow`](Self::kick_slow), although its queue is within its limits.
+    pub(crate) fn watch_if_holding_memory(&self, mailbox: Arc<Mailbox>) {
+        if mailbox.mark_if_holding_memory() {
+            self.congested.lock().push(mailbox);
+        }
     }
 
     /// Disconnects clients whose queue is over its limits and that have taken nothing for too long. `lost_time` returns

@@ -11,6 +11,7 @@
 mod contents;
 mod load;
 mod overflow;
+mod pressure;
 mod replaying;
 mod replays;
 
@@ -25,6 +26,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, Notifier};
+use zwerm_runtime::MemoryBudget;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
@@ -134,6 +136,7 @@ pub(crate) struct Mailbox {
     limits: (usize, usize),
     /// The limits that it would have without a role.
     node_limits: [u32; 2],
+    memory: Option<MemoryBudget>,
     queue: Mutex<Queue>,
     notifier: Notifier,
     not_full: Notify,
@@ -158,6 +161,7 @@ impl Mailbox {
             limits: (limits.messages, limits.bytes),
             node_limits: [limits.messages, limits.bytes]
                 .map(|limit| u32::try_from(limit).unwrap_or(u32::MAX)),
+            memory: None,
             queue: Mutex::default(),
             notifier,
             not_full: Notify::new(),
@@ -304,7 +308,9 @@ impl Mailbox {
 
     #[inline(always)]
     fn exceeds_limits(&self, (messages, bytes): (usize, usize)) -> bool {
-        messages >= self.limits.0 || bytes >= self.limits.1
+        messages >= self.limits.0
+            || bytes >= self.limits.1
+            || (bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
     }
 
     /// Returns whether publishers are waiting for this client.
@@ -342,7 +348,7 @@ impl Mailbox {
         } else if count > 0 && !self.has_role_limit() {
             queue.touch();
         }
-        if queue.items.is_empty() && queue.items.capacity() > 1_024 {
+        if queue.items.is_empty() && (queue.items.capacity() > 1_024 || self.is_memory_low()) {
             queue.items = VecDeque::new();
         }
         drop(queue);
@@ -386,6 +392,10 @@ impl Mailbox {
     /// [`PushOutcome::is_congested`] is set again.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let mut queue = self.queue.lock();
+        // A client that was marked for its write buffer has nothing to take once that is empty.
+        if queue.items.is_empty() && !self.is_write_blocked() {
+            queue.idle_since = None;
+        }
         queue.watched = queue.idle_since.is_some();
         queue.idle_since
     }

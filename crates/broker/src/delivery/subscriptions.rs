@@ -28,6 +28,8 @@ pub(crate) type SessionKey = u64;
 /// A member counts as busy when this many consecutive samples find its connection saturated. A fast client fills its window
 /// all the time, and publishing each of these moments would flood the control group.
 const BUSY_SAMPLES: u8 = 2;
+/// The memory of a subscription without its filter.
+const SUBSCRIPTION_BYTES: usize = 600;
 
 /// One subscription of one connection.
 #[derive(Debug)]
@@ -321,6 +323,17 @@ impl Subscriptions {
     /// Returns the number of subscriptions.
     pub(crate) fn len(&self) -> usize {
         self.snapshot().len()
+    }
+
+    /// Estimates the memory of all subscriptions in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        let trie = self.snapshot();
+        trie.len() * SUBSCRIPTION_BYTES + trie.filter_bytes()
+    }
+
+    /// Estimates what one more subscription would add to that.
+    pub(crate) fn memory_of(filter: &TopicFilter) -> usize {
+        SUBSCRIPTION_BYTES + zwerm_routing::filter_bytes(filter)
     }
 
     /// Returns how many of the subscriptions are shared.

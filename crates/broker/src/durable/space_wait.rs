@@ -1,4 +1,4 @@
-//! QoS 2 messages of a persistent session that arrive while some shard is out of disk space.
+//! QoS 2 messages of a persistent session that arrive while some shard is out of disk space or memory.
 //!
 //! After PUBREC such a message is stored whatever happens, so its destinations are checked before that. Messages wait here in
 //! order, apart from PUBREL packets, which must keep flowing. Start at [`SpaceWait::admit`].
@@ -54,7 +54,7 @@ impl SpaceWait {
         while let Some((packet_id, arrival, can_reject)) = self.arrivals.pop_front() {
             let full = arrival.as_ref().ok().and_then(|message| {
                 let own = Some(owner.shard).filter(|shard| space.is_full(*shard));
-                own.or_else(|| full_destination(cluster, &mut resolver, &local.subscriptions, message))
+                own.or_else(|| full_destination(cluster, &mut resolver, local, message))
             });
             let verdict = full.map_or(SpaceVerdict::Accept, |shard| space.verdict(shard, can_reject));
             if let (Some(shard), SpaceVerdict::Wait) = (full, verdict) {

@@ -41,6 +41,7 @@ use tokio::time::Instant;
 use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
 use zwerm_cluster::forward::GroupTarget;
+use zwerm_runtime::MemoryBudget;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
@@ -64,6 +65,8 @@ use crate::trace::Step;
 
 /// The number of pending messages at which backpressure applies to the publisher.
 const MAX_PENDING: usize = 1_024;
+/// The same while memory is low.
+const MIN_PENDING: usize = 16;
 
 #[derive(Debug)]
 struct Pending<T> {
@@ -324,7 +327,7 @@ impl<T> Pipeline<T> {
             Stage::ToDelay(delay) => &delay.0,
             _ => return true,
         };
-        let shard = full_destination(cluster, resolver, &local.subscriptions, message);
+        let shard = full_destination(cluster, resolver, local, message);
         let is_acknowledged = pending.token.is_some();
         let when_full = self.when_full.for_message(pending.is_resent);
         match shard.and_then(|shard| when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
@@ -332,7 +335,7 @@ impl<T> Pipeline<T> {
             Some(SpaceDenial::Rejected) => {
                 local.counters.rejected_no_space.add(1);
                 local.rejections.record(message.publisher(), message.topic(), ReasonCode::QuotaExceeded);
-                local.trace(Step::Rejected, message, "QuotaExceeded: a shard is out of disk space");
+                local.trace(Step::Rejected, message, "QuotaExceeded: a shard is out of disk space or memory");
                 pending.stage = Stage::done(ReasonCode::QuotaExceeded);
             }
             Some(SpaceDenial::Waits(wait)) => {
@@ -430,6 +433,11 @@ impl<T> Pipeline<T> {
             || self.pending.len() >= MAX_PENDING
             || (self.bytes >= MAX_WAITING_BYTES
                 && (self.space_wait.is_some() || self.waits_for_lease || self.waits_for_authorization))
+    }
+
+    /// Returns whether more is pending than a publisher may have while memory is low.
+    pub(crate) fn exceeds_min_buffer(&self) -> bool {
+        self.bytes >= MemoryBudget::MIN_BUFFER || self.pending.len() >= MIN_PENDING
     }
 
     /// Returns the pending bytes if a slow local subscriber is delaying a message, and 0 otherwise.
@@ -542,6 +550,9 @@ impl<T> Pipeline<T> {
     /// must be sent before any wait.
     pub(crate) fn take_accepted(&mut self, mut each: impl FnMut(T, ReasonCode)) {
         self.advance();
+        if self.pending.is_empty() && self.local.memory.is_low() {
+            self.pending.shrink_to(MIN_PENDING);
+        }
         // Check the lease first. The incarnation that routes is then at least as new as the one that held it.
         if self.pending.is_empty()
             || !(self.cluster.lease.is_valid() && self.can_route())

@@ -1,12 +1,13 @@
-//! Decides whether a client's message would add data to a shard that is out of disk space.
+//! Decides whether a client's message would add data to a shard that is out of disk space or memory.
 //!
 //! The check covers every destination, and comes before the message goes to any of them. A rejected message has therefore reached
 //! nobody, and publishing it again cannot duplicate it. Start at [`full_destination`].
 
-use zwerm_cluster::{Cluster, SpaceVerdict};
+use zwerm_cluster::{Cluster, MIN_OUT_OF_LINE_BYTES, SpaceVerdict};
+use zwerm_state_machine::message::content_size;
 use zwerm_wire::QoS;
 
-use crate::delivery::{Resolver, Subscriptions};
+use crate::delivery::{LocalSessions, Resolver};
 use crate::message::{Delayed, Message};
 
 /// The bytes of one publisher that may wait for disk space or the lease before its connection is no longer read. Until
@@ -69,7 +70,7 @@ impl WhenFull {
 pub(crate) fn full_destination(
     cluster: &Cluster,
     resolver: &mut Resolver,
-    subscriptions: &Subscriptions,
+    local: &LocalSessions,
     message: &Message,
 ) -> Option<u32> {
     let is_full = |shard: &u32| cluster.shards.space.is_full(*shard);
@@ -81,14 +82,31 @@ pub(crate) fn full_destination(
         if message.payload().is_empty() {
             return None;
         }
-        if let Some(shard) = cluster.shard_of(message.topic()).filter(is_full) {
+        if let Some(shard) = cluster.shard_of(message.topic()).filter(is_full)
+            && !may_replace(cluster, local, shard, message)
+        {
             return Some(shard);
         }
     }
     if message.qos() == QoS::AtMostOnce {
         return None;
     }
-    let targets = resolver.resolve(message, subscriptions);
+    let targets = resolver.resolve(message, &local.subscriptions);
     let shared = targets.groups.iter().flat_map(|group| group.shards());
     targets.shards.iter().copied().chain(shared).find(is_full)
+}
+
+/// Returns whether a retained message may replace a value in a shard that is only out of memory. A larger one uses the reserve.
+fn may_replace(cluster: &Cluster, local: &LocalSessions, shard: u32, message: &Message) -> bool {
+    let Some(replica) = cluster.replicas.get(shard).filter(|_| !cluster.shards.space.is_disk_full(shard))
+    else {
+        return false;
+    };
+    let state = replica.state();
+    state.retained_message(message.topic(), cluster.now_ms()).is_some_and(|old| {
+        let on_disk =
+            Some(message.payload().len()).filter(|bytes| *bytes >= MIN_OUT_OF_LINE_BYTES).unwrap_or(0);
+        let old = content_size(&old.message(message.topic()));
+        local.memory.try_grow((message.size() - on_disk).saturating_sub(old))
+    })
 }

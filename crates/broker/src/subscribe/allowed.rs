@@ -5,12 +5,15 @@
 use std::collections::BTreeSet;
 
 use tokio::time::Instant;
+use zwerm_access::ClientKind;
 use zwerm_access::{ClientAcl, Verdict};
+use zwerm_runtime::MemoryShare;
 use zwerm_wire::{QoS, ReasonCode, Subscribe, SubscribeFilter, TopicFilter};
 
 use super::exclusive::merge_reasons;
 use super::subscribing::Subscribing;
 use crate::delivery::FilterOutcome;
+use crate::delivery::Subscriptions;
 use crate::publish::BarrierGuard;
 
 impl Subscribing {
@@ -44,6 +47,7 @@ impl Subscribing {
             }
         }
         self.apply_limit(&subscribe.filters, &mut rejections);
+        self.apply_memory_budget(&subscribe.filters, &mut rejections);
         let allowed: Vec<bool> = rejections.iter().map(Option::is_none).collect();
         let mut decisions = allowed.iter();
         subscribe.filters.retain(|_| decisions.next() == Some(&true));
@@ -74,6 +78,33 @@ impl Subscribing {
                 added.insert(filter.as_str());
             } else {
                 self.local.counters.limited_subscriptions.add(1);
+                *rejection = Some(self.reject(filter, ReasonCode::QuotaExceeded));
+            }
+        }
+    }
+
+    /// Rejects the new filters that do not fit into memory. Clean sessions have a share of their own, because finding the retained
+    /// messages to delete takes a subscription.
+    fn apply_memory_budget(&self, filters: &[SubscribeFilter], rejections: &mut [Option<ReasonCode>]) {
+        if self.mailbox.permissions().kind() == ClientKind::Connector {
+            return;
+        }
+        let memory = &self.local.memory;
+        let subscriptions = &self.local.subscriptions;
+        let is_shard_full = self.is_durable
+            && self
+                .cluster
+                .shard_of(self.client_id())
+                .is_some_and(|shard| self.cluster.shards.space.is_memory_full(shard));
+        let mut total = subscriptions.memory();
+        for (filter, rejection) in filters.iter().map(|entry| &entry.filter).zip(rejections) {
+            if rejection.is_some() || subscriptions.has(filter, self.key) {
+                continue;
+            }
+            let bytes = Subscriptions::memory_of(filter);
+            total += bytes;
+            let is_within_share = !self.is_durable && total <= memory.share(MemoryShare::Subscriptions);
+            if is_shard_full || !(is_within_share || memory.try_grow(bytes)) {
                 *rejection = Some(self.reject(filter, ReasonCode::QuotaExceeded));
             }
         }

@@ -140,9 +140,9 @@ impl Budget {
         Self(Arc::new(Mutex::new((MAX_HEAD_MESSAGES, Some(barrier)))))
     }
 
-    fn take(&self) -> bool {
+    fn take(&self, is_memory_low: bool) -> bool {
         let mut state = self.0.lock();
-        let Some(left) = state.0.checked_sub(1) else {
+        let Some(left) = state.0.checked_sub(1).filter(|_| !is_memory_low) else {
             state.1 = None;
             return false;
         };
@@ -359,7 +359,7 @@ impl Replay {
     /// Adds a message to the head or the mailbox. Returns false if the client is gone.
     async fn queue(&mut self, delivery: Delivery) -> bool {
         if let Some((_, head, budget)) = &mut self.head {
-            if budget.take() {
+            if budget.take(self.subscriber.mailbox.is_memory_low()) {
                 head.push(delivery);
                 return true;
             }

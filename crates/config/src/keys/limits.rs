@@ -143,8 +143,8 @@ pub(super) const KEYS: &[Key<Config>] = &[
             "memory",
             |c| &mut c.limits.memory,
             "The memory limit of the node, at least 128 MiB. With 0, it is the container's limit (cgroups v1 or v2) \
-             or the memory of the machine. The database's page cache uses at most a quarter of it. At three quarters \
-             of the limit, publishers are throttled by backpressure. At seven eighths, new clients are rejected.",
+             or the memory of the machine. Caches, stored state, connections and messages in transit \
+             [share this budget](../operations/memory.md).",
         ),
     ),
 ];

@@ -22,7 +22,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
             "max_packet_size",
             |c| &mut c.mqtt.max_packet_size,
             "The maximum size of a packet from a client. A larger packet closes the connection and is logged. MQTT 5 \
-             clients receive the reason code 0x95.",
+             clients receive the reason code 0x95. The default is at most 1/64 of `limits.memory`.",
         ),
     ),
     within(

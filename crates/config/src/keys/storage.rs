@@ -19,7 +19,8 @@ pub(super) const KEYS: &[Key<Config>] = &[
             "cache_size",
             |c| &mut c.storage.cache_size,
             "The size of the database's page cache. Queued messages are stored in journals, which do not use it \
-             and are read through the operating system's cache.",
+             and are read through the operating system's cache. The default is at most 1/32 of `limits.memory`, \
+             and the cache never takes more than a quarter.",
         ),
     ),
     within(

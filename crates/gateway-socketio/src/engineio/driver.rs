@@ -39,6 +39,11 @@ pub trait Application: Send + 'static {
     /// Returns whether there is no capacity for more messages from the client.
     fn is_busy(&self) -> bool;
 
+    /// Returns whether the node has no memory for large unfinished messages.
+    fn is_memory_low(&self) -> bool {
+        false
+    }
+
     /// Does the work that needs no waiting, mainly sending queued messages while the engine has capacity.
     fn turn(&mut self, engine: &mut Engine, now: Instant);
 
@@ -254,6 +259,10 @@ impl<A: Application> Driver<A> {
             (Some(websocket), None) if self.readable => match websocket.read() {
                 Ok(Some(data)) => Packet::decode(data, revision),
                 Ok(None) => {
+                    // Waiting with a part of the message would hold memory that others wait for.
+                    if websocket.has_large_unfinished() && self.application.is_memory_low() {
+                        self.engine.close(CloseReason::TransportError);
+                    }
                     if websocket.take_activity() {
                         self.engine.record_write_progress(now.into_std());
                     }

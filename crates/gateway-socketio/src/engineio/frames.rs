@@ -16,10 +16,13 @@ use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Data as Kind, OpCode};
 use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext};
 use zwerm_socketio::engine::Data;
-use zwerm_transport::{AnyLink, Output, Socket, linger};
+use zwerm_transport::{AnyLink, FrameSplitter, Output, Pieces, Socket, linger};
 
 /// The size in bytes of tungstenite's read buffer, which every connection keeps.
 const READ_BUFFER: usize = 128;
+
+/// The size of a message that may arrive in parts while memory is low.
+const MAX_UNFINISHED_BYTES: u64 = 8 << 10;
 
 /// The number of buffered output bytes above which tungstenite may not add pongs.
 const MAX_BUFFERED_BYTES: usize = 64 * 1024;
@@ -29,37 +32,22 @@ const ZERO_COPY_THRESHOLD: usize = 4096;
 
 /// A WebSocket after its handshake.
 pub(crate) struct Frames {
-    wire: Wire,
+    wire: FrameSplitter<Wire>,
     context: WebSocketContext,
     /// The close code, if the peer violated the protocol. Nothing more can be read then.
     failed: Option<CloseCode>,
     has_gone_away: bool,
 }
 
-/// Returns the size in bytes of a single client frame with this payload length.
-fn frame_len(length: usize) -> usize {
-    const HEADER_AND_MASK: usize = 2 + 4;
-    let extended_length = match length {
-        0..126 => 0,
-        126..65_536 => 2,
-        _ => 8,
-    };
-    HEADER_AND_MASK + extended_length + length
-}
-
 /// The link as tungstenite sees it. Writes go to the output buffer.
 struct Wire {
     socket: Socket<AnyLink>,
     output: Output,
-    /// The number of bytes that tungstenite has read but not yet returned as a message.
-    partial_bytes: usize,
 }
 
 impl Read for Wire {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.socket.read(buffer)?;
-        self.partial_bytes += count;
-        Ok(count)
+        self.socket.read(buffer)
     }
 }
 
@@ -87,7 +75,11 @@ impl Frames {
             .max_frame_size(Some(max_message_size));
         let context = WebSocketContext::new(Role::Server, Some(config));
         Self {
-            wire: Wire { socket: Socket::new(link, early), output: Output::default(), partial_bytes: 0 },
+            wire: FrameSplitter::new(
+                Wire { socket: Socket::new(link, early), output: Output::default() },
+                Pieces::Fragments,
+                max_message_size,
+            ),
             context,
             failed: None,
             has_gone_away: false,
@@ -103,12 +95,7 @@ impl Frames {
             return Err(io::ErrorKind::InvalidData.into());
         }
         loop {
-            let message = self.context.read(&mut self.wire);
-            if let Ok(message) = &message {
-                // A fragmented message has extra headers, which leave a permanent remainder.
-                self.wire.partial_bytes = self.wire.partial_bytes.saturating_sub(frame_len(message.len()));
-            }
-            match message {
+            match self.context.read(&mut self.wire) {
                 Ok(Message::Text(text)) => {
                     let text = bytestring::ByteString::try_from(Bytes::from(text));
                     return text
@@ -117,7 +104,7 @@ impl Frames {
                 }
                 Ok(Message::Binary(bytes)) => return Ok(Some(Data::Binary(bytes))),
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {
-                    self.wire.socket.forget_activity()
+                    self.wire.stream.socket.forget_activity()
                 }
                 Ok(Message::Close(frame)) => {
                     self.has_gone_away = frame.is_some_and(|frame| frame.code == CloseCode::Away);
@@ -136,7 +123,7 @@ impl Frames {
 
     /// Returns whether bytes of a message have arrived since the last call, even if it is not complete yet.
     pub(super) fn take_activity(&mut self) -> bool {
-        self.wire.socket.take_activity()
+        self.wire.stream.socket.take_activity()
     }
 
     /// Whether the client closed with code 1001, as a browser does when its page is closed, reloaded or left.
@@ -151,25 +138,25 @@ impl Frames {
             Data::Binary(bytes) => (Kind::Binary, bytes),
         };
         let header = FrameHeader { opcode: OpCode::Data(kind), ..FrameHeader::default() };
-        let output = self.wire.output.tail();
+        let output = self.wire.stream.output.tail();
         // Writing to a buffer cannot fail.
         let _written = header.format((head.len() + bytes.len()) as u64, &mut output.writer());
         output.extend_from_slice(head.as_bytes());
         if bytes.len() < ZERO_COPY_THRESHOLD {
             output.extend_from_slice(&bytes);
         } else {
-            self.wire.output.append(bytes);
+            self.wire.stream.output.append(bytes);
         }
     }
 
     /// Returns the number of buffered output bytes.
     pub(super) fn buffered_len(&self) -> usize {
-        self.wire.output.len()
+        self.wire.stream.output.len()
     }
 
     /// Returns whether any output is buffered, here or in the link.
     pub(super) fn has_buffered_output(&self) -> bool {
-        !self.wire.output.is_empty() || self.wire.socket.link.has_buffered_output()
+        !self.wire.stream.output.is_empty() || self.wire.stream.socket.link.has_buffered_output()
     }
 
     /// Writes as much as the link accepts, and returns the number of bytes.
@@ -177,27 +164,32 @@ impl Frames {
     /// # Errors
     /// Fails if the link is broken.
     pub(super) fn write(&mut self) -> io::Result<usize> {
-        let link = &mut self.wire.socket.link;
+        let link = &mut self.wire.stream.socket.link;
         match link.flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
             _ => {}
         }
-        self.wire.output.write(link)
+        self.wire.stream.output.write(link)
     }
 
     /// Returns `true` only if no message is partially read, so that all unread input is still on the link.
     pub(super) fn is_at_message_boundary(&self) -> bool {
-        self.wire.partial_bytes == 0
+        self.wire.unfinished_bytes().is_none()
+    }
+
+    /// Returns whether more of a message is being received than a connection may hold while memory is low.
+    pub(super) fn has_large_unfinished(&self) -> bool {
+        self.wire.unfinished_bytes().is_some_and(|bytes| bytes > MAX_UNFINISHED_BYTES)
     }
 
     /// Takes the buffered output.
     pub(super) fn take_output(&mut self) -> Bytes {
-        self.wire.output.take()
+        self.wire.stream.output.take()
     }
 
     /// Queues raw bytes. Call it before any message is queued.
     pub(super) fn queue_raw(&mut self, bytes: Bytes) {
-        self.wire.output.append(bytes);
+        self.wire.stream.output.append(bytes);
     }
 
     /// Echoes all unread input back on the link, until EOF.
@@ -205,7 +197,7 @@ impl Frames {
     /// # Errors
     /// Fails if the link is broken.
     pub(super) async fn echo_unread(self) -> io::Result<()> {
-        let mut socket = self.wire.socket;
+        let mut socket = self.wire.stream.socket;
         let mut output = Output::default();
         let mut buffer = [0; 1024];
         loop {
@@ -224,11 +216,11 @@ impl Frames {
     }
 
     pub(super) fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.wire.socket.link.poll_readable(context)
+        self.wire.stream.socket.link.poll_readable(context)
     }
 
     pub(super) fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.wire.socket.link.poll_writable(context)
+        self.wire.stream.socket.link.poll_writable(context)
     }
 
     /// Flushes the output and performs the closing handshake, giving up after `within`.
@@ -239,12 +231,12 @@ impl Frames {
     async fn close_handshake(mut self) {
         let frame = CloseFrame { code: self.failed.unwrap_or(CloseCode::Normal), reason: "".into() };
         let _sent = self.context.close(&mut self.wire, Some(frame));
-        if linger::write_all(&mut self.wire.socket.link, &mut self.wire.output).await.is_err() {
+        if linger::write_all(&mut self.wire.stream.socket.link, &mut self.wire.stream.output).await.is_err() {
             return;
         }
         if self.failed.is_some() {
-            let _finished = self.wire.socket.link.finish();
-            return linger::drain_to_eof(self.wire.socket.link).await;
+            let _finished = self.wire.stream.socket.link.finish();
+            return linger::drain_to_eof(self.wire.stream.socket.link).await;
         }
         loop {
             match self.read() {
@@ -257,6 +249,6 @@ impl Frames {
                 Err(_) => break,
             }
         }
-        let _finished = self.wire.socket.link.finish();
+        let _finished = self.wire.stream.socket.link.finish();
     }
 }

@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use tungstenite::handshake::server::create_response_with_body;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{MovedConnection, RelayRequest, Relays};
+use zwerm_runtime::MemoryBudget;
 use zwerm_socketio::engine::{self, Engine, Revision};
 use zwerm_transport::{AnyLink, Peer};
 
@@ -48,6 +49,8 @@ pub struct EngineIoConfig {
     pub revision_3: bool,
     /// The maximum size in bytes of a request body or a message.
     pub max_payload: usize,
+    /// The memory budget of the node.
+    pub memory: MemoryBudget,
     /// The allowed CORS origins. `*` allows all.
     pub origins: Vec<String>,
     /// The maximum number of connections.
@@ -198,6 +201,7 @@ enum RequestError {
     Version,
     TooLarge,
     Full,
+    NoMemory,
 }
 
 impl RequestError {
@@ -211,6 +215,7 @@ impl RequestError {
             Self::Version => (StatusCode::BAD_REQUEST, 5, "Unsupported protocol version"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, 3, "Payload too large"),
             Self::Full => (StatusCode::SERVICE_UNAVAILABLE, 3, "Too many connections"),
+            Self::NoMemory => (StatusCode::SERVICE_UNAVAILABLE, 3, "Not enough memory"),
         };
         let body = format!("{{\"code\":{code},\"message\":\"{message}\"}}");
         response(status, "application/json", body.into())
@@ -574,7 +579,7 @@ impl<M: AppFactory> EngineIo<M> {
         };
         let kind = request.headers().get(header::CONTENT_TYPE);
         let is_binary = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/octet-stream"));
-        let body = match read_body(request.into_body(), self.hub.config.max_payload).await {
+        let body = match read_body(request.into_body(), &self.hub.config).await {
             Ok(body) => body,
             Err(RequestError::TooLarge) => return Err(whose.close(&self.hub, RequestError::TooLarge).await),
             Err(refusal) => return Err(refusal),
@@ -584,8 +589,8 @@ impl<M: AppFactory> EngineIo<M> {
 }
 
 /// Reads the body of a request. It may take any time, as long as it keeps arriving.
-async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, RequestError> {
-    let mut body = Limited::new(body, max_bytes);
+async fn read_body(body: Incoming, config: &EngineIoConfig) -> Result<Bytes, RequestError> {
+    let mut body = Limited::new(body, config.max_payload);
     let mut bytes = BytesMut::new();
     loop {
         let frame = tokio::select! {
@@ -595,6 +600,10 @@ async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, RequestErr
         };
         let Some(frame) = frame else { break };
         match frame {
+            // Waiting with a part of the body would hold memory that others wait for.
+            Ok(_) if bytes.len() > MemoryBudget::MIN_BUFFER && config.memory.is_low() => {
+                return Err(RequestError::NoMemory);
+            }
             Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Err(error) if error.is::<http_body_util::LengthLimitError>() => {
                 return Err(RequestError::TooLarge);

@@ -356,10 +356,6 @@ impl Application for Client {
         {
             self.context.shared.counters.clients_held_total.increment();
         }
-        if let Some(pause) = self.context.shared.memory_pressure.pause() {
-            self.rates.get_or_insert_default().pause_for(pause, now);
-            self.context.shared.counters.publishers_held_total.increment();
-        }
         match self.decoder.decode(message) {
             Ok(Some(packet)) => {
                 self.context.shared.counters.socketio.packets_received_total.increment();
@@ -368,6 +364,10 @@ impl Application for Client {
             Ok(None) => {}
             Err(_) => engine.close(CloseReason::Violation),
         }
+    }
+
+    fn is_memory_low(&self) -> bool {
+        self.context.shared.memory.is_low()
     }
 
     fn is_busy(&self) -> bool {

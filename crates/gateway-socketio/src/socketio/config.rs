@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zwerm_runtime::MemoryBudget;
 
 use super::RelayRule;
 use crate::engineio::EngineIoConfig;
@@ -70,7 +71,7 @@ impl SocketIoConfig {
     }
 
     /// Returns the Engine.IO settings.
-    pub(crate) fn engine_config(&self) -> EngineIoConfig {
+    pub(crate) fn engine_config(&self, memory: MemoryBudget) -> EngineIoConfig {
         EngineIoConfig {
             path: self.path.clone(),
             interval: self.ping_interval,
@@ -80,6 +81,7 @@ impl SocketIoConfig {
             origins: self.origins.clone(),
             max_connections: MAX_CONNECTIONS,
             client: self.client.clone(),
+            memory,
         }
     }
 }

@@ -284,6 +284,7 @@ impl PendingSocket {
         self.context.shared.broker.record_rejection(&id.into(), address, error.into(), &error.to_string());
         match error {
             AttachError::Mount(_) | AttachError::ConnectionLimit => error.to_string().as_str().into(),
+            AttachError::MemoryFull => ConnectError::from_reason(ReasonCode::ServerBusy, "server busy"),
             _ => ConnectError::from_reason(error.reason(), "not authorized"),
         }
     }

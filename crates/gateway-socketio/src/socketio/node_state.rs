@@ -33,7 +33,8 @@ impl SocketIo {
         stop: CancellationToken,
     ) -> Self {
         let enabled = config.map(|config| {
-            let hub = Hub::new(broker.node().own.id, config.engine_config(), Some(Arc::clone(&relays)), stop);
+            let engine = config.engine_config(broker.memory().clone());
+            let hub = Hub::new(broker.node().own.id, engine, Some(Arc::clone(&relays)), stop);
             (Arc::new(config), Arc::new(hub))
         });
         Self { broker, directory: Arc::default(), relays, enabled }

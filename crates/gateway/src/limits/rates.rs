@@ -69,11 +69,6 @@ impl RateLimiter {
         !wait.is_zero()
     }
 
-    /// Pauses reading for at least `pause`, regardless of the rate.
-    pub fn pause_for(&mut self, pause: Duration, now: Instant) {
-        self.throttled_until = self.throttled_until.max(Some(now + pause));
-    }
-
     /// Returns the time until which reading is paused, if it is.
     pub fn throttled_until(&self) -> Option<Instant> {
         self.throttled_until

@@ -14,7 +14,7 @@ use tokio::task::{JoinSet, consume_budget, unconstrained};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
-use zwerm_runtime::Backoff;
+use zwerm_runtime::{Backoff, MemoryBudget, MemoryShare};
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
 
 use super::accept_gate::AcceptGate;
@@ -31,6 +31,11 @@ const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
 
 /// The longest wait in the accept queue that is assumed. A queue that is never empty under load still moves.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
+
+/// The memory that is counted for a connection: its task, its socket in the kernel and its smallest buffers.
+const CONNECTION_BYTES: usize = 10 << 10;
+/// The same with TLS or WebSocket.
+const LAYERED_CONNECTION_BYTES: usize = 24 << 10;
 
 /// The listener for one address.
 #[derive(Debug)]
@@ -57,11 +62,28 @@ pub(crate) struct AcceptOptions {
     /// The accept rate limit and the file descriptor budget.
     pub(crate) admission: Arc<Admission>,
     pub(crate) event_log: Arc<ClientEventLog>,
+    pub(crate) memory: MemoryBudget,
+    /// Whether connections use TLS or WebSocket.
+    pub(crate) is_layered: bool,
+}
+
+impl AcceptOptions {
+    fn connection_bytes(&self) -> usize {
+        if self.is_layered { LAYERED_CONNECTION_BYTES } else { CONNECTION_BYTES }
+    }
+
+    /// A container is charged for its socket buffers, which can otherwise take megabytes for each slow reader.
+    fn limit_unsent(&self, socket: &impl Accept) {
+        if let Ok(bytes) = u32::try_from(self.memory.share(MemoryShare::SendBuffer)) {
+            socket.limit_unsent(bytes);
+        }
+    }
 }
 
 impl<A: Accept> Listener<A> {
     /// Creates a listener. `bind` is the bound address, with the actual port.
     pub(crate) fn new(socket: A, bind: Bind, options: AcceptOptions, counters: Arc<Counters>) -> Self {
+        options.limit_unsent(&socket);
         Self { socket: Some(socket), unbound: None, bind, options, counters }
     }
 
@@ -99,6 +121,7 @@ impl<A: Accept> Listener<A> {
                 // A panic ends only its connection. The panic hook has logged and counted it.
                 Some(_) = connections.join_next(), if !connections.is_empty() => {
                     self.options.admission.descriptors.release();
+                    self.options.memory.remove_connection(self.options.connection_bytes());
                 }
                 accepted = self.accept(&mut queued_since), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
@@ -132,6 +155,7 @@ impl<A: Accept> Listener<A> {
             match A::open(&self.bind, self.options.socket_file) {
                 Ok(socket) => {
                     info!(address = %self.bind, "listening for MQTT clients again");
+                    self.options.limit_unsent(&socket);
                     self.socket = Some(socket);
                     self.unbound = None;
                 }
@@ -176,6 +200,12 @@ impl<A: Accept> Listener<A> {
         }
         if let Err(error) = A::prepare(stream) {
             debug!(%peer, %error, "failed to set socket options; closing the connection");
+            return false;
+        }
+        if !self.options.memory.try_add_connection(self.options.connection_bytes()) {
+            self.counters.connections_refused_total.increment();
+            let reason = "this node has no memory for more connections (limits.memory)";
+            self.options.event_log.log(Client { id: "", peer }, "client rejected", &reason);
             return false;
         }
         self.counters.connections_total.increment();
@@ -250,6 +280,8 @@ mod tests {
         let socket_file = SocketFile::default();
         let event_log = Arc::default();
         let options = AcceptOptions {
+            memory: MemoryBudget::default(),
+            is_layered: false,
             max_connections,
             socket_file,
             drain_timeout,

@@ -7,6 +7,7 @@ use zwerm_broker::AttachError;
 use zwerm_wire::{Packet, Publish};
 
 use super::monitoring::TracedInFlight;
+use super::reception::Reception;
 use super::stall::Stall;
 use super::tenancy::Mounted;
 use super::unacked_shared::UnackedShared;
@@ -27,6 +28,9 @@ pub(super) struct ColdState<S> {
     pub(super) rates: Option<RateLimiter>,
     /// It is set while the link does not accept all that is written.
     pub(super) stall: Option<Stall>,
+    pub(super) reception: Option<Reception>,
+    /// Since when the next packet has been waiting for memory.
+    pub(super) waiting_since: Option<Instant>,
     /// Set once the client has published to the extension.
     pub(super) sequencer: Option<Box<S>>,
     pub(super) traced: TracedInFlight,
@@ -47,6 +51,8 @@ impl<S> Default for ColdState<S> {
             extended_at: None,
             rates: None,
             stall: None,
+            reception: None,
+            waiting_since: None,
             sequencer: None,
             mounted: None,
             ignores_qos2: false,

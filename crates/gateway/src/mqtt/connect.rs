@@ -157,6 +157,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
                             | AttachError::ConnectionLimit
                             | AttachError::TenantLimit
                             | AttachError::WillTooLarge
+                            | AttachError::MemoryFull
                     )
                 {
                     self.cold.get_or_insert_default().rejection = Some(error);

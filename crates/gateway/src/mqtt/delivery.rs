@@ -12,7 +12,8 @@ use zwerm_broker::{Delivery, DropReason, Expiry, Stage, Turn};
 use zwerm_session::AliasUse;
 use zwerm_transport::Link;
 use zwerm_wire::{
-    MessageProperties, Packet, PacketId, Protocol, Publish, QoS, TopicName, encode, encoded_len,
+    LARGE_PAYLOAD, MessageProperties, Packet, PacketId, Protocol, Publish, QoS, TopicName, encode_head,
+    encoded_len,
 };
 
 use super::driver::Driver;
@@ -21,6 +22,8 @@ use crate::extension::Extension;
 
 /// Deliveries taken from the mailbox at once.
 const BATCH: usize = 128;
+/// The same while memory is low: one from the mailbox, and one from a persistent queue.
+const MIN_BATCH: usize = 2;
 
 /// The maximum number of deliveries to one client before its task yields.
 const DELIVERIES_PER_TURN: usize = 512;
@@ -52,7 +55,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let mut batch = Vec::new();
         while left > 0 && self.has_deliveries && self.may_deliver() {
             // Take no more than fit in the in-flight window, regardless of their QoS.
-            let max = self.session.window().min(BATCH).min(left);
+            let batch_size = if self.shared.memory.is_low() { MIN_BATCH } else { BATCH };
+            let max = self.session.window().min(batch_size).min(left);
             let Some(attachment) = &mut self.attachment else { return };
             attachment.take(max, &mut batch);
             self.has_deliveries = batch.len() == max;
@@ -165,7 +169,12 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let size = encoded_len(&packet, protocol).map_err(|_| DropReason::Unencodable)?;
         self.check_size(size)?;
         let packet_id = self.assign_packet_id(delivery)?;
+        let mut shared = None;
         if let Packet::Publish(publish) = &mut packet {
+            // All receivers share a large payload.
+            if publish.payload.len() >= LARGE_PAYLOAD {
+                shared = Some(std::mem::take(&mut publish.payload));
+            }
             publish.packet_id = packet_id;
             if self.is_within_limit(size + ALIAS_BYTES) {
                 match self.session.alias(delivery.message.topic()) {
@@ -178,7 +187,11 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 }
             }
         }
-        encode(&packet, protocol, self.output.tail()).map_err(|_| DropReason::Unencodable)?;
+        let rest = shared.as_ref().map_or(0, |payload| payload.len());
+        encode_head(&packet, rest, protocol, self.output.tail()).map_err(|_| DropReason::Unencodable)?;
+        if let Some(payload) = shared {
+            self.output.append(payload);
+        }
         Ok(packet_id)
     }
 

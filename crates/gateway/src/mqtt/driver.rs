@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use zwerm_authn::Scram;
 use zwerm_broker::{Attachment, Detach, EventCause};
+use zwerm_runtime::MemoryBudget;
 use zwerm_session::{Cause, Ending, Input, Outputs, Session};
 use zwerm_transport::{Link, Output, Peer, linger};
 use zwerm_wire::{Connect, Decoder, ReasonCode, Role};
@@ -30,6 +31,7 @@ use super::closing::{Closing, disconnect_reason, wait_flushed};
 use super::cold_state::ColdState;
 use super::leased_input::LeasedInput;
 use super::notes::LogState;
+use super::reception::Reception;
 use super::stall::Stall;
 use crate::Counters;
 use crate::connections::{Connections, Shared};
@@ -210,6 +212,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
                 let deadline = self.session.deadline().map(|(at, _)| at.into());
                 let deadlines = [deadline, self.throttled_until(), self.stall().map(|stall| stall.retry_at)];
                 timer.arm(self.close_deadline().or(deadlines.into_iter().flatten().min()));
+                if let Some(reception) = self.reception() {
+                    timer.arm(Some(reception.deadline()));
+                }
                 let wake = self.wait(&mut timer, &stop).await;
                 self.handle_wake(wake, &mut timer);
             }
@@ -223,8 +228,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.handle_kick(now);
         self.send_deferred(now);
         self.retry_request(now);
-        if let Some(rates) = self.cold.as_mut().and_then(|cold| cold.rates.as_mut()) {
-            rates.clear_expired(now);
+        if let Some(cold) = &mut self.cold {
+            cold.rates.iter_mut().for_each(|rates| rates.clear_expired(now));
+            self.check_reception(now);
         }
         let in_flight = self.session.inflight();
         self.take_packets(now);
@@ -269,6 +275,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn is_backpressured(&self) -> bool {
         self.busy
             || self.throttled_until().is_some()
+            || matches!(self.reception(), Some(Reception::Waiting { .. }))
             || self.responses.as_ref().is_some_and(|responses| responses.len() >= MAX_PENDING_RESPONSES)
             || self.session.pending() >= self.shared.config.max_pending
     }
@@ -286,7 +293,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
     }
 
     pub(super) fn has_capacity(&self) -> bool {
-        self.output.len() < self.shared.config.write_buffer_bytes
+        let buffered = self.output.len();
+        buffered < self.shared.config.write_buffer_bytes
+            && (buffered < MemoryBudget::MIN_BUFFER || !self.shared.memory.is_low())
     }
 
     pub(super) fn feed(&mut self, input: Input, now: Instant) {
@@ -335,6 +344,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
             }
         }
         if !self.output.is_empty() || self.link.has_buffered_output() {
+            if self.shared.memory.is_low() {
+                self.output.shrink();
+            }
             let stall = Stall::after_write(stall.filter(|_| !self.has_capacity()), now);
             self.cold.get_or_insert_default().stall = Some(stall);
         }
@@ -396,7 +408,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Lets the session check its deadline.
     fn tick(&mut self, now: Instant) {
         if self.is_backpressured() {
-            self.feed(Input::Alive, now);
+            self.record_activity(now);
         } else if self.session.deadline().is_some_and(|(at, _)| at <= now.into_std()) {
             self.extend_keep_alive(now);
         }

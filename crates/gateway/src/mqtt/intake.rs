@@ -115,7 +115,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     /// Reads once.
     pub(super) fn fill(&mut self, now: Instant) {
-        match self.input.fill(&mut self.link) {
+        let Some(filled) = self.read_within_budget(now) else { return };
+        match filled {
             Ok(Filled::Eof) => self.begin_close(Input::LinkClosed, now),
             Ok(Filled::Drained(count)) => self.record_read(count, false, now),
             Ok(Filled::More(count)) => self.record_read(count, true, now),
@@ -238,10 +239,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let Some(attachment) = &mut self.attachment else { return };
         let lease = self.input.lease(attachment);
         self.busy = attachment.publish_in_batch(publish, now, lease) == Admission::Busy;
-        if let Some(pause) = self.shared.memory_pressure.pause() {
-            self.cold.get_or_insert_default().rates.get_or_insert_default().pause_for(pause, now);
-            self.shared.counters.publishers_held_total.increment();
-        }
     }
 
     /// Mounts a message, or passes it to the extension, which mounted clients cannot reach. Returns it unless it is refused

@@ -23,6 +23,12 @@ impl LeasedInput {
         self.input.fill(link)
     }
 
+    /// See [`Input::fill_to`].
+    pub(super) fn fill_to(&mut self, capacity: usize, link: &mut impl Link) -> io::Result<Filled> {
+        self.lease = None;
+        self.input.fill_to(capacity, link)
+    }
+
     pub(super) fn bytes(&mut self) -> &mut BytesMut {
         self.input.bytes()
     }

@@ -13,6 +13,7 @@ mod intake;
 mod leased_input;
 mod monitoring;
 mod notes;
+mod reception;
 mod stall;
 mod tenancy;
 mod unacked_shared;

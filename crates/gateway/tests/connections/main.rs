@@ -22,6 +22,7 @@ mod durable;
 mod flood;
 mod http_auth;
 mod isolation;
+mod memory;
 mod mounts;
 mod order;
 mod pauses;

@@ -4,11 +4,9 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use zwerm_gateway::{ClientRate, Config};
-use zwerm_gateway_socketio::SocketIoConfig;
 use zwerm_wire::{Connect, Packet, Protocol, QoS, ReasonCode};
 
 use crate::authentication::connack_reason;
-use crate::browser::Browser;
 use crate::client::{Client, Server, publish, transient};
 use crate::transports::log;
 
@@ -79,45 +77,5 @@ async fn keep_alive_does_not_expire_while_throttled() {
     // The pause is twice as long as the keep-alive timeout.
     assert_eq!(client.next().await, Packet::PingResp);
     assert!(start.elapsed() >= Duration::from_millis(2_900), "{:?}", start.elapsed());
-    server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_pressure_throttles_publishers_and_then_rejects_connects() {
-    let config = Config { busy_jitter: Duration::from_millis(5), ..Config::default() };
-    let server = Server::start_with(config).await;
-    let (mut client, _) = Client::connect(&server, transient(Protocol::V5, "publisher")).await;
-    let headroom = server.connections.memory_pressure();
-    headroom.record(80, 100);
-    let start = Instant::now();
-    client.send_all((1..=4).map(|id| Packet::Publish(publish("t", "x", QoS::AtLeastOnce, id)))).await;
-    for id in 1..=4 {
-        let Packet::PubAck(ack) = client.next().await else { panic!("expected PUBACK") };
-        assert_eq!(ack.packet_id.get(), id, "no message may be lost");
-    }
-    // There is a pause of 100 ms after each message except the last.
-    assert!(start.elapsed() >= Duration::from_millis(250), "{:?}", start.elapsed());
-    assert_eq!(server.connections.counters().publishers_held_total.get(), 4);
-    headroom.record(90, 100);
-    assert_eq!(connack_reason(&server, transient(Protocol::V5, "late")).await, ReasonCode::ServerBusy);
-    headroom.record(10, 100);
-    assert_eq!(connack_reason(&server, transient(Protocol::V5, "late")).await, ReasonCode::Success);
-    server.shutdown().await;
-}
-
-#[tokio::test]
-async fn socket_io_clients_must_retry_while_memory_is_exhausted() {
-    const CONNECTED: &str = "40{\"sid\"";
-    let server = Server::start_with_socketio(Config::default(), Some(SocketIoConfig::default())).await;
-    for (used, is_admitted) in [(90, false), (10, true)] {
-        server.connections.memory_pressure().record(used, 100);
-        let mut browser = Browser::open(&server);
-        browser.send("40");
-        let received = browser.received(Some(CONNECTED)).await;
-        assert_eq!(received.contains(CONNECTED), is_admitted, "{received}");
-        // A CONNECT_ERROR would stop the client from reconnecting.
-        assert!(!received.contains("44{"), "{received}");
-        browser.close().await;
-    }
     server.shutdown().await;
 }

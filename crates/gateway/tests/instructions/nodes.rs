@@ -87,6 +87,7 @@ fn config(id: u64, size: u64) -> Config {
         lanes: LaneLimits::default(),
         commit_interval: Duration::from_millis(4),
         max_unwritten_bytes: 0,
+        memory: Default::default(),
         session_expiry_maximum: u32::MAX,
         scrub: ScrubConfig::default(),
         clock: Arc::new(move || EPOCH_MS + u64::try_from(started.elapsed().as_millis()).unwrap()),

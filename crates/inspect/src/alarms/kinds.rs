@@ -12,7 +12,8 @@ pub struct Kind {
     /// The name, as in the metric `zwerm_alarm`.
     pub name: &'static str,
     severity: Severity,
-    remedy: &'static str,
+    /// What an operator can do.
+    pub remedy: &'static str,
 }
 
 impl Kind {
@@ -150,6 +151,11 @@ pub(crate) const MEMORY_PRESSURE: Kind = Kind {
     name: "memory_pressure",
     severity: Warning,
     remedy: "Raise the memory limit, add nodes, or find slow subscribers with `zwerm ctl top slow`.",
+};
+pub(crate) const STATE_NEAR_LIMIT: Kind = Kind {
+    remedy: "Raise the memory limit, add nodes, or delete what fills it with `zwerm ctl retained delete` or \
+             `zwerm ctl client delete`.",
+    ..MEMORY_PRESSURE
 };
 pub(crate) const MESSAGES_DROPPED: Kind = Kind {
     name: "messages_dropped",

@@ -10,6 +10,7 @@ use super::authentication::Authentication;
 use super::availability::Availability;
 use super::connectors::FailingConnectors;
 use super::kinds::{self, Kind};
+use super::memory::MemoryCondition;
 use super::outbox::{self, StalledOutbox};
 use super::stability::{self, PastPause};
 
@@ -44,8 +45,8 @@ pub struct NodeCondition {
     pub availability: Availability,
     /// The state of its storage.
     pub storage: Storage,
-    /// The bytes in use and the memory limit, while publishers are throttled for lack of memory.
-    pub memory_pressure: Option<(u64, u64)>,
+    /// The state of its memory.
+    pub memory: MemoryCondition,
     /// The problems with its configuration and files.
     pub problems: Vec<String>,
     /// The connectors that need an operator.
@@ -235,12 +236,8 @@ fn fsync(NodeCondition { name, storage, .. }: &NodeCondition) -> Finding {
     (!storage.survives_power_loss).then(|| (kinds::FSYNC_DISABLED, message()))
 }
 
-fn memory(NodeCondition { name, memory_pressure, .. }: &NodeCondition) -> Finding {
-    let (used, limit) = memory_pressure.map(|(used, limit)| (size(used), size(limit)))?;
-    Some((
-        kinds::MEMORY_PRESSURE,
-        format!("{name} uses {used} of its {limit} of memory and throttles publishers."),
-    ))
+fn memory(NodeCondition { name, memory, .. }: &NodeCondition) -> Finding {
+    memory.problem(name)
 }
 
 fn drops(NodeCondition { name, observed, .. }: &NodeCondition) -> Finding {

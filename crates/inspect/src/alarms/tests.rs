@@ -230,7 +230,18 @@ const RAISING: &[(Change, &str)] = &[
         "Warning fsync_disabled node-1: node-1 does not sync to disk, so a power loss can lose acknowledged messages.",
     ),
     (
-        |node| node.memory_pressure = Some((800_000_000, 1_000_000_000)),
+        |node| {
+            node.memory = MemoryCondition { state_limit: 50_000_000, is_full: true, ..node.memory };
+            node.memory.state[..2].copy_from_slice(&[("sessions", 2_000_000), ("retained", 49_000_000)]);
+        },
+        "Critical memory_pressure node-1: The state on node-1 takes 51.0 MB of the 50.0 MB of memory that it may use \
+         (retained: 49.0 MB, sessions: 2.0 MB), and its shards accept no new data.",
+    ),
+    (
+        |node| {
+            node.memory =
+                MemoryCondition { allocated: 800_000_000, limit: 1_000_000_000, is_low: true, ..node.memory }
+        },
         "Warning memory_pressure node-1: node-1 uses 800.0 MB of its 1.0 GB of memory and throttles publishers.",
     ),
     (

@@ -318,6 +318,9 @@ pub struct NodeInfo {
     /// The availability zone, or empty. It is always reported, and replicated from feature level 4 on.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
+    /// The state that it holds has reached its memory budget. From feature level 7 on.
+    #[prost(bool, tag = "24")]
+    pub memory_full: bool,
 }
 /// How far the Raft logs of two nodes are synced, counted in journal frames. A node that is behind what it reported
 /// earlier was rolled back; see crates/control/src/rollback.rs. Versions before feature level 4 neither send nor read

@@ -2,8 +2,8 @@
 
 use zwerm_admin::Exposition;
 use zwerm_broker::Broker;
-use zwerm_gateway::{Counters, MemoryPressure, SocketIoCounters};
-use zwerm_inspect::alarms::CertificateExpiry;
+use zwerm_gateway::{Counters, SocketIoCounters};
+use zwerm_inspect::alarms::{CertificateExpiry, MemoryCondition};
 
 pub(super) fn metrics(broker: &Broker, gateway: &Counters, out: &mut Exposition) {
     connection_metrics(broker, gateway, out);
@@ -145,11 +145,25 @@ fn socketio_metrics(socketio: &SocketIoCounters, out: &mut Exposition) {
     );
 }
 
-pub(super) fn memory_metrics(memory: &MemoryPressure, gateway: &Counters, out: &mut Exposition) {
-    let (used, all) = memory.bytes();
-    if all > 0 {
+pub(super) fn memory_metrics(memory: &MemoryCondition, gateway: &Counters, out: &mut Exposition) {
+    if let Some(used) = crate::process::memory().filter(|_| memory.limit > 0) {
         out.gauge("memory_used_bytes", "Memory used by this node, in bytes", used as f64);
-        out.gauge("memory_limit_bytes", "Memory limit of this node, in bytes", all as f64);
+        out.gauge("memory_limit_bytes", "Memory limit of this node, in bytes", memory.limit as f64);
+        out.gauge(
+            "memory_allocated_bytes",
+            "Memory that this node has allocated and not freed, in bytes",
+            memory.allocated as f64,
+        );
+        out.gauges(
+            "memory_state_bytes",
+            "Estimated memory of the state on this node, in bytes, by kind",
+            memory.state.map(|(kind, bytes)| ([("kind", kind)], bytes as f64)),
+        );
+        out.gauge(
+            "memory_state_limit_bytes",
+            "Memory of the state at which this node refuses growth, in bytes",
+            memory.state_limit as f64,
+        );
     }
     out.counter(
         "publishers_held",

@@ -29,7 +29,7 @@ use zwerm_broker::Broker;
 use zwerm_cluster::{Cluster, ClusterStatus, Formed};
 use zwerm_config::Config;
 use zwerm_connector_runtime::Connectors;
-use zwerm_gateway::{Counters, FlappingDetector, Gateway, MemoryPressure, RevocationLists};
+use zwerm_gateway::{Counters, FlappingDetector, Gateway, RevocationLists};
 use zwerm_inspect::alarms::{self, AlarmHistory, Availability, FailingConnectors, NodeCondition};
 use zwerm_otlp::ExportCounters;
 use zwerm_runtime::Tasks;
@@ -65,7 +65,7 @@ pub(crate) struct View {
     backends: Backends,
     revocation: RevocationLists,
     flapping: Arc<FlappingDetector>,
-    headroom: Arc<MemoryPressure>,
+    memory: crate::memory::Reading,
     peers: PeerSecurity,
     storage: StorageView,
     sampler: Sampler,
@@ -85,6 +85,7 @@ impl View {
         gateway: &Gateway,
         peers: PeerSecurity,
         storage: StorageView,
+        memory: crate::memory::Reading,
         drainer: Arc<Drainer>,
         stopping: CancellationToken,
     ) -> Self {
@@ -108,7 +109,7 @@ impl View {
             backends: gateway.logins().backends().clone(),
             revocation: gateway.revocation(),
             flapping: gateway.flapping(),
-            headroom: gateway.memory_pressure(),
+            memory,
             peers,
             storage,
             sampler,
@@ -169,7 +170,7 @@ impl View {
                 ..Availability::default()
             },
             storage: self.storage.status(cluster, observed.size_bytes, observed.syncs.p99_ms()),
-            memory_pressure: self.headroom.is_high().then(|| self.headroom.bytes()),
+            memory: self.memory.borrow().unwrap_or_default(),
             problems: self.files.unusable().into_iter().chain(self.peers.problems()).collect(),
             connectors: FailingConnectors::of(&self.connectors),
             authentication: access::condition(&self.backends, &self.revocation),
@@ -234,12 +235,8 @@ impl NodeView for View {
     }
 
     fn figures(&self) -> Figures {
-        let (_, limit) = self.headroom.bytes();
-        Figures {
-            memory_bytes: process::memory(),
-            memory_limit_bytes: (limit > 0).then_some(limit),
-            ..self.sampler.figures()
-        }
+        let memory_limit_bytes = self.memory.borrow().map(|memory| memory.limit);
+        Figures { memory_bytes: process::memory(), memory_limit_bytes, ..self.sampler.figures() }
     }
 
     fn history(&self, minutes: u32) -> Vec<Sample> {
@@ -282,7 +279,7 @@ impl NodeView for View {
             alarms::KINDS.map(|kind| ([("name", kind.name)], is_active(kind.name))),
         );
         clients::metrics(&self.broker, &self.gateway, out);
-        clients::memory_metrics(&self.headroom, &self.gateway, out);
+        clients::memory_metrics(&state.memory, &self.gateway, out);
         clients::certificate_metrics(&state.observed.certificates, out);
         access::backend_metrics(&self.backends, out);
         access::revocation_metrics(&self.revocation, out);

@@ -12,12 +12,13 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 use zwerm_raft::{DiskWork, GroupId};
+use zwerm_runtime::MemoryBudget;
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
 
-/// The size of the in-memory message cache per shard, in bytes. The oldest messages are evicted first.
+/// The largest size of the in-memory message cache per shard, in bytes. The oldest messages are evicted first.
 const CACHE_BYTES: usize = 2 << 20;
 /// The approximate memory overhead of one message, in bytes.
 pub(crate) const MESSAGE_OVERHEAD: usize = 256;
@@ -37,12 +38,12 @@ fn cost(message: &Message) -> usize {
 }
 
 impl MessageCache {
-    fn insert(&mut self, number: u64, message: Message) {
+    fn insert(&mut self, number: u64, message: Message, max_bytes: usize) {
         self.bytes += cost(&message);
         if let Some(old) = self.messages.insert(number, Arc::new(message)) {
             self.bytes -= cost(&old);
         }
-        while self.bytes > CACHE_BYTES {
+        while self.bytes > max_bytes {
             let Some((_, oldest)) = self.messages.pop_first() else { break };
             self.bytes -= cost(&oldest);
         }
@@ -61,6 +62,8 @@ pub struct MessageStore {
     disk: MessageReader,
     disk_work: DiskWork,
     recent: Mutex<MessageCache>,
+    pub(crate) cache_bytes: usize,
+    memory: MemoryBudget,
     /// The last message that a reader did not find.
     suspect: watch::Sender<u64>,
 }
@@ -80,7 +83,19 @@ pub(crate) struct CheckResult {
 impl MessageStore {
     pub(crate) fn new(group: GroupId, engine: Arc<dyn Engine>, disk_work: DiskWork) -> Self {
         let disk = MessageLog::new(group.0, engine).reader();
-        Self { disk, disk_work, recent: Mutex::default(), suspect: watch::Sender::new(0) }
+        Self {
+            disk,
+            disk_work,
+            recent: Mutex::default(),
+            cache_bytes: CACHE_BYTES,
+            memory: MemoryBudget::default(),
+            suspect: watch::Sender::new(0),
+        }
+    }
+
+    /// Limits the cache, and makes reads from the disk subject to a budget.
+    pub(crate) fn within(self, memory: MemoryBudget, cache_bytes: usize) -> Self {
+        Self { cache_bytes: cache_bytes.min(CACHE_BYTES), memory, ..self }
     }
 
     /// Asks the auditor to check whether a message that could not be read is lost.
@@ -107,7 +122,9 @@ impl MessageStore {
     pub(crate) fn update_cache(&self, stored: Vec<(u64, Message)>, deleted: &[u64]) {
         let mut recent = self.recent.lock();
         for (number, message) in stored {
-            recent.insert(number, detached(message));
+            // A message that exceeds the cache is evicted at once, so it needs no copy.
+            let message = if cost(&message) > self.cache_bytes { message } else { detached(message) };
+            recent.insert(number, message, self.cache_bytes);
         }
         deleted.iter().for_each(|&number| recent.remove(number));
     }
@@ -164,6 +181,8 @@ impl MessageStore {
         }
         numbers.truncate(recent.iter().take_while(|message| message.is_none()).count());
         let disk = self.disk.clone();
+        let _permit = self.memory.admit_load().await;
+        let bytes = if self.memory.is_low() { bytes.min(MemoryBudget::MIN_BUFFER) } else { bytes };
         let done = self.disk_work.run(move || read(&disk, &numbers, bytes)).await;
         let (found, missed) =
             done.map_err(|error| StoreError::Damaged(format!("the read task panicked: {error}")))?;

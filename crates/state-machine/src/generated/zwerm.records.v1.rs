@@ -45,6 +45,9 @@ pub struct Node {
     /// The availability zone, or empty if the node has none. From feature level 4 on.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
+    /// The state that it holds has reached its memory budget. From feature level 7 on.
+    #[prost(bool, tag = "24")]
+    pub memory_full: bool,
 }
 /// One entry of the control group's log.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1621,6 +1624,9 @@ pub struct Retain {
     /// From level 3.
     #[prost(bool, tag = "9")]
     pub out_of_line: bool,
+    /// If not 0, a lower limit on the number of such recorded publishers in the shard. From level 7.
+    #[prost(uint32, tag = "10")]
+    pub max_superseded: u32,
 }
 /// Stores a message that the shard publishes after a delay.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -106,7 +106,9 @@ impl Shard {
             for number in numbers {
                 let Some(session) = sessions.get_mut(&number).map(Arc::make_mut) else { continue };
                 let before = session.queue.usage();
+                self.tally.received -= session.received.len();
                 released.extend(drop_from_session(session, &is_lost, &mut dropped));
+                self.tally.received += session.received.len();
                 if is_live {
                     self.queued.subtract(before);
                     self.queued.add(session.queue.usage());

@@ -74,6 +74,11 @@ impl Value {
 }
 
 impl Shared {
+    /// Estimates the memory of the index. Keys mostly arrive in order, which leaves the nodes of its tree half empty.
+    pub(super) fn index_bytes(&self) -> usize {
+        self.index.keys() as usize * 2 * size_of::<(Key, ValueLocation)>()
+    }
+
     fn value(&self, location: ValueLocation) -> Option<Value> {
         self.files.get(&location.segment).map(|file| Value { file: Arc::clone(file), location })
     }

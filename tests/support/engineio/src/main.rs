@@ -61,6 +61,7 @@ impl AppFactory for EchoFactory {
 /// Accepts connections until an error occurs.
 async fn serve(listener: TcpListener, timeout: Duration, revision_3: bool) -> std::io::Result<()> {
     let config = EngineIoConfig {
+        memory: Default::default(),
         path: "/engine.io/".to_owned(),
         interval: Duration::from_millis(300),
         timeout,

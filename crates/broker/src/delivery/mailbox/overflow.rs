@@ -13,7 +13,9 @@ use crate::message::Message;
 
 /// From how many times its limits a mailbox is far above them.
 const BURST_FACTOR: usize = 2;
-/// How much sooner a client times out while it is far above its limit on bytes.
+/// The bytes that are far above them while the node's memory is scarce.
+const SCARCE_BURST_BYTES: usize = 64 << 10;
+/// How much sooner a client times out while it is far above its limit on bytes, or the node's memory is scarce.
 const BURST_TIMEOUT_DIVISOR: u32 = 10;
 
 impl Mailbox {
@@ -38,12 +40,14 @@ impl Mailbox {
     /// subscriber can react, so those of the node apply here.
     pub(super) fn is_overrun(&self, (messages, bytes): (usize, usize)) -> bool {
         let [max_messages, max_bytes] = self.node_limits;
-        messages / BURST_FACTOR >= max_messages as usize || bytes / BURST_FACTOR >= max_bytes as usize
+        messages / BURST_FACTOR >= max_messages as usize
+            || bytes / BURST_FACTOR >= max_bytes as usize
+            || (bytes >= SCARCE_BURST_BYTES && self.is_memory_scarce())
     }
 
     /// Returns how long the client may stay above its limits, given the time that is `usual`.
     pub(crate) fn stall_timeout(&self, usual: Duration) -> Duration {
         let is_far_above = self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits.1;
-        if is_far_above { usual / BURST_TIMEOUT_DIVISOR } else { usual }
+        if is_far_above || self.is_memory_scarce() { usual / BURST_TIMEOUT_DIVISOR } else { usual }
     }
 }

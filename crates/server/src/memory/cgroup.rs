@@ -1,26 +1,9 @@
-//! Detects the memory limit of this process and monitors its usage.
+//! Detects the memory limit of this process and the socket buffers that count against it.
 //!
 //! The limit is the lowest among the process's cgroup (v1 or v2), that cgroup's ancestors, and the memory of the host.
-//! Both it and the usage are sampled while clients are served. The gateway applies the resulting backpressure.
-//! Start at [`limit`] and [`watch`].
+//! Start at [`limit`].
 
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::Instant;
-use zwerm_gateway::MemoryPressure;
-
-use crate::process;
-
-/// The sampling interval. Unthrottled publishers can fill about 10 MiB in this time.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often the limit is read, because a container can be resized while it runs.
-const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The minimum interval between two warnings.
-const WARN_INTERVAL: Duration = Duration::from_secs(60);
+use std::path::{Path, PathBuf};
 
 /// Returns the memory limit in bytes: `configured` unless it is 0, and otherwise the system's limit. Returns `None` if
 /// that is unknown.
@@ -75,43 +58,35 @@ fn sysinfo_total() -> Option<u64> {
     None
 }
 
-/// Reports memory usage against the limit, which is `total` at first, and warns when memory is low.
-pub(crate) async fn watch(
-    headroom: Arc<MemoryPressure>,
-    mut total: u64,
-    read_limit: impl Fn() -> Option<u64>,
-) {
-    let mut warned: Option<Instant> = None;
-    let mut last_read = Instant::now();
-    while let Some(used) = process::memory() {
-        if last_read.elapsed() >= LIMIT_INTERVAL {
-            last_read = Instant::now();
-            if let Some(changed) = read_limit().filter(|limit| *limit != total) {
-                tracing::info!(
-                    from_mib = total >> 20,
-                    to_mib = changed >> 20,
-                    "the memory limit has changed"
-                );
-                total = changed;
-            }
-        }
-        headroom.record(used, total);
-        if headroom.is_high() && warned.is_none_or(|before| before.elapsed() >= WARN_INTERVAL) {
-            warned = Some(Instant::now());
-            tracing::warn!(
-                used_mib = used >> 20,
-                limit_mib = total >> 20,
-                "memory is low; publishers are throttled by backpressure; raise the memory limit (the \
-                     container's limit or limits.memory)"
-            );
-        }
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-    }
+/// Returns the statistics file of this process's cgroup, if that has a limit under cgroup v2. Version 1 does not charge sockets to it.
+pub(super) fn statistics_file() -> Option<PathBuf> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    let has_limit = |group: &PathBuf| {
+        std::fs::read_to_string(group.join("memory.max")).is_ok_and(|limit| limit.trim() != "max")
+    };
+    Some(
+        own.ancestors()
+            .map(|group| Path::new("/sys/fs/cgroup").join(group))
+            .find(has_limit)?
+            .join("memory.stat"),
+    )
+}
+
+/// Returns the bytes of socket buffers in such a file.
+pub(super) fn socket_bytes(statistics: &Path) -> Option<usize> {
+    std::fs::read_to_string(statistics)
+        .ok()?
+        .lines()
+        .find_map(|line| line.strip_prefix("sock "))?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process;
 
     /// Returns the limit for a file system with these files.
     fn limit_of(files: &[(&str, &str)]) -> Option<u64> {
@@ -149,14 +124,6 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn there_is_a_limit_even_if_meminfo_is_hidden() {
         assert!(limit_of(&[]).is_some_and(|limit| limit > process::memory().unwrap()));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_changed_limit_is_followed() {
-        let pressure = Arc::new(MemoryPressure::default());
-        let watching = watch(Arc::clone(&pressure), 1 << 40, || Some(1_000));
-        tokio::time::timeout(2 * LIMIT_INTERVAL, watching).await.unwrap_err();
-        assert!(pressure.is_high() && pressure.bytes().1 == 1_000);
     }
 
     #[test]

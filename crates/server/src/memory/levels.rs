@@ -1,0 +1,93 @@
+//! Divides a memory limit between state and messages in transit. Start at [`Levels::new`].
+
+use zwerm_runtime::Watermarks;
+
+/// What the allocator does not count: the program's code, stacks, and freed pages that it has yet to return.
+const UNCOUNTED_BYTES: usize = 64 << 20;
+/// What a node allocates without any state, with a margin for the buffers of its peers.
+const BASE_BYTES: usize = 34 << 20;
+/// With less, a node would be short of memory without any load.
+const MIN_USABLE_BYTES: usize = 96 << 20;
+
+/// The levels of one limit, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Levels {
+    usable: usize,
+    /// The room for connections that does not count as state, because clients must connect in order to consume and delete.
+    pub(super) connections: usize,
+    /// The state at which growth is refused.
+    pub(super) full: usize,
+    /// The room above that, for messages that were already admitted, for larger values and for clients that fail over.
+    pub(super) reserve: usize,
+}
+
+impl Levels {
+    pub(super) fn new(limit: usize) -> Self {
+        let usable = limit.saturating_sub(UNCOUNTED_BYTES).max(MIN_USABLE_BYTES);
+        let full = usable / 32 * 15 - BASE_BYTES;
+        Self { usable, connections: limit / 32, full, reserve: full / 8 }
+    }
+
+    /// Returns whether this much state is full. A full node stays so until a sixteenth is free again.
+    pub(super) fn is_full(self, was_full: bool, state: usize) -> bool {
+        state >= if was_full { self.full - self.full / 16 } else { self.full }
+    }
+
+    /// Returns what state may still add, including the reserve.
+    pub(super) fn room(self, state: usize) -> usize {
+        (self.full + self.reserve).saturating_sub(state)
+    }
+
+    /// Returns the bytes for connections. They borrow from the room for state, but never so much that the node becomes full.
+    pub(super) fn for_connections(self, stored: usize) -> usize {
+        self.connections + (self.full - self.reserve).saturating_sub(stored)
+    }
+
+    /// Returns the watermarks for this much state and these socket buffers.
+    ///
+    /// Neither takes the room that messages have on a full node. State above the budget, from an earlier version or a higher limit,
+    /// must remain readable, and receive buffers empty only if they are read.
+    pub(super) fn watermarks(self, state: usize, sockets: usize) -> Watermarks {
+        let excess = state.saturating_sub(self.full + self.reserve);
+        let at = |parts: usize| self.usable / 32 * parts + excess - sockets.min(self.room(state));
+        Watermarks { low: at(22), packets: at(24), high: at(25), critical: at(26) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zwerm_runtime::MemoryShare as Share;
+
+    use super::*;
+
+    #[test]
+    fn full_state_and_full_caches_leave_room_for_the_largest_packet() {
+        let caches =
+            [Share::PageCache, Share::MessageCaches, Share::LogCaches, Share::Superseded, Share::History];
+        for limit in [256 << 20, 1 << 30, 2 << 30, 64 << 30] {
+            let levels = Levels::new(limit);
+            let caches: usize = caches.iter().map(|share| share.of(limit)).sum();
+            for (stored, sockets) in [(0, limit), (levels.full + levels.reserve, 0), (limit / 10 * 7, limit)]
+            {
+                let marks = levels.watermarks(stored, sockets);
+                assert!(BASE_BYTES + stored + caches + levels.connections < marks.low, "{limit}: {stored}");
+                assert!(marks.low + 2 * Share::Packet.of(limit) <= marks.packets);
+            }
+            assert!(levels.watermarks(levels.full, 0).critical + 10 * Share::Packet.of(limit) < limit);
+        }
+    }
+
+    #[test]
+    fn connections_alone_never_make_a_node_full() {
+        let levels = Levels::new(256 << 20);
+        let accepted = levels.for_connections(0) / 16 * 17;
+        assert!(!levels.is_full(false, accepted - levels.connections));
+    }
+
+    #[test]
+    fn a_full_node_recovers_below_the_level_that_made_it_full() {
+        let levels = Levels::new(2 << 30);
+        assert!(levels.is_full(false, levels.full) && !levels.is_full(false, levels.full - 1));
+        assert!(levels.is_full(true, levels.full - 1) && !levels.is_full(true, levels.full / 10 * 9));
+    }
+}

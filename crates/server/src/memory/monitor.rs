@@ -1,0 +1,145 @@
+//! Follows the state of a node, sets its `memory_full` flag, and hands the remaining room to the budget.
+//!
+//! What is admitted between two rounds is bounded by allowances, which shrink with that room. Start at [`Monitor::start`].
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use zwerm_broker::Broker;
+use zwerm_cluster::Cluster;
+use zwerm_inspect::alarms::MemoryCondition;
+use zwerm_runtime::Tasks;
+use zwerm_store::Stores;
+
+use super::cgroup;
+use super::levels::Levels;
+use super::usage::Usage;
+
+/// The state is added up again before it could use the remaining room at this many bytes per second.
+const MAX_FILL_RATE: f64 = 5e8;
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the allowance for growth is renewed, and the limit is read, because a container can be resized while it runs.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// The allowance is this fraction of the room, because other nodes add to the same replicas meanwhile.
+const GROWTH_DIVISOR: usize = 4;
+/// For how long low memory is reported, because under load it comes and goes many times a second.
+const LOW_REPORTED_FOR: Duration = Duration::from_secs(10);
+
+/// The latest condition of the node's memory, or `None` if its limit is unknown.
+pub(crate) type Reading = watch::Receiver<Option<MemoryCondition>>;
+
+/// The state of the monitor's task.
+pub(crate) struct Monitor {
+    cluster: Cluster,
+    broker: Broker,
+    stores: Stores,
+    /// The value of `limits.memory`.
+    configured: u64,
+    limit: u64,
+    statistics: Option<PathBuf>,
+    renew_at: Instant,
+    low_until: Instant,
+    reading: watch::Sender<Option<MemoryCondition>>,
+}
+
+impl Monitor {
+    /// Runs one round, so that the budget applies to the first client, and then keeps running until `tasks` stop.
+    pub(crate) fn start(
+        configured: u64,
+        cluster: Cluster,
+        broker: Broker,
+        stores: Stores,
+        tasks: &Tasks,
+    ) -> Reading {
+        let (reading, readings) = watch::channel(None);
+        let Some(limit) = cgroup::limit(configured) else { return readings };
+        let statistics = cgroup::statistics_file();
+        let now = Instant::now();
+        let mut monitor = Self {
+            cluster,
+            broker,
+            stores,
+            configured,
+            limit,
+            statistics,
+            renew_at: now,
+            low_until: now,
+            reading,
+        };
+        monitor.round();
+        tasks.spawn("memory monitor", async move {
+            loop {
+                sleep(monitor.round()).await;
+            }
+        });
+        readings
+    }
+
+    /// Returns the time until the next round.
+    fn round(&mut self) -> Duration {
+        let now = Instant::now();
+        let levels = Levels::new(self.limit as usize);
+        let usage = Usage::of(&self.cluster, &self.broker, &self.stores, levels);
+        let room = levels.room(usage.total());
+        let own = &self.cluster.own;
+        own.set_memory_full(levels.is_full(own.is_memory_full(), usage.total()));
+        self.limit_proposals(room.max(levels.reserve), usage.per_message);
+
+        let memory = self.broker.memory();
+        let sockets = self.statistics.as_deref().and_then(cgroup::socket_bytes).unwrap_or(0);
+        memory.set_watermarks(levels.watermarks(usage.total(), sockets));
+        memory.allow_connections(levels.for_connections(usage.stored()));
+        if memory.is_low() {
+            self.low_until = now + LOW_REPORTED_FOR;
+        }
+        self.report(MemoryCondition {
+            limit: self.limit,
+            allocated: memory.allocated() as u64,
+            state: usage.parts().map(|(kind, bytes)| (kind, bytes as u64)),
+            state_limit: levels.full as u64,
+            is_full: own.is_memory_full(),
+            is_low: now < self.low_until,
+        });
+        if now >= self.renew_at {
+            self.renew_at = now + RENEW_INTERVAL;
+            memory.allow_growth(room / GROWTH_DIVISOR);
+            self.follow_limit();
+        }
+        Duration::from_secs_f64(room as f64 / MAX_FILL_RATE).clamp(MIN_INTERVAL, MAX_INTERVAL)
+    }
+
+    /// Admitted messages are stored even if the node becomes full meanwhile, so those of all nodes must fit into the room.
+    fn limit_proposals(&self, room: usize, per_message: usize) {
+        // Each node has one batch in flight to each replica here, and a queue behind it.
+        let batches = 2 * self.cluster.control.state().nodes().count() * self.cluster.replicas.all().len();
+        let count = room / (batches * per_message).max(1);
+        (0..)
+            .map_while(|shard| self.cluster.shards.client(shard))
+            .for_each(|queue| queue.limit_message_count(count));
+    }
+
+    fn follow_limit(&mut self) {
+        if let Some(changed) = cgroup::limit(self.configured).filter(|limit| *limit != self.limit) {
+            tracing::info!(
+                from_mib = self.limit >> 20,
+                to_mib = changed >> 20,
+                "the memory limit has changed"
+            );
+            self.limit = changed;
+        }
+    }
+
+    fn report(&self, condition: MemoryCondition) {
+        let before = self.reading.send_replace(Some(condition)).unwrap_or_default();
+        if (before.is_full, before.is_low) != (condition.is_full, condition.is_low) {
+            match condition.problem(&self.cluster.own.name).filter(|_| condition.is_full || condition.is_low)
+            {
+                Some((kind, message)) => tracing::warn!("memory is low: {message} {}", kind.remedy),
+                None => tracing::info!("memory has recovered"),
+            }
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Scales defaults, logs and queues down to their shares of the memory limit. Start at [`fit_cluster`].
+
+use zwerm_config::Config;
+use zwerm_runtime::{MemoryBudget, MemoryShare};
+use zwerm_terminal::size;
+
+use super::cgroup;
+
+/// The smallest limit within which a node with default settings survives overload (P8).
+const MIN_SUPPORTED_BYTES: u64 = 256 << 20;
+/// The lowest valid `storage.cache_size`.
+const MIN_PAGE_CACHE_BYTES: u64 = 8 << 20;
+/// The memory of a log entry in the index of its journal.
+const INDEX_ENTRY_BYTES: usize = 96;
+/// The lower bound for the scaled number of entries between two snapshots.
+const MIN_LOG_ENTRIES: u64 = 500;
+
+/// Creates the budget of this process, which is unlimited if its limit is unknown.
+pub(crate) fn budget(limit: Option<u64>) -> MemoryBudget {
+    MemoryBudget::new(limit.map_or(usize::MAX, |limit| limit as usize), &zwerm_allocator::ALLOCATED)
+}
+
+fn fitting_packet(limit: u64) -> u64 {
+    MemoryShare::Packet.of(limit as usize) as u64
+}
+
+fn fitting_cache(limit: u64) -> u64 {
+    (MemoryShare::PageCache.of(limit as usize) as u64).max(MIN_PAGE_CACHE_BYTES)
+}
+
+/// Lowers the defaults that exceed their share of the memory limit. A key that is set keeps its value.
+pub fn fit_defaults_to_memory(config: &mut Config, is_set: &dyn Fn(&str) -> bool) {
+    let Some(limit) = cgroup::limit(config.limits.memory.0) else { return };
+    if !is_set("mqtt.max_packet_size") {
+        config.mqtt.max_packet_size.0 = config.mqtt.max_packet_size.0.min(fitting_packet(limit));
+    }
+    if !is_set("storage.cache_size") {
+        config.storage.cache_size.0 = config.storage.cache_size.0.min(fitting_cache(limit));
+    }
+}
+
+/// Describes the settings that do not fit into the memory limit.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    let Some(limit) = cgroup::limit(config.limits.memory.0) else { return Vec::new() };
+    let settings = [
+        ("mqtt.max_packet_size", config.mqtt.max_packet_size.0, fitting_packet(limit)),
+        ("storage.cache_size", config.storage.cache_size.0, fitting_cache(limit)),
+    ];
+    let shown = size(limit);
+    let too_large = settings.into_iter().filter(|(_, value, fitting)| value > fitting).map(|(key, _, fitting)| {
+        format!("{key} does not fit into the memory limit of {shown}; lower it to {fitting} bytes, or raise the limit")
+    });
+    let too_small = (limit < MIN_SUPPORTED_BYTES)
+        .then(|| format!("the memory limit of {shown} is too low to survive overload; raise it to 256 MiB"));
+    too_large.chain(too_small).collect()
+}
+
+/// Makes the cluster layer subject to a budget, and scales its logs and lanes.
+pub(crate) fn fit_cluster(mut config: zwerm_cluster::Config, memory: &MemoryBudget) -> zwerm_cluster::Config {
+    let groups = config.shards as usize + 1;
+    let raft = &mut config.raft;
+    raft.log_cache_bytes = raft.log_cache_bytes.min(memory.share(MemoryShare::LogCaches) / groups);
+    raft.max_request_bytes = raft.max_request_bytes.min(memory.share(MemoryShare::RaftRequest));
+    raft.snapshot_after_bytes = raft.snapshot_after_bytes.min(memory.share(MemoryShare::LogReplay) as u64);
+    let index = memory.share(MemoryShare::LogIndex) / groups;
+    // The index takes about a quarter of the size of a log of small entries.
+    raft.max_deferred_bytes = raft.max_deferred_bytes.min(4 * index as u64);
+    if raft.snapshot_after_entries == zwerm_cluster::RaftConfig::default().snapshot_after_entries {
+        let fitting = ((index / INDEX_ENTRY_BYTES) as u64).max(MIN_LOG_ENTRIES);
+        raft.snapshot_after_entries = raft.snapshot_after_entries.min(fitting);
+        raft.keep_entries = raft.keep_entries.min(fitting / 10);
+    }
+    config.lanes.bytes = config.lanes.bytes.min(memory.share(MemoryShare::Lane));
+    zwerm_cluster::Config { memory: memory.clone(), ..config }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_is_lowered_but_an_explicit_value_only_causes_a_warning() {
+        let mut config = Config::default();
+        config.limits.memory.0 = 256 << 20;
+        fit_defaults_to_memory(&mut config, &|key| key == "mqtt.max_packet_size");
+        assert_eq!((config.mqtt.max_packet_size.0, config.storage.cache_size.0), (16 << 20, 8 << 20));
+        assert!(matches!(&warnings(&config)[..], [only] if only.starts_with("mqtt.max_packet_size")));
+        fit_defaults_to_memory(&mut config, &|_| false);
+        assert!(warnings(&config).is_empty());
+    }
+}
