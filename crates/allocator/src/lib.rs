@@ -31,6 +31,13 @@ pub fn end_batching() {
     ALLOCATED.fetch_add(UNCOUNTED.take().unwrap_or(0), Ordering::Relaxed);
 }
 
+/// Returns free pages to the operating system now. Otherwise, mimalloc does that only when it frees others later.
+#[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this")]
+pub fn release_free_pages() {
+    // SAFETY: It is thread-safe, and has no preconditions.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 #[inline(always)]
 fn count(change: isize) {
     UNCOUNTED.with(|uncounted| {

@@ -14,8 +14,7 @@ use zwerm_cluster::{
     AccessError, BrokerCallbacks, ChangeAccess, Cluster, DeletedSession, Lease, NodeContext, OutboxMessage,
     ShardError,
 };
-use zwerm_runtime::MemoryBudget;
-use zwerm_runtime::{Tasks, Watchdog};
+use zwerm_runtime::{MemoryBudget, Tasks, Watchdog};
 use zwerm_wire::{Connect, ReasonCode};
 
 use crate::access::{AclDenial, CountRequest, Identity, PolicyGate, UserConnections, release_client_ids};
@@ -364,7 +363,15 @@ impl Broker {
         &self.context.local.memory
     }
 
-    /// Returns how many of those subscriptions are shared.
+    /// Closes up to `count` connections that wait with data in their sockets, and withdraws any earlier request.
+    pub fn evict_stalled(&self, count: usize) {
+        self.memory().request_evictions(count);
+        if count > 0 {
+            self.context.clients.wake_all();
+        }
+    }
+
+    /// Returns how many subscriptions on this node are shared.
     #[must_use]
     pub fn shared_subscriptions(&self) -> usize {
         self.context.local.subscriptions.shared_len()

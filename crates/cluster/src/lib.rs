@@ -58,4 +58,4 @@ pub use zwerm_shards::{
 };
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;
-pub use zwerm_state_machine::records::{AccessChanged, Node};
+pub use zwerm_state_machine::records::{AccessChanged, MemoryState, Node};

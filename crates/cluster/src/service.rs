@@ -23,7 +23,7 @@ use zwerm_peers::proto::{
     KickRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest, RaftCall, RaftReply,
     ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
 };
-use zwerm_peers::{CallerCheck, Coalesced, with_incarnation};
+use zwerm_peers::{CallerCheck, Coalesced, PayloadCache, with_incarnation};
 use zwerm_raft::{GroupId, NodeId};
 use zwerm_runtime::Tasks;
 use zwerm_shards::{LocalRetained, LookupServer, QueueServer, ReadIndex, RetainedMessages, Takeovers};
@@ -74,6 +74,7 @@ pub(crate) struct ShardCalls {
 /// The implementation of all RPCs in `peer.proto`.
 pub(crate) struct Service {
     pub(crate) callers: CallerCheck,
+    pub(crate) payloads: Arc<PayloadCache>,
     pub(crate) control: ControlCalls,
     pub(crate) lanes: LaneCalls,
     pub(crate) shards: ShardCalls,
@@ -127,11 +128,14 @@ impl Peer for Service {
     ) -> Result<Response<Replies<RaftReply>>, Status> {
         let from = self.caller(&request)?;
         let parts = Arc::new((Arc::clone(&self.control.groups), Arc::clone(&self.control.rollbacks)));
+        let payloads = Arc::clone(&self.payloads);
         Ok(serve_calls(
             request.into_inner(),
-            move |RaftCall { id, group, payload, placement, progress, .. }| {
+            move |RaftCall { id, group, payload, placement, progress, cached, .. }| {
                 let parts = Arc::clone(&parts);
+                let payload = payloads.restore(cached, payload);
                 async move {
+                    let Some(payload) = payload else { return cache_miss(id) };
                     let (groups, rollbacks) = &*parts;
                     let answer = if !rollbacks.accept(from, progress) {
                         Err("the storage of one of the two nodes is not trusted".to_owned())
@@ -191,17 +195,23 @@ impl Peer for Service {
     ) -> Result<Response<Replies<RaftReply>>, Status> {
         self.caller(&request)?;
         let groups = Arc::clone(&self.control.groups);
-        Ok(serve_calls(request.into_inner(), move |RaftCall { id, group, payload, pace_ms, .. }| {
-            let groups = Arc::clone(&groups);
-            async move {
-                let request = ProposeRequest { group, command: payload, barrier: false };
-                let reply = groups.propose_paced(request, pace_ms).await;
-                reply_to(
-                    id,
-                    reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string()),
-                )
-            }
-        }))
+        let payloads = Arc::clone(&self.payloads);
+        Ok(serve_calls(
+            request.into_inner(),
+            move |RaftCall { id, group, payload, pace_ms, cached, .. }| {
+                let groups = Arc::clone(&groups);
+                let payload = payloads.restore(cached, payload);
+                async move {
+                    let Some(payload) = payload else { return cache_miss(id) };
+                    let request = ProposeRequest { group, command: payload, barrier: false };
+                    let reply = groups.propose_paced(request, pace_ms).await;
+                    reply_to(
+                        id,
+                        reply.map(|reply| reply.encode_to_vec().into()).map_err(|error| error.to_string()),
+                    )
+                }
+            },
+        ))
     }
 
     type ProposalsStream = Replies<RaftReply>;
@@ -356,6 +366,10 @@ impl Peer for Service {
         self.caller(&request)?;
         Ok(Response::new(self.shards.takeovers.handle_kick(request.into_inner()).await))
     }
+}
+
+fn cache_miss(id: u64) -> RaftReply {
+    RaftReply { cache_miss: true, ..reply_to(id, Err("a part of the call is not cached".to_owned())) }
 }
 
 fn reply_to(id: u64, answer: Result<Bytes, String>) -> RaftReply {

@@ -18,7 +18,7 @@ use zwerm_control::{
 use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
 use zwerm_raft::{Health, Host};
-use zwerm_runtime::{Tasks, Watchdog};
+use zwerm_runtime::{MemoryShare, Tasks, Watchdog};
 use zwerm_shards::{
     Auditor, Batches, Exclusives, LeaderTasks, LocalRetained, LookupServer, OutboxMessage, QueueServer,
     Queues, ReadIndex, ReadIndexClient, RemoteQueues, ReplicaOpener, ReplicaReconciler, Replicas, Retained,
@@ -206,7 +206,8 @@ impl BaseServices {
         let clock = Arc::new(Clock::new(Arc::clone(&config.clock)));
         let ctx = NodeContext { own, control: Arc::<ControlView>::default(), clock };
         let cluster_id: Arc<OnceLock<String>> = Arc::default();
-        let peers = Peers::new(config.id, config.levels.newest, Arc::clone(&cluster_id), dial);
+        let peers = Peers::new(config.id, config.levels.newest, Arc::clone(&cluster_id), dial)
+            .with_payload_cache(config.memory.share(MemoryShare::Payloads));
         let first_heartbeat = until_next(config.raft.heartbeat, (config.clock)());
         let raft = RaftConfig { first_heartbeat, health: health.clone(), ..config.raft.clone() };
         let rollbacks = Arc::new(RollbackDetector::new(Arc::clone(&stores.log), health.clone()));
@@ -355,7 +356,13 @@ impl BaseServices {
         let led = Arc::clone(groups);
         let ending = Arc::clone(&takeovers);
         let exclusives = Arc::new(Exclusives::new(member(), shard_handles, clone_replicas(), led, ending));
-        let remote = Arc::new(RemoteQueues::new(ctx.clone(), clone_replicas(), peers.clone(), tasks.clone()));
+        let remote = Arc::new(RemoteQueues::new(
+            ctx.clone(),
+            clone_replicas(),
+            peers.clone(),
+            tasks.clone(),
+            config.memory.clone(),
+        ));
         let queues = Arc::new(Queues::new(member(), clone_replicas(), tasks.clone(), remote));
         let (read_index_client, mut waiting) = ReadIndexClient::new(member(), clone_replicas());
         let read_index = Arc::new(ReadIndex::new(
@@ -533,7 +540,10 @@ impl BaseServices {
             tasks.clone(),
         ));
         let lease = Arc::clone(&control_plane.lease);
+        let payloads = Arc::clone(self.peers.payloads());
+        tasks.spawn_essential("payload cache", async move { payloads.expire().await });
         let service = Service {
+            payloads: Arc::clone(self.peers.payloads()),
             callers: CallerCheck::new(ctx.own.id, Arc::clone(&self.cluster_id)),
             control: ControlCalls {
                 view: Arc::clone(&self.ctx.control),

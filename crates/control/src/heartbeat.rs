@@ -15,6 +15,7 @@ use zwerm_peers::proto::{Grant, Heartbeat};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
 use zwerm_state_machine::level::{ROUTE_ROUNDS, SUSPENSION};
+use zwerm_state_machine::records::MemoryState;
 
 use crate::barrier::Barrier;
 use crate::clock::{Clock, until_next};
@@ -181,7 +182,7 @@ struct HeartbeatSchedule<'a> {
     awaited: watch::Receiver<u64>,
     /// Triggers an extra heartbeat, because a small volume can fill up between two regular ones.
     full: watch::Receiver<bool>,
-    memory_full: watch::Receiver<bool>,
+    memory: watch::Receiver<MemoryState>,
     findings: watch::Receiver<Findings>,
     sequence: u64,
     /// Whether a lease was granted on this stream, so that the leader knows whose reports it carries.
@@ -207,7 +208,7 @@ impl<'a> HeartbeatSchedule<'a> {
             applied,
             awaited: renewer.targets.barrier.watch_awaited(),
             full: renewer.ctx.own.watch_full(),
-            memory_full: renewer.ctx.own.watch_memory_full(),
+            memory: renewer.ctx.own.watch_memory(),
             findings: renewer.symptoms.watch_findings(),
             sequence: 0,
             is_granted: false,
@@ -225,7 +226,7 @@ impl<'a> HeartbeatSchedule<'a> {
             biased;
             _ = self.interval.tick() => true,
             _ = self.full.changed() => true,
-            _ = self.memory_full.changed() => true,
+            _ = self.memory.changed() => true,
             _ = self.findings.changed() => true,
             _ = self.applied.changed() => false,
             () = async { drop(self.awaited.wait_for(|awaited| *awaited > sent_awaited).await) } => false,

@@ -59,7 +59,7 @@ impl NodeInfoSource {
             level,
             damaged: level >= STORAGE_FAULTS && own.is_damaged(),
             full: level >= STORAGE_FAULTS && own.is_full(),
-            memory_full: level >= MEMORY_BUDGETS && own.is_memory_full(),
+            memory: if level >= MEMORY_BUDGETS { own.memory().into() } else { 0 },
             progress: None,
             // A node that restarts may not know the level yet, and would appear to have lost its zone. The receiver
             // therefore checks the level, and older versions ignore the field.
@@ -84,7 +84,7 @@ pub(crate) fn to_node_record(node_info: &NodeInfo, level: Level) -> Node {
         newest_level: node_info.newest_level,
         damaged: node_info.damaged,
         full: node_info.full,
-        memory_full: node_info.memory_full,
+        memory: node_info.memory,
         zone: if level >= ZONES { node_info.zone.clone() } else { String::new() },
     }
 }

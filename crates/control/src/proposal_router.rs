@@ -17,7 +17,7 @@ use zwerm_peers::proto::{ProposeReply, ProposeRequest};
 use zwerm_raft::{GroupId, NodeId, transfer_time};
 use zwerm_runtime::Backoff;
 use zwerm_sabotage::inject_bug;
-use zwerm_state_machine::level::{BATCHES, SUSPENSION};
+use zwerm_state_machine::level::{BATCHES, MEMORY_BUDGETS, SUSPENSION};
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::control_reply::Reply;
 use zwerm_state_machine::records::{ControlReply, ShardBatch};
@@ -126,6 +126,13 @@ impl ProposalRouter {
             ProposeRequest { group: group.0, command: batch.encode_to_vec().into(), barrier: false };
         drop(batch);
         self.route(request, pace_ms, is_stamped).await.reply
+    }
+
+    /// Announces a payload that several batches may contain, so that each node receives it only once.
+    pub fn expect_repeats(&self, payload: &Bytes) {
+        if self.ctx.control.level() >= MEMORY_BUDGETS {
+            self.peers.payloads().offer(self.ctx.own.id, payload);
+        }
     }
 
     /// Searches until a node confirms with a quorum that it leads the group, and returns that node. It writes nothing.

@@ -27,15 +27,16 @@ use zwerm_state_machine::level::{Level, STREAMED_CALLS};
 use crate::cancellable::CancellableStream;
 use crate::contact::{Contact, Reachability, WatchedStream};
 use crate::local_node::start_count;
+use crate::payload_cache::{MIN_CACHED_BYTES, PayloadCache, omit};
 use crate::proto::peer_client::PeerClient;
 use crate::proto::{
-    BackupReply, BackupRequest, BootstrapInfo, DeliverReply, DeliverRequest, FormReply, ForwardAck,
-    ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest, KickReply,
-    KickRequest, LookupReply, LookupRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply,
+    BackupReply, BackupRequest, BootstrapInfo, CachedPart, DeliverReply, DeliverRequest, FormReply,
+    ForwardAck, ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest,
+    KickReply, KickRequest, LookupReply, LookupRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply,
     ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch,
     RetainedRequest, SettleReply, SettleRequest,
 };
-use crate::raft_link::{RaftLink, Rpc};
+use crate::raft_link::{RaftLink, Rpc, call_timeout, decode_reply};
 use crate::traffic::{CountedChannel, Traffic};
 use crate::{Coalesced, Dial};
 
@@ -77,7 +78,7 @@ struct WindowSizes {
 
 /// The windows for connections whose responses are read immediately.
 const FAST_READER_WINDOWS: WindowSizes = WindowSizes { stream: 4 * 1024 * 1024, connection: 8 * 1024 * 1024 };
-/// The windows for connections whose readers may wait for a slow client. The connection window is the HTTP/2 maximum,
+/// The windows for connections whose readers may wait for a slow client or for memory. The connection window is the HTTP/2 maximum,
 /// so a stalled call exhausts only its own window.
 const SLOW_READER_WINDOWS: WindowSizes = WindowSizes { stream: 256 * 1024, connection: (1 << 31) - 1 };
 
@@ -165,6 +166,7 @@ pub struct Peers {
     traffic: Arc<Traffic>,
     /// The feature level of the cluster, as far as it is known.
     level: Arc<AtomicU32>,
+    payloads: Arc<PayloadCache>,
 }
 
 impl std::fmt::Debug for Peers {
@@ -182,7 +184,20 @@ impl Peers {
             address_book: Arc::default(),
             traffic: Arc::default(),
             level: Arc::default(),
+            payloads: Arc::new(PayloadCache::new(0)),
         }
+    }
+
+    /// Enables the cache of large payloads.
+    #[must_use]
+    pub fn with_payload_cache(self, max_bytes: usize) -> Self {
+        Self { payloads: Arc::new(PayloadCache::new(max_bytes)), ..self }
+    }
+
+    /// Returns that cache, which incoming calls must pass through.
+    #[must_use]
+    pub fn payloads(&self) -> &Arc<PayloadCache> {
+        &self.payloads
     }
 
     /// Records the feature level of the cluster, which determines the RPCs that calls use.
@@ -225,7 +240,7 @@ impl Peers {
         let contact = Arc::default();
         let client = |windows| self.client(address, &cancel, &contact, Some(node), windows);
         let (Ok(control), Ok(data), Ok(bulk)) =
-            (client(FAST_READER_WINDOWS), client(FAST_READER_WINDOWS), client(SLOW_READER_WINDOWS))
+            (client(FAST_READER_WINDOWS), client(SLOW_READER_WINDOWS), client(SLOW_READER_WINDOWS))
         else {
             tracing::warn!(
                 node = format_args!("{node:016x}"),
@@ -365,7 +380,14 @@ impl Peers {
     ) -> Result<ProposeReply, CallError> {
         // On the shared stream, a large batch would delay those of other shards.
         if request.command.len() > BULK_THRESHOLD {
-            return self.propose(node, request, timeout).await;
+            let Some(part) = self.payloads.find_in(&request.command) else {
+                return self.propose(node, request, timeout).await;
+            };
+            let call = RaftCall { group: request.group, payload: request.command, ..RaftCall::default() };
+            let reply =
+                tokio::time::timeout(timeout, Box::pin(self.call_cached(node, Rpc::Batches, call, part)))
+                    .await;
+            return decode_reply(reply.map_err(|_| CallError::Timeout)??);
         }
         let link = self.with_peer(node, |peer| Arc::clone(&peer.batches))?;
         let call =
@@ -514,14 +536,42 @@ impl Peers {
 
     /// Sends one Raft call and waits for its reply.
     pub async fn raft(&self, node: NodeId, call: RaftCall) -> Result<RaftReply, CallError> {
-        let link = self.with_peer(node, |peer| {
-            (!peer.contact.is_unreachable()).then(|| match call.payload.len() {
-                ..=BULK_THRESHOLD => Arc::clone(&peer.raft),
-                bytes if bytes <= OWN_STREAM_THRESHOLD => Arc::clone(&peer.large),
-                _ => Arc::new(RaftLink::new(peer.bulk.clone(), Rpc::LargeRaft)),
+        if call.payload.len() >= MIN_CACHED_BYTES
+            && let Some(part) = self.payloads.find_in(&call.payload)
+        {
+            return Box::pin(self.call_cached(node, Rpc::Raft, call, part)).await;
+        }
+        self.link(node, Rpc::Raft, &call)?.call(call).await
+    }
+
+    /// Makes a call without its cached part, and repeats it completely if the callee lacks that.
+    async fn call_cached(
+        &self,
+        node: NodeId,
+        rpc: Rpc,
+        call: RaftCall,
+        part: CachedPart,
+    ) -> Result<RaftReply, CallError> {
+        let short = omit(&call, part);
+        let timeout = call_timeout(&call);
+        let reply = self.link(node, rpc, &short)?.call_within(short, timeout).await?;
+        if !reply.cache_miss {
+            return Ok(reply);
+        }
+        self.link(node, rpc, &call)?.call(RaftCall { cached: Some(part), ..call }).await
+    }
+
+    /// Selects the stream for a Raft call or a batch by its size.
+    fn link(&self, node: NodeId, rpc: Rpc, call: &RaftCall) -> Result<Arc<RaftLink>, CallError> {
+        self.with_peer(node, |peer| {
+            Ok(match (rpc, call.payload.len()) {
+                (Rpc::Raft, _) if peer.contact.is_unreachable() => return Err(CallError::Timeout),
+                (Rpc::Raft, ..=BULK_THRESHOLD) => Arc::clone(&peer.raft),
+                (Rpc::Raft, ..=OWN_STREAM_THRESHOLD) => Arc::clone(&peer.large),
+                (Rpc::Batches, ..=BULK_THRESHOLD) => Arc::clone(&peer.batches),
+                _ => Arc::new(RaftLink::new(peer.bulk.clone(), rpc)),
             })
-        })?;
-        link.ok_or(CallError::Timeout)?.call(call).await
+        })?
     }
 }
 

@@ -11,6 +11,7 @@ mod contact;
 mod incoming;
 mod local_node;
 mod memory;
+mod payload_cache;
 mod raft_link;
 mod stream;
 mod tls;
@@ -22,6 +23,7 @@ pub use contact::Reachability;
 pub use incoming::{CallerCheck, serve, with_incarnation};
 pub use local_node::{LocalNode, start_count};
 pub use memory::{MemoryDial, MemoryNet};
+pub use payload_cache::PayloadCache;
 pub use stream::{Dial, Incoming, Io, PeerStream, TcpDial, tcp_incoming};
 pub use tls::{
     PeerCredentials, PeerName, PeerTls, PlaintextPolicy, TlsDial, TlsError, TlsProblem, tls_incoming,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 use zwerm_raft::NodeId;
+use zwerm_state_machine::records::MemoryState;
 
 /// The number of low bits of an incarnation that count rejoins within one process.
 const REJOIN_BITS: u32 = 20;
@@ -32,7 +33,7 @@ pub struct LocalNode {
     stopping: AtomicBool,
     damaged: AtomicBool,
     full: watch::Sender<bool>,
-    memory_full: watch::Sender<bool>,
+    memory: watch::Sender<MemoryState>,
 }
 
 impl LocalNode {
@@ -43,8 +44,8 @@ impl LocalNode {
         let current = watch::Sender::new(boot_incarnation);
         let draining = watch::Sender::new(false);
         let stopping = AtomicBool::new(false);
-        let (damaged, full, memory_full) = Default::default();
-        Self { id, name, boot_incarnation, current, draining, stopping, damaged, full, memory_full }
+        let (damaged, full, memory) = Default::default();
+        Self { id, name, boot_incarnation, current, draining, stopping, damaged, full, memory }
     }
 
     /// Returns whether this node is moving its clients and leaderships to other nodes.
@@ -96,21 +97,21 @@ impl LocalNode {
         self.full.subscribe()
     }
 
-    /// Returns whether the state that this node holds has reached its memory budget.
+    /// Returns how far the state that this node holds has filled its memory.
     #[must_use]
-    pub fn is_memory_full(&self) -> bool {
-        *self.memory_full.borrow()
+    pub fn memory(&self) -> MemoryState {
+        *self.memory.borrow()
     }
 
-    /// Sets [`is_memory_full`](Self::is_memory_full). A change is reported immediately.
-    pub fn set_memory_full(&self, full: bool) {
-        self.memory_full.send_if_modified(|known| std::mem::replace(known, full) != full);
+    /// Sets [`memory`](Self::memory). A change is reported immediately.
+    pub fn set_memory(&self, state: MemoryState) {
+        self.memory.send_if_modified(|known| std::mem::replace(known, state) != state);
     }
 
-    /// Watches [`is_memory_full`](Self::is_memory_full).
+    /// Watches [`memory`](Self::memory).
     #[must_use]
-    pub fn watch_memory_full(&self) -> watch::Receiver<bool> {
-        self.memory_full.subscribe()
+    pub fn watch_memory(&self) -> watch::Receiver<MemoryState> {
+        self.memory.subscribe()
     }
 
     /// Waits until this node is draining. Cancel safe.

@@ -77,8 +77,17 @@ impl RaftLink {
     }
 
     /// Gives a call its ID, sends it, and waits for the reply, which may carry an error.
-    pub(crate) async fn call(&self, call: RaftCall) -> Result<RaftReply, CallError> {
-        let timeout = CALL_TIMEOUT + transfer_time(call.payload.len());
+    pub(crate) fn call(&self, call: RaftCall) -> impl Future<Output = Result<RaftReply, CallError>> {
+        let timeout = call_timeout(&call);
+        self.call_within(call, timeout)
+    }
+
+    /// The same with another timeout.
+    pub(crate) async fn call_within(
+        &self,
+        call: RaftCall,
+        timeout: Duration,
+    ) -> Result<RaftReply, CallError> {
         let (calls, pending) = self.stream().await?;
         let id = self.next_id.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
@@ -98,10 +107,7 @@ impl RaftLink {
     ) -> Result<T, CallError> {
         let reply =
             tokio::time::timeout(timeout, self.call(call)).await.map_err(|_| CallError::Timeout)??;
-        if !reply.error.is_empty() {
-            return Err(CallError::Failed(reply.error));
-        }
-        T::decode(reply.payload).map_err(|error| CallError::Failed(error.to_string()))
+        decode_reply(reply)
     }
 
     /// Returns the stream, opening it if necessary. The lock is held while opening, because other callers need the same
@@ -132,6 +138,19 @@ impl RaftLink {
         *slot = Some(OpenStream { calls: calls.clone(), pending: Arc::clone(&pending), _reader: reader });
         Ok((calls, pending))
     }
+}
+
+/// Returns how long a call waits for its reply.
+pub(crate) fn call_timeout(call: &RaftCall) -> Duration {
+    CALL_TIMEOUT + transfer_time(call.payload.len())
+}
+
+/// Returns the `T` or the error in a reply.
+pub(crate) fn decode_reply<T: Message + Default>(reply: RaftReply) -> Result<T, CallError> {
+    if !reply.error.is_empty() {
+        return Err(CallError::Failed(reply.error));
+    }
+    T::decode(reply.payload).map_err(|error| CallError::Failed(error.to_string()))
 }
 
 async fn read_replies(mut replies: tonic::Streaming<RaftReply>, pending: Arc<Mutex<PendingCalls>>) {

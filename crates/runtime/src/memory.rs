@@ -16,8 +16,6 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time after which the first waiter goes on without room, because those who hold the memory may be waiting for it.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// The memory for each concurrent read of stored messages, whose size is not known in advance.
-const BYTES_PER_LOAD: usize = 128 << 20;
 
 /// A part of the memory limit that bounds a cache or a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +42,10 @@ pub enum MemoryShare {
     Lane,
     /// The messages that wait for all shards, and separately the large ones until they are committed.
     Proposals,
+    /// The payloads that are being sent to several shards.
+    Payloads,
+    /// The messages that all outboxes are publishing.
+    Outboxes,
     /// One Raft request.
     RaftRequest,
     /// The unsent bytes of one socket in the kernel.
@@ -55,7 +57,7 @@ impl MemoryShare {
     #[must_use]
     pub fn of(self, limit: usize) -> usize {
         let divisor = match self {
-            Self::LogReplay => 16,
+            Self::LogReplay | Self::Payloads | Self::Outboxes => 16,
             Self::PageCache | Self::MessageCaches | Self::Lane => 32,
             Self::LogCaches | Self::LogIndex | Self::Superseded | Self::Packet => 64,
             Self::History | Self::Subscriptions => 128,
@@ -96,6 +98,7 @@ struct State {
     connection_bytes: AtomicUsize,
     max_connection_bytes: AtomicUsize,
     growth: AtomicUsize,
+    evictions: AtomicUsize,
     loads: Semaphore,
     first_load: Semaphore,
     first_batch: Semaphore,
@@ -104,7 +107,7 @@ struct State {
 impl Default for MemoryBudget {
     fn default() -> Self {
         static NOTHING: AtomicIsize = AtomicIsize::new(0);
-        Self::new(usize::MAX, &NOTHING)
+        Self::new(usize::MAX, Semaphore::MAX_PERMITS, &NOTHING)
     }
 }
 
@@ -112,9 +115,10 @@ impl MemoryBudget {
     /// The bytes that each buffer of a connection may always hold. Packets up to this size never wait for memory.
     pub const MIN_BUFFER: usize = 2 << 10;
 
-    /// Creates a budget of `limit` bytes. It restricts nothing until its watermarks and allowances are set.
+    /// Creates a budget of `limit` bytes that allows `loads` concurrent reads from the disk. It restricts nothing else
+    /// until its watermarks and allowances are set.
     #[must_use]
-    pub fn new(limit: usize, allocated: &'static AtomicIsize) -> Self {
+    pub fn new(limit: usize, loads: usize, allocated: &'static AtomicIsize) -> Self {
         let unlimited = || AtomicUsize::new(usize::MAX);
         Self(Arc::new(State {
             limit,
@@ -126,7 +130,8 @@ impl MemoryBudget {
             connection_bytes: AtomicUsize::new(0),
             max_connection_bytes: unlimited(),
             growth: unlimited(),
-            loads: Semaphore::new((limit / BYTES_PER_LOAD).max(2)),
+            evictions: AtomicUsize::new(0),
+            loads: Semaphore::new(loads),
             first_load: Semaphore::new(1),
             first_batch: Semaphore::new(1),
         }))
@@ -186,10 +191,18 @@ impl MemoryBudget {
     pub async fn admit_load(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphores are never closed.
         let permit = self.0.loads.acquire().await.ok();
-        if self.is_scarce() {
-            Box::pin(self.wait_while(Self::is_scarce, &self.0.first_load)).await;
-        }
+        self.admit_stored().await;
         permit
+    }
+
+    /// Waits until there is room for stored messages, from the disk or from another node. Cancel safe.
+    pub async fn admit_stored(&self) {
+        while self.is_scarce() {
+            Box::pin(self.wait_while(Self::is_scarce, &self.0.first_load)).await;
+            if !self.is_critical() {
+                return;
+            }
+        }
     }
 
     /// Waits until a batch of messages from another node may be delivered. Cancel safe.
@@ -244,9 +257,25 @@ impl MemoryBudget {
         self.0.connection_bytes.fetch_sub(bytes, Relaxed);
     }
 
+    /// Sets how many stalled connections must close, so that the kernel frees their socket buffers.
+    pub fn request_evictions(&self, count: usize) {
+        self.0.evictions.store(count, Relaxed);
+    }
+
+    /// Returns whether the calling connection is one of them.
+    #[inline(always)]
+    #[must_use]
+    pub fn evicts(&self, is_stalled: impl FnOnce() -> bool) -> bool {
+        self.0.evictions.load(Relaxed) > 0
+            && is_stalled()
+            && self.0.evictions.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+
     /// Returns whether a client may log in.
     #[must_use]
     pub fn admits_clients(&self) -> bool {
-        self.connection_bytes() <= self.0.max_connection_bytes.load(Relaxed) && !self.is_critical()
+        self.connection_bytes() <= self.0.max_connection_bytes.load(Relaxed)
+            && !self.is_critical()
+            && self.0.evictions.load(Relaxed) == 0
     }
 }

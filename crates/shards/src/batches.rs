@@ -24,7 +24,7 @@ use zwerm_state_machine::records::{
 
 use crate::commands::Shards;
 use crate::cycle::{Cycle, Urgency};
-use crate::large_window::LargeWindow;
+use crate::large_window::{LargeWindow, queued_payload};
 use crate::proposal_queue::{Job, Responder, ShardClient, ShardQueue};
 use crate::takeover::Takeovers;
 
@@ -140,6 +140,7 @@ impl Batches {
         for Job { command, responder, ticket, large, .. } in jobs {
             if let Some(permit) = large {
                 permits.push(permit);
+                queued_payload(&command).inspect(|payload| self.router.expect_repeats(payload));
             }
             tickets.extend(ticket);
             commands.push(ShardCommand { command: Some(command), at_ms: 0 });

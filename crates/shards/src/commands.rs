@@ -22,8 +22,8 @@ use zwerm_state_machine::level::{
 };
 use zwerm_state_machine::limits::{MAX_DISOWNED, MAX_SUPERSEDED, MAX_TRIMMED};
 use zwerm_state_machine::records::{
-    Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, Pick, PinRoute,
-    Reassign, Receive, Release, Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
+    Acknowledge, Claim, Claimed, Complete, Delay, Deliver, Disown, EndReplay, Enqueue, MemoryState, Pick,
+    PinRoute, Reassign, Receive, Release, Retain, Subscribe, Subscribed, Trim, Unsubscribe, Unsubscribed,
     shard_command::Command,
 };
 use zwerm_store::MIN_PART_BYTES;
@@ -39,6 +39,9 @@ use crate::space_limit::SpaceLimit;
 const OUTBOX_CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often this node's replica is checked for that, because those intervals grow too long for a failover.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// How often a message tries again while its shard has used up its reserve of memory.
+const EXHAUSTED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The size from which a retained payload is kept on disk. The copy in the Raft log is then reused, so it is not written twice.
 pub const MIN_OUT_OF_LINE_BYTES: usize = MIN_PART_BYTES;
@@ -292,6 +295,7 @@ impl Shards {
         message: impl FnOnce() -> Enqueue,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
+        self.check_backlog(shard)?;
         let enqueue = || {
             let mut enqueue = message();
             enqueue.incarnation = self.fence(enqueue.incarnation);
@@ -333,6 +337,7 @@ impl Shards {
         message: impl FnOnce() -> Deliver,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
+        self.check_backlog(shard)?;
         self.try_submit(shard, MESSAGE_LIMITS, || Command::Deliver(message()), || Some(guard()))
     }
 
@@ -410,7 +415,6 @@ impl Shards {
         let level = self.context.control.level();
         let retain = || {
             let retain = retain();
-
             let is_large =
                 retain.message.as_ref().is_some_and(|message| message.payload.len() >= MIN_OUT_OF_LINE_BYTES);
             Command::Retain(Retain {
@@ -476,7 +480,9 @@ impl Shards {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_capacity(&self, shard: u32) {
-        if let Some(client) = self.client(shard) {
+        if self.space.memory(shard) >= MemoryState::Exhausted {
+            Box::pin(tokio::time::sleep(EXHAUSTED_RETRY_INTERVAL)).await;
+        } else if let Some(client) = self.client(shard) {
             client.wait_capacity().await;
         }
     }
@@ -489,6 +495,12 @@ impl Shards {
         if let Some(shard) = self.membership.shard_of(topic) {
             self.wait_capacity(shard).await;
         }
+    }
+
+    /// Holds back even a message that was accepted earlier, because it can add an entry to any number of queues.
+    #[inline]
+    fn check_backlog(&self, shard: u32) -> Result<(), ShardError> {
+        if self.space.memory(shard) == MemoryState::Backlogged { Err(ShardError::Busy) } else { Ok(()) }
     }
 
     fn try_submit(

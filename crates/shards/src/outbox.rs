@@ -27,6 +27,7 @@ use zwerm_control::{ControlView, shard_of_group};
 use zwerm_lanes::{Origin, SoleSender, SoleSenderProof};
 use zwerm_raft::Group;
 use zwerm_routing::Destination;
+use zwerm_runtime::MemoryShare;
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::level::OUTBOX_PROGRESS;
 use zwerm_state_machine::limits::OUTBOX_WINDOW;
@@ -212,9 +213,11 @@ impl Publisher<'_> {
         let state = self.view.state();
         let first = state.outbox().next().map_or(0, |(sequence, _)| sequence);
         let horizon = state.outbox_passed().max(first.saturating_sub(1)) + OUTBOX_LEAD;
+        let shards = self.route_table.state().placement().len().max(1);
+        let max_memory = self.view.messages().memory.share(MemoryShare::Outboxes) / shards;
         window.set_blocked(None);
         for (sequence, entry) in state.outbox_after(window.sent()) {
-            if window.is_full()
+            if window.is_full(max_memory)
                 || (entry.picks.is_empty() && would_loop(self.route_table, shard, &state, &entry.target))
             {
                 break;

@@ -419,7 +419,7 @@ impl ShardClient {
         // The closures run without the lock, so concurrent callers may exceed the limit by one command each.
         let mut job = job();
         if room.is_for_messages && job.len > LARGE_BYTES {
-            job.large = self.0.large.try_enter(job.len);
+            job.large = self.0.large.try_enter(&job.command, job.len);
             if job.large.is_none() {
                 self.0.counters.busy.fetch_add(1, Ordering::Relaxed);
                 return Err(ShardError::Busy);
@@ -597,6 +597,25 @@ mod tests {
         drop(in_flight);
         assert!(futures::poll!(&mut room).is_ready());
         assert_eq!(try_submit(&client, MESSAGE_LIMITS, 100_000, &waiter), Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_reaches_all_its_shards_before_the_next_one_begins() {
+        let window = LargeWindow::new(1);
+        let [first, second] = [1, 1].map(enqueue);
+        let enters = |command| window.try_enter(command, 1).is_some();
+        for is_abandoned in [false, true] {
+            let in_flight = window.try_enter(&first, 1).unwrap();
+            assert!(!enters(&first));
+            drop(in_flight);
+            assert!(!enters(&second));
+            if is_abandoned {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            } else {
+                assert!(enters(&first));
+            }
+            assert!(enters(&second));
+        }
     }
 
     #[tokio::test]

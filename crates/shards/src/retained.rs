@@ -61,6 +61,12 @@ const MAX_FOUND_BYTES: usize = 1 << 20;
 pub struct Found(Option<Matches>);
 
 impl Found {
+    /// Returns the first message that the lookup itself has returned.
+    #[must_use]
+    pub fn first(&self) -> Option<&Arc<Message>> {
+        self.0.as_ref()?.messages.first()
+    }
+
     /// Returns whether the filter is known to match nothing, so that there is no need to [read](Retained::read) it.
     #[must_use]
     pub fn is_nothing(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Single-flight loading of large retained payloads.
+//! Single-flight loading of large payloads.
 //!
 //! Concurrent readers, such as a fleet that subscribes to its firmware, share one disk read and one buffer. This is not
 //! a cache: the buffer is freed when the last reference is dropped. Start at [`SharedPayloads::payload`].
@@ -32,6 +32,12 @@ impl SharedPayloads {
         let slot = self.slot(number);
         slot.payload.get_or_try_init(|| read).await?;
         Ok(Bytes::from_owner(PayloadRef(slot)))
+    }
+
+    /// Returns a payload if it is loaded.
+    pub(crate) fn loaded(&self, number: u64) -> Option<Bytes> {
+        let slot = self.0.lock().get(&number)?.upgrade()?;
+        slot.payload.initialized().then(|| Bytes::from_owner(PayloadRef(slot)))
     }
 
     fn slot(&self, number: u64) -> Arc<PayloadSlot> {

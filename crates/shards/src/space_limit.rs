@@ -4,14 +4,19 @@
 //! data that was admitted or acknowledged earlier is still stored, in the reserve below the limit. Start at
 //! [`SpaceLimit::verdict`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use zwerm_control::NodeContext;
 use zwerm_raft::NodeId;
 use zwerm_state_machine::Control;
 use zwerm_state_machine::level::{MEMORY_BUDGETS, STORAGE_FAULTS};
+use zwerm_state_machine::records::MemoryState;
+
+/// How often a message that waits for memory is checked again, because the reserve may admit it.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What happens to an operation that would add data to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,14 +33,14 @@ pub enum SpaceVerdict {
 struct State {
     /// The shards that are out of disk space.
     full: BTreeSet<u32>,
-    memory_full: BTreeSet<u32>,
+    memory_full: BTreeMap<u32, MemoryState>,
     is_trimming: bool,
 }
 
 impl State {
     fn verdict(&self, shard: u32, can_reject: bool) -> SpaceVerdict {
         let is_disk_full = self.full.contains(&shard);
-        if !is_disk_full && !self.memory_full.contains(&shard) {
+        if !is_disk_full && !self.memory_full.contains_key(&shard) {
             SpaceVerdict::Accept
         } else if can_reject && !(self.is_trimming && is_disk_full) {
             SpaceVerdict::Reject
@@ -76,7 +81,30 @@ impl SpaceLimit {
     /// Returns whether this shard is out of memory.
     #[must_use]
     pub fn is_memory_full(&self, shard: u32) -> bool {
-        self.is_reached() && self.state.borrow().memory_full.contains(&shard)
+        self.memory(shard) >= MemoryState::Full
+    }
+
+    /// Returns the state of this shard's fullest replica.
+    #[inline]
+    #[must_use]
+    pub fn memory(&self, shard: u32) -> MemoryState {
+        if !self.is_reached() {
+            return MemoryState::Available;
+        }
+        self.state.borrow().memory_full.get(&shard).copied().unwrap_or_default()
+    }
+
+    /// Returns whether outboxes may have to wait for the memory of some shard.
+    #[must_use]
+    pub fn is_any_exhausted(&self) -> bool {
+        self.is_reached()
+            && self.state.borrow().memory_full.values().any(|state| *state >= MemoryState::Exhausted)
+    }
+
+    /// Like [`wait`](Self::wait), for a caller that checks its message again afterwards. Cancel safe.
+    pub async fn wait_to_recheck(&self, shard: u32, can_reject: bool) {
+        // Boxed so that the timer does not enlarge the task of every connection.
+        let _ = Box::pin(tokio::time::timeout(RECHECK_INTERVAL, self.wait(shard, can_reject))).await;
     }
 
     /// Returns the shards that are out of disk space at one moment.
@@ -117,15 +145,15 @@ impl SpaceLimit {
     /// Follows the flags of this node and of the others until the node stops.
     pub(crate) async fn follow(&self, context: &NodeContext) {
         let mut own = context.own.watch_full();
-        let mut own_memory = context.own.watch_memory_full();
+        let mut own_memory = context.own.watch_memory();
         let mut topology = context.control.watch_topology();
         loop {
             let is_full = *own.borrow_and_update();
-            let is_memory_full = *own_memory.borrow_and_update();
+            let memory = *own_memory.borrow_and_update();
             let control = context.control.state();
             self.set_full(
                 full_shards(&control, context.own.id, is_full),
-                memory_full_shards(&control, context.own.id, is_memory_full),
+                memory_full_shards(&control, context.own.id, memory),
             );
             drop(control);
             // The senders live as long as `context`.
@@ -137,7 +165,7 @@ impl SpaceLimit {
         }
     }
 
-    fn set_full(&self, full: BTreeSet<u32>, memory_full: BTreeSet<u32>) {
+    fn set_full(&self, full: BTreeSet<u32>, memory_full: BTreeMap<u32, MemoryState>) {
         self.is_reached.store(!full.is_empty() || !memory_full.is_empty(), Ordering::Relaxed);
         self.state.send_if_modified(|state| {
             let is_changed = state.full != full || state.memory_full != memory_full;
@@ -166,17 +194,16 @@ fn full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u3
 
 /// Returns the shards of which any running replica is out of memory. A majority does not decide here, because the other replicas
 /// would have to apply what it accepts, and be killed.
-fn memory_full_shards(control: &Control, own: NodeId, is_own_full: bool) -> BTreeSet<u32> {
+fn memory_full_shards(control: &Control, own: NodeId, own_state: MemoryState) -> BTreeMap<u32, MemoryState> {
     let is_reported = control.level() >= MEMORY_BUDGETS;
-    let is_full = |id: &NodeId| match control.node(*id) {
-        _ if *id == own || !is_reported => is_own_full,
-        node => node.is_some_and(|node| node.up && node.memory_full),
+    let state = |id: &NodeId| match control.node(*id) {
+        _ if *id == own || !is_reported => Some(own_state),
+        node => node.filter(|node| node.up).map(|node| node.memory()),
     };
-    let full = control
-        .placement()
-        .iter()
-        .filter(|placement| placement.voters.iter().chain(&placement.next).any(is_full));
-    full.map(|placement| placement.shard).collect()
+    let fullest = control.placement().iter().filter_map(|placement| {
+        Some((placement.shard, placement.voters.iter().chain(&placement.next).filter_map(state).max()?))
+    });
+    fullest.filter(|(_, state)| *state >= MemoryState::Full).collect()
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -217,14 +244,14 @@ mod tests {
     #[test]
     fn operations_wait_if_they_cannot_be_rejected_or_trimming_will_make_space() {
         let limit = SpaceLimit::default();
-        limit.set_full([1].into(), BTreeSet::new());
+        limit.set_full([1].into(), BTreeMap::new());
         let verdicts = || [limit.verdict(0, true), limit.verdict(1, true), limit.verdict(1, false)];
         assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Reject, SpaceVerdict::Wait]);
         limit.set_trimming(true);
         assert_eq!(verdicts(), [SpaceVerdict::Accept, SpaceVerdict::Wait, SpaceVerdict::Wait]);
         let mut waiting = Box::pin(limit.wait(1, false));
         assert!(waiting.as_mut().now_or_never().is_none());
-        limit.set_full(BTreeSet::new(), BTreeSet::new());
+        limit.set_full(BTreeSet::new(), BTreeMap::new());
         assert!(waiting.now_or_never().is_some() && !limit.is_reached());
     }
 }

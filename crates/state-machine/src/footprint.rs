@@ -123,8 +123,8 @@ fn footprint(title: &str, shard: Shard) -> u64 {
         let info = measure(|| drop(structure));
         (info.bytes_current.unsigned_abs(), info.count_current.unsigned_abs())
     }
-    let crate::ShardMemory { retained, sessions, subscriptions, messages } = shard.memory();
-    let estimate = (retained + sessions + subscriptions + messages) as u64 / DEVICES;
+    let crate::ShardMemory { retained, sessions, subscriptions, queued, pending } = shard.memory();
+    let estimate = (retained + sessions + subscriptions + queued + pending) as u64 / DEVICES;
     let routes = shard.routes().clone();
     let parts = [
         ("timers", freed(shard.timers)),

@@ -84,10 +84,13 @@ pub const FEATURES: &[(Level, &str)] = &[
          `QueueFull.ROLL_OVER`, `TrimStream`, `ListQueued.with_details`, `DeliverRequest.session`; the same \
          destinations for every copy of a will: `PinRoute`, and acknowledgments of forwarded QoS 0 outbox messages",
     ),
-    (7, "memory budgets: `Node.memory_full`, `Retain.max_superseded`"),
+    (
+        7,
+        "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`",
+    ),
 ];
 
-/// The level at which nodes report that their memory is full, and can lower the limit on records of superseded messages.
+/// The level at which nodes report that their memory is full, and send a large payload to each other only once.
 pub const MEMORY_BUDGETS: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
@@ -278,7 +281,7 @@ impl ControlCommand {
     pub fn required_level(&self) -> Option<Level> {
         Some(match self.command.as_ref()? {
             Command::NodeUp(NodeUp { node: Some(node) }) | Command::Join(Join { node: Some(node), .. })
-                if node.memory_full =>
+                if node.memory != 0 =>
             {
                 MEMORY_BUDGETS
             }
@@ -357,6 +360,7 @@ impl ShardBatch {
     pub fn required_level(&self) -> Option<Level> {
         let needs = |command: &ShardCommand| match command.command.as_ref()? {
             shard_command::Command::Retain(Retain { max_superseded: 1.., .. }) => Some(MEMORY_BUDGETS),
+            shard_command::Command::Claim(claim) if claim.requires_session => Some(MEMORY_BUDGETS),
             any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
                 Some(COUNTED_PROPERTIES)
             }

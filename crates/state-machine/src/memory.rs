@@ -30,8 +30,10 @@ pub struct ShardMemory {
     pub sessions: usize,
     /// The subscriptions of persistent sessions.
     pub subscriptions: usize,
-    /// The entries of queues and streams, and delayed and QoS 2 messages.
-    pub messages: usize,
+    /// The entries of queues and streams.
+    pub queued: usize,
+    /// Delayed and unreleased messages, and the outbox.
+    pub pending: usize,
 }
 
 /// The sums that the estimate needs and that no collection knows. `recount.rs` checks them.
@@ -73,9 +75,8 @@ impl Shard {
             retained: self.tally.retained_bytes,
             sessions: self.tally.client_bytes + self.sessions.len() * SESSION_BYTES,
             subscriptions: self.tally.subscription_bytes + self.exclusives.len() * SUBSCRIPTION_BYTES,
-            messages: queued.min(self.sessions.len()) * QUEUE_BYTES
-                + queued * QUEUE_ENTRY_BYTES
-                + pending * PENDING_BYTES,
+            queued: queued.min(self.sessions.len()) * QUEUE_BYTES + queued * QUEUE_ENTRY_BYTES,
+            pending: pending * PENDING_BYTES,
         }
     }
 

@@ -60,8 +60,9 @@ impl Shard {
         let old = self.clients.get(&client).cloned();
         // A takeover ends a clean session, and Clean Start ends any session. A persistent session is resumed even by a
         // connection with an expiry of 0 (MQTT 5.0 section 3.1.2.4), and then ends with it.
-        let is_resumed = old.as_ref().is_some_and(|old| old.is_durable()) && !claim.clean_start;
-        if claim.continues && !is_resumed {
+        let has_session = old.as_ref().is_some_and(|old| old.is_durable());
+        let is_resumed = has_session && !claim.clean_start;
+        if (claim.continues && !is_resumed) || (claim.requires_session && !has_session) {
             return Err(Refusal::NoSession);
         }
         self.peers.learn_name(claim.node, presence.as_ref());

@@ -1,7 +1,7 @@
 //! Decides whether the state that a CONNECT adds fits into memory. Start at [`restrict_claim`].
 
 use zwerm_access::ClientKind;
-use zwerm_cluster::level::RESUME_ONLY;
+use zwerm_cluster::level::{MEMORY_BUDGETS, RESUME_ONLY};
 use zwerm_state_machine::message::{self, content_size};
 use zwerm_state_machine::records::{Claim, Message};
 
@@ -11,8 +11,8 @@ use crate::error::AttachError;
 /// The bytes of a client ID and a will that count as part of their connection.
 const INCLUDED_BYTES: usize = 1 << 10;
 
-/// Keeps a claim from creating a persistent session in a shard that is out of memory. This node may have no replica, so the shard
-/// finds out whether there is one to resume.
+/// Keeps a claim from adding a persistent session to a shard that is out of memory, or a new client's messages to an outbox that waits
+/// for memory. This node may have no replica, so the shard finds out whether the session exists.
 pub(super) fn restrict_claim(
     context: &ClientContext,
     kind: ClientKind,
@@ -28,16 +28,18 @@ pub(super) fn restrict_claim(
     if grows && !context.local.memory.try_grow(bytes) {
         return Err(AttachError::MemoryFull);
     }
-    let Some(shard) = full_shard_of(context, &claim.client_id).filter(|_| claim.expiry_s > 0) else {
-        return Ok(());
-    };
-    if !claim.clean_start && cluster.control.level() >= RESUME_ONLY {
-        claim.continues = true;
+    let adds_session = claim.expiry_s > 0 && full_shard_of(context, &claim.client_id).is_some();
+    let fills_outbox =
+        (will.is_some() || !claim.presence.is_empty()) && cluster.shards.space.is_any_exhausted();
+    if !adds_session && !fills_outbox {
         return Ok(());
     }
-    let replaces =
-        cluster.replicas.get(shard).is_some_and(|view| view.state().session(&claim.client_id).is_some());
-    if replaces { Ok(()) } else { Err(AttachError::MemoryFull) }
+    match cluster.control.level() {
+        MEMORY_BUDGETS.. => claim.requires_session = true,
+        RESUME_ONLY.. if !claim.clean_start => claim.continues = true,
+        _ => return Err(AttachError::MemoryFull),
+    }
+    Ok(())
 }
 
 fn full_shard_of(context: &ClientContext, name: &str) -> Option<u32> {

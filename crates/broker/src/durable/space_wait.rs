@@ -7,13 +7,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use zwerm_cluster::SpaceVerdict;
+use zwerm_state_machine::records::MemoryState;
 use zwerm_wire::{PacketId, ReasonCode};
 
 use super::inbound::Inbound;
 use super::owner::Owner;
 use crate::delivery::LocalSessions;
 use crate::message::Message;
-use crate::publish::{MAX_WAITING_BYTES, full_destination};
+use crate::publish::{MAX_WAITING_BYTES, Replacement, full_destination};
+
+/// The memory of a message until its PUBREL.
+const UNRELEASED_BYTES: usize = 192;
 
 /// A message, or the reason for which it was already refused.
 pub(crate) type Arrival = Result<Arc<Message>, ReasonCode>;
@@ -26,6 +30,8 @@ pub(super) struct SpaceWait {
     bytes: usize,
     /// The shard that the first message waits for.
     shard: u32,
+    /// What is known about the first message.
+    replacement: Replacement,
 }
 
 fn size(arrival: &Arrival) -> usize {
@@ -53,15 +59,18 @@ impl SpaceWait {
         let mut resolver = local.resolver(Some(cluster.clone()));
         while let Some((packet_id, arrival, can_reject)) = self.arrivals.pop_front() {
             let full = arrival.as_ref().ok().and_then(|message| {
-                let own = Some(owner.shard).filter(|shard| space.is_full(*shard));
-                own.or_else(|| full_destination(cluster, &mut resolver, local, message))
+                full_destination(cluster, &mut resolver, local, message, &mut self.replacement)
+                    .or_else(|| (!can_hold(owner, local)).then_some(owner.shard))
             });
             let verdict = full.map_or(SpaceVerdict::Accept, |shard| space.verdict(shard, can_reject));
-            if let (Some(shard), SpaceVerdict::Wait) = (full, verdict) {
+            if let Some(shard) = full
+                && (verdict == SpaceVerdict::Wait || self.replacement.pending_lookup().is_some())
+            {
                 self.shard = shard;
                 return self.arrivals.push_front((packet_id, arrival, can_reject));
             }
             self.bytes -= size(&arrival);
+            self.replacement = Replacement::default();
             match arrival {
                 Ok(message) if verdict == SpaceVerdict::Reject => {
                     local.counters.rejected_no_space.add(1);
@@ -77,6 +86,20 @@ impl SpaceWait {
     /// Waits until the first message may be admitted or rejected. Cancel safe.
     pub(super) async fn wait(&self, owner: &Owner) {
         let can_reject = self.arrivals.front().is_some_and(|(_, _, can_reject)| *can_reject);
-        owner.cluster.shards.space.wait(self.shard, can_reject).await;
+        match self.replacement.pending_lookup() {
+            Some(lookup) => drop(lookup.await),
+            None => owner.cluster.shards.space.wait_to_recheck(self.shard, can_reject).await,
+        }
     }
+}
+
+/// Returns whether the session's own shard can hold one more message until its PUBREL, for which it may use its reserve of memory.
+fn can_hold(owner: &Owner, local: &LocalSessions) -> bool {
+    let space = &owner.cluster.shards.space;
+    !space.is_disk_full(owner.shard)
+        && match space.memory(owner.shard) {
+            MemoryState::Available => true,
+            MemoryState::Full => local.memory.try_grow(UNRELEASED_BYTES),
+            MemoryState::Exhausted | MemoryState::Backlogged => false,
+        }
 }

@@ -9,6 +9,7 @@ use bytestring::ByteString;
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::Target;
 use zwerm_cluster::{Cluster, ShardError};
+use zwerm_state_machine::records::MemoryState;
 use zwerm_wire::{ReasonCode, TopicFilter};
 
 use super::remote::FullQueue;
@@ -57,6 +58,14 @@ impl PersistStage<'_> {
     }
 
     fn retain(&self, message: &Arc<Message>) -> Result<Stage, ShardError> {
+        // The payload of a delayed or QoS 2 message has been on disk so far, and may not fit into memory.
+        let is_exhausted = |shard| self.cluster.shards.space.memory(shard) >= MemoryState::Exhausted;
+        if message.origin().is_some()
+            && !message.payload().is_empty()
+            && self.cluster.shard_of(message.topic()).is_some_and(is_exhausted)
+        {
+            return Err(ShardError::Busy);
+        }
         let ack_waiter = AckWaiter::new(self.notifier.clone());
         let record = || message.retain_command(Stamp::new(self.cluster, self.user), self.source);
         self.cluster.shards.retain(message.topic(), record, || ack_waiter.guard())?;

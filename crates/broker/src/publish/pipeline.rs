@@ -52,6 +52,7 @@ use super::persist::PersistStage;
 use super::picks::{NO_PICKS, Picks, PriorDeliveries, is_selected, origin_of, redispatch_groups};
 use super::pinned_route;
 use super::remote::{FullQueue, RemoteDispatch};
+use super::replacement::Replacement;
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
 use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
 use super::stage::{Routed, Stage, Stalled};
@@ -73,7 +74,7 @@ struct Pending<T> {
     /// Identifies the acknowledgment. `None` for QoS 0.
     token: Option<T>,
     stage: Stage,
-    /// Boxed because the messages of clients have none.
+    /// Boxed because the messages of clients rarely have one.
     selection: Option<Box<Selection>>,
     /// The message's [size](Message::size) in bytes.
     size: usize,
@@ -88,13 +89,18 @@ struct Selection {
     only: Option<Box<[TopicFilter]>>,
     /// The recorded destinations of an outbox message.
     picks: Picks,
+    /// Set only while a shard is full.
+    replacement: Replacement,
 }
 
 impl Selection {
     /// Returns `None` if nothing is decided.
     fn boxed(self) -> Option<Box<Self>> {
-        (self.only.is_some() || !self.picks.is_empty() || self.picks.sole_sender.is_some())
-            .then(|| Box::new(self))
+        (self.only.is_some()
+            || !self.picks.is_empty()
+            || self.picks.sole_sender.is_some()
+            || self.replacement.is_known())
+        .then(|| Box::new(self))
     }
 }
 
@@ -327,7 +333,12 @@ impl<T> Pipeline<T> {
             Stage::ToDelay(delay) => &delay.0,
             _ => return true,
         };
-        let shard = full_destination(cluster, resolver, local, message);
+        let replacement = &mut pending.selection.get_or_insert_default().replacement;
+        let shard = full_destination(cluster, resolver, local, message, replacement);
+        if let Some(lookup) = shard.and(replacement.pending_lookup()) {
+            self.space_wait = Some(SpaceWait::Lookup(lookup));
+            return false;
+        }
         let is_acknowledged = pending.token.is_some();
         let when_full = self.when_full.for_message(pending.is_resent);
         match shard.and_then(|shard| when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
@@ -350,7 +361,7 @@ impl<T> Pipeline<T> {
     pub(crate) fn abandon_space_wait(&mut self) {
         self.advance();
         let is_next = self.space_wait.is_some() && !self.check_space(self.routed);
-        if is_next {
+        if is_next && !matches!(self.space_wait, Some(SpaceWait::Lookup(_))) {
             self.drop_unrouted();
             self.space_wait = None;
         }
@@ -453,9 +464,9 @@ impl<T> Pipeline<T> {
     /// Waits until the lane or shard that stalls the pipeline may have capacity, or forever if none does. All other
     /// progress is signaled through `notifier`. Cancel safe. Call [`advance`](Self::advance) afterwards.
     pub(crate) async fn wait_capacity(&self) {
-        match (&self.full, self.space_wait) {
+        match (&self.full, &self.space_wait) {
             (Some(full), _) => full.wait_capacity(&self.cluster).await,
-            (None, Some(wait)) => self.cluster.shards.space.wait(wait.shard, wait.can_reject).await,
+            (None, Some(wait)) => wait.wait(&self.cluster).await,
             (None, None) => std::future::pending().await,
         }
     }
@@ -703,7 +714,7 @@ impl<T> Pipeline<T> {
         }
         let Some(pending) = self.pending.get_mut(self.routed) else { return false };
         let acknowledged = pending.token.is_some();
-        let Selection { only, mut picks } =
+        let Selection { only, mut picks, replacement } =
             pending.selection.take().map_or_else(Selection::default, |boxed| *boxed);
         let placeholder = Stage::done(ReasonCode::Success);
         let stage = match std::mem::replace(&mut pending.stage, placeholder) {
@@ -747,7 +758,7 @@ impl<T> Pipeline<T> {
             return false;
         }
         let routed = stage.is_routed();
-        (pending.stage, pending.selection) = (stage, Selection { only, picks }.boxed());
+        (pending.stage, pending.selection) = (stage, Selection { only, picks, replacement }.boxed());
         routed
     }
 

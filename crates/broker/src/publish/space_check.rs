@@ -3,10 +3,10 @@
 //! The check covers every destination, and comes before the message goes to any of them. A rejected message has therefore reached
 //! nobody, and publishing it again cannot duplicate it. Start at [`full_destination`].
 
-use zwerm_cluster::{Cluster, MIN_OUT_OF_LINE_BYTES, SpaceVerdict};
-use zwerm_state_machine::message::content_size;
+use zwerm_cluster::{Cluster, MemoryState, SpaceVerdict};
 use zwerm_wire::QoS;
 
+use super::replacement::{Lookup, Replacement};
 use crate::delivery::{LocalSessions, Resolver};
 use crate::message::{Delayed, Message};
 
@@ -26,17 +26,29 @@ pub(crate) enum WhenFull {
 }
 
 /// A message that is not admitted now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum SpaceDenial {
     Rejected,
     Waits(SpaceWait),
 }
 
 /// What a message waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SpaceWait {
-    pub(super) shard: u32,
-    pub(super) can_reject: bool,
+#[derive(Debug)]
+pub(super) enum SpaceWait {
+    Space { shard: u32, can_reject: bool },
+    Lookup(Lookup),
+}
+
+impl SpaceWait {
+    /// Waits until the message should be checked again. Cancel safe.
+    pub(super) async fn wait(&self, cluster: &Cluster) {
+        match self {
+            Self::Space { shard, can_reject } => {
+                cluster.shards.space.wait_to_recheck(*shard, *can_reject).await
+            }
+            Self::Lookup(lookup) => drop(lookup.clone().await),
+        }
+    }
 }
 
 impl WhenFull {
@@ -59,7 +71,7 @@ impl WhenFull {
             SpaceVerdict::Accept => None,
             // QoS 0 promises nothing, and must not hold up the live messages behind it.
             SpaceVerdict::Wait if qos != QoS::AtMostOnce => {
-                Some(SpaceDenial::Waits(SpaceWait { shard, can_reject }))
+                Some(SpaceDenial::Waits(SpaceWait::Space { shard, can_reject }))
             }
             SpaceVerdict::Wait | SpaceVerdict::Reject => Some(SpaceDenial::Rejected),
         }
@@ -72,41 +84,31 @@ pub(crate) fn full_destination(
     resolver: &mut Resolver,
     local: &LocalSessions,
     message: &Message,
+    replacement: &mut Replacement,
 ) -> Option<u32> {
-    let is_full = |shard: &u32| cluster.shards.space.is_full(*shard);
+    let space = &cluster.shards.space;
+    let is_full = |shard: &u32| space.is_full(*shard);
     if let Some(Ok(delayed)) = Delayed::parse(message.topic()) {
         return cluster.shard_of(&delayed.topic).filter(is_full);
     }
-    if message.retain() {
-        // Deleting a retained message frees space.
-        if message.payload().is_empty() {
-            return None;
-        }
-        if let Some(shard) = cluster.shard_of(message.topic()).filter(is_full)
-            && !may_replace(cluster, local, shard, message)
-        {
-            return Some(shard);
-        }
+    let is_deletion = message.retain() && message.payload().is_empty();
+    if message.retain()
+        && !is_deletion
+        && let Some(shard) = cluster.shard_of(message.topic()).filter(is_full)
+        && (space.is_disk_full(shard) || !replacement.is_admitted(cluster, &local.memory, shard, message))
+    {
+        return Some(shard);
     }
     if message.qos() == QoS::AtMostOnce {
         return None;
     }
     let targets = resolver.resolve(message, &local.subscriptions);
     let shared = targets.groups.iter().flat_map(|group| group.shards());
-    targets.shards.iter().copied().chain(shared).find(is_full)
-}
-
-/// Returns whether a retained message may replace a value in a shard that is only out of memory. A larger one uses the reserve.
-fn may_replace(cluster: &Cluster, local: &LocalSessions, shard: u32, message: &Message) -> bool {
-    let Some(replica) = cluster.replicas.get(shard).filter(|_| !cluster.shards.space.is_disk_full(shard))
-    else {
-        return false;
-    };
-    let state = replica.state();
-    state.retained_message(message.topic(), cluster.now_ms()).is_some_and(|old| {
-        let on_disk =
-            Some(message.payload().len()).filter(|bytes| *bytes >= MIN_OUT_OF_LINE_BYTES).unwrap_or(0);
-        let old = content_size(&old.message(message.topic()));
-        local.memory.try_grow((message.size() - on_disk).saturating_sub(old))
-    })
+    let mut queues = targets.shards.iter().copied().chain(shared);
+    // Deleting a retained message frees space, unless its copies in queues are what fills it.
+    if is_deletion {
+        queues.find(|shard| space.memory(*shard) == MemoryState::Backlogged)
+    } else {
+        queues.find(is_full)
+    }
 }

@@ -5,15 +5,13 @@
 use std::collections::BTreeSet;
 
 use tokio::time::Instant;
-use zwerm_access::ClientKind;
-use zwerm_access::{ClientAcl, Verdict};
+use zwerm_access::{ClientAcl, ClientKind, Verdict};
 use zwerm_runtime::MemoryShare;
 use zwerm_wire::{QoS, ReasonCode, Subscribe, SubscribeFilter, TopicFilter};
 
 use super::exclusive::merge_reasons;
 use super::subscribing::Subscribing;
-use crate::delivery::FilterOutcome;
-use crate::delivery::Subscriptions;
+use crate::delivery::{FilterOutcome, Subscriptions};
 use crate::publish::BarrierGuard;
 
 impl Subscribing {

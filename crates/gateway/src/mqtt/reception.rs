@@ -117,7 +117,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    fn disconnect_for_memory(&mut self, reason: &str, now: Instant) {
+    #[cold]
+    pub(super) fn disconnect_for_memory(&mut self, reason: &str, now: Instant) {
         self.log_event("client disconnected by the broker", EventCause::Other, &reason);
         self.feed(Input::Kicked(ReasonCode::QuotaExceeded), now);
     }

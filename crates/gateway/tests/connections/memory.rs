@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use zwerm_cluster::MemoryState;
 use zwerm_fixture::until;
 use zwerm_gateway::Config;
 use zwerm_gateway_socketio::SocketIoConfig;
@@ -19,9 +20,9 @@ const LOW: Watermarks = Watermarks { low: 0, ..PLENTY };
 const NO_PACKETS: Watermarks = Watermarks { packets: 0, ..LOW };
 const EXHAUSTED: Watermarks = Watermarks { high: 0, critical: 0, ..NO_PACKETS };
 
-async fn set_full(server: &Server, is_full: bool) {
-    server.cluster().own.set_memory_full(is_full);
-    until("the shards follow", || server.cluster().shards.space.is_reached() == is_full).await;
+async fn set_state(server: &Server, state: MemoryState) {
+    server.cluster().own.set_memory(state);
+    until("the shards follow", || server.cluster().shards.space.memory(0) == state).await;
 }
 
 async fn retain(client: &mut Client, topic: &'static str, payload: &str) -> ReasonCode {
@@ -80,14 +81,14 @@ async fn a_full_node_refuses_new_topics_but_replaces_and_deletes_values() {
     let server = Server::start().await;
     let (mut client, _) = Client::connect(&server, transient(Protocol::V5, "device")).await;
     assert_eq!(retain(&mut client, "old", "on").await, ReasonCode::Success);
-    set_full(&server, true).await;
+    set_state(&server, MemoryState::Full).await;
     assert_eq!(retain(&mut client, "new", "on").await, ReasonCode::QuotaExceeded);
     assert_eq!(retain(&mut client, "old", "off").await, ReasonCode::Success);
     server.broker().memory().allow_growth(0);
     assert_eq!(retain(&mut client, "old", "unknown").await, ReasonCode::QuotaExceeded);
     assert_eq!(retain(&mut client, "old", "OFF").await, ReasonCode::Success);
     assert_eq!(retain(&mut client, "old", "").await, ReasonCode::Success);
-    set_full(&server, false).await;
+    set_state(&server, MemoryState::Available).await;
     assert_eq!(retain(&mut client, "new", "on").await, ReasonCode::Success);
     server.shutdown().await;
 }
@@ -98,7 +99,7 @@ async fn a_full_node_refuses_new_sessions_and_subscriptions_but_resumes_old_ones
     let (mut old, _) = Client::connect(&server, durable(Protocol::V5, "old")).await;
     old.subscribe("t", QoS::AtLeastOnce).await;
     old.cut();
-    set_full(&server, true).await;
+    set_state(&server, MemoryState::Full).await;
     server.broker().memory().allow_growth(0);
     assert_eq!(connack_reason(&server, durable(Protocol::V5, "new")).await, ReasonCode::QuotaExceeded);
     let (mut old, connack) = Client::connect(&server, durable(Protocol::V5, "old")).await;

@@ -19,7 +19,7 @@ pub struct MemoryCondition {
     /// What the process has allocated.
     pub allocated: u64,
     /// The estimate for each kind of state.
-    pub state: [(&'static str, u64); 6],
+    pub state: [(&'static str, u64); 7],
     /// The state at which growth is refused.
     pub state_limit: u64,
     /// Whether growth is refused.

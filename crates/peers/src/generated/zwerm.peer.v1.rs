@@ -318,9 +318,9 @@ pub struct NodeInfo {
     /// The availability zone, or empty. It is always reported, and replicated from feature level 4 on.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
-    /// The state that it holds has reached its memory budget. From feature level 7 on.
-    #[prost(bool, tag = "24")]
-    pub memory_full: bool,
+    /// A `zwerm.records.v1.MemoryState`. From feature level 7 on.
+    #[prost(int32, tag = "24")]
+    pub memory: i32,
 }
 /// How far the Raft logs of two nodes are synced, counted in journal frames. A node that is behind what it reported
 /// earlier was rolled back; see crates/control/src/rollback.rs. Versions before feature level 4 neither send nor read
@@ -414,6 +414,26 @@ pub struct RaftCall {
     /// this many milliseconds. From feature level 4 on.
     #[prost(uint32, tag = "6")]
     pub pace_ms: u32,
+    /// Only on the Raft and Batches streams. From feature level 7 on.
+    #[prost(message, optional, tag = "7")]
+    pub cached: ::core::option::Option<CachedPart>,
+}
+/// A part of a call's payload that other calls repeat; see crates/peers/src/payload_cache.rs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CachedPart {
+    /// The node that first proposed it, and the random number that this node gave it.
+    #[prost(fixed64, tag = "1")]
+    pub origin: u64,
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// Its position in the complete payload.
+    #[prost(uint32, tag = "3")]
+    pub offset: u32,
+    #[prost(uint32, tag = "4")]
+    pub length: u32,
+    /// If true, the callee inserts it from its cache. Otherwise, it may add it to its cache.
+    #[prost(bool, tag = "5")]
+    pub omitted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftReply {
@@ -427,6 +447,9 @@ pub struct RaftReply {
     /// Only on the Raft stream.
     #[prost(message, optional, tag = "4")]
     pub progress: ::core::option::Option<SyncProgress>,
+    /// The call was not handled, because the part that it omits is not cached.
+    #[prost(bool, tag = "5")]
+    pub cache_miss: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {

@@ -1,5 +1,6 @@
 //! Divides a memory limit between state and messages in transit. Start at [`Levels::new`].
 
+use zwerm_cluster::MemoryState;
 use zwerm_runtime::Watermarks;
 
 /// What the allocator does not count: the program's code, stacks, and freed pages that it has yet to return.
@@ -29,8 +30,23 @@ impl Levels {
     }
 
     /// Returns whether this much state is full. A full node stays so until a sixteenth is free again.
-    pub(super) fn is_full(self, was_full: bool, state: usize) -> bool {
+    fn is_full(self, was_full: bool, state: usize) -> bool {
         state >= if was_full { self.full - self.full / 16 } else { self.full }
+    }
+
+    /// Classifies this much state, of which queue entries take `queued`. Allowances end with the reserve, so only messages that were
+    /// accepted earlier go far beyond it.
+    pub(super) fn classify(self, before: MemoryState, state: usize, queued: usize) -> MemoryState {
+        let margin = self.reserve / if before >= MemoryState::Exhausted { 4 } else { 2 };
+        if !self.is_full(before >= MemoryState::Full, state) {
+            MemoryState::Available
+        } else if state < self.full + self.reserve + margin {
+            MemoryState::Full
+        } else if queued < margin {
+            MemoryState::Exhausted
+        } else {
+            MemoryState::Backlogged
+        }
     }
 
     /// Returns what state may still add, including the reserve.
@@ -43,13 +59,13 @@ impl Levels {
         self.connections + (self.full - self.reserve).saturating_sub(stored)
     }
 
-    /// Returns the watermarks for this much state and these socket buffers.
+    /// Returns the watermarks for this much state and this much overhead outside the allocator's count.
     ///
     /// Neither takes the room that messages have on a full node. State above the budget, from an earlier version or a higher limit,
     /// must remain readable, and receive buffers empty only if they are read.
-    pub(super) fn watermarks(self, state: usize, sockets: usize) -> Watermarks {
+    pub(super) fn watermarks(self, state: usize, overhead: usize) -> Watermarks {
         let excess = state.saturating_sub(self.full + self.reserve);
-        let at = |parts: usize| self.usable / 32 * parts + excess - sockets.min(self.room(state));
+        let at = |parts: usize| self.usable / 32 * parts + excess - overhead.min(self.room(state));
         Watermarks { low: at(22), packets: at(24), high: at(25), critical: at(26) }
     }
 }
@@ -75,6 +91,15 @@ mod tests {
             }
             assert!(levels.watermarks(levels.full, 0).critical + 10 * Share::Packet.of(limit) < limit);
         }
+    }
+
+    #[test]
+    fn queues_are_held_back_only_if_they_have_helped_to_exhaust_the_reserve() {
+        let levels = Levels::new(256 << 20);
+        let classify = |state, queued| levels.classify(MemoryState::Full, state, queued);
+        assert_eq!(classify(levels.full + levels.reserve, levels.full), MemoryState::Full);
+        assert_eq!(classify(2 * levels.full, 1_000), MemoryState::Exhausted);
+        assert_eq!(classify(2 * levels.full, levels.reserve), MemoryState::Backlogged);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 mod cgroup;
 mod levels;
 mod monitor;
+mod overhead;
 mod sizing;
 mod usage;
 

@@ -1,20 +1,20 @@
-//! Follows the state of a node, sets its `memory_full` flag, and hands the remaining room to the budget.
+//! Follows the state of a node, reports when it is full, and hands the remaining room to the budget.
 //!
 //! What is admitted between two rounds is bounded by allowances, which shrink with that room. Start at [`Monitor::start`].
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use zwerm_broker::Broker;
-use zwerm_cluster::Cluster;
+use zwerm_cluster::{Cluster, MemoryState};
 use zwerm_inspect::alarms::MemoryCondition;
 use zwerm_runtime::Tasks;
 use zwerm_store::Stores;
 
 use super::cgroup;
 use super::levels::Levels;
+use super::overhead::Overhead;
 use super::usage::Usage;
 
 /// The state is added up again before it could use the remaining room at this many bytes per second.
@@ -39,7 +39,7 @@ pub(crate) struct Monitor {
     /// The value of `limits.memory`.
     configured: u64,
     limit: u64,
-    statistics: Option<PathBuf>,
+    overhead: Overhead,
     renew_at: Instant,
     low_until: Instant,
     reading: watch::Sender<Option<MemoryCondition>>,
@@ -56,7 +56,7 @@ impl Monitor {
     ) -> Reading {
         let (reading, readings) = watch::channel(None);
         let Some(limit) = cgroup::limit(configured) else { return readings };
-        let statistics = cgroup::statistics_file();
+        let overhead = Overhead::new();
         let now = Instant::now();
         let mut monitor = Self {
             cluster,
@@ -64,7 +64,7 @@ impl Monitor {
             stores,
             configured,
             limit,
-            statistics,
+            overhead,
             renew_at: now,
             low_until: now,
             reading,
@@ -81,16 +81,20 @@ impl Monitor {
     /// Returns the time until the next round.
     fn round(&mut self) -> Duration {
         let now = Instant::now();
-        let levels = Levels::new(self.limit as usize);
-        let usage = Usage::of(&self.cluster, &self.broker, &self.stores, levels);
+        let limit = self.limit as usize;
+        let levels = Levels::new(limit);
+        let memory = self.broker.memory();
+        self.overhead.sample(limit, memory.allocated());
+        let mut usage = Usage::of(&self.cluster, &self.broker, &self.stores, levels);
+        let fragmentation = self.overhead.fragmentation(limit);
+        memory.set_watermarks(levels.watermarks(usage.total(), self.overhead.sockets + fragmentation));
+        self.broker.evict_stalled(self.overhead.evictions(limit));
+
+        usage.fragmentation = fragmentation;
         let room = levels.room(usage.total());
         let own = &self.cluster.own;
-        own.set_memory_full(levels.is_full(own.is_memory_full(), usage.total()));
+        own.set_memory(levels.classify(own.memory(), usage.total(), usage.queue_entries));
         self.limit_proposals(room.max(levels.reserve), usage.per_message);
-
-        let memory = self.broker.memory();
-        let sockets = self.statistics.as_deref().and_then(cgroup::socket_bytes).unwrap_or(0);
-        memory.set_watermarks(levels.watermarks(usage.total(), sockets));
         memory.allow_connections(levels.for_connections(usage.stored()));
         if memory.is_low() {
             self.low_until = now + LOW_REPORTED_FOR;
@@ -100,13 +104,16 @@ impl Monitor {
             allocated: memory.allocated() as u64,
             state: usage.parts().map(|(kind, bytes)| (kind, bytes as u64)),
             state_limit: levels.full as u64,
-            is_full: own.is_memory_full(),
+            is_full: own.memory() >= MemoryState::Full,
             is_low: now < self.low_until,
         });
         if now >= self.renew_at {
             self.renew_at = now + RENEW_INTERVAL;
             memory.allow_growth(room / GROWTH_DIVISOR);
             self.follow_limit();
+        }
+        if now < self.low_until || self.overhead.is_tight(limit) {
+            return MIN_INTERVAL;
         }
         Duration::from_secs_f64(room as f64 / MAX_FILL_RATE).clamp(MIN_INTERVAL, MAX_INTERVAL)
     }

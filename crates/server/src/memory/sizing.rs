@@ -12,12 +12,19 @@ const MIN_SUPPORTED_BYTES: u64 = 256 << 20;
 const MIN_PAGE_CACHE_BYTES: u64 = 8 << 20;
 /// The memory of a log entry in the index of its journal.
 const INDEX_ENTRY_BYTES: usize = 96;
+/// The memory for each concurrent read of stored messages, whose size is not known in advance.
+const BYTES_PER_LOAD: usize = 128 << 20;
+/// More threads would use up a CPU quota that heartbeats need.
+const LOADS_PER_CORE: usize = 2;
 /// The lower bound for the scaled number of entries between two snapshots.
 const MIN_LOG_ENTRIES: u64 = 500;
 
 /// Creates the budget of this process, which is unlimited if its limit is unknown.
 pub(crate) fn budget(limit: Option<u64>) -> MemoryBudget {
-    MemoryBudget::new(limit.map_or(usize::MAX, |limit| limit as usize), &zwerm_allocator::ALLOCATED)
+    let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let loads = (limit / BYTES_PER_LOAD).clamp(LOADS_PER_CORE, cores * LOADS_PER_CORE);
+    MemoryBudget::new(limit, loads, &zwerm_allocator::ALLOCATED)
 }
 
 fn fitting_packet(limit: u64) -> u64 {

@@ -20,6 +20,10 @@ pub(crate) struct Usage {
     users: usize,
     /// The connections beyond their own share.
     connections: usize,
+    /// The gaps that deleted state has left in the heap.
+    pub(super) fragmentation: usize,
+    /// The part of `queues` that consumers can free.
+    pub(super) queue_entries: usize,
     /// The most that one small message can add to one shard.
     pub(super) per_message: usize,
 }
@@ -38,14 +42,15 @@ impl Usage {
             usage.retained += shard.retained;
             usage.sessions += shard.sessions;
             usage.subscriptions += shard.subscriptions;
-            usage.queues += shard.messages;
+            usage.queues += shard.queued + shard.pending;
+            usage.queue_entries += shard.queued;
             usage.per_message = usage.per_message.max(state.memory_per_message());
         }
         usage
     }
 
     /// Returns each kind of state with its bytes.
-    pub(super) fn parts(&self) -> [(&'static str, usize); 6] {
+    pub(super) fn parts(&self) -> [(&'static str, usize); 7] {
         [
             ("retained", self.retained),
             ("sessions", self.sessions),
@@ -53,6 +58,7 @@ impl Usage {
             ("queues", self.queues),
             ("users", self.users),
             ("connections", self.connections),
+            ("fragmentation", self.fragmentation),
         ]
     }
 

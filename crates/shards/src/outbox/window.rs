@@ -17,6 +17,8 @@ use zwerm_state_machine::records::{OutboxProgress, OutboxPublished, shard_comman
 const MAX_UNCONFIRMED: usize = 32_768;
 /// The same in bytes. One message may exceed it.
 const MAX_UNCONFIRMED_BYTES: usize = 16 << 20;
+/// The memory of an entry in flight, without its content.
+const ENTRY_BYTES: usize = 512;
 /// How long an unconfirmed entry holds back later ones. Up to then, it paces a burst to the speed of its subscribers.
 const STALL_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -49,8 +51,11 @@ impl Window {
         self.sent
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.unconfirmed.len() >= MAX_UNCONFIRMED || self.bytes >= MAX_UNCONFIRMED_BYTES
+    /// Returns whether a limit is reached, or the entries take `max_memory` bytes.
+    pub(super) fn is_full(&self, max_memory: usize) -> bool {
+        self.bytes + self.unconfirmed.len() * ENTRY_BYTES >= max_memory
+            || self.unconfirmed.len() >= MAX_UNCONFIRMED
+            || self.bytes >= MAX_UNCONFIRMED_BYTES
     }
 
     pub(super) fn set_blocked(&mut self, next: Option<u64>) {

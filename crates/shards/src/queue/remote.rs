@@ -19,7 +19,7 @@ use zwerm_lanes::ack::Notifier;
 use zwerm_peers::proto::{DeliverReply, DeliverRequest, QueueEntry};
 use zwerm_peers::{CallError, Peers};
 use zwerm_raft::NodeId;
-use zwerm_runtime::Tasks;
+use zwerm_runtime::{MemoryBudget, Tasks};
 use zwerm_state_machine::records::Message;
 use zwerm_wire::QoS;
 
@@ -43,14 +43,21 @@ pub struct RemoteQueues {
     replicas: Arc<Replicas>,
     peers: Peers,
     tasks: Tasks,
+    memory: MemoryBudget,
     by_shard: Mutex<BTreeMap<u32, Arc<Requests>>>,
 }
 
 impl RemoteQueues {
     /// Creates the client. `replicas` are the local replicas, which are preferred over remote reads.
     #[must_use]
-    pub fn new(context: NodeContext, replicas: Arc<Replicas>, peers: Peers, tasks: Tasks) -> Self {
-        Self { context, replicas, peers, tasks, by_shard: Mutex::default() }
+    pub fn new(
+        context: NodeContext,
+        replicas: Arc<Replicas>,
+        peers: Peers,
+        tasks: Tasks,
+        memory: MemoryBudget,
+    ) -> Self {
+        Self { context, replicas, peers, tasks, memory, by_shard: Mutex::default() }
     }
 
     /// Returns the request table of a shard. The first call spawns the task that maintains its stream.
@@ -118,6 +125,7 @@ impl RemoteQueues {
         let mut replies = self.peers.deliver(holder, ReceiverStream::new(receiver)).await?;
         // Each branch is cancel safe: a permit is returned, a reply stays in the stream, and a notification is stored.
         loop {
+            self.memory.admit_stored().await;
             let (has_more, withdrawals_due) = queues.pending();
             tokio::select! {
                 permit = requests.reserve(), if has_more => match permit {

@@ -18,8 +18,12 @@ use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
 
+use crate::shared_payloads::SharedPayloads;
+
 /// The largest size of the in-memory message cache per shard, in bytes. The oldest messages are evicted first.
 const CACHE_BYTES: usize = 2 << 20;
+/// The size in bytes from which readers share a record.
+const MIN_SHARED_BYTES: usize = 128 << 10;
 /// The approximate memory overhead of one message, in bytes.
 pub(crate) const MESSAGE_OVERHEAD: usize = 256;
 
@@ -63,7 +67,9 @@ pub struct MessageStore {
     disk_work: DiskWork,
     recent: Mutex<MessageCache>,
     pub(crate) cache_bytes: usize,
-    memory: MemoryBudget,
+    pub(crate) memory: MemoryBudget,
+    /// The large records that readers hold, so that a fleet that downloads one message shares its buffer.
+    large: SharedPayloads,
     /// The last message that a reader did not find.
     suspect: watch::Sender<u64>,
 }
@@ -89,6 +95,7 @@ impl MessageStore {
             recent: Mutex::default(),
             cache_bytes: CACHE_BYTES,
             memory: MemoryBudget::default(),
+            large: SharedPayloads::default(),
             suspect: watch::Sender::new(0),
         }
     }
@@ -181,14 +188,26 @@ impl MessageStore {
         }
         numbers.truncate(recent.iter().take_while(|message| message.is_none()).count());
         let disk = self.disk.clone();
+        let shared = || numbers.first().and_then(|first| Some(vec![(*first, self.large.loaded(*first)?)]));
+        if let Some(found) = shared() {
+            return Ok(found);
+        }
         let _permit = self.memory.admit_load().await;
+        if let Some(found) = shared() {
+            return Ok(found);
+        }
         let bytes = if self.memory.is_low() { bytes.min(MemoryBudget::MIN_BUFFER) } else { bytes };
         let done = self.disk_work.run(move || read(&disk, &numbers, bytes)).await;
         let (found, missed) =
             done.map_err(|error| StoreError::Damaged(format!("the read task panicked: {error}")))?;
         inject_bug!(MissingMessage, missed = None);
         missed.into_iter().for_each(|number| self.suspect(number));
-        found
+        let mut found = found?;
+        for (number, record) in found.iter_mut().filter(|(_, record)| record.len() >= MIN_SHARED_BYTES) {
+            *record =
+                self.large.payload(*number, std::future::ready(Ok::<_, StoreError>(record.clone()))).await?;
+        }
+        Ok(found)
     }
 }
 

@@ -12,11 +12,13 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use zwerm_control::{Groups, NodeContext, group_of};
 use zwerm_raft::NodeId;
+use zwerm_runtime::MemoryBudget;
 use zwerm_state_machine::RetainedEntry;
 use zwerm_state_machine::records::Message;
 use zwerm_store::StoreError;
 use zwerm_wire::{TopicFilter, TopicName};
 
+use crate::queue::MESSAGE_OVERHEAD;
 use crate::replica::ShardView;
 use crate::replicas::Replicas;
 
@@ -96,7 +98,9 @@ impl LocalRetained {
             let Some(message) = found else { continue };
             bytes += message.encoded_len();
             batch.push(message);
-            if batch.len() == MAX_BATCH_MESSAGES || bytes > MAX_BATCH_BYTES {
+            let lacks_memory = bytes + batch.len() * MESSAGE_OVERHEAD >= MemoryBudget::MIN_BUFFER
+                && view.messages().memory.is_low();
+            if batch.len() == MAX_BATCH_MESSAGES || bytes > MAX_BATCH_BYTES || lacks_memory {
                 bytes = 0;
                 if !send(std::mem::take(&mut batch), after, into).await {
                     break;

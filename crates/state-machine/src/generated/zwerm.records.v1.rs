@@ -45,9 +45,9 @@ pub struct Node {
     /// The availability zone, or empty if the node has none. From feature level 4 on.
     #[prost(string, tag = "23")]
     pub zone: ::prost::alloc::string::String,
-    /// The state that it holds has reached its memory budget. From feature level 7 on.
-    #[prost(bool, tag = "24")]
-    pub memory_full: bool,
+    /// From feature level 7 on.
+    #[prost(enumeration = "MemoryState", tag = "24")]
+    pub memory: i32,
 }
 /// One entry of the control group's log.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1130,6 +1130,9 @@ pub struct Claim {
     /// connection, which must not cause the rejection of its retry.
     #[prost(uint32, tag = "24")]
     pub uncertainty_ms: u32,
+    /// Like `continues`, but Clean Start may replace the session. From level 7.
+    #[prost(bool, tag = "25")]
+    pub requires_session: bool,
 }
 /// From level 4: asks for the presence events of a command, and provides their details. Unknown values are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2659,6 +2662,43 @@ pub struct OutboxRecord {
     /// From level 6: the route that `PinRoute` has fixed.
     #[prost(message, optional, tag = "10")]
     pub route: ::core::option::Option<PinnedRoute>,
+}
+/// How far the state on a node has filled its memory. Each value includes the restrictions of those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MemoryState {
+    /// There is room.
+    Available = 0,
+    /// The budget is reached, so new data from clients is refused.
+    Full = 1,
+    /// The reserve is used up too, so retained messages from outboxes wait.
+    Exhausted = 2,
+    /// Queues have contributed to that, so every message for a queue waits.
+    Backlogged = 3,
+}
+impl MemoryState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Available => "MEMORY_STATE_AVAILABLE",
+            Self::Full => "MEMORY_STATE_FULL",
+            Self::Exhausted => "MEMORY_STATE_EXHAUSTED",
+            Self::Backlogged => "MEMORY_STATE_BACKLOGGED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MEMORY_STATE_AVAILABLE" => Some(Self::Available),
+            "MEMORY_STATE_FULL" => Some(Self::Full),
+            "MEMORY_STATE_EXHAUSTED" => Some(Self::Exhausted),
+            "MEMORY_STATE_BACKLOGGED" => Some(Self::Backlogged),
+            _ => None,
+        }
+    }
 }
 /// Why a node is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -36,7 +36,7 @@ impl<T> Pipeline<T> {
         self.outbox_horizon = self.outbox_horizon.max(horizon);
         let size = message.size();
         let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::new(message) };
-        let selection = Selection { only: only.map(Into::into), picks }.boxed();
+        let selection = Selection { only: only.map(Into::into), picks, ..Selection::default() }.boxed();
         self.push(Pending { selection, ..Pending::new(Some(token), stage, size) });
     }
 
