@@ -1,4 +1,4 @@
-"""Three nodes, which are started, killed and observed together."""
+"""The nodes, which are started, killed and observed together."""
 
 import asyncio
 import secrets
@@ -10,7 +10,7 @@ import admin
 from checks import Unavailable, require, together
 from network import Network
 from node import Node
-from settings import MIB, NODES, Settings
+from settings import MIB, Settings
 
 GAUGES = {"zwerm_memory_allocated_bytes": "allocated", "zwerm_memory_state_bytes": "state"}
 START_SECONDS = 180
@@ -19,8 +19,8 @@ START_SECONDS = 180
 class Cluster:
     def __init__(self, root: Path, settings: Settings, cleanup: ExitStack) -> None:
         self.settings = settings
-        network = Network(settings.mbit, cleanup)
-        self.nodes = [Node(index, root, settings, network, cleanup) for index in range(NODES)]
+        network = Network(settings.nodes, settings.mbit, cleanup)
+        self.nodes = [Node(index, root, settings, network, cleanup) for index in range(settings.nodes)]
         self._samples: dict[str, dict[Node, list[float]]] = defaultdict(lambda: {node: [0] for node in self.nodes})
         secret = root / "secret"
         secret.touch(0o600)
@@ -30,7 +30,7 @@ class Cluster:
 
     def node(self, number: int) -> Node:
         """Spreads any numbers over the nodes."""
-        return self.nodes[number % NODES]
+        return self.nodes[number % len(self.nodes)]
 
     async def start(self) -> None:
         for node in self.nodes:
@@ -41,6 +41,7 @@ class Cluster:
         for node in self.nodes:
             node.check()
             node.kill()
+            node.binary = self.settings.binary
         await self.start()
 
     async def watch(self) -> None:
@@ -55,6 +56,8 @@ class Cluster:
 
     def memory_summary(self) -> str:
         parts = [f"peak RssAnon {mebibytes([node.peak_rss for node in self.nodes])}"]
+        if self.settings.charge_sockets:
+            parts.append(f"with sockets {mebibytes([node.peak_charge for node in self.nodes])}")
         for gauge, samples in self._samples.items():
             peak = mebibytes([max(values) for values in samples.values()])
             final = mebibytes([values[-1] for values in samples.values()])

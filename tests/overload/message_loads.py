@@ -6,7 +6,6 @@ import admin
 from checks import for_each, require, require_all, together
 from load import PublishingLoad
 from packets import DAY, Connect, Message, topic_number
-from settings import NODES
 
 
 class ListedMessages(PublishingLoad):
@@ -95,7 +94,7 @@ class Queues(PublishingLoad):
         listed = admin.items(self.admin_node, "clients", prefix=f"{self.name}/session/")
         complete = {topic_number(row["id"]) async for row in listed if row["queued_messages"] >= len(self.accepted)}
         require_all(set(range(self.sessions)), complete, "complete queues")
-        await for_each(self.random.sample(range(self.sessions), 2 * NODES), self.consume_queue)
+        await for_each(self.random.sample(range(self.sessions), 2 * self.settings.nodes), self.consume_queue)
 
 
 class Qos2(PublishingLoad):

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from checks import require
-from settings import NODES
 
 LOOPBACK = "127.0.0.1"
 PEER_INTERFACE = "peers"
@@ -20,13 +19,13 @@ LIBC = ctypes.CDLL(None)
 class Network:
     """The namespaces have no names, so they disappear with the test. Clients use the loopback of a node's namespace."""
 
-    def __init__(self, mbit: int, cleanup: ExitStack) -> None:
+    def __init__(self, nodes: int, mbit: int, cleanup: ExitStack) -> None:
         self._cleanup = cleanup
         self._home = self._open_current()
         self._namespaces: list[int] = []
         self.ports = _free_ports()
         if mbit:
-            self._link_nodes(mbit)
+            self._link_nodes(nodes, mbit)
 
     def peer_host(self, node: int) -> str:
         return f"192.0.2.{node + 1}" if self._namespaces else LOOPBACK
@@ -40,11 +39,11 @@ class Network:
                 stack.callback(_enter, self._home)
             yield
 
-    def _link_nodes(self, mbit: int) -> None:
+    def _link_nodes(self, nodes: int, mbit: int) -> None:
         with self._new_namespace():
             _run("ip link add name switch up type bridge")
             switch = self._open_current()
-        for node in range(NODES):
+        for node in range(nodes):
             with self._new_namespace():
                 self._namespaces.append(self._open_current())
                 other_end = f"name port{node} netns /proc/{os.getpid()}/fd/{switch}"

@@ -4,12 +4,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 MIB = 1 << 20
-NODES = 3
 
 
 @dataclass(frozen=True)
 class Settings:
     binary: Path
+    filled_by: Path | None
+    """An earlier version that runs until the restart."""
+    nodes: int
+    factor: int
+    charge_sockets: bool
     seed: int
     memory_bytes: int
     millicores: int

@@ -6,7 +6,6 @@ import admin
 from checks import for_each, together
 from load import Load
 from packets import Connect, Message
-from settings import NODES
 from socketio_client import Socket, frame_header
 
 
@@ -16,7 +15,7 @@ class Connections(Load):
     name = "connections"
 
     async def push(self) -> None:
-        node = self.random.randrange(NODES)
+        node = self.random.randrange(self.settings.nodes)
         at_once = self.max_sockets // 16
 
         async def keep_connecting() -> None:
@@ -38,7 +37,7 @@ class Unfinished(Load):
     async def prepare(self) -> None:
         payload = await self.largest_payload()
         self._half = Message(self.name, payload).header(1) + payload[: len(payload) // 2]
-        self._node = self.random.randrange(NODES)
+        self._node = self.random.randrange(self.settings.nodes)
         self._connecting = asyncio.Semaphore(100)
 
     async def push(self) -> None:

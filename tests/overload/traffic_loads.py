@@ -6,7 +6,6 @@ from checks import await_all, for_each, race, together
 from load import PublishingLoad
 from mqtt_client import Client, Inbox
 from packets import Connect, Message
-from settings import NODES
 
 
 class FanOut(PublishingLoad):
@@ -18,7 +17,7 @@ class FanOut(PublishingLoad):
     async def prepare(self) -> None:
         await for_each(range(self.sessions), self.create_queue)
         self._live: dict[Client, Inbox] = {}
-        for node in range(NODES):
+        for node in range(self.settings.nodes):
             inbox = Inbox(self.payload)
             client = await self.subscriber(node, Connect(f"{self.name}/live/{node}"), f"{self.name}/#", inbox)
             self._live[client] = inbox

@@ -22,6 +22,7 @@ mod durable;
 mod exclusive;
 mod implied;
 mod leases;
+mod memory;
 mod owners;
 mod presence;
 mod queued_qos0;
