@@ -9,6 +9,7 @@ from checks import for_each, race, require
 from load import PublishingLoad
 from node import Node
 from packets import Connect
+from recovery import ANSWER_SECONDS
 
 LEASE, SUSPENDED = "zwerm_lease_seconds", "zwerm_cluster_nodes_suspended"
 
@@ -24,6 +25,7 @@ class Broadcast(PublishingLoad):
 
     async def prepare(self) -> None:
         self._slowest_connect = 0.0
+        self.payload = (await self.largest_payload())[: self.payload_bytes]
         await for_each(range(self.sessions), self.create_queue)
 
     async def push(self) -> None:
@@ -46,8 +48,9 @@ class Broadcast(PublishingLoad):
         finally:
             sent = sum(node.sent_to_peers() for node in nodes) - before
             if sent > 0:
-                self.notes.append(f"{step} sent {sent / 1e6:.0f} MB between nodes ({sent / self.payload_bytes:.1f}x)")
+                self.notes.append(f"{step} sent {sent / 1e6:.0f} MB between nodes ({sent / len(self.payload):.1f}x)")
             self.notes.append(f"CONNECT took up to {self._slowest_connect:.1f} s during {step}")
+        require(self._slowest_connect <= ANSWER_SECONDS and not self.refused, f"others were not served during {step}")
 
     async def _watch_lease(self, node: Node) -> None:
         while True:

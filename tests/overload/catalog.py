@@ -6,7 +6,8 @@ from churn import Churn
 from cluster import Cluster
 from load import Load
 from message_loads import Delayed, Qos2, Queues, Retained, RetainedSmall, Streams
-from session_loads import Sessions, Subscriptions, Wills
+from secondary_loads import Due, Fragments, Replays, Resize
+from session_loads import Sessions, SessionsLarge, Subscriptions, Wills
 from socket_loads import Connections, SocketIo, Unfinished
 from traffic_loads import Burst, Large, SlowReaders
 
@@ -56,5 +57,5 @@ class Mix(Load):
         return " + ".join(f"{part.name} [{part.summary()}]" for part in self._parts)
 
 
-DEFAULT: list[type[Load]] = [*MIXABLE, Broadcast, Mix]
+DEFAULT: list[type[Load]] = [*MIXABLE, SessionsLarge, Due, Replays, Fragments, Resize, Broadcast, Mix]
 BY_NAME: dict[str, type[Load]] = {kind.name: kind for kind in DEFAULT} | {Churn.name: Churn}

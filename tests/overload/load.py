@@ -18,7 +18,8 @@ from connection import Connection, Refused
 from mqtt_client import Client, Inbox
 from packets import DAY, FIRST_ERROR, Connect, Message
 
-OVERLOAD_FACTOR = 10
+# An earlier version refuses nothing, so it is stopped at this share of the limit, just before it would throttle.
+EARLIER_VERSION_SHARE = 0.74
 
 
 class Load:
@@ -26,6 +27,8 @@ class Load:
 
     name: str
     stores_state = False
+    fills_memory = False
+    """Whether the load fails unless the cluster becomes full."""
     default_memory_mib = 256
     default_mbit = 0
     default_seconds = 120.0
@@ -35,7 +38,7 @@ class Load:
         self.settings = cluster.settings
         self.random = random.Random(f"{self.settings.seed}/{self.name}")
         self.admin_node = self.random.choice(cluster.nodes)
-        self.target_bytes = OVERLOAD_FACTOR * self.settings.memory_bytes
+        self.target_bytes = self.settings.factor * self.settings.memory_bytes
         self.max_sockets = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 9 // 10, 60_000)
         self.numbers = itertools.count()
         self.accepted: set[int] = set()
@@ -77,12 +80,19 @@ class Load:
         timeout = asyncio.sleep(self.settings.seconds, "stopped at the time limit")
         self.notes.append(await race(exhaust(), reach_target(), timeout))
 
+    def was_refused(self) -> bool:
+        return hex(packets.QUOTA_EXCEEDED) in self.refused
+
     def target_reached(self) -> str | None:
+        if self.settings.filled_by:
+            is_filled = self.admin_node.rss() >= EARLIER_VERSION_SHARE * self.settings.memory_bytes
+            return "filled the earlier version" if is_filled else None
+        factor = self.settings.factor
         # Neither a few early refusals nor those of a node that is only busy show how much state fits.
         surplus = self.refused[hex(packets.QUOTA_EXCEEDED)] if self.stores_state else self.refused.total()
-        if surplus >= (OVERLOAD_FACTOR - 1) * max(len(self.accepted), 100):
-            return "offered ten times what fits"
-        return "offered ten times the memory" if self.offered_bytes >= self.target_bytes else None
+        if surplus > (factor - 1) * max(len(self.accepted), 100):
+            return f"offered {factor} times what fits"
+        return f"offered {factor} times the memory" if self.offered_bytes >= self.target_bytes else None
 
     def had_effect(self) -> bool:
         return bool(self.accepted)

@@ -23,6 +23,7 @@ class Retained(ListedMessages):
     """Retains 4 kB under new topics."""
 
     name = "retained"
+    fills_memory = True
     payload_bytes = 4000
 
     def message(self, publisher: int, number: int) -> Message:
@@ -63,6 +64,7 @@ class Streams(ListedMessages):
     """Publishes small messages that 32 streams keep."""
 
     name = "streams"
+    fills_memory = True
     routes = tuple(f"connectors/stream-{number}" for number in range(32))
 
     async def prepare(self) -> None:
@@ -83,6 +85,7 @@ class Queues(PublishingLoad):
     """Publishes small messages to 1,000 offline sessions."""
 
     name = "queues"
+    fills_memory = True
     stores_state = True
     sessions = 1000
     window = 8

@@ -14,6 +14,7 @@ from cgroups import Cgroups
 from checks import Failure, require
 from network import LOOPBACK, PEER_INTERFACE, Network
 from settings import MIB, Settings
+from socket_charge import SocketCharge
 
 SOCKET_BUFFER_BYTES = 128 * 1024
 
@@ -26,7 +27,13 @@ class Node:
         self.mqtt_port, self.websocket_port, self.http_port = (next(network.ports) for _ in range(3))
         self.peer_address = f"{network.peer_host(index)}:{next(network.ports)}"
         self.cgroups = Cgroups(self.name, settings, cleanup)
-        self.peak_rss = 0
+        self.binary = settings.filled_by or settings.binary
+        self.peak_rss = self.peak_charge = 0
+        self._sockets = None
+        if settings.charge_sockets:
+            if not self.cgroups.memory:
+                raise Failure("--charge-sockets needs root and writable cgroups (v1)")
+            self._sockets = SocketCharge(self.cgroups.memory, root / f"{self.name}.cgroup", settings.memory_bytes)
         self._index, self._settings, self._network = index, settings, network
         self._config = root / f"{self.name}.toml"
         self._process: subprocess.Popen[bytes] | None = None
@@ -62,7 +69,8 @@ bind = "{LOOPBACK}:{self.websocket_port}"
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ZWERM_")}
         if not self.cgroups.memory:
             environment["ZWERM_LIMITS__MEMORY"] = f"{self._settings.memory_bytes // MIB}MiB"
-        command = self.cgroups.wrap([str(self._settings.binary), "serve", "--config", str(self._config)])
+        command = [str(self.binary), "serve", "--config", str(self._config)]
+        command = self.cgroups.wrap(self._sockets.wrap(command) if self._sockets else command)
         with self.log.open("ab") as log, self._network.inside(self._index):
             self._process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 
@@ -80,6 +88,9 @@ bind = "{LOOPBACK}:{self.websocket_port}"
         self.peak_rss = max(self.peak_rss, self.rss())
         within_limit = self.cgroups.memory or self.peak_rss <= self._settings.memory_bytes
         require(within_limit, f"the RssAnon of {self.name} exceeded the limit")
+        if self._sockets:
+            self.peak_charge = max(self.peak_charge, self.rss() + self._sockets.update())
+            require(self.peak_charge <= self._settings.memory_bytes, f"{self.name} exceeded the limit with its sockets")
 
     def rss(self) -> int:
         return self._statistic("status", r"RssAnon:\s*(\d+)") * 1024

@@ -14,7 +14,7 @@ class Sessions(Load):
     """Creates persistent sessions with client IDs of 200 bytes, and leaves them offline."""
 
     name = "sessions"
-    stores_state = True
+    stores_state = fills_memory = True
 
     def session(self, number: int) -> Connect:
         return Connect(f"{self.name}/session/{number:0183}", expiry=DAY)
@@ -35,11 +35,20 @@ class Sessions(Load):
             await client.disconnect()
 
 
+class SessionsLarge(Sessions):
+    """The same with client IDs of 16 kB, which fill a large pod in minutes."""
+
+    name = "sessions-large"
+
+    def session(self, number: int) -> Connect:
+        return Connect(f"{self.name}/session/{number}{'x' * 16_000}/{number}", expiry=DAY)
+
+
 class Subscriptions(Load):
     """Subscribes to filters of 1 kB, from persistent and clean sessions."""
 
     name = "subscriptions"
-    stores_state = True
+    stores_state = fills_memory = True
     clients = 120
 
     async def prepare(self) -> None:
@@ -75,7 +84,7 @@ class Wills(Load):
     """Registers wills of 60 kB, for connected clean sessions and for offline persistent ones."""
 
     name = "wills"
-    stores_state = True
+    stores_state = fills_memory = True
 
     async def prepare(self) -> None:
         self._payload = self.random.randbytes(60_000)

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use zwerm_control::Clock;
 use zwerm_peers::proto::{ForwardAck, ForwardBatch};
-use zwerm_peers::{CallError, Peers};
+use zwerm_peers::{CallError, Peers, Renewal};
 use zwerm_raft::NodeId;
 use zwerm_wire::QoS;
 
@@ -329,6 +329,9 @@ pub(crate) async fn run_lane(lane: Arc<Lane>, peers: Peers, sender: Sender) {
     while !lane.is_closed() {
         lane.rewind();
         let streamed = stream_lane(&lane, &peers, &sender).await;
+        if matches!(streamed, Ok(StreamEnd::Renewed)) {
+            continue;
+        }
         lane.is_connected.store(false, Ordering::Relaxed);
         if let Err(error) = streamed {
             tracing::debug!(peer = format_args!("{:016x}", lane.peer), %error, "forwarding stream to a peer failed");
@@ -343,30 +346,38 @@ pub(crate) async fn run_lane(lane: Arc<Lane>, peers: Peers, sender: Sender) {
     }
 }
 
-/// Runs one stream of a lane until it breaks or the lane is closed.
-async fn stream_lane(lane: &Lane, peers: &Peers, sender: &Sender) -> Result<(), CallError> {
+/// How a stream ended without an error.
+enum StreamEnd {
+    Closed,
+    Renewed,
+}
+
+/// Runs one stream of a lane until it breaks, is due for renewal, or the lane is closed.
+async fn stream_lane(lane: &Lane, peers: &Peers, sender: &Sender) -> Result<StreamEnd, CallError> {
     let (batches, receiver) = mpsc::channel(STREAM_QUEUE);
     let opening = peers.forward(lane.peer, ReceiverStream::new(receiver));
     let (incarnation, mut acks) = tokio::select! {
         opened = opening => opened?,
-        () = closed(lane) => return Ok(()),
+        () = closed(lane) => return Ok(StreamEnd::Closed),
     };
     if incarnation.is_some_and(|incarnation| incarnation > lane.incarnation) {
         // Check before sending. If the stream broke before the peer's rejection arrived, sent records would be in
         // doubt.
         lane.mark_rejected();
-        return Ok(());
+        return Ok(StreamEnd::Closed);
     }
     lane.is_connected.store(true, Ordering::Relaxed);
+    let mut renewal = Renewal::default();
     // Each branch is cancel safe: a permit is returned, an ack stays in the stream, and a notification is kept.
     loop {
         let has_queue = lane.has_queue();
         tokio::select! {
             permit = batches.reserve(), if has_queue => match permit {
                 Ok(permit) => if let Some(batch) = lane.next_batch(sender) {
+                    renewal.record(batch.records.len());
                     permit.send(batch);
                 },
-                Err(_) => return Ok(()),
+                Err(_) => return Ok(StreamEnd::Closed),
             },
             ack = acks.next() => match ack {
                 Some(Ok(ack)) => lane.handle_ack(&ack),
@@ -376,12 +387,24 @@ async fn stream_lane(lane: &Lane, peers: &Peers, sender: &Sender) -> Result<(), 
                     }
                     return Err(status.into());
                 }
-                None => return Ok(()),
+                None => return Ok(StreamEnd::Closed),
             },
             () = lane.queued.notified(), if !has_queue => {}
+            () = renewal.due_unless(|| lane.usage().1) => break,
         }
         if lane.is_closed() {
-            return Ok(());
+            return Ok(StreamEnd::Closed);
+        }
+    }
+    // QoS 0 records are not resent, so the peer must have read them all before the next stream begins.
+    drop(batches);
+    loop {
+        tokio::select! {
+            ack = acks.next() => match ack {
+                Some(ack) => lane.handle_ack(&ack?),
+                None => return Ok(StreamEnd::Renewed),
+            },
+            () = closed(lane) => return Ok(StreamEnd::Closed),
         }
     }
 }

@@ -37,6 +37,7 @@ use crate::proto::{
     RetainedRequest, SettleReply, SettleRequest,
 };
 use crate::raft_link::{RaftLink, Rpc, call_timeout, decode_reply};
+use crate::renewal::MAX_KEPT_BYTES;
 use crate::traffic::{CountedChannel, Traffic};
 use crate::{Coalesced, Dial};
 
@@ -64,23 +65,27 @@ const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 /// The idle time before a keepalive ping, and also the timeout for its reply.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
+/// The timeout for that reply on the bulk connection, where a ping waits behind payloads.
+pub(crate) const BULK_PING_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// The size in bytes above which a command or Raft call uses the bulk connection.
 const BULK_THRESHOLD: usize = 64 * 1024;
-/// The size in bytes above which a Raft call gets its own stream, because both ends of a stream keep their largest buffer.
-const OWN_STREAM_THRESHOLD: usize = 3 << 19;
 
-/// The HTTP/2 flow-control windows in bytes, per call and per connection.
+/// The HTTP/2 flow-control windows in bytes, per call and per connection, and the timeout of a ping.
 #[derive(Debug, Clone, Copy)]
-struct WindowSizes {
+struct Tuning {
     stream: u32,
     connection: u32,
+    ping_timeout: Duration,
 }
 
-/// The windows for connections whose responses are read immediately.
-const FAST_READER_WINDOWS: WindowSizes = WindowSizes { stream: 4 * 1024 * 1024, connection: 8 * 1024 * 1024 };
-/// The windows for connections whose readers may wait for a slow client or for memory. The connection window is the HTTP/2 maximum,
+/// The settings for connections whose responses are read immediately.
+const FAST_READER: Tuning =
+    Tuning { stream: 4 * 1024 * 1024, connection: 8 * 1024 * 1024, ping_timeout: KEEP_ALIVE };
+/// The settings for connections whose readers may wait for a slow client or for memory. The connection window is the HTTP/2 maximum,
 /// so a stalled call exhausts only its own window.
-const SLOW_READER_WINDOWS: WindowSizes = WindowSizes { stream: 256 * 1024, connection: (1 << 31) - 1 };
+const SLOW_READER: Tuning =
+    Tuning { stream: 256 * 1024, connection: (1 << 31) - 1, ping_timeout: KEEP_ALIVE };
 
 /// Why a call to another node failed. Treat its outcome as unknown in all cases.
 #[derive(Debug, Error)]
@@ -238,10 +243,12 @@ impl Peers {
         }
         let cancel = CancellationToken::new();
         let contact = Arc::default();
-        let client = |windows| self.client(address, &cancel, &contact, Some(node), windows);
-        let (Ok(control), Ok(data), Ok(bulk)) =
-            (client(FAST_READER_WINDOWS), client(SLOW_READER_WINDOWS), client(SLOW_READER_WINDOWS))
-        else {
+        let client = |tuning| self.client(address, &cancel, &contact, Some(node), tuning);
+        let (Ok(control), Ok(data), Ok(bulk)) = (
+            client(FAST_READER),
+            client(SLOW_READER),
+            client(Tuning { ping_timeout: BULK_PING_TIMEOUT, ..SLOW_READER }),
+        ) else {
             tracing::warn!(
                 node = format_args!("{node:016x}"),
                 address,
@@ -249,11 +256,10 @@ impl Peers {
             );
             return;
         };
-        let [raft, large, batches] =
-            [(&control, Rpc::Raft), (&bulk, Rpc::LargeRaft), (&control, Rpc::Batches)]
-                .map(|(client, rpc)| Arc::new(RaftLink::new(client.clone(), rpc)));
-        let [proposals, read_indices, lookups] = [Rpc::Proposals, Rpc::ReadIndices, Rpc::Lookups]
-            .map(|rpc| Arc::new(RaftLink::new(control.clone(), rpc)));
+        let large = Arc::new(RaftLink::for_bulk(bulk.clone(), Rpc::Raft));
+        let [raft, batches, proposals, read_indices, lookups] =
+            [Rpc::Raft, Rpc::Batches, Rpc::Proposals, Rpc::ReadIndices, Rpc::Lookups]
+                .map(|rpc| Arc::new(RaftLink::new(control.clone(), rpc)));
         let address = address.to_owned();
         let peer = Peer {
             address,
@@ -282,17 +288,17 @@ impl Peers {
         cancel: &CancellationToken,
         contact: &Arc<Contact>,
         target: Option<NodeId>,
-        windows: WindowSizes,
+        tuning: Tuning,
     ) -> Result<Client, CallError> {
         let bad = || CallError::InvalidAddress { address: address.to_owned() };
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| bad())?
             .connect_timeout(DIAL_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_timeout(tuning.ping_timeout)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(windows.stream)
-            .initial_connection_window_size(windows.connection)
+            .initial_stream_window_size(tuning.stream)
+            .initial_connection_window_size(tuning.connection)
             .max_frame_size(MAX_FRAME);
         let dial = Arc::clone(&self.dial);
         let address = address.to_owned();
@@ -337,7 +343,7 @@ impl Peers {
             return Ok(answer);
         }
         let mut client =
-            self.client(address, &CancellationToken::new(), &Arc::default(), None, FAST_READER_WINDOWS)?;
+            self.client(address, &CancellationToken::new(), &Arc::default(), None, FAST_READER)?;
         call_with_timeout(UNARY_TIMEOUT, client.hello(own)).await
     }
 
@@ -561,15 +567,15 @@ impl Peers {
         self.link(node, rpc, &call)?.call(RaftCall { cached: Some(part), ..call }).await
     }
 
-    /// Selects the stream for a Raft call or a batch by its size.
+    /// Selects the stream for a Raft call or a batch by its size. The largest get their own, whose buffers end with them.
     fn link(&self, node: NodeId, rpc: Rpc, call: &RaftCall) -> Result<Arc<RaftLink>, CallError> {
         self.with_peer(node, |peer| {
             Ok(match (rpc, call.payload.len()) {
                 (Rpc::Raft, _) if peer.contact.is_unreachable() => return Err(CallError::Timeout),
                 (Rpc::Raft, ..=BULK_THRESHOLD) => Arc::clone(&peer.raft),
-                (Rpc::Raft, ..=OWN_STREAM_THRESHOLD) => Arc::clone(&peer.large),
+                (Rpc::Raft, ..=MAX_KEPT_BYTES) => Arc::clone(&peer.large),
                 (Rpc::Batches, ..=BULK_THRESHOLD) => Arc::clone(&peer.batches),
-                _ => Arc::new(RaftLink::new(peer.bulk.clone(), rpc)),
+                _ => Arc::new(RaftLink::for_bulk(peer.bulk.clone(), rpc)),
             })
         })?
     }

@@ -13,6 +13,7 @@ mod local_node;
 mod memory;
 mod payload_cache;
 mod raft_link;
+mod renewal;
 mod stream;
 mod tls;
 mod traffic;
@@ -24,6 +25,7 @@ pub use incoming::{CallerCheck, serve, with_incarnation};
 pub use local_node::{LocalNode, start_count};
 pub use memory::{MemoryDial, MemoryNet};
 pub use payload_cache::PayloadCache;
+pub use renewal::Renewal;
 pub use stream::{Dial, Incoming, Io, PeerStream, TcpDial, tcp_incoming};
 pub use tls::{
     PeerCredentials, PeerName, PeerTls, PlaintextPolicy, TlsDial, TlsError, TlsProblem, tls_incoming,

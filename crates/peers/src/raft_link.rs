@@ -15,7 +15,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use zwerm_raft::transfer_time;
 
-use crate::calls::{CallError, Client};
+use crate::calls::{BULK_PING_TIMEOUT, CallError, Client};
 use crate::coalesced::Coalesced;
 use crate::proto::{RaftCall, RaftReply};
 
@@ -40,8 +40,7 @@ struct OpenStream {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Rpc {
     Raft,
-    /// The same RPC for large calls. They wait with their callers, so one that is cancelled leaves no copy in a queue.
-    LargeRaft,
+
     Batches,
     Proposals,
     ReadIndices,
@@ -53,6 +52,7 @@ pub(crate) enum Rpc {
 pub(crate) struct RaftLink {
     client: Client,
     rpc: Rpc,
+    is_bulk: bool,
     open: tokio::sync::Mutex<Option<OpenStream>>,
     next_id: std::sync::atomic::AtomicU64,
 }
@@ -73,7 +73,12 @@ impl Drop for PendingGuard {
 
 impl RaftLink {
     pub(crate) fn new(client: Client, rpc: Rpc) -> Self {
-        Self { client, rpc, open: tokio::sync::Mutex::default(), next_id: Default::default() }
+        Self { client, rpc, is_bulk: false, open: tokio::sync::Mutex::default(), next_id: Default::default() }
+    }
+
+    /// Creates a link for large calls. They wait with their callers, so one that is cancelled leaves no copy in a queue.
+    pub(crate) fn for_bulk(client: Client, rpc: Rpc) -> Self {
+        Self { is_bulk: true, ..Self::new(client, rpc) }
     }
 
     /// Gives a call its ID, sends it, and waits for the reply, which may carry an error.
@@ -117,21 +122,22 @@ impl RaftLink {
         if let Some(open) = slot.as_ref().filter(|open| open.pending.lock().is_some()) {
             return Ok((open.calls.clone(), Arc::clone(&open.pending)));
         }
-        let capacity = if matches!(self.rpc, Rpc::LargeRaft) { 1 } else { QUEUE_CAPACITY };
+        let (capacity, timeout) =
+            if self.is_bulk { (1, BULK_PING_TIMEOUT) } else { (QUEUE_CAPACITY, OPEN_TIMEOUT) };
         let (calls, receiver) = mpsc::channel(capacity);
         // Boxed so that this rarely used future does not enlarge that of every call.
         let opening = Box::pin(async {
             let mut client = self.client.clone();
             let calls = Coalesced::new(ReceiverStream::new(receiver));
             match self.rpc {
-                Rpc::Raft | Rpc::LargeRaft => client.raft(calls).await,
+                Rpc::Raft => client.raft(calls).await,
                 Rpc::Batches => client.batches(calls).await,
                 Rpc::Proposals => client.proposals(calls).await,
                 Rpc::ReadIndices => client.read_indices(calls).await,
                 Rpc::Lookups => client.lookups(calls).await,
             }
         });
-        let replies = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(|_| CallError::Timeout)??;
+        let replies = tokio::time::timeout(timeout, opening).await.map_err(|_| CallError::Timeout)??;
         let pending = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let mut reader = JoinSet::new();
         reader.spawn(read_replies(replies.into_inner(), Arc::clone(&pending)));

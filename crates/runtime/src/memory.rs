@@ -10,12 +10,14 @@ use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How often the first waiter checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time after which the first waiter goes on without room, because those who hold the memory may be waiting for it.
 const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The same for a read above the critical watermark. Slow downloads would otherwise begin faster than they end.
+const MAX_CRITICAL_WAIT: Duration = Duration::from_secs(10);
 
 /// A part of the memory limit that bounds a cache or a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,29 +199,30 @@ impl MemoryBudget {
 
     /// Waits until there is room for stored messages, from the disk or from another node. Cancel safe.
     pub async fn admit_stored(&self) {
-        while self.is_scarce() {
-            Box::pin(self.wait_while(Self::is_scarce, &self.0.first_load)).await;
-            if !self.is_critical() {
-                return;
-            }
+        if self.is_scarce() {
+            let max_wait = || if self.is_critical() { MAX_CRITICAL_WAIT } else { MAX_WAIT };
+            Box::pin(self.wait_while(Self::is_scarce, &self.0.first_load, max_wait)).await;
         }
     }
 
-    /// Waits until a batch of messages from another node may be delivered. Cancel safe.
+    /// Waits until a batch of messages from or for another node may be passed on. Cancel safe.
     pub async fn admit_forwarded(&self) {
         if self.is_critical() {
-            Box::pin(self.wait_while(Self::is_critical, &self.0.first_batch)).await;
+            Box::pin(self.wait_while(Self::is_critical, &self.0.first_batch, || MAX_WAIT)).await;
         }
     }
 
-    async fn wait_while(&self, is_reached: fn(&Self) -> bool, first: &Semaphore) {
+    async fn wait_while(
+        &self,
+        is_reached: fn(&Self) -> bool,
+        first: &Semaphore,
+        max_wait: impl Fn() -> Duration,
+    ) {
         let _turn = first.acquire().await;
-        let room = async {
-            while is_reached(self) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = timeout(MAX_WAIT, room).await;
+        let since = Instant::now();
+        while is_reached(self) && since.elapsed() < max_wait() {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Sets the bytes that [`try_grow`](Self::try_grow) grants from now on.

@@ -295,7 +295,10 @@ impl Shards {
         message: impl FnOnce() -> Enqueue,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
-        self.check_backlog(shard)?;
+        // This holds back even a message that was accepted earlier, because it can add an entry to any number of queues.
+        if self.space.memory(shard) == MemoryState::Backlogged {
+            return Err(ShardError::Busy);
+        }
         let enqueue = || {
             let mut enqueue = message();
             enqueue.incarnation = self.fence(enqueue.incarnation);
@@ -337,7 +340,6 @@ impl Shards {
         message: impl FnOnce() -> Deliver,
         guard: impl FnOnce() -> AckGuard,
     ) -> Result<(), ShardError> {
-        self.check_backlog(shard)?;
         self.try_submit(shard, MESSAGE_LIMITS, || Command::Deliver(message()), || Some(guard()))
     }
 
@@ -495,12 +497,6 @@ impl Shards {
         if let Some(shard) = self.membership.shard_of(topic) {
             self.wait_capacity(shard).await;
         }
-    }
-
-    /// Holds back even a message that was accepted earlier, because it can add an entry to any number of queues.
-    #[inline]
-    fn check_backlog(&self, shard: u32) -> Result<(), ShardError> {
-        if self.space.memory(shard) == MemoryState::Backlogged { Err(ShardError::Busy) } else { Ok(()) }
     }
 
     fn try_submit(

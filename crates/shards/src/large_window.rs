@@ -17,6 +17,7 @@ use zwerm_state_machine::records::shard_command::Command;
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 /// The largest window. A link of 100 Mbit/s replicates this in about a second, for which other commands may have to wait.
 const MAX_BYTES: usize = 4 << 20;
+const SLOW_BYTES_PER_SECOND: f64 = 1e6;
 
 /// How long the window is kept free for a message that has further shards. Its publisher asks more often than that, unless it is gone.
 const RESERVATION: Duration = Duration::from_millis(500);
@@ -72,6 +73,11 @@ impl LargeWindow {
     pub(crate) fn has_room(&self) -> bool {
         let state = self.state.lock();
         state.bytes < self.limit && !state.is_reserved()
+    }
+
+    /// Returns how long the commands in the window may take on a slow link.
+    pub(crate) fn expected_time(&self) -> Duration {
+        Duration::from_secs_f64(self.state.lock().bytes as f64 / SLOW_BYTES_PER_SECOND)
     }
 
     /// Returns the number of commands that have left.

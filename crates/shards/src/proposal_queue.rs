@@ -441,7 +441,8 @@ impl ShardClient {
         {
             state.full_since = None;
         }
-        state.full_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT
+        state.full_since.get_or_insert_with(Instant::now).elapsed()
+            >= STALL_TIMEOUT + self.0.large.expected_time()
     }
 
     /// Waits until there may be capacity for another message, or the queue is closed. Cancel safe.

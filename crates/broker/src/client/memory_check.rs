@@ -2,6 +2,7 @@
 
 use zwerm_access::ClientKind;
 use zwerm_cluster::level::{MEMORY_BUDGETS, RESUME_ONLY};
+use zwerm_runtime::MemoryShare;
 use zwerm_state_machine::message::{self, content_size};
 use zwerm_state_machine::records::{Claim, Message};
 
@@ -10,8 +11,10 @@ use crate::error::AttachError;
 
 /// The bytes of a client ID and a will that count as part of their connection.
 const INCLUDED_BYTES: usize = 1 << 10;
+/// The memory of an outbox entry, with its index in the store and the messages that its connection can still add.
+const OUTBOX_ENTRY_BYTES: usize = 512;
 
-/// Keeps a claim from adding a persistent session to a shard that is out of memory, or a new client's messages to an outbox that waits
+/// Keeps a claim from adding a persistent session to a shard that is out of memory, or messages to an outbox that waits
 /// for memory. This node may have no replica, so the shard finds out whether the session exists.
 pub(super) fn restrict_claim(
     context: &ClientContext,
@@ -28,10 +31,10 @@ pub(super) fn restrict_claim(
     if grows && !context.local.memory.try_grow(bytes) {
         return Err(AttachError::MemoryFull);
     }
-    let adds_session = claim.expiry_s > 0 && full_shard_of(context, &claim.client_id).is_some();
-    let fills_outbox =
-        (will.is_some() || !claim.presence.is_empty()) && cluster.shards.space.is_any_exhausted();
-    if !adds_session && !fills_outbox {
+    if (will.is_some() || !claim.presence.is_empty()) && are_outboxes_full(context) {
+        return Err(AttachError::MemoryFull);
+    }
+    if claim.expiry_s == 0 || full_shard_of(context, &claim.client_id).is_none() {
         return Ok(());
     }
     match cluster.control.level() {
@@ -40,6 +43,14 @@ pub(super) fn restrict_claim(
         _ => return Err(AttachError::MemoryFull),
     }
     Ok(())
+}
+
+fn are_outboxes_full(context: &ClientContext) -> bool {
+    let cluster = &context.cluster;
+    let entries =
+        || cluster.replicas.all().values().map(|replica| replica.state().outbox_len()).sum::<usize>();
+    cluster.shards.space.is_any_exhausted()
+        && entries() >= context.local.memory.share(MemoryShare::Outboxes) / OUTBOX_ENTRY_BYTES
 }
 
 fn full_shard_of(context: &ClientContext, name: &str) -> Option<u32> {

@@ -48,7 +48,7 @@ struct ShardPipeline {
 impl ShardPipeline {
     /// Admits the messages that may go on, and confirms those that are published.
     fn advance(&mut self, cluster: &Cluster, local: &LocalSessions) {
-        self.pipeline.abandon_lease_wait(Confirmation::is_abandoned);
+        self.pipeline.abandon_wait(Confirmation::is_abandoned);
         if self.waiting.front().is_some_and(|next| next.published.is_closed()) {
             self.waiting.clear();
         }

@@ -9,10 +9,10 @@ use bytestring::ByteString;
 use zwerm_cluster::ack::{AckWaiter, Notifier};
 use zwerm_cluster::forward::Target;
 use zwerm_cluster::{Cluster, ShardError};
-use zwerm_state_machine::records::MemoryState;
 use zwerm_wire::{ReasonCode, TopicFilter};
 
 use super::remote::FullQueue;
+use super::replacement::must_wait_in_outbox;
 use super::stage::Stage;
 use crate::counters::Counters;
 use crate::message::{Delayed, Message, PublishSource, Stamp};
@@ -58,12 +58,7 @@ impl PersistStage<'_> {
     }
 
     fn retain(&self, message: &Arc<Message>) -> Result<Stage, ShardError> {
-        // The payload of a delayed or QoS 2 message has been on disk so far, and may not fit into memory.
-        let is_exhausted = |shard| self.cluster.shards.space.memory(shard) >= MemoryState::Exhausted;
-        if message.origin().is_some()
-            && !message.payload().is_empty()
-            && self.cluster.shard_of(message.topic()).is_some_and(is_exhausted)
-        {
+        if message.origin().is_some() && must_wait_in_outbox(self.cluster, message) {
             return Err(ShardError::Busy);
         }
         let ack_waiter = AckWaiter::new(self.notifier.clone());

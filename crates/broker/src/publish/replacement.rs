@@ -5,7 +5,7 @@
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use zwerm_cluster::{Cluster, MIN_OUT_OF_LINE_BYTES, MemoryState};
+use zwerm_cluster::{Cluster, MIN_OUT_OF_LINE_BYTES, MemoryState, ShardView};
 use zwerm_runtime::MemoryBudget;
 use zwerm_state_machine::message::content_size;
 use zwerm_wire::TopicFilter;
@@ -54,16 +54,28 @@ impl Replacement {
     }
 
     fn old_size(&mut self, cluster: &Cluster, shard: u32, message: &Message) -> Option<usize> {
-        let topic = message.topic();
         if let Some(replica) = cluster.replicas.get(shard) {
-            return replica
-                .state()
-                .retained_message(topic, cluster.now_ms())
-                .map(|old| content_size(&old.message(topic)));
+            return stored_size(cluster, &replica, message);
         }
-        let start = || look_up(cluster.clone(), topic.to_string()).boxed().shared();
+        let start = || look_up(cluster.clone(), message.topic().to_string()).boxed().shared();
         *self.lookup.get_or_insert_with(start).peek()?
     }
+}
+
+/// Returns whether a retained message from an outbox has to wait for memory, because its payload has been on disk so far.
+pub(super) fn must_wait_in_outbox(cluster: &Cluster, message: &Message) -> bool {
+    /// A will often replaces a slightly shorter status.
+    const TOLERANCE_BYTES: usize = 64;
+    let is_exhausted = |shard: &u32| cluster.shards.space.memory(*shard) >= MemoryState::Exhausted;
+    let Some(shard) = cluster.shard_of(message.topic()).filter(is_exhausted) else { return false };
+    let old = cluster.replicas.get(shard).and_then(|replica| stored_size(cluster, &replica, message));
+    !message.payload().is_empty()
+        && old.is_none_or(|old| in_memory(message.size(), message.payload()) > old + TOLERANCE_BYTES)
+}
+
+fn stored_size(cluster: &Cluster, replica: &ShardView, message: &Message) -> Option<usize> {
+    let topic = message.topic();
+    replica.state().retained_message(topic, cluster.now_ms()).map(|old| content_size(&old.message(topic)))
 }
 
 async fn look_up(cluster: Cluster, topic: String) -> Option<usize> {

@@ -8,7 +8,9 @@ use zwerm_fixture::until;
 use zwerm_runtime::MemoryBudget;
 use zwerm_wire::{Connect, Publish, QoS, ReasonCode, Will};
 
-use crate::client::{Brokers, Client, WithBrokers as _, connect, connect_durable, publish, sub_filter, will};
+use crate::client::{
+    Brokers, Client, WithBrokers as _, connect, connect_durable, numbers, publish, sub_filter, will,
+};
 
 /// Starts a cluster whose only shard has one replica. Returns it with the node that has the replica, and one that does not.
 async fn one_replica() -> (Brokers, u64, u64) {
@@ -16,7 +18,11 @@ async fn one_replica() -> (Brokers, u64, u64) {
     let mut world = Brokers::new(3);
     (world.shards, world.replicas) = (1, 1);
     // The cache of messages then holds 32 KiB.
-    world.configure = Box::new(|config| zwerm_cluster::Config { memory: MemoryBudget::new(1 << 20, 2, &NOTHING), max_unwritten_bytes: 1 << 20, ..config });
+    world.configure = Box::new(|config| zwerm_cluster::Config {
+        memory: MemoryBudget::new(1 << 20, 2, &NOTHING),
+        max_unwritten_bytes: 1 << 20,
+        ..config
+    });
     world.form(&Config::default()).await;
     let host = world.cluster(1).control.state().placement()[0].voters[0];
     (world, host, host % 3 + 1)
@@ -38,7 +44,8 @@ async fn a_node_without_a_replica_replaces_values_and_sessions_in_a_full_shard()
     assert_eq!(device.publish_accepted(retained("old", "on")).await, ReasonCode::Success);
     device.disconnect().await;
     set_state(&world, host, MemoryState::Full).await;
-    let mut device = Client::attach(world.app(other), Connect { clean_start: true, ..connect_durable("device") }).await;
+    let mut device =
+        Client::attach(world.app(other), Connect { clean_start: true, ..connect_durable("device") }).await;
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for (topic, reason) in [("new", ReasonCode::QuotaExceeded), ("old", ReasonCode::Success)] {
             assert_eq!(device.publish_accepted(Publish { qos, ..retained(topic, "off") }).await, reason);
@@ -53,7 +60,10 @@ async fn a_due_message_waits_until_its_shard_has_memory_again() {
     let mut device = world.durable(other, "device").await;
     device.subscribe(vec![sub_filter("t", QoS::AtLeastOnce)], 0).await;
     for (state, retain, earlier) in [(MemoryState::Backlogged, false, 0), (MemoryState::Exhausted, true, 1)] {
-        assert_eq!(device.publish_accepted(Publish { retain, ..retained("$delayed/5/t", "due") }).await, ReasonCode::Success);
+        assert_eq!(
+            device.publish_accepted(Publish { retain, ..retained("$delayed/5/t", "due") }).await,
+            ReasonCode::Success
+        );
         set_state(&world, host, state).await;
         tokio::time::sleep(std::time::Duration::from_secs(8)).await;
         device.take();
@@ -93,10 +103,35 @@ async fn a_large_payload_for_all_shards_crosses_each_link_at_most_once() {
     let before = sent();
     let image = "0123456789".repeat(500_000);
     let mut publisher = world.client(1, "publisher").await;
-    assert_eq!(publisher.publish_accepted(publish("firmware", &image, QoS::AtLeastOnce, 1)).await, ReasonCode::Success);
+    assert_eq!(
+        publisher.publish_accepted(publish("firmware", &image, QoS::AtLeastOnce, 1)).await,
+        ReasonCode::Success
+    );
     for device in &mut devices {
         assert!(device.payloads(1).await == [image.as_str()]);
     }
     assert!(sent() - before < 6 * image.len() as u64, "{}", sent() - before);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_message_is_lost_or_repeated_when_streams_are_renewed_after_a_large_one() {
+    let (world, host, other) = one_replica().await;
+    let mut readers = [world.client(other, "clean").await, world.durable(other, "persistent").await];
+    for reader in &mut readers {
+        reader.subscribe(vec![sub_filter("t", QoS::AtLeastOnce)], 0).await;
+    }
+    let mut publisher = world.client(host, "publisher").await;
+    let payloads = [vec!["x".repeat(2 << 20)], numbers(0..15)].concat();
+    
+    for payload in &payloads {
+        publisher.publish_accepted(publish("t", payload, QoS::AtLeastOnce, 1)).await;
+        readers.iter_mut().for_each(Client::take);
+        tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+    }
+    for reader in &mut readers {
+        assert!(reader.payloads(payloads.len()).await == payloads);
+    }
+    
     world.shutdown().await;
 }

@@ -238,7 +238,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.take_deliveries(now);
         // This follows the deliveries, because those that cannot be sent are acknowledged.
         self.take_results(now);
-        if self.shared.memory.evicts(|| self.is_backpressured() || self.stall().is_some()) {
+        if self.shared.memory.evicts(|| (self.readable && self.is_backpressured()) || self.stall().is_some())
+        {
             self.disconnect_for_memory("socket buffers fill the container's memory (limits.memory)", now);
         }
         self.finish_close(now);

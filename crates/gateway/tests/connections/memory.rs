@@ -116,16 +116,18 @@ async fn a_full_node_refuses_new_sessions_and_subscriptions_but_resumes_old_ones
 
 #[tokio::test]
 async fn only_a_connection_that_is_not_read_is_evicted_for_its_socket_buffers() {
- let server = Server::start().await;
- server.broker().memory().set_watermarks(NO_PACKETS);
- let (mut idle, _) = Client::connect(&server, transient(Protocol::V5, "idle")).await;
- let (mut held, _) = Client::connect(&server, transient(Protocol::V5, "held")).await;
- held.send(Packet::Publish(publish("t", &"x".repeat(3_000), QoS::AtLeastOnce, 1))).await;
- server.broker().evict_stalled(2);
- assert!(matches!(held.next().await, Packet::Disconnect(packet) if packet.reason == ReasonCode::QuotaExceeded));
- idle.send(Packet::PingReq).await;
- assert_eq!(idle.next().await, Packet::PingResp);
- server.shutdown().await;
+    let server = Server::start().await;
+    server.broker().memory().set_watermarks(NO_PACKETS);
+    let (mut idle, _) = Client::connect(&server, transient(Protocol::V5, "idle")).await;
+    let (mut held, _) = Client::connect(&server, transient(Protocol::V5, "held")).await;
+    held.send(Packet::Publish(publish("t", &"x".repeat(3_000), QoS::AtLeastOnce, 1))).await;
+    server.broker().evict_stalled(2);
+    assert!(
+        matches!(held.next().await, Packet::Disconnect(packet) if packet.reason == ReasonCode::QuotaExceeded)
+    );
+    idle.send(Packet::PingReq).await;
+    assert_eq!(idle.next().await, Packet::PingResp);
+    server.shutdown().await;
 }
 
 #[tokio::test]

@@ -34,13 +34,19 @@ impl Levels {
         state >= if was_full { self.full - self.full / 16 } else { self.full }
     }
 
-    /// Classifies this much state, of which queue entries take `queued`. Allowances end with the reserve, so only messages that were
-    /// accepted earlier go far beyond it.
-    pub(super) fn classify(self, before: MemoryState, state: usize, queued: usize) -> MemoryState {
+    /// Classifies this much state, of which `retained` and `queued` are parts. Allowances end with the reserve, so only messages that
+    /// were accepted earlier go far beyond it. They wait only for state that an operator can delete.
+    pub(super) fn classify(
+        self,
+        before: MemoryState,
+        state: usize,
+        retained: usize,
+        queued: usize,
+    ) -> MemoryState {
         let margin = self.reserve / if before >= MemoryState::Exhausted { 4 } else { 2 };
         if !self.is_full(before >= MemoryState::Full, state) {
             MemoryState::Available
-        } else if state < self.full + self.reserve + margin {
+        } else if state < self.full + self.reserve + margin || retained.max(queued) < margin {
             MemoryState::Full
         } else if queued < margin {
             MemoryState::Exhausted
@@ -96,7 +102,8 @@ mod tests {
     #[test]
     fn queues_are_held_back_only_if_they_have_helped_to_exhaust_the_reserve() {
         let levels = Levels::new(256 << 20);
-        let classify = |state, queued| levels.classify(MemoryState::Full, state, queued);
+        let classify = |state, queued| levels.classify(MemoryState::Full, state, state - queued, queued);
+        assert_eq!(levels.classify(MemoryState::Backlogged, 2 * levels.full, 0, 0), MemoryState::Full);
         assert_eq!(classify(levels.full + levels.reserve, levels.full), MemoryState::Full);
         assert_eq!(classify(2 * levels.full, 1_000), MemoryState::Exhausted);
         assert_eq!(classify(2 * levels.full, levels.reserve), MemoryState::Backlogged);

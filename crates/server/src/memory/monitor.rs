@@ -25,6 +25,8 @@ const MAX_INTERVAL: Duration = Duration::from_millis(100);
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The allowance is this fraction of the room, because other nodes add to the same replicas meanwhile.
 const GROWTH_DIVISOR: usize = 4;
+/// The time that evicted connections get to free their buffers before others follow.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long low memory is reported, because under load it comes and goes many times a second.
 const LOW_REPORTED_FOR: Duration = Duration::from_secs(10);
 
@@ -41,6 +43,7 @@ pub(crate) struct Monitor {
     limit: u64,
     overhead: Overhead,
     renew_at: Instant,
+    evict_at: Instant,
     low_until: Instant,
     reading: watch::Sender<Option<MemoryCondition>>,
 }
@@ -66,6 +69,7 @@ impl Monitor {
             limit,
             overhead,
             renew_at: now,
+            evict_at: now,
             low_until: now,
             reading,
         };
@@ -88,12 +92,18 @@ impl Monitor {
         let mut usage = Usage::of(&self.cluster, &self.broker, &self.stores, levels);
         let fragmentation = self.overhead.fragmentation(limit);
         memory.set_watermarks(levels.watermarks(usage.total(), self.overhead.sockets + fragmentation));
-        self.broker.evict_stalled(self.overhead.evictions(limit));
+        if now >= self.evict_at {
+            let evictions = self.overhead.evictions(limit);
+            self.broker.evict_stalled(evictions);
+            if evictions > 0 {
+                self.evict_at = now + EVICTION_INTERVAL;
+            }
+        }
 
         usage.fragmentation = fragmentation;
         let room = levels.room(usage.total());
         let own = &self.cluster.own;
-        own.set_memory(levels.classify(own.memory(), usage.total(), usage.queue_entries));
+        own.set_memory(levels.classify(own.memory(), usage.total(), usage.retained, usage.queue_entries));
         self.limit_proposals(room.max(levels.reserve), usage.per_message);
         memory.allow_connections(levels.for_connections(usage.stored()));
         if memory.is_low() {

@@ -12,7 +12,7 @@ const USER_BYTES: usize = 900;
 /// The estimated bytes of a node's state.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Usage {
-    retained: usize,
+    pub(super) retained: usize,
     sessions: usize,
     subscriptions: usize,
     /// Queued, delayed and unreleased messages, with the indexes of the stores.

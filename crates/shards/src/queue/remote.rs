@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use zwerm_control::NodeContext;
 use zwerm_lanes::ack::Notifier;
 use zwerm_peers::proto::{DeliverReply, DeliverRequest, QueueEntry};
-use zwerm_peers::{CallError, Peers};
+use zwerm_peers::{CallError, Peers, Renewal};
 use zwerm_raft::NodeId;
 use zwerm_runtime::{MemoryBudget, Tasks};
 use zwerm_state_machine::records::Message;
@@ -123,9 +123,9 @@ impl RemoteQueues {
     async fn stream(&self, holder: NodeId, queues: &Requests) -> Result<(), CallError> {
         let (requests, receiver) = mpsc::channel(STREAM_BUFFER);
         let mut replies = self.peers.deliver(holder, ReceiverStream::new(receiver)).await?;
+        let mut renewal = Renewal::default();
         // Each branch is cancel safe: a permit is returned, a reply stays in the stream, and a notification is stored.
         loop {
-            self.memory.admit_stored().await;
             let (has_more, withdrawals_due) = queues.pending();
             tokio::select! {
                 permit = requests.reserve(), if has_more => match permit {
@@ -135,9 +135,16 @@ impl RemoteQueues {
                     Err(_) => return Ok(()),
                 },
                 reply = replies.next() => match reply {
-                    Some(reply) => queues.handle_reply(reply?)?,
+                    Some(reply) => {
+                        let reply = reply?;
+                        let bytes = reply.entries.iter().map(|entry| entry.message.len()).sum();
+                        queues.handle_reply(reply)?;
+                        self.memory.admit_stored().await;
+                        renewal.record(bytes);
+                    }
                     None => return Ok(()),
                 },
+                () = renewal.due() => return Ok(()),
                 () = queues.more.notified(), if !has_more => {}
                 () = sleep_until(withdrawals_due.unwrap_or_else(Instant::now)),
                     if !has_more && withdrawals_due.is_some() => {}

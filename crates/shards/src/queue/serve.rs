@@ -22,6 +22,7 @@ use zwerm_runtime::Tasks;
 use super::local::{Fence, LocalReader};
 use super::message::QueuedMessage;
 use super::wakeups::Wake;
+use crate::large_window::LARGE_BYTES;
 use crate::replica::ShardView;
 use crate::replicas::Replicas;
 
@@ -198,6 +199,11 @@ impl StreamState {
                 continue;
             }
             self.open.remove(&id);
+            // A message that readers share is copied for each of them, so large replies must not pile up.
+            if messages.iter().any(|queued| queued.message.payload.len() > LARGE_BYTES) {
+                drop(replies.reserve_many(REPLY_BUFFER).await);
+                self.view.messages().memory.admit_forwarded().await;
+            }
             let entries = messages.into_iter().map(entry).collect();
             let reply = DeliverReply { id, entries, lost };
             replies.send(Ok(reply)).await.map_err(|_| Status::cancelled("the peer closed the stream"))?;
