@@ -12,6 +12,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
+/// How many copies of a packet exist at once while it is forwarded and replicated.
+const COPIES: usize = 10;
 /// How often the first waiter checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time after which the first waiter goes on without room, because those who hold the memory may be waiting for it.
@@ -38,7 +40,7 @@ pub enum MemoryShare {
     History,
     /// The subscriptions that clean sessions can always make.
     Subscriptions,
-    /// One packet. Replication copies it about ten times.
+    /// One packet.
     Packet,
     /// The forwarding queue to one node.
     Lane,
@@ -181,12 +183,14 @@ impl MemoryBudget {
         self.allocated() >= self.0.critical.load(Relaxed)
     }
 
-    /// Returns whether the buffer for a whole packet may be allocated. While memory is low, a packet must leave as much room as it
-    /// takes, so that smaller ones still pass.
+    /// Returns whether the buffer for a whole packet may be allocated. Its copies must fit below the critical watermark, because
+    /// replication does not wait. While memory is low, it must also leave as much room as it takes, so that smaller ones still pass.
     #[must_use]
     pub fn admits_packet(&self, bytes: usize) -> bool {
-        let room = self.0.packets.load(Relaxed).saturating_sub(self.allocated());
-        bytes <= Self::MIN_BUFFER || !self.is_low() || bytes <= room / 2
+        let room = |watermark: &AtomicUsize| watermark.load(Relaxed).saturating_sub(self.allocated());
+        // A larger packet was allowed explicitly, and must not wait forever.
+        let copies_fit = COPIES * bytes.min(self.share(MemoryShare::Packet)) <= room(&self.0.critical);
+        bytes <= Self::MIN_BUFFER || (copies_fit && (!self.is_low() || bytes <= room(&self.0.packets) / 2))
     }
 
     /// Waits until stored messages may be read. Keep the permit until they are in memory. Cancel safe.

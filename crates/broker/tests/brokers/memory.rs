@@ -123,7 +123,7 @@ async fn no_message_is_lost_or_repeated_when_streams_are_renewed_after_a_large_o
     }
     let mut publisher = world.client(host, "publisher").await;
     let payloads = [vec!["x".repeat(2 << 20)], numbers(0..15)].concat();
-    
+
     for payload in &payloads {
         publisher.publish_accepted(publish("t", payload, QoS::AtLeastOnce, 1)).await;
         readers.iter_mut().for_each(Client::take);
@@ -132,6 +132,6 @@ async fn no_message_is_lost_or_repeated_when_streams_are_renewed_after_a_large_o
     for reader in &mut readers {
         assert!(reader.payloads(payloads.len()).await == payloads);
     }
-    
+
     world.shutdown().await;
 }

@@ -22,7 +22,7 @@ const LARGE_PACKET: usize = 64 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a packet may wait. Its client may have left, which cannot be seen without reading.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// While memory is low, a client must finish its packet or send [`MIN_PROGRESS`] bytes of it in this time.
+/// While packets may have to wait, a client must finish its packet or send [`MIN_PROGRESS`] bytes of it in this time.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_PROGRESS: usize = 64 << 10;
 
@@ -90,8 +90,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.set_reception(Some(Reception::Reading { check_at: now + PROGRESS_INTERVAL, received }));
         // Bytes that are waiting to be read are not the client's fault.
         if received < before + MIN_PROGRESS
-            && self.shared.memory.is_low()
-            && self.may_read()
+            && !self.shared.memory.admits_packet(usize::MAX) && self.may_read()
             && !self.readable
         {
             self.disconnect_for_memory(
