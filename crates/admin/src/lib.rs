@@ -7,6 +7,7 @@
 mod access;
 mod actions;
 mod auth;
+mod body_budget;
 mod cluster_view;
 mod connectors;
 mod control;

@@ -16,6 +16,7 @@ use zwerm_transport::Certificates;
 
 use crate::Node;
 use crate::auth::Guard;
+use crate::body_budget::BodyBudget;
 use crate::listener::Listener;
 use crate::routes::{Shared, health, router};
 
@@ -90,6 +91,7 @@ async fn serve(socket: TcpListener, node: Node, settings: Settings, shutdown: Ca
     let Settings { token_file, certificates, ui_dir } = settings;
     let guard = Guard::new(token_file, Arc::clone(&node.credentials));
     let shared = Arc::new(Shared {
+        bodies: BodyBudget::new(node.view.figures().memory_limit_bytes),
         node,
         guard,
         rates: Mutex::default(),

@@ -15,6 +15,8 @@ use crate::scans::Scans;
 /// The limits of the MQTT listeners, which apply to the API too.
 #[derive(Debug, Clone, Copy)]
 pub struct PacketRules {
+    /// The most user properties in a message.
+    pub max_items: u32,
     /// The maximum size of a packet in bytes.
     pub max_packet_size: u32,
     /// Whether strings with control characters are rejected.

@@ -73,7 +73,7 @@ fn result(reason: ReasonCode) -> PublishResult {
         ReasonCode::NotAuthorized => "the topic is reserved for the broker",
         ReasonCode::TopicNameInvalid => "invalid delayed topic: expected $delayed/SECONDS/TOPIC",
         ReasonCode::QuotaExceeded | ReasonCode::ServerBusy => {
-            "a shard has reached a limit, or is out of disk space"
+            "a shard has reached a limit, or is out of disk space or memory"
         }
         _ => "a shard did not store the message",
     };
@@ -108,7 +108,8 @@ fn validate(message: NewMessage, rules: PacketRules) -> Result<Publish, String> 
     });
     let mut bytes = BytesMut::new();
     encode(&packet, Protocol::V5, &mut bytes).map_err(|error| format!("invalid message: {error}"))?;
-    let mut decoder = Decoder::new(Role::Server, rules.max_packet_size).strict_utf8(is_strict);
+    let mut decoder =
+        Decoder::new(Role::Server, rules.max_packet_size).strict_utf8(is_strict).max_items(rules.max_items);
     decoder.set_protocol(Protocol::V5);
     match decoder.decode(&mut bytes) {
         Ok(Some(Packet::Publish(publish))) => Ok(publish),
@@ -154,7 +155,7 @@ mod tests {
     fn validated(message: serde_json::Value) -> Result<Publish, String> {
         validate(
             serde_json::from_value(message).unwrap(),
-            PacketRules { max_packet_size: 100, strict_utf8: true },
+            PacketRules { max_items: u32::MAX, max_packet_size: 100, strict_utf8: true },
         )
     }
 

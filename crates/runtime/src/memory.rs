@@ -147,6 +147,13 @@ impl MemoryBudget {
         share.of(self.0.limit)
     }
 
+    /// Returns how many user properties or filters fit into the share of a packet.
+    #[must_use]
+    pub fn max_packet_items(&self) -> u32 {
+        const ITEM_BYTES: usize = 256;
+        u32::try_from(self.share(MemoryShare::Packet) / ITEM_BYTES).unwrap_or(u32::MAX)
+    }
+
     /// Replaces the watermarks.
     pub fn set_watermarks(&self, Watermarks { low, packets, high, critical }: Watermarks) {
         debug_assert!([low, packets, high, critical].is_sorted(), "publishers wait before consumers do");

@@ -59,6 +59,7 @@ impl AdminServer {
         let actions = ActionLog::new(&config.node.name);
         let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), logins, config));
         let login_codes = LoginCodes::default();
+        let max_items = broker.memory().max_packet_items();
         let inspector = Inspector::new(Local {
             broker,
             cluster: cluster.data.clone(),
@@ -73,6 +74,7 @@ impl AdminServer {
             revocation,
             actions: actions.clone(),
             packet_rules: PacketRules {
+                max_items,
                 max_packet_size: crate::settings::max_packet_size(&config.mqtt),
                 strict_utf8: config.mqtt.strict_utf8,
             },

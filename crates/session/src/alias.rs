@@ -16,8 +16,18 @@ pub enum AliasUse {
     Known(NonZeroU16),
 }
 
-type Topics = BTreeMap<NonZeroU16, TopicName>;
-type Aliases = BTreeMap<TopicName, NonZeroU16>;
+/// The bytes of topics that each outbound alias may take on average. Further topics get none.
+const OUTBOUND_TOPIC_BYTES: usize = 256;
+
+/// The aliases in one direction, and the total length of their topics.
+#[derive(Debug, Default)]
+struct Table<M> {
+    map: M,
+    bytes: usize,
+}
+
+type Topics = Table<BTreeMap<NonZeroU16, TopicName>>;
+type Aliases = Table<BTreeMap<TopicName, NonZeroU16>>;
 
 /// The aliases defined by the client.
 #[derive(Debug, Default)]
@@ -27,6 +37,10 @@ pub(crate) struct InboundAliases {
 }
 
 impl InboundAliases {
+    pub(crate) fn bytes(&self) -> usize {
+        self.topics.as_ref().map_or(0, |topics| topics.bytes)
+    }
+
     /// Returns the topic of a PUBLISH that has a topic name, an alias or both. `maximum` is the highest allowed alias.
     pub(crate) fn resolve(
         &mut self,
@@ -42,11 +56,13 @@ impl InboundAliases {
         }
         match topic {
             Some(topic) => {
-                self.topics.get_or_insert_default().insert(alias, detached(&topic));
+                let topics = self.topics.get_or_insert_default();
+                topics.bytes += topic.len();
+                topics.bytes -= topics.map.insert(alias, detached(&topic)).map_or(0, |old| old.len());
                 Ok(topic)
             }
             None => {
-                let known = self.topics.as_ref().and_then(|topics| topics.get(&alias));
+                let known = self.topics.as_ref().and_then(|topics| topics.map.get(&alias));
                 known.cloned().ok_or(ReasonCode::ProtocolError)
             }
         }
@@ -80,13 +96,15 @@ impl OutboundAliases {
             return AliasUse::None;
         }
         let aliases = self.aliases.get_or_insert_default();
-        if let Some(alias) = aliases.get(topic) {
+        if let Some(alias) = aliases.map.get(topic) {
             return AliasUse::Known(*alias);
         }
-        let next = u16::try_from(aliases.len() + 1).ok().filter(|next| *next <= self.maximum);
+        let fits = aliases.bytes + topic.len() <= usize::from(self.maximum) * OUTBOUND_TOPIC_BYTES;
+        let next = u16::try_from(aliases.map.len() + 1).ok().filter(|next| fits && *next <= self.maximum);
         match next.and_then(NonZeroU16::new) {
             Some(alias) => {
-                aliases.insert(detached(topic), alias);
+                aliases.bytes += topic.len();
+                aliases.map.insert(detached(topic), alias);
                 AliasUse::New(alias)
             }
             None => AliasUse::None,

@@ -311,6 +311,12 @@ impl Session {
         self.aliases_out.get_or_assign(topic)
     }
 
+    /// Returns the total length of the topics for which the client has defined aliases.
+    #[must_use]
+    pub fn alias_bytes(&self) -> usize {
+        self.aliases_in.bytes()
+    }
+
     /// Returns whether outbound aliases are enabled for this client.
     #[must_use]
     pub fn uses_aliases(&self) -> bool {

@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{FeatureGate, Volume};
 use zwerm_raft::{CompletenessCheck, GroupId, Machine, NodeId, RecordFilter, Records, SnapshotEncoder};
-use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::ShardBatch;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::{Effects, Shard, payloads};
@@ -26,7 +25,7 @@ use crate::completeness::is_complete;
 use crate::losses::LossReporter;
 use crate::overflows::Overflows;
 use crate::pin::Pin;
-use crate::queue::{MESSAGE_OVERHEAD, MessageStore, QueueWakeups};
+use crate::queue::{MESSAGE_OVERHEAD, MessageStore, QueueWakeups, cost};
 use crate::shared_payloads::SharedPayloads;
 
 /// The locally applied state of one shard, with its messages and the readers waiting for them.
@@ -247,8 +246,8 @@ impl ShardReplica {
             }
         }
         // Wills are stored by commands that do not contain them.
-        let stored_bytes = stored.iter().map(|(_, message)| content_size(message)).sum();
-        self.unwritten += command_bytes.max(stored_bytes) + stored.len() * MESSAGE_OVERHEAD;
+        let stored_bytes = stored.iter().map(|(_, message)| cost(message)).sum();
+        self.unwritten += (command_bytes + stored.len() * MESSAGE_OVERHEAD).max(stored_bytes);
         if self.unwritten >= self.max_unwritten {
             // Write now, before the cache evicts messages that are not on disk.
             self.commit();

@@ -18,7 +18,8 @@ pub const CONNECT_LIMIT: u32 = 6 * 64 * 1024;
 #[derive(Debug, Clone)]
 pub struct Decoder {
     role: Role,
-    max_packet_size: usize,
+    max_packet_size: u32,
+    max_items: u32,
     strict_utf8: bool,
     protocol: Option<Protocol>,
     response_limit: u32,
@@ -34,10 +35,10 @@ impl Decoder {
     /// learns the protocol version from CONNECT; a client must call [`set_protocol`](Self::set_protocol).
     #[must_use]
     pub fn new(role: Role, max_packet_size: u32) -> Self {
-        let max_packet_size = max_packet_size as usize;
         Self {
             role,
             max_packet_size,
+            max_items: u32::MAX,
             strict_utf8: false,
             protocol: None,
             response_limit: MIN_CONNACK_SIZE,
@@ -53,6 +54,12 @@ impl Decoder {
         self
     }
 
+    /// Limits the user properties of a packet, and its filters. Decoded, they can take ten times their size. Unlimited by default.
+    #[must_use]
+    pub fn max_items(self, max_items: u32) -> Self {
+        Self { max_items, ..self }
+    }
+
     /// Sets the protocol version. After this call the next packet need not be CONNECT.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = Some(protocol);
@@ -60,7 +67,7 @@ impl Decoder {
 
     /// Lowers the maximum size of the packets that follow.
     pub fn limit_packet_size(&mut self, max: u32) {
-        self.max_packet_size = self.max_packet_size.min(max as usize);
+        self.max_packet_size = self.max_packet_size.min(max);
     }
 
     /// Returns the protocol version, once known. After a rejected CONNECT this is the version in which to send CONNACK;
@@ -165,16 +172,23 @@ impl Decoder {
     }
 
     fn limit(&self) -> usize {
-        if self.protocol.is_none() {
-            self.max_packet_size.min(CONNECT_LIMIT as usize)
+        let limit = if self.protocol.is_none() {
+            self.max_packet_size.min(CONNECT_LIMIT)
         } else {
             self.max_packet_size
-        }
+        };
+        limit as usize
     }
 
     fn read_body(&mut self, packet: PacketType, flags: u8, body: Bytes) -> Result<Packet, DecodeError> {
         let protocol = self.protocol.unwrap_or(Protocol::V5);
-        let context = Context { packet, protocol, role: self.role, strict_utf8: self.strict_utf8 };
+        let context = Context {
+            packet,
+            protocol,
+            role: self.role,
+            strict_utf8: self.strict_utf8,
+            max_items: self.max_items,
+        };
         let reader = Reader::new(body, context);
         Ok(match packet {
             PacketType::Connect => return self.read_connect(reader),

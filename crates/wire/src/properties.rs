@@ -149,8 +149,7 @@ impl Properties {
     pub(crate) fn user(&mut self, list: &mut UserProperties) -> Result<(), DecodeError> {
         let name = self.reader.string("user property name")?;
         let value = self.reader.string("user property value")?;
-        list.push((name, value));
-        Ok(())
+        self.reader.push(list, (name, value), "user property list")
     }
 
     /// Returns a Malformed Packet error for a property that this packet type does not allow (section 2.2.2.2).

@@ -15,6 +15,7 @@ pub(crate) struct Context {
     pub(crate) protocol: Protocol,
     pub(crate) role: Role,
     pub(crate) strict_utf8: bool,
+    pub(crate) max_items: u32,
 }
 
 /// A cursor over the unread part of a packet body.
@@ -142,6 +143,19 @@ impl Reader {
             return Err(self.truncated(field));
         }
         Ok(self.rest.split_to(len))
+    }
+
+    /// Appends an item to a list of the packet, unless that has reached its limit.
+    pub(crate) fn push<T>(&self, list: &mut Vec<T>, item: T, field: &'static str) -> Result<(), DecodeError> {
+        if list.len() >= self.context.max_items as usize {
+            return Err(self.error(
+                ReasonCode::QuotaExceeded,
+                field,
+                "has too many entries for limits.memory",
+            ));
+        }
+        list.push(item);
+        Ok(())
     }
 
     /// Returns all unread bytes.

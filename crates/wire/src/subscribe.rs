@@ -37,7 +37,7 @@ pub(crate) fn read_subscribe(mut reader: Reader) -> Result<Subscribe, DecodeErro
         if options.no_local && filter.is_shared() {
             return Err(reader.protocol_error("no local", "is set on a shared subscription")); // MQTT-3.8.3-4
         }
-        filters.push(SubscribeFilter { filter, options });
+        reader.push(&mut filters, SubscribeFilter { filter, options }, "filter list")?;
     }
     if filters.is_empty() {
         return Err(reader.protocol_error("filter list", "is empty")); // MQTT-3.8.3-2
@@ -80,7 +80,8 @@ pub(crate) fn read_unsubscribe(mut reader: Reader) -> Result<Unsubscribe, Decode
     }
     let mut filters = Vec::new();
     while !reader.is_empty() {
-        filters.push(reader.topic_filter()?);
+        let filter = reader.topic_filter()?;
+        reader.push(&mut filters, filter, "filter list")?;
     }
     if filters.is_empty() {
         return Err(reader.protocol_error("filter list", "is empty")); // MQTT-3.10.3-2
@@ -175,5 +176,25 @@ impl Encode for UnsubscribeBody<'_> {
 impl Encode for Unsubscribe {
     fn put<S: Sink>(&self, sink: &mut S) -> Result<(), EncodeError> {
         properties::put_user(sink, &self.user)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Decoder, Protocol, ReasonCode, Role};
+
+    #[test]
+    fn filters_and_user_properties_are_limited() {
+        let subscribe = b"\x82\x0b\0\x01\0\0\x01a\0\0\x01b\0".as_slice();
+        let unsubscribe = b"\xa2\x09\0\x01\0\0\x01a\0\x01b";
+        let properties = b"\xa2\x10\0\x01\x0a\x26\0\0\0\0\x26\0\0\0\0\0\x01a";
+        for packet in [subscribe, unsubscribe, properties] {
+            for (max, expected) in [(2, Ok(true)), (1, Err(ReasonCode::QuotaExceeded))] {
+                let mut decoder = Decoder::new(Role::Server, 100).max_items(max);
+                decoder.set_protocol(Protocol::V5);
+                let decoded = decoder.decode(&mut packet.into());
+                assert_eq!(decoded.map(|packet| packet.is_some()).map_err(|error| error.reason()), expected);
+            }
+        }
     }
 }

@@ -14,6 +14,7 @@ use zwerm_api_types::{Action, ApiRole};
 
 use crate::actions::Class;
 use crate::auth::{Denied, Guard, Head, Identity, UNKNOWN};
+use crate::body_budget::BodyBudget;
 use crate::error::ApiError;
 use crate::input::{QueryString, parse_json, percent_decode};
 use crate::{Node, RateWindow};
@@ -28,6 +29,7 @@ pub(super) type Reply<T> = Result<Json<T>, ApiError>;
 pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) guard: Guard,
+    pub(crate) bodies: BodyBudget,
     pub(crate) rates: Mutex<RateWindow>,
     /// Limits the calls to other nodes for callers without a credential. The connection limit bounds those that wait.
     pub(crate) public_calls: Semaphore,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::map_response;
@@ -93,7 +93,7 @@ async fn dispatch(
     };
     // Authorization comes first, so that an unauthorized caller learns nothing from the other responses.
     let response = match authorize(route, &mut call).await {
-        Ok(()) => handle(route, &mut call, body).await,
+        Ok(()) => handle(route, &mut call, body).await.into_response(),
         Err(denied) => {
             if let Some(suppressed) = denials.admit() {
                 let suppressed = (suppressed > 0).then_some(suppressed);
@@ -122,14 +122,15 @@ async fn authorize(route: &Route, call: &mut Call) -> Result<(), Denied> {
     call.require(required)
 }
 
-async fn handle(route: &Route, call: &mut Call, body: Body) -> Response {
+async fn handle(route: &Route, call: &mut Call, body: Body) -> Result<Response, ApiError> {
+    let shared = Arc::clone(&call.shared);
+    let mut _permit = None;
     if let Some(max_bytes) = route.max_body_bytes() {
-        match read_body(body, max_bytes).await {
-            Ok(body) => call.body = body,
-            Err(error) => return error.into_response(),
-        }
+        let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(max_bytes as u64);
+        _permit = shared.bodies.admit(bytes).await?;
+        call.body = read_body(body, max_bytes).await?;
     }
-    (route.handler)(call).await
+    Ok((route.handler)(call).await)
 }
 
 /// Keeps browsers from interpreting a response as another type, and caches from storing it.

@@ -103,10 +103,8 @@ async fn a_large_payload_for_all_shards_crosses_each_link_at_most_once() {
     let before = sent();
     let image = "0123456789".repeat(500_000);
     let mut publisher = world.client(1, "publisher").await;
-    assert_eq!(
-        publisher.publish_accepted(publish("firmware", &image, QoS::AtLeastOnce, 1)).await,
-        ReasonCode::Success
-    );
+    publisher.publish(publish("firmware", &image, QoS::AtLeastOnce, 1));
+    publisher.until("it is accepted", |publisher| !publisher.accepted.is_empty()).await;
     for device in &mut devices {
         assert!(device.payloads(1).await == [image.as_str()]);
     }

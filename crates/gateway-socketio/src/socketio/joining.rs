@@ -134,11 +134,7 @@ impl NamespaceConnect {
         }
         let (pid, (id, attached)) = match resumed {
             Some((pid, attached)) => (Some(pid), attached),
-            None => {
-                let pid = (recovery_s > 0).then(new_pid);
-                let attached = pending.attach(pid.as_deref()).await?;
-                (pid, attached)
-            }
+            None => pending.attach((recovery_s > 0).then(new_pid)).await?,
         };
         let offset = payload.offset.as_deref().filter(|_| recovered);
         let recovery = pid.is_some().then(|| Recovery::new(offset));
@@ -256,12 +252,19 @@ impl PendingSocket {
         Ok(attached.map_err(|error| self.reject(&id, error))?.map(|attached| (id, attached)))
     }
 
-    /// Starts a new session.
-    async fn attach(&mut self, pid: Option<&str>) -> Result<(String, Attached), ConnectError> {
-        let (id, connect) = self.connect(pid, true);
-        let attached = self.context.shared.broker.attach(&connect, self.identity.clone()).await;
-        let attached = attached.map_err(|error| self.reject(&id, error))?;
-        Ok((id, attached))
+    /// Starts a new session, and returns it with its `pid`. Without memory for a persistent one, the client cannot recover.
+    async fn attach(
+        &mut self,
+        mut pid: Option<String>,
+    ) -> Result<(Option<String>, (String, Attached)), ConnectError> {
+        loop {
+            let (id, connect) = self.connect(pid.as_deref(), true);
+            match self.context.shared.broker.attach(&connect, self.identity.clone()).await {
+                Ok(attached) => return Ok((pid, (id, attached))),
+                Err(AttachError::MemoryFull) if pid.is_some() => pid = None,
+                Err(error) => return Err(self.reject(&id, error)),
+            }
+        }
     }
 
     /// Returns the socket ID and the CONNECT for the broker.

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use zwerm_broker::AttachError;
 use zwerm_wire::{Packet, Publish};
 
+use super::alias_charge::AliasCharge;
 use super::monitoring::TracedInFlight;
 use super::reception::Reception;
 use super::stall::Stall;
@@ -29,6 +30,7 @@ pub(super) struct ColdState<S> {
     /// It is set while the link does not accept all that is written.
     pub(super) stall: Option<Stall>,
     pub(super) reception: Option<Reception>,
+    pub(super) aliases: Option<AliasCharge>,
     /// Since when the next packet has been waiting for memory.
     pub(super) waiting_since: Option<Instant>,
     /// Set once the client has published to the extension.
@@ -52,6 +54,7 @@ impl<S> Default for ColdState<S> {
             rates: None,
             stall: None,
             reception: None,
+            aliases: None,
             waiting_since: None,
             sequencer: None,
             mounted: None,

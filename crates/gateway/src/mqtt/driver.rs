@@ -163,8 +163,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
     fn new(link: L, peer: Peer, waited: Duration, shared: Arc<Shared<E>>) -> Self {
         let config = &shared.config;
         let session = Session::new(Arc::clone(&shared.limits), Instant::now().into_std());
-        let decoder =
-            Decoder::new(Role::Server, config.limits.max_packet_size).strict_utf8(config.strict_utf8);
+        let decoder = Decoder::new(Role::Server, config.limits.max_packet_size)
+            .strict_utf8(config.strict_utf8)
+            .max_items(shared.memory.max_packet_items());
         Self {
             link,
             peer,

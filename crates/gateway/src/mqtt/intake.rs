@@ -63,6 +63,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.readable = true;
         }
         self.shared.counters.payload_bytes_received_total.add(payload_bytes);
+        self.charge_aliases(now);
     }
 
     #[inline(always)]

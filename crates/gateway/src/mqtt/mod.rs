@@ -3,6 +3,7 @@
 //! `driver` has the connection's state and its event loop, and the other modules implement the steps of that loop. Start at
 //! `driver`, then read `intake` and `delivery`.
 
+mod alias_charge;
 mod closing;
 mod cold_state;
 mod connect;

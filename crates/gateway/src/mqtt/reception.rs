@@ -90,7 +90,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         self.set_reception(Some(Reception::Reading { check_at: now + PROGRESS_INTERVAL, received }));
         // Bytes that are waiting to be read are not the client's fault.
         if received < before + MIN_PROGRESS
-            && !self.shared.memory.admits_packet(usize::MAX) && self.may_read()
+            && !self.shared.memory.admits_packet(usize::MAX)
+            && self.may_read()
             && !self.readable
         {
             self.disconnect_for_memory(

@@ -1,6 +1,6 @@
 //! Tests of what clients see while memory is low or state is full. Nothing counts as allocated here, so a watermark of 0 is reached.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
 use zwerm_cluster::MemoryState;
@@ -8,7 +8,7 @@ use zwerm_fixture::until;
 use zwerm_gateway::Config;
 use zwerm_gateway_socketio::SocketIoConfig;
 use zwerm_runtime::Watermarks;
-use zwerm_wire::{Packet, Protocol, Publish, QoS, ReasonCode, Subscribe};
+use zwerm_wire::{Packet, Protocol, Publish, QoS, ReasonCode, Subscribe, TopicName};
 
 use crate::authentication::connack_reason;
 use crate::browser::Browser;
@@ -127,6 +127,31 @@ async fn only_a_connection_that_is_not_read_is_evicted_for_its_socket_buffers() 
     );
     idle.send(Packet::PingReq).await;
     assert_eq!(idle.next().await, Packet::PingResp);
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn long_topic_aliases_count_as_memory_until_their_connection_closes() {
+    let server = Server::start().await;
+    let memory = server.broker().memory().clone();
+    memory.allow_connections(100_000);
+    let (mut client, _) = Client::connect(&server, transient(Protocol::V5, "device")).await;
+    let topic = TopicName::new("t".repeat(60_000)).ok();
+    let define = |alias| {
+        Packet::Publish(Publish {
+            topic: topic.clone(),
+            topic_alias: NonZeroU16::new(alias),
+            ..publish("t", "", QoS::AtMostOnce, 0)
+        })
+    };
+    client.send_all([define(1), define(1), Packet::PingReq]).await;
+    assert_eq!(client.next().await, Packet::PingResp);
+    client.send(define(2)).await;
+    assert!(
+        matches!(client.next().await, Packet::Disconnect(packet) if packet.reason == ReasonCode::QuotaExceeded)
+    );
+    client.cut();
+    until("the memory is returned", || memory.connection_bytes() == 0).await;
     server.shutdown().await;
 }
 

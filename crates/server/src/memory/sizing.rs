@@ -2,7 +2,6 @@
 
 use zwerm_config::Config;
 use zwerm_runtime::{MemoryBudget, MemoryShare};
-use zwerm_terminal::size;
 
 use super::cgroup;
 
@@ -51,15 +50,26 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     let Some(limit) = cgroup::limit(config.limits.memory.0) else { return Vec::new() };
     let settings = [
         ("mqtt.max_packet_size", config.mqtt.max_packet_size.0, fitting_packet(limit)),
+        ("socketio.max_payload", config.socketio.max_payload.0, fitting_packet(limit)),
         ("storage.cache_size", config.storage.cache_size.0, fitting_cache(limit)),
     ];
-    let shown = size(limit);
-    let too_large = settings.into_iter().filter(|(_, value, fitting)| value > fitting).map(|(key, _, fitting)| {
-        format!("{key} does not fit into the memory limit of {shown}; lower it to {fitting} bytes, or raise the limit")
-    });
+    let shown = format!("{} MiB", limit >> 20);
+    let too_large =
+        settings.into_iter().filter(|(_, value, fitting)| value > fitting).map(|(key, _, fitting)| {
+            format!(
+                "{key} does not fit into the memory limit of {shown}; lower it to {}KiB, or raise the limit",
+                fitting >> 10
+            )
+        });
     let too_small = (limit < MIN_SUPPORTED_BYTES)
         .then(|| format!("the memory limit of {shown} is too low to survive overload; raise it to 256 MiB"));
-    too_large.chain(too_small).collect()
+    let unavailable = cgroup::limit(0).filter(|available| *available < limit).map(|available| {
+        format!(
+            "limits.memory exceeds the {} MiB that this process can use; lower it, or set it to 0",
+            available >> 20
+        )
+    });
+    too_large.chain(too_small).chain(unavailable).collect()
 }
 
 /// Makes the cluster layer subject to a budget, and scales its logs and lanes.

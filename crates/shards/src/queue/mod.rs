@@ -17,6 +17,6 @@ pub use message::QueuedMessage;
 pub use reader::{QueueReader, Queues};
 pub use remote::RemoteQueues;
 pub use serve::QueueServer;
-pub(crate) use store::MESSAGE_OVERHEAD;
 pub use store::MessageStore;
+pub(crate) use store::{MESSAGE_OVERHEAD, cost};
 pub(crate) use wakeups::QueueWakeups;

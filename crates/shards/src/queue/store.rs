@@ -37,8 +37,12 @@ struct MessageCache {
     bytes: usize,
 }
 
-fn cost(message: &Message) -> usize {
-    MESSAGE_OVERHEAD + content_size(message)
+/// Returns the memory of a cached message in bytes.
+pub(crate) fn cost(message: &Message) -> usize {
+    const USER_PROPERTY_OVERHEAD: usize = 64;
+    MESSAGE_OVERHEAD
+        + content_size(message)
+        + message.properties.as_ref().map_or(0, |properties| properties.user.len() * USER_PROPERTY_OVERHEAD)
 }
 
 impl MessageCache {
