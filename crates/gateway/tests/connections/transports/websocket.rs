@@ -322,9 +322,7 @@ async fn invalid_frames_close_the_connection_with_a_code() {
         // The fragments add up to one byte more than 1 MiB.
         let mut grown = connected();
         grown.fragment(&[0xc0], Data::Binary, false);
-        for _ in 0..1024 {
-            grown.fragment(&[0; 1024], Data::Continue, false);
-        }
+        grown.socket.get_mut().write_all(&[0x80, 0xff, 0, 0, 0, 0, 0, 0x10, 0, 0, 0, 0, 0, 0]).unwrap();
         assert_eq!(grown.closed_with(), CloseCode::Size);
     })
     .await;
