@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicIsize;
 
-use zwerm_broker::Config;
+use zwerm_broker::{Admission, Config};
 use zwerm_cluster::MemoryState;
 use zwerm_fixture::until;
 use zwerm_runtime::MemoryBudget;
@@ -103,7 +103,7 @@ async fn a_large_payload_for_all_shards_crosses_each_link_at_most_once() {
     let before = sent();
     let image = "0123456789".repeat(500_000);
     let mut publisher = world.client(1, "publisher").await;
-    publisher.publish(publish("firmware", &image, QoS::AtLeastOnce, 1));
+    assert_eq!(publisher.publish(publish("firmware", &image, QoS::AtLeastOnce, 1)), Admission::Busy);
     publisher.until("it is accepted", |publisher| !publisher.accepted.is_empty()).await;
     for device in &mut devices {
         assert!(device.payloads(1).await == [image.as_str()]);
