@@ -169,10 +169,14 @@ impl Claims {
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
         let will_record = will.map(|will| self.will_record(will, &permissions));
-        let mut claim = self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
-        restrict_claim(context, permissions.kind(), &mut claim)
-            .inspect_err(|_| context.local.counters.attach_failed.add(1))?;
-        let claim = PendingClaim::new(context, claim, resume_only);
+        // The block keeps the record out of this future.
+        let claim = {
+            let mut claim =
+                self.new_claim(connect, attempt, resume_only, &permissions, will_record, incarnation);
+            restrict_claim(context, permissions.kind(), &mut claim)
+                .inspect_err(|_| context.local.counters.attach_failed.add(1))?;
+            PendingClaim::new(context, claim, resume_only)
+        };
         let TakeoverResult { claimed, claim_guard, .. } =
             self.wait_claimed(&client_id, claim).await.inspect_err(|error| {
                 context.local.counters.attach_failed.add(u64::from(*error != AttachError::NoSession))
