@@ -1,36 +1,30 @@
 //! The sending side of a lane: a bounded queue of unsent and unacknowledged records (`queue.rs`), and the task that
-//! streams it.
+//! streams it (`lane/stream.rs`).
 //!
 //! When the lane is full, QoS 0 messages are dropped and counted, and publishers of QoS 1 and 2 wait. After a broken
 //! stream, unacknowledged records are resent with the same sequence numbers, and the peer drops duplicates. A lane
 //! serves one incarnation of its peer. When that ends, so do its sessions, and all guards are released. Start at
 //! [`Lane::push`] and [`Lane::post`].
 
+mod stream;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 use zwerm_control::Clock;
 use zwerm_peers::proto::{ForwardAck, ForwardBatch};
-use zwerm_peers::{CallError, Peers, Renewal};
 use zwerm_raft::NodeId;
 use zwerm_wire::QoS;
 
+pub(crate) use self::stream::run_lane;
 use crate::ack::AckGuard;
 use crate::in_doubt::{InDoubtDeliveries, InDoubtDelivery};
 use crate::queue::{BatchBuilder, Entry, LaneLimits, Provenance, Queued, State};
 use crate::record::{Body, Target, VERSION};
 use crate::run::ForwardRun;
-
-/// The maximum number of batches passed to gRPC and not yet written.
-const STREAM_QUEUE: usize = 4;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The counters shared by all lanes of a node.
 #[derive(Debug, Default)]
@@ -324,101 +318,10 @@ impl Sender {
     }
 }
 
-/// Streams a lane, reconnecting as needed, until it is closed.
-pub(crate) async fn run_lane(lane: Arc<Lane>, peers: Peers, sender: Sender) {
-    while !lane.is_closed() {
-        lane.rewind();
-        let streamed = stream_lane(&lane, &peers, &sender).await;
-        if matches!(streamed, Ok(StreamEnd::Renewed)) {
-            continue;
-        }
-        lane.is_connected.store(false, Ordering::Relaxed);
-        if let Err(error) = streamed {
-            tracing::debug!(peer = format_args!("{:016x}", lane.peer), %error, "forwarding stream to a peer failed");
-        }
-        if lane.is_rejected() {
-            // Send nothing more to the wrong incarnation, so that the remaining records are known not to have arrived.
-            closed(&lane).await;
-        }
-        if !lane.is_closed() {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-}
-
-/// How a stream ended without an error.
-enum StreamEnd {
-    Closed,
-    Renewed,
-}
-
-/// Runs one stream of a lane until it breaks, is due for renewal, or the lane is closed.
-async fn stream_lane(lane: &Lane, peers: &Peers, sender: &Sender) -> Result<StreamEnd, CallError> {
-    let (batches, receiver) = mpsc::channel(STREAM_QUEUE);
-    let opening = peers.forward(lane.peer, ReceiverStream::new(receiver));
-    let (incarnation, mut acks) = tokio::select! {
-        opened = opening => opened?,
-        () = closed(lane) => return Ok(StreamEnd::Closed),
-    };
-    if incarnation.is_some_and(|incarnation| incarnation > lane.incarnation) {
-        // Check before sending. If the stream broke before the peer's rejection arrived, sent records would be in
-        // doubt.
-        lane.mark_rejected();
-        return Ok(StreamEnd::Closed);
-    }
-    lane.is_connected.store(true, Ordering::Relaxed);
-    let mut renewal = Renewal::default();
-    // Each branch is cancel safe: a permit is returned, an ack stays in the stream, and a notification is kept.
-    loop {
-        let has_queue = lane.has_queue();
-        tokio::select! {
-            permit = batches.reserve(), if has_queue => match permit {
-                Ok(permit) => if let Some(batch) = lane.next_batch(sender) {
-                    renewal.record(batch.records.len());
-                    permit.send(batch);
-                },
-                Err(_) => return Ok(StreamEnd::Closed),
-            },
-            ack = acks.next() => match ack {
-                Some(Ok(ack)) => lane.handle_ack(&ack),
-                Some(Err(status)) => {
-                    if status.code() == Code::FailedPrecondition {
-                        lane.mark_rejected();
-                    }
-                    return Err(status.into());
-                }
-                None => return Ok(StreamEnd::Closed),
-            },
-            () = lane.queued.notified(), if !has_queue => {}
-            () = renewal.due_unless(|| lane.usage().1) => break,
-        }
-        if lane.is_closed() {
-            return Ok(StreamEnd::Closed);
-        }
-    }
-    // QoS 0 records are not resent, so the peer must have read them all before the next stream begins.
-    drop(batches);
-    loop {
-        tokio::select! {
-            ack = acks.next() => match ack {
-                Some(ack) => lane.handle_ack(&ack?),
-                None => return Ok(StreamEnd::Renewed),
-            },
-            () = closed(lane) => return Ok(StreamEnd::Closed),
-        }
-    }
-}
-
-/// Resolves when the lane is closed. It consumes notifications of new records, which is harmless because the caller
-/// checks the queue.
-async fn closed(lane: &Lane) {
-    while !lane.is_closed() {
-        lane.queued.notified().await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     use crate::ack::{AckWaiter, AckWatermark, Notifier};
