@@ -120,7 +120,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
              below the default, a group with a large state also waits until that log is as large as its previous \
              snapshot. A tenth of this number is kept for followers that lag slightly; a follower that lags further is \
              sent the snapshot. An entry is a batch of commands. A lower value means less to replay at a restart, but \
-             more disk writes.",
+             more disk writes. The default is lower if `limits.memory` requires that.",
         ),
     ),
     within(
