@@ -482,9 +482,13 @@ impl Shards {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_capacity(&self, shard: u32) {
-        if self.space.memory(shard) >= MemoryState::Exhausted {
+        let Some(client) = self.client(shard) else { return };
+        // If the queue has capacity, the caller waits for memory. Otherwise it may be deleting, and must not be slowed down.
+        if self.space.memory(shard) >= MemoryState::Exhausted
+            && client.wait_capacity().now_or_never().is_some()
+        {
             Box::pin(tokio::time::sleep(EXHAUSTED_RETRY_INTERVAL)).await;
-        } else if let Some(client) = self.client(shard) {
+        } else {
             client.wait_capacity().await;
         }
     }

@@ -129,12 +129,22 @@ pub(crate) struct Job {
     pub(crate) urgency: Urgency,
     pub(crate) ticket: Option<Ticket>,
     pub(crate) large: Option<LargePermit>,
+    /// Whether it was admitted under [`MESSAGE_LIMITS`].
+    is_message: bool,
 }
 
 impl Job {
     pub(crate) fn new(command: Command, responder: Responder) -> Self {
         let len = command.encoded_len();
-        Self { command, len, responder, urgency: Urgency::Immediate, ticket: None, large: None }
+        Self {
+            command,
+            len,
+            responder,
+            urgency: Urgency::Immediate,
+            ticket: None,
+            large: None,
+            is_message: false,
+        }
     }
 
     fn deferred(command: Command, responder: Responder) -> Self {
@@ -153,6 +163,8 @@ struct QueueState {
     bytes: usize,
     /// The number of jobs of each urgency.
     counts: [usize; Urgency::ALL.len()],
+    /// The number of jobs that are messages.
+    messages: usize,
     closed: bool,
     /// A lower byte limit than that of [`MESSAGE_LIMITS`], for small volumes and little memory.
     message_bytes: Option<usize>,
@@ -172,7 +184,7 @@ impl QueueState {
     fn has_capacity(&self, room: ProposalLimits) -> bool {
         let is_over_limit = room.is_for_messages
             && (self.message_bytes.is_some_and(|limit| self.bytes >= limit)
-                || self.message_count.is_some_and(|limit| self.jobs.len() >= limit));
+                || self.message_count.is_some_and(|limit| self.messages >= limit));
         self.jobs.len() < room.commands && self.bytes < room.bytes && !is_over_limit
     }
 }
@@ -226,7 +238,7 @@ impl ShardClient {
         self.0.state.lock().message_bytes = Some(bytes.max(1));
     }
 
-    /// Rejects messages while at least this many commands are queued. An empty queue always accepts one.
+    /// Rejects messages while at least this many are queued, or one if that is 0. Other commands do not count, or they would starve them.
     pub fn limit_message_count(&self, count: usize) {
         self.0.state.lock().message_count = Some(count.max(1));
     }
@@ -246,6 +258,7 @@ impl ShardClient {
             return Err(PushError::Full(Box::new(job)));
         }
         state.bytes += job.len;
+        state.messages += usize::from(job.is_message);
         let urgency = job.urgency as usize;
         state.counts[urgency] += 1;
         state.jobs.push_back(job);
@@ -418,6 +431,7 @@ impl ShardClient {
         }
         // The closures run without the lock, so concurrent callers may exceed the limit by one command each.
         let mut job = job();
+        job.is_message = room.is_for_messages;
         if room.is_for_messages && job.len > LARGE_BYTES {
             job.large = self.0.large.try_enter(&job.command, job.len);
             if job.large.is_none() {
@@ -509,7 +523,10 @@ impl ShardQueue {
             jobs.extend(state.jobs.pop_front());
         }
         state.bytes -= taken;
-        jobs.iter().for_each(|job| state.counts[job.urgency as usize] -= 1);
+        for job in &jobs {
+            state.counts[job.urgency as usize] -= 1;
+            state.messages -= usize::from(job.is_message);
+        }
         debug_assert_eq!(state.counts.iter().sum::<usize>(), state.jobs.len(), "every job is counted once");
         debug_assert!(!state.jobs.is_empty() || state.bytes == 0, "an empty queue has no bytes");
         state.full_since = None;
@@ -717,5 +734,16 @@ mod tests {
         try_submit(&client, MESSAGE_LIMITS, 1, &waiter).unwrap();
         drop(queue);
         assert!(waiter.is_complete() && waiter.has_failed());
+    }
+
+    #[test]
+    fn acknowledgments_do_not_use_up_a_low_limit_on_messages() {
+        let (client, queue) = proposal_queue();
+        client.limit_message_count(1);
+        let message = || client.try_submit(MESSAGE_LIMITS, || enqueue(1), || None);
+        client.try_defer(|| Command::Acknowledge(Acknowledge::default()), || None).unwrap();
+        assert_eq!([message(), message()], [Ok(()), Err(ShardError::Busy)]);
+        assert_eq!(queue.take(10, 1_000).len(), 2);
+        assert_eq!(message(), Ok(()));
     }
 }
