@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::Stream;
@@ -115,6 +116,15 @@ pub trait Dial: Send + Sync + 'static {
 /// Connections that other nodes open to this one.
 pub type Incoming = Pin<Box<dyn Stream<Item = io::Result<PeerStream>> + Send>>;
 
+/// The most bytes that wait unsent in the kernel. On a slow link, more would delay a keepalive ping beyond its timeout.
+const MAX_UNSENT_BYTES: u32 = 256 << 10;
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    // Some sandboxes lack this option, and the connection works without it.
+    drop(SockRef::from(stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES));
+    stream.set_nodelay(true)
+}
+
 /// [`Dial`] over TCP.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct TcpDial;
@@ -123,7 +133,7 @@ impl Dial for TcpDial {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<PeerStream>> {
         Box::pin(async move {
             let stream = TcpStream::connect(&address).await?;
-            stream.set_nodelay(true)?;
+            configure(&stream)?;
             Ok(PeerStream::new(stream))
         })
     }
@@ -137,7 +147,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub fn tcp_incoming(listener: TcpListener) -> Incoming {
     Box::pin(futures::stream::unfold(listener, |listener| async move {
         let accepted = listener.accept().await.and_then(|(stream, caller)| {
-            stream.set_nodelay(true)?;
+            configure(&stream)?;
             Ok(PeerStream::new(stream).with_remote_addr(caller.ip()))
         });
         if accepted.is_err() {
