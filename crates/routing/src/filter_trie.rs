@@ -13,7 +13,7 @@ use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::Matches;
 use crate::hash_trie::HashTrie;
-use crate::levels::{MAX_DEPTH, Rest, Step, Tail, split_level, tail_matches};
+use crate::levels::{MAX_DEPTH, NODE_BYTES, Rest, Step, Tail, depth_bytes, split_level, tail_matches};
 use crate::small_map::{self, SmallMap};
 use crate::subscribers::Subscribers;
 
@@ -29,12 +29,12 @@ pub struct FilterTrie<K: Ord + Clone, V: Clone> {
 }
 
 /// Estimates the part of a subscription's memory that depends on its filter: the text in a trie and in the list of its owner, and
-/// a node for each `+`.
+/// the nodes of a filter with wildcards.
 #[must_use]
 pub fn filter_bytes(filter: &TopicFilter) -> usize {
-    const NODE_BYTES: usize = 96;
     let text = filter.as_str();
-    text.len() * 9 / 4 + text.matches('+').count().min(MAX_DEPTH) * NODE_BYTES
+    let nodes = || depth_bytes(text).max(text.matches('+').count().min(MAX_DEPTH) * NODE_BYTES);
+    text.len() * 9 / 4 + if filter.has_wildcard() { nodes() } else { 0 }
 }
 
 /// A trie node, which covers all filters with a common prefix of levels.

@@ -10,6 +10,18 @@ use std::sync::Arc;
 /// The maximum number of levels that get their own trie nodes.
 pub(crate) const MAX_DEPTH: usize = 64;
 
+/// The memory of a trie node.
+pub(crate) const NODE_BYTES: usize = 96;
+
+/// Estimates the trie nodes of a deep topic or filter. Two that differ only at the end need one for each level, however short.
+#[must_use]
+pub fn depth_bytes(text: &str) -> usize {
+    /// Usually, many keys share the nodes of their first levels.
+    const SHARED_LEVELS: usize = 4;
+    let levels = text.bytes().filter(|byte| *byte == b'/').count();
+    levels.min(MAX_DEPTH).saturating_sub(SHARED_LEVELS) * NODE_BYTES
+}
+
 /// The unprocessed part of a topic name or filter, or `None` after the last level.
 pub(crate) type Rest<'a> = Option<&'a str>;
 

@@ -22,6 +22,7 @@ mod subscribers;
 
 pub use destination::{Destination, Interest};
 pub use filter_trie::{FilterTrie, filter_bytes};
+pub use levels::depth_bytes;
 pub use matches::{Matches, SharedMatch};
 pub use member::{ConnectedMember, MAX_LISTED_MEMBERS, affinity, stable_id};
 pub use presence::{EVENTS_PREFIX, EventKind};

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use zwerm_control::{Groups, Membership, group_of};
 use zwerm_state_machine::records::{AcquireExclusive, CheckExclusive, Holder, ReleaseExclusive};
 
@@ -17,7 +18,8 @@ use crate::replica::ShardView;
 use crate::replicas::Replicas;
 use crate::takeover::Takeovers;
 
-/// The interval between sweeps for stale holders. `SWEEP_BATCH_SIZE` limits the holders checked per shard and sweep.
+/// The interval between sweeps for stale holders. A sweep checks `SWEEP_BATCH_SIZE` holders of each shard, and goes on while
+/// it finds stale ones, so that it keeps up with clients that come and go.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 const SWEEP_BATCH_SIZE: usize = 256;
 /// The number of attempts to replace a stale holder, in a race with other clients, before the filter counts as taken.
@@ -87,7 +89,8 @@ impl Exclusives {
     pub async fn sweep(&self, cursors: &mut BTreeMap<u32, String>) {
         for (shard, view) in &*self.replicas.all() {
             if self.groups.leads(group_of(*shard)) {
-                self.sweep_shard(view, cursors.entry(*shard).or_default()).await;
+                let cursor = cursors.entry(*shard).or_default();
+                while self.sweep_batch(view, cursor).await && !cursor.is_empty() {}
             } else {
                 cursors.remove(shard);
             }
@@ -103,7 +106,8 @@ impl Exclusives {
         }
     }
 
-    async fn sweep_shard(&self, view: &ShardView, cursor: &mut String) {
+    /// Returns whether it has removed a holder.
+    async fn sweep_batch(&self, view: &ShardView, cursor: &mut String) -> bool {
         let state = view.state();
         let owned = |(filter, holder): (&str, &Holder)| (filter.to_owned(), holder.clone());
         let batch: Vec<_> = state.exclusives(cursor).take(SWEEP_BATCH_SIZE).map(owned).collect();
@@ -112,30 +116,32 @@ impl Exclusives {
         if let Some((last, _)) = batch.get(SWEEP_BATCH_SIZE - 1) {
             cursor.push_str(last);
         }
-        for (filter, holder) in batch {
-            if let Err(error) = self.release_if_stale(filter, holder).await {
-                tracing::debug!(%error, "failed to check the holder of an exclusive subscription");
-            }
+        let outcomes =
+            join_all(batch.into_iter().map(|(filter, holder)| self.release_if_stale(filter, holder))).await;
+        if let Some(error) = outcomes.iter().find_map(|outcome| outcome.err()) {
+            tracing::debug!(%error, "failed to check the holder of an exclusive subscription");
         }
+        outcomes.contains(&Ok(true))
     }
 
-    async fn release_if_stale(&self, filter: String, holder: Holder) -> Result<(), ShardError> {
+    async fn release_if_stale(&self, filter: String, holder: Holder) -> Result<bool, ShardError> {
         let holds = CheckExclusive { filter, by: Some(holder) };
         // Checking a local replica is cheap, so query the leader only for holders that may be stale.
         let local =
             holds.by.as_ref().and_then(|by| self.replicas.get(self.membership.shard_of(&by.client_id)?));
         if local.is_some_and(|view| view.state().may_hold(&holds)) {
-            return Ok(());
+            return Ok(false);
         }
         let client = holds.by.as_ref().map(|by| self.shards.client_of(&by.client_id)).transpose()?;
-        let Some(client) = client else { return Ok(()) };
+        let Some(client) = client else { return Ok(false) };
         if client.check_exclusive(holds.clone()).await?.held {
-            return Ok(());
+            return Ok(false);
         }
         let CheckExclusive { filter, by } = holds;
         self.shards
             .client_of(&filter)?
             .release_exclusive(ReleaseExclusive { filter: filter.clone(), by })
-            .await
+            .await?;
+        Ok(true)
     }
 }

@@ -211,15 +211,18 @@ impl Shard {
 
     fn queue_for_session(&mut self, number: u64, fanout: &mut Fanout<'_>, delivery_options: DeliveryOptions) {
         let Some(session) = self.sessions.get_mut(&number).map(Arc::make_mut) else { return };
-        if let Some(topic) = &fanout.topic {
+        let is_connected = |client: &str| self.clients.get(client).is_some_and(|entry| entry.owner.connected);
+        // A replay that has lost its connection never goes on, and would record topics until the next claim.
+        if let Some(topic) = &fanout.topic
+            && session.replay.is_running()
+            && is_connected(session.client())
+        {
             session.replay.record_live(topic, fanout.message.version);
         }
         self.queued.subtract(session.queue.usage());
         let offered = if fanout.is_redispatched {
             session.append(fanout.number, fanout.bytes, delivery_options)
         } else {
-            let is_connected =
-                |client: &str| self.clients.get(client).is_some_and(|entry| entry.owner.connected);
             // A stream is always full, so its limit must also cover the publisher's client ID and user name.
             let bytes = if session.is_stream() { fanout.message.encoded_len() as u32 } else { fanout.bytes };
             session.offer(fanout.number, bytes, delivery_options, is_connected)

@@ -24,11 +24,15 @@ use crate::records::{
 
 /// Holders by filter. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Exclusives(OrdMap<Arc<str>, Arc<Holder>>);
+pub(crate) struct Exclusives {
+    holders: OrdMap<Arc<str>, Arc<Holder>>,
+    /// The total length of the filters and client IDs.
+    text_bytes: usize,
+}
 
 impl Exclusives {
     pub(crate) fn records(&self) -> impl Iterator<Item = ExclusiveRecord> {
-        self.0.iter().map(|(filter, holder)| ExclusiveRecord {
+        self.holders.iter().map(|(filter, holder)| ExclusiveRecord {
             filter: filter.to_string(),
             holder: Some(Holder::clone(holder)),
         })
@@ -38,7 +42,7 @@ impl Exclusives {
     pub(crate) fn restore(&mut self, record: ExclusiveRecord) -> Option<()> {
         let holder = record.holder.filter(|holder| !holder.client_id.is_empty())?;
         parse_exclusive_filter(&record.filter).ok()?;
-        self.0.insert(record.filter.into(), Arc::new(holder));
+        self.set(&record.filter, Some(holder));
         Some(())
     }
 
@@ -50,7 +54,7 @@ impl Exclusives {
         if wanted.client_id.len() > MAX_CLIENT_ID {
             return Err(Refusal::Limit);
         }
-        let current = self.0.get(request.filter.as_str());
+        let current = self.holders.get(request.filter.as_str());
         if let Some(holder) = current {
             let is_gone = request.gone.as_ref() == Some(&**holder);
             if !is_gone && !is_same_or_later(holder, wanted) {
@@ -58,10 +62,10 @@ impl Exclusives {
                     holder: Some(Holder::clone(holder)),
                 }));
             }
-        } else if self.0.len() >= MAX_EXCLUSIVE {
+        } else if self.holders.len() >= MAX_EXCLUSIVE {
             return Err(Refusal::Busy);
         }
-        self.0.insert(request.filter.as_str().into(), Arc::new(wanted.clone()));
+        self.set(&request.filter, Some(wanted.clone()));
         Ok(Reply::ExclusiveAcquired(ExclusiveAcquired { holder: Some(wanted.clone()) }))
     }
 
@@ -69,19 +73,33 @@ impl Exclusives {
     pub(crate) fn release(&mut self, request: &ReleaseExclusive) -> Outcome {
         parse_exclusive_filter(&request.filter)?;
         let by = request.by.as_ref().ok_or(Refusal::Invalid)?;
-        if self.0.get(request.filter.as_str()).is_some_and(|holder| is_same_or_later(holder, by)) {
-            self.0.remove(request.filter.as_str());
+        if self.holders.get(request.filter.as_str()).is_some_and(|holder| is_same_or_later(holder, by)) {
+            self.set(&request.filter, None);
         }
         APPLIED
     }
 
+    fn set(&mut self, filter: &str, holder: Option<Holder>) {
+        let size = |holder: &Holder| filter.len() + holder.client_id.len();
+        self.text_bytes += holder.as_ref().map_or(0, size);
+        let old = match holder {
+            Some(holder) => self.holders.insert(filter.into(), Arc::new(holder)),
+            None => self.holders.remove(filter),
+        };
+        self.text_bytes -= old.as_deref().map_or(0, size);
+    }
+
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.text_bytes
+    }
+
     pub(crate) fn after(&self, after: &str) -> impl Iterator<Item = (&str, &Holder)> {
         let range = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-        self.0.range::<_, str>(range).map(|(filter, holder)| (&**filter, &**holder))
+        self.holders.range::<_, str>(range).map(|(filter, holder)| (&**filter, &**holder))
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.holders.len()
     }
 }
 

@@ -10,8 +10,8 @@ use crate::Shard;
 use crate::records::shard_command::Command;
 use crate::records::shard_reply::Reply;
 use crate::records::{
-    Acknowledge, Claim, EndReplay, Enqueue, Message, Release, Retain, ShardCommand, Subscribe, Subscription,
-    Will,
+    Acknowledge, AcquireExclusive, Claim, EndReplay, Enqueue, Holder, Message, Release, ReleaseExclusive,
+    Retain, ShardCommand, Subscribe, Subscription, Will,
 };
 
 const DEVICES: u64 = 4_000;
@@ -184,4 +184,35 @@ fn a_device_with_a_clean_session_is_small_and_joins_cheaply() {
     let visit = Replica::default().each("clean join and leaving", join_and_leave(0));
     assert!(connected <= 520, "{connected} B per device");
     assert!(join <= 5_000 && visit <= 4_200, "{join} and {visit} B allocated");
+}
+
+#[test]
+fn the_estimate_covers_deep_topics() {
+    let mut replica = Replica::default();
+    for number in 0..200 {
+        let topic = format!("{}{}{}", number / 2, "/".repeat(63), number % 2);
+        let message = Some(Message { topic, ..status("device", "on") });
+        replica.apply(Command::Retain(Retain { message, ..Retain::default() }));
+    }
+    let shard = replica.into_shard();
+    let estimate = shard.memory().retained as u64;
+    let actual = measure(|| drop(shard.retained)).bytes_current.unsigned_abs();
+    assert!(actual <= estimate, "{actual} B, estimated as {estimate} B");
+}
+
+#[test]
+fn the_estimate_follows_the_holders_of_exclusive_filters() {
+    let mut replica = Replica::default();
+    let filter = || "$exclusive/t".to_owned();
+    let by = |epoch| Some(Holder { client_id: "x".repeat(60_000), epoch });
+    for epoch in [1, 2] {
+        replica.apply(Command::AcquireExclusive(AcquireExclusive {
+            filter: filter(),
+            by: by(epoch),
+            gone: None,
+        }));
+        assert!((60_000..70_000).contains(&replica.shard.memory().subscriptions));
+    }
+    replica.apply(Command::ReleaseExclusive(ReleaseExclusive { filter: filter(), by: by(2) }));
+    assert_eq!(replica.shard.memory().subscriptions, 0);
 }

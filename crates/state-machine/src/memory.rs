@@ -3,7 +3,7 @@
 //! The estimate is derived state, and no command depends on it. `footprint.rs` compares it with real allocations. Start at
 //! [`Shard::memory`].
 
-use zwerm_routing::filter_bytes;
+use zwerm_routing::{depth_bytes, filter_bytes};
 use zwerm_wire::TopicFilter;
 
 use crate::entry::Entry;
@@ -54,6 +54,7 @@ fn rounded(bytes: usize) -> usize {
 pub(crate) fn of_retained(topic: &str, entry: &RetainedEntry) -> usize {
     RETAINED_BYTES
         + entry.expires_at_ms().map_or(0, |_| TIMER_BYTES)
+        + depth_bytes(topic)
         + rounded(2 * topic.len() + entry.size())
 }
 
@@ -74,9 +75,11 @@ impl Shard {
         ShardMemory {
             retained: self.tally.retained_bytes,
             sessions: self.tally.client_bytes + self.sessions.len() * SESSION_BYTES,
-            subscriptions: self.tally.subscription_bytes + self.exclusives.len() * SUBSCRIPTION_BYTES,
+            subscriptions: self.tally.subscription_bytes
+                + self.exclusives.len() * SUBSCRIPTION_BYTES
+                + rounded(self.exclusives.text_bytes()),
             queued: queued.min(self.sessions.len()) * QUEUE_BYTES + queued * QUEUE_ENTRY_BYTES,
-            pending: pending * PENDING_BYTES,
+            pending: pending * PENDING_BYTES + rounded(self.outbox.author_bytes()),
         }
     }
 

@@ -83,6 +83,8 @@ pub(crate) struct Outbox {
     /// Leaders may publish beyond the entries up to this one, although they remain.
     passed: u64,
     bytes: usize,
+    /// The total length of the authors' client IDs.
+    author_bytes: usize,
 }
 
 impl Outbox {
@@ -94,6 +96,7 @@ impl Outbox {
     fn put(&mut self, sequence: u64, entry: OutboxEntry) {
         self.bytes += entry.bytes as usize;
         if let Some(author) = &entry.author {
+            self.author_bytes += author.client.len();
             self.authored.insert((Arc::clone(&author.client), sequence), author.clone());
         }
         let previous = self.entries.insert(sequence, entry);
@@ -111,13 +114,19 @@ impl Outbox {
         let entry = self.entries.remove(&sequence)?;
         self.bytes -= entry.bytes as usize;
         if let Some(author) = entry.author {
+            self.author_bytes -= author.client.len();
             self.authored.remove(&(author.client, sequence));
         }
         debug_assert!(
-            !self.entries.is_empty() || (self.bytes == 0 && self.authored.is_empty()),
+            !self.entries.is_empty()
+                || (self.bytes == 0 && self.author_bytes == 0 && self.authored.is_empty()),
             "an empty outbox has no bytes and no authors"
         );
         Some(entry.message)
+    }
+
+    pub(crate) fn author_bytes(&self) -> usize {
+        self.author_bytes
     }
 
     pub(crate) fn contains(&self, sequence: u64) -> bool {

@@ -99,9 +99,13 @@ impl Subscribing {
             if rejection.is_some() || subscriptions.has(filter, self.key) {
                 continue;
             }
-            let bytes = Subscriptions::memory_of(filter);
+            // A shard records the holder of each exclusive filter.
+            let holder_bytes = if filter.is_exclusive() { self.client_id().len() } else { 0 };
+            let bytes = Subscriptions::memory_of(filter) + holder_bytes;
             total += bytes;
-            let is_within_share = !self.is_durable && total <= memory.share(MemoryShare::Subscriptions);
+            let is_within_share = !self.is_durable
+                && !filter.is_exclusive()
+                && total <= memory.share(MemoryShare::Subscriptions);
             if is_shard_full || !(is_within_share || memory.try_grow(bytes)) {
                 *rejection = Some(self.reject(filter, ReasonCode::QuotaExceeded));
             }
