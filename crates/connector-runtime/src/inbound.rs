@@ -126,6 +126,9 @@ impl<'a> Intake<'a> {
                 break;
             }
             taken += 1;
+            if original.is_some() {
+                attachment.publish_from_own_queue();
+            }
             let subject = Subject { topic: topic.clone(), original: *original };
             if let Err(rejection) =
                 validate(&self.status.client_id, topic, payload.len(), self.max_message_bytes)

@@ -1,12 +1,14 @@
 //! What the tasks of a node need beyond Tokio: supervision, a memory budget, backoff and latency histograms. Start at [`Tasks`].
 
 mod backoff;
+mod connection_charge;
 mod histogram;
 mod memory;
 mod tasks;
 mod watchdog;
 
 pub use backoff::Backoff;
+pub use connection_charge::ConnectionCharge;
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use memory::{MemoryBudget, MemoryShare, Watermarks};
 pub use tasks::Tasks;

@@ -12,8 +12,6 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
-/// How many copies of a packet exist at once while it is forwarded and replicated.
-const COPIES: usize = 10;
 /// How often the first waiter checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time after which the first waiter goes on without room, because those who hold the memory may be waiting for it.
@@ -84,6 +82,8 @@ pub struct Watermarks {
     pub high: usize,
     /// Messages from other nodes wait, and new clients are rejected.
     pub critical: usize,
+    /// A large packet waits unless all of its [copies](MemoryBudget::PACKET_COPIES) fit below this.
+    pub copies: usize,
 }
 
 /// A handle to the budget. The default is unlimited.
@@ -99,6 +99,7 @@ struct State {
     packets: AtomicUsize,
     high: AtomicUsize,
     critical: AtomicUsize,
+    copies: AtomicUsize,
     connection_bytes: AtomicUsize,
     max_connection_bytes: AtomicUsize,
     growth: AtomicUsize,
@@ -118,6 +119,8 @@ impl Default for MemoryBudget {
 impl MemoryBudget {
     /// The bytes that each buffer of a connection may always hold. Packets up to this size never wait for memory.
     pub const MIN_BUFFER: usize = 2 << 10;
+    /// How many copies of a packet exist at once while it is forwarded and replicated.
+    pub const PACKET_COPIES: usize = 10;
 
     /// Creates a budget of `limit` bytes that allows `loads` concurrent reads from the disk. It restricts nothing else
     /// until its watermarks and allowances are set.
@@ -131,6 +134,7 @@ impl MemoryBudget {
             packets: unlimited(),
             high: unlimited(),
             critical: unlimited(),
+            copies: unlimited(),
             connection_bytes: AtomicUsize::new(0),
             max_connection_bytes: unlimited(),
             growth: unlimited(),
@@ -155,12 +159,16 @@ impl MemoryBudget {
     }
 
     /// Replaces the watermarks.
-    pub fn set_watermarks(&self, Watermarks { low, packets, high, critical }: Watermarks) {
-        debug_assert!([low, packets, high, critical].is_sorted(), "publishers wait before consumers do");
+    pub fn set_watermarks(&self, Watermarks { low, packets, high, critical, copies }: Watermarks) {
+        debug_assert!(
+            [low, packets, high, critical, copies].is_sorted(),
+            "publishers wait before consumers do"
+        );
         self.0.low.store(low, Relaxed);
         self.0.packets.store(packets, Relaxed);
         self.0.high.store(high, Relaxed);
         self.0.critical.store(critical, Relaxed);
+        self.0.copies.store(copies, Relaxed);
     }
 
     /// Returns the bytes that the process has allocated.
@@ -190,13 +198,14 @@ impl MemoryBudget {
         self.allocated() >= self.0.critical.load(Relaxed)
     }
 
-    /// Returns whether the buffer for a whole packet may be allocated. Its copies must fit below the critical watermark, because
-    /// replication does not wait. While memory is low, it must also leave as much room as it takes, so that smaller ones still pass.
+    /// Returns whether the buffer for a whole packet may be allocated. Its copies must fit too, because replication does not
+    /// wait. While memory is low, it must also leave as much room as it takes, so that smaller ones still pass.
     #[must_use]
     pub fn admits_packet(&self, bytes: usize) -> bool {
         let room = |watermark: &AtomicUsize| watermark.load(Relaxed).saturating_sub(self.allocated());
         // A larger packet was allowed explicitly, and must not wait forever.
-        let copies_fit = COPIES * bytes.min(self.share(MemoryShare::Packet)) <= room(&self.0.critical);
+        let copies_fit =
+            Self::PACKET_COPIES * bytes.min(self.share(MemoryShare::Packet)) <= room(&self.0.copies);
         bytes <= Self::MIN_BUFFER || (copies_fit && (!self.is_low() || bytes <= room(&self.0.packets) / 2))
     }
 

@@ -83,6 +83,12 @@ impl Inbound {
         self.pending += u16::from(pending);
     }
 
+    /// Returns the number of packet IDs that await PUBREL. MQTT 3.x has no limit on them.
+    #[inline]
+    pub(crate) fn unreleased(&self) -> usize {
+        self.states.len() - usize::from(self.pending)
+    }
+
     /// Restores the packet IDs from an earlier connection that still await PUBREL.
     pub(crate) fn resume(&mut self, received: Vec<PacketId>) {
         for packet_id in received {

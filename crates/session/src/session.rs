@@ -311,10 +311,12 @@ impl Session {
         self.aliases_out.get_or_assign(topic)
     }
 
-    /// Returns the total length of the topics for which the client has defined aliases.
+    /// Estimates the memory that the client can make this session keep: its topic aliases and the packet IDs that await PUBREL.
+    #[inline]
     #[must_use]
-    pub fn alias_bytes(&self) -> usize {
-        self.aliases_in.bytes()
+    pub fn kept_bytes(&self) -> usize {
+        const PACKET_ID_BYTES: usize = 32;
+        self.aliases_in.bytes() + self.inbound.unreleased() * PACKET_ID_BYTES
     }
 
     /// Returns whether outbound aliases are enabled for this client.

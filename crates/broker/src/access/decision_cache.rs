@@ -17,6 +17,8 @@ use super::external::{Decision, Operation};
 const BYTES_PER_TOPIC: usize = 256;
 /// The topics that a client can always cache, if its own limit allows.
 const OWN_TOPICS: usize = 256;
+/// The same while memory is low.
+const MIN_TOPICS: usize = 16;
 /// The further topics of all clients together. Mounted clients can borrow only half of them, so that no tenant can displace
 /// the decisions of a back end.
 const SHARED_TOPICS: usize = 1_000_000;
@@ -46,6 +48,8 @@ pub(super) struct CacheLimits<'a> {
     pub(super) max_topics: usize,
     pub(super) budget: &'a CacheBudget,
     pub(super) is_mounted: bool,
+    /// While memory is low, a new topic displaces an old one.
+    pub(super) is_memory_low: bool,
 }
 
 /// The answers about one topic. There are only ten distinct operations.
@@ -83,6 +87,7 @@ impl DecisionCache {
         limits: CacheLimits<'_>,
         now: Instant,
     ) {
+        let fitting = if limits.is_memory_low { self.topics().max(MIN_TOPICS) } else { usize::MAX };
         let answers = self.by_topic.entry(topic.into()).or_insert_with_key(|topic| {
             self.order.push_back(Arc::clone(topic));
             self.bytes += topic.len();
@@ -98,7 +103,7 @@ impl DecisionCache {
         if self.topics() > OWN_TOPICS {
             self.loan.get_or_insert_with(|| (limits.budget.clone(), 0));
         }
-        self.trim(room, now);
+        self.trim(room.min(fitting), now);
     }
 
     /// Evicts the topics that exceed `room`, and the expired ones that use borrowed room.
@@ -144,7 +149,12 @@ mod tests {
         let now = Instant::now();
         let expires_at = now + Duration::from_secs(60);
         let answer = Answer { decision: Decision::Deny, expires_at, generation: 0 };
-        let limits = CacheLimits { max_topics: 2, budget: &CacheBudget::default(), is_mounted: false };
+        let limits = CacheLimits {
+            max_topics: 2,
+            budget: &CacheBudget::default(),
+            is_mounted: false,
+            is_memory_low: false,
+        };
         let mut cache = DecisionCache::default();
         for topic in ["a", "b", "b", "c"] {
             cache.insert(Operation::Receive, topic, answer, limits, now);
@@ -169,7 +179,7 @@ mod tests {
         budget.0.store(taken, Ordering::Relaxed);
         let fill = |is_mounted| {
             let mut cache = DecisionCache::default();
-            let limits = CacheLimits { max_topics: 5_000, budget: &budget, is_mounted };
+            let limits = CacheLimits { max_topics: 5_000, budget: &budget, is_mounted, is_memory_low: false };
             (0..1_000).for_each(|number| {
                 cache.insert(Operation::Receive, &number.to_string(), answer, limits, now)
             });
@@ -186,5 +196,21 @@ mod tests {
             taken,
             "closed and idle clients return what they have borrowed"
         );
+    }
+
+    #[test]
+    fn a_cache_does_not_grow_while_memory_is_low() {
+        let now = Instant::now();
+        let answer =
+            Answer { decision: Decision::Deny, expires_at: now + Duration::from_secs(60), generation: 0 };
+        let budget = &CacheBudget::default();
+        let mut cache = DecisionCache::default();
+        for number in 0..1_000 {
+            let limits =
+                CacheLimits { max_topics: 1_000, budget, is_mounted: false, is_memory_low: number >= 300 };
+            cache.insert(Operation::Receive, &number.to_string(), answer, limits, now);
+        }
+        assert_eq!(cache.topics(), 300);
+        assert!(cache.get(Operation::Receive, "999", now).is_some());
     }
 }

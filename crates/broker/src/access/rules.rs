@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use zwerm_access::{AclCompiler, Policy, RefusedPublish};
 use zwerm_cluster::NodeContext;
+use zwerm_runtime::MemoryBudget;
 
 use super::decision_cache::CacheBudget;
 use super::denials::DenialHistory;
@@ -41,6 +42,7 @@ pub(crate) struct Rules {
     decision_generation: AtomicU64,
     /// The room for the decisions of all clients.
     pub(super) cache_budget: CacheBudget,
+    pub(super) memory: MemoryBudget,
     /// Whether the authorization service may have denied an existing subscription of a connected client.
     pub(crate) has_denied_subscriptions: AtomicBool,
 }
@@ -54,8 +56,8 @@ pub(super) struct CompiledPolicy {
 }
 
 impl Rules {
-    pub(crate) fn new(counters: Arc<Counters>, include_mount_point: bool) -> Self {
-        Self { counters, include_mount_point, ..Self::default() }
+    pub(crate) fn new(counters: Arc<Counters>, include_mount_point: bool, memory: MemoryBudget) -> Self {
+        Self { counters, include_mount_point, memory, ..Self::default() }
     }
 
     /// Starts following the policy of this node's cluster.

@@ -169,8 +169,12 @@ impl ServiceClient {
                     let answer = Answer { decision, expires_at: now + cache_ttl.min(max_age), generation };
                     if answer.expires_at > now {
                         let is_mounted = Mount::split_client_id(&self.client_id).0.is_some();
-                        let limits =
-                            CacheLimits { max_topics: cache_size, budget: &rules.cache_budget, is_mounted };
+                        let limits = CacheLimits {
+                            max_topics: cache_size,
+                            budget: &rules.cache_budget,
+                            is_mounted,
+                            is_memory_low: rules.memory.is_low(),
+                        };
                         self.state.lock().cache.insert(operation, topic, answer, limits, now);
                     }
                     return Some(answer);

@@ -37,7 +37,7 @@ use crate::error::AttachError;
 use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message};
 use crate::presence::PendingChange;
-use crate::publish::{BarrierGuard, Change, Pipeline};
+use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
 use crate::stream::is_stream_filter;
 use crate::subscribe::Subscribing;
 use crate::trace::Step;
@@ -557,6 +557,20 @@ impl Attachment {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.abandon_space_wait();
         }
+    }
+
+    /// Returns whether a message waits for a shard that is out of memory.
+    #[must_use]
+    pub fn waits_for_memory(&self) -> bool {
+        self.pipeline.as_ref().is_some_and(|pipeline| pipeline.waits_for_memory())
+            || self.durable.as_ref().is_some_and(|durable| durable.waits_for_memory())
+    }
+
+    /// Declares that each message of this client replaces one in its own queue. They are then stored while memory is merely
+    /// full, because that queue may be what fills it.
+    pub fn publish_from_own_queue(&mut self) {
+        self.ownership.when_full = WhenFull::Relay;
+        self.pipeline.iter_mut().for_each(|pipeline| pipeline.set_when_full(WhenFull::Relay));
     }
 
     /// Waits until there may be work: deliveries, acknowledgments, a disconnect request, or capacity after

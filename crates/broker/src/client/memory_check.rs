@@ -31,10 +31,14 @@ pub(super) fn restrict_claim(
     if grows && !context.local.memory.try_grow(bytes) {
         return Err(AttachError::MemoryFull);
     }
-    if (will.is_some() || !claim.presence.is_empty()) && are_outboxes_full(context) {
+    let max_waiting = context.local.memory.share(MemoryShare::Outboxes) / OUTBOX_ENTRY_BYTES;
+    let waiting = if will.is_some() || !claim.presence.is_empty() { waiting_in_outboxes(context) } else { 0 };
+    // The second half is for clients that resume, because consuming their queues is what lets the outboxes go on.
+    if waiting > if claim.clean_start { max_waiting / 2 } else { max_waiting } {
         return Err(AttachError::MemoryFull);
     }
-    if claim.expiry_s == 0 || full_shard_of(context, &claim.client_id).is_none() {
+    let is_shard_full = claim.expiry_s > 0 && full_shard_of(context, &claim.client_id).is_some();
+    if !is_shard_full && waiting <= max_waiting / 2 {
         return Ok(());
     }
     match cluster.control.level() {
@@ -45,12 +49,13 @@ pub(super) fn restrict_claim(
     Ok(())
 }
 
-fn are_outboxes_full(context: &ClientContext) -> bool {
+/// Returns the number of entries in the outboxes on this node, or 0 if none has to wait for memory.
+fn waiting_in_outboxes(context: &ClientContext) -> usize {
     let cluster = &context.cluster;
-    let entries =
-        || cluster.replicas.all().values().map(|replica| replica.state().outbox_len()).sum::<usize>();
-    cluster.shards.space.is_any_exhausted()
-        && entries() >= context.local.memory.share(MemoryShare::Outboxes) / OUTBOX_ENTRY_BYTES
+    if !cluster.shards.space.is_any_exhausted() {
+        return 0;
+    }
+    cluster.replicas.all().values().map(|replica| replica.state().outbox_len()).sum()
 }
 
 fn full_shard_of(context: &ClientContext, name: &str) -> Option<u32> {

@@ -67,7 +67,11 @@ impl LocalSessions {
     pub(crate) fn new(config: &Config, counters: Arc<Counters>) -> Self {
         Self {
             subscriptions: Arc::default(),
-            rules: Arc::new(Rules::new(Arc::clone(&counters), config.include_mount_point)),
+            rules: Arc::new(Rules::new(
+                Arc::clone(&counters),
+                config.include_mount_point,
+                config.memory.clone(),
+            )),
             counters,
             tracer: Arc::default(),
             memory: config.memory.clone(),

@@ -313,6 +313,11 @@ impl Mailbox {
             || (bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
     }
 
+    /// Returns whether the queue exceeds the limits of a role. Unlike a lack of memory, progress does not excuse that.
+    fn exceeds_role_limit(&self, queue: &Queue) -> bool {
+        self.has_role_limit() && (queue.items.len() >= self.limits.0 || queue.bytes >= self.limits.1)
+    }
+
     /// Returns whether publishers are waiting for this client.
     pub(crate) fn is_congested(&self) -> bool {
         self.queue.lock().idle_since.is_some()
@@ -345,7 +350,7 @@ impl Mailbox {
         let below = !self.is_over_limits(&queue);
         if below {
             queue.idle_since = None;
-        } else if count > 0 && !self.has_role_limit() {
+        } else if count > 0 && !self.exceeds_role_limit(&queue) {
             queue.touch();
         }
         if queue.items.is_empty() && (queue.items.capacity() > 1_024 || self.is_memory_low()) {
@@ -378,8 +383,9 @@ impl Mailbox {
     /// Records that the client is making progress on messages that it has already taken. That does not excuse it from the
     /// limits of a role.
     pub(crate) fn touch(&self) {
-        if !self.has_role_limit() {
-            self.restart_timer();
+        let mut queue = self.queue.lock();
+        if !self.exceeds_role_limit(&queue) {
+            queue.touch();
         }
     }
 
@@ -393,7 +399,12 @@ impl Mailbox {
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let mut queue = self.queue.lock();
         // A client that was marked for its write buffer has nothing to take once that is empty.
-        if queue.items.is_empty() && !self.is_write_blocked() {
+        let is_drained = queue.items.is_empty() && !self.is_write_blocked();
+        // Low memory may have started the timer. It ends when there is room again, unless a publisher waits for this client.
+        let is_excused = self.is_memory_ample()
+            && !self.is_over_limits(&queue)
+            && queue.items.iter().all(|queued| queued.ack_guard.is_none());
+        if is_drained || is_excused {
             queue.idle_since = None;
         }
         queue.watched = queue.idle_since.is_some();

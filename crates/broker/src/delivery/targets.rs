@@ -209,6 +209,13 @@ impl Resolver {
         }
     }
 
+    /// Frees the cache and the buffers, which grow with the topics and their subscribers, for each publisher.
+    #[cold]
+    pub(crate) fn release(&mut self) {
+        (self.cache, self.groups, self.last) = Default::default();
+        (self.local, self.routes) = (Matches::new(), Matches::new());
+    }
+
     /// Returns the targets of a message's topic.
     pub(crate) fn resolve(&mut self, message: &Message, subscriptions: &Subscriptions) -> Arc<Targets> {
         let routes = self.cluster.as_ref().map_or(0, |cluster| cluster.control.generation());

@@ -347,6 +347,13 @@ impl Durable {
         self.space_wait.is_some()
     }
 
+    /// Whether a message waits for a shard that is out of memory.
+    pub(crate) fn waits_for_memory(&self) -> bool {
+        self.space_wait
+            .as_ref()
+            .is_some_and(|waiting| self.owner.cluster.shards.space.is_memory_full(waiting.shard))
+    }
+
     /// Handles the PUBREL of a received message.
     pub(crate) fn complete(&mut self, packet_id: PacketId) {
         self.inbound.complete(packet_id);

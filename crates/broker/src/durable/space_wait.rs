@@ -29,7 +29,7 @@ pub(super) struct SpaceWait {
     arrivals: VecDeque<(PacketId, Arrival, bool)>,
     bytes: usize,
     /// The shard that the first message waits for.
-    shard: u32,
+    pub(super) shard: u32,
     /// What is known about the first message.
     replacement: Replacement,
 }

@@ -30,6 +30,7 @@
 //! subscription changes. Start at [`Pipeline::admit`].
 
 mod outbox_steps;
+mod space_steps;
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -54,7 +55,7 @@ use super::pinned_route;
 use super::remote::{FullQueue, RemoteDispatch};
 use super::replacement::Replacement;
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
-use super::space_check::{MAX_WAITING_BYTES, SpaceDenial, SpaceWait, WhenFull, full_destination};
+use super::space_check::{MAX_WAITING_BYTES, SpaceWait, WhenFull};
 use super::stage::{Routed, Stage, Stalled};
 use crate::delivery::{
     AckCollector, DropReason, LocalBatch, LocalSessions, Location, Mailbox, Picker, Receivers, Resolver,
@@ -318,55 +319,6 @@ impl<T> Pipeline<T> {
         !self.is_aborted && self.full.is_none() && self.routed == self.pending.len() && self.can_route()
     }
 
-    fn checks_space(&self) -> bool {
-        self.cluster.shards.space.is_reached() && self.when_full != WhenFull::Store
-    }
-
-    /// Rejects the entry at this index if it needs a full shard. Returns false if it has to wait for space instead.
-    ///
-    /// Only entries that have had no effect yet are checked, so a message that was stored as retained is always routed.
-    fn check_space(&mut self, index: usize) -> bool {
-        let Self { cluster, resolver, local, pending, .. } = self;
-        let Some(pending) = pending.get_mut(index) else { return true };
-        let message = match &pending.stage {
-            Stage::ToStore(message) | Stage::ToRoute(message) => message,
-            Stage::ToDelay(delay) => &delay.0,
-            _ => return true,
-        };
-        let replacement = &mut pending.selection.get_or_insert_default().replacement;
-        let shard = full_destination(cluster, resolver, local, message, replacement);
-        if let Some(lookup) = shard.and(replacement.pending_lookup()) {
-            self.space_wait = Some(SpaceWait::Lookup(lookup));
-            return false;
-        }
-        let is_acknowledged = pending.token.is_some();
-        let when_full = self.when_full.for_message(pending.is_resent);
-        match shard.and_then(|shard| when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
-            None => {}
-            Some(SpaceDenial::Rejected) => {
-                local.counters.rejected_no_space.add(1);
-                local.rejections.record(message.publisher(), message.topic(), ReasonCode::QuotaExceeded);
-                local.trace(Step::Rejected, message, "QuotaExceeded: a shard is out of disk space or memory");
-                pending.stage = Stage::done(ReasonCode::QuotaExceeded);
-            }
-            Some(SpaceDenial::Waits(wait)) => {
-                self.space_wait = Some(wait);
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Drops the next message if it waits for disk space, and everything behind it. None of them was acknowledged.
-    pub(crate) fn abandon_space_wait(&mut self) {
-        self.advance();
-        let is_next = self.space_wait.is_some() && !self.check_space(self.routed);
-        if is_next && !matches!(self.space_wait, Some(SpaceWait::Lookup(_))) {
-            self.drop_unrouted();
-            self.space_wait = None;
-        }
-    }
-
     /// Drops the messages that wait for the lease or for memory, and all later ones, if the first of them is abandoned.
     pub(crate) fn abandon_wait(&mut self, is_abandoned: impl FnOnce(&T) -> bool) {
         let waits_for_memory = self.full.is_some() && self.cluster.shards.space.is_reached();
@@ -562,8 +514,11 @@ impl<T> Pipeline<T> {
     /// must be sent before any wait.
     pub(crate) fn take_accepted(&mut self, mut each: impl FnMut(T, ReasonCode)) {
         self.advance();
-        if self.pending.is_empty() && self.local.memory.is_low() {
-            self.pending.shrink_to(MIN_PENDING);
+        if self.local.memory.is_low() {
+            self.resolver.release();
+            if self.pending.is_empty() {
+                self.pending.shrink_to(MIN_PENDING);
+            }
         }
         // Check the lease first. The incarnation that routes is then at least as new as the one that held it.
         if self.pending.is_empty()
@@ -689,13 +644,6 @@ impl<T> Pipeline<T> {
                 }
             }
         }
-    }
-
-    /// Checks the entries that are not routed yet, and returns the index of the first one that cannot go on. Nothing behind it is
-    /// stored, or it would overtake.
-    fn check_unrouted(&mut self) -> usize {
-        let end = self.pending.len();
-        (self.routed..end).find(|index| !self.check_space(*index)).unwrap_or(end)
     }
 
     /// Routes the entry at the cursor. Returns false if it has to wait.

@@ -21,6 +21,8 @@ pub(crate) enum WhenFull {
     Store,
     /// They wait, because the protocol has no negative acknowledgment.
     Wait,
+    /// They wait only for disk space or exhausted memory, because each replaces a message in the publisher's own queue.
+    Relay,
     /// They are rejected with Quota exceeded (0x97).
     Reject,
 }
@@ -66,8 +68,12 @@ impl WhenFull {
         qos: QoS,
         is_acknowledged: bool,
     ) -> Option<SpaceDenial> {
+        let space = &cluster.shards.space;
+        if self == Self::Relay && space.full_shards() == 0 && !space.is_any_exhausted() {
+            return None;
+        }
         let can_reject = self == Self::Reject && is_acknowledged;
-        match cluster.shards.space.verdict(shard, can_reject) {
+        match space.verdict(shard, can_reject) {
             SpaceVerdict::Accept => None,
             // QoS 0 promises nothing, and must not hold up the live messages behind it.
             SpaceVerdict::Wait if qos != QoS::AtMostOnce => {

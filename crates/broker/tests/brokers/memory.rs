@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicIsize;
 
-use zwerm_broker::{Admission, Config};
+use zwerm_broker::{Admission, AttachError, Config, Identity};
 use zwerm_cluster::MemoryState;
 use zwerm_fixture::until;
 use zwerm_runtime::MemoryBudget;
@@ -23,7 +23,8 @@ async fn one_replica() -> (Brokers, u64, u64) {
         max_unwritten_bytes: 1 << 20,
         ..config
     });
-    world.form(&Config::default()).await;
+    // The outboxes then have room for eight waiting messages.
+    world.form(&Config { memory: MemoryBudget::new(1 << 16, 2, &NOTHING), ..Config::default() }).await;
     let host = world.cluster(1).control.state().placement()[0].voters[0];
     (world, host, host % 3 + 1)
 }
@@ -72,6 +73,45 @@ async fn a_due_message_waits_until_its_shard_has_memory_again() {
         assert_eq!(device.payloads(earlier + 1).await.len(), earlier + 1);
         set_state(&world, host, MemoryState::Available).await;
     }
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_outboxes_keep_out_new_clients_with_a_will_but_not_those_that_resume() {
+    let (world, host, _) = one_replica().await;
+    let mut device = world.durable(host, "device").await;
+    device.subscribe(vec![sub_filter("t", QoS::AtLeastOnce)], 0).await;
+    for _ in 0..5 {
+        device.publish_accepted(publish("$delayed/5/t", "due", QoS::AtLeastOnce, 1)).await;
+    }
+    device.disconnect().await;
+    set_state(&world, host, MemoryState::Backlogged).await;
+    until("the messages are due", || world.cluster(host).replicas.get(0).unwrap().state().outbox_len() == 5)
+        .await;
+
+    let with_will = |connect| Connect { will: Some(will("gone")), ..connect };
+    for new in [connect("clean"), connect_durable("persistent")] {
+        let outcome = world.app(host).attach(&with_will(new), Identity::default()).await;
+        assert_eq!(outcome.err(), Some(AttachError::MemoryFull));
+    }
+    assert!(Client::attach(world.app(host), with_will(connect_durable("device"))).await.session_present);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_publishes_from_its_own_queue_waits_only_for_exhausted_memory() {
+    let (world, host, other) = one_replica().await;
+    let mut reader = world.durable(other, "reader").await;
+    reader.subscribe(vec![sub_filter("copy", QoS::AtLeastOnce)], 0).await;
+    let mut relay = world.client(other, "relay").await;
+    relay.attachment.publish_from_own_queue();
+    set_state(&world, host, MemoryState::Exhausted).await;
+    relay.publish(publish("copy", "1", QoS::AtLeastOnce, 1));
+    relay.take_accepted();
+    assert!(relay.attachment.waits_for_memory());
+    set_state(&world, host, MemoryState::Full).await;
+    relay.until("it is accepted", |relay| !relay.accepted.is_empty()).await;
+    assert_eq!(reader.payloads(1).await, ["1"]);
     world.shutdown().await;
 }
 

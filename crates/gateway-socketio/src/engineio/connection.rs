@@ -29,6 +29,9 @@ use super::http::{AppFactory, EngineIo, IO_TIMEOUT, PendingUpgrade, Upgraded};
 use super::read_timer::ReadTimer;
 use super::stream::Stream;
 
+/// The maximum size of a request head, which is twice that of Node.js. By default, hyper buffers 400 kB for each connection.
+const MAX_HEAD_BYTES: usize = 32 << 10;
+
 /// The new owner of an upgraded connection.
 enum Successor {
     EngineIo(Box<PendingUpgrade>),
@@ -121,7 +124,7 @@ impl<M: AppFactory> EngineIo<M> {
             async move { Ok::<_, Infallible>(served.respond(request, route, &shared).await) }
         });
         let mut http = http1::Builder::new();
-        http.timer(ReadTimer).header_read_timeout(IO_TIMEOUT);
+        http.timer(ReadTimer).header_read_timeout(IO_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
         let stream = Stream::new(link, early, Arc::clone(&activity));
         let mut connection = pin!(http.serve_connection(stream, service).with_upgrades());
         let served = tokio::select! {

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use tungstenite::handshake::server::create_response_with_body;
 use zwerm_cluster::relay_request::Kind;
 use zwerm_cluster::{MovedConnection, RelayRequest, Relays};
-use zwerm_runtime::MemoryBudget;
+use zwerm_runtime::{ConnectionCharge, MemoryBudget};
 use zwerm_socketio::engine::{self, Engine, Revision};
 use zwerm_transport::{AnyLink, Peer};
 
@@ -35,6 +35,9 @@ const RESERVED_PARAMS: [&str; 5] = ["EIO", "transport", "t", "b64", "sid"];
 
 /// The timeout for reading a request head, for a pause in a request body, and for closing a WebSocket.
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The memory of a long-polling connection. A listener counts only TCP connections, of which one can open any number of these.
+const POLLING_BYTES: usize = 8 << 10;
 
 /// The Engine.IO settings.
 #[derive(Debug, Clone)]
@@ -76,6 +79,18 @@ pub struct HandshakeInfo {
     pub headers: Box<[(String, String)]>,
     /// The connection ID.
     pub id: String,
+}
+
+impl HandshakeInfo {
+    /// Estimates its memory beyond what every connection has.
+    fn excess_bytes(&self) -> usize {
+        const INCLUDED_BYTES: usize = 2 << 10;
+        let pairs = self.query.iter().chain(&self.headers);
+        let bytes: usize =
+            pairs.map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum();
+        // The application keeps a copy.
+        (2 * (bytes + self.user_agent.len())).saturating_sub(INCLUDED_BYTES)
+    }
 }
 
 /// A factory that creates the application for each connection.
@@ -129,6 +144,17 @@ impl Hub {
     ) -> Self {
         let registry = Arc::new(ConnectionRegistry::new(node, config.max_connections));
         Self { config, registry, tasks: TaskTracker::new(), stop, abort: CancellationToken::new(), relays }
+    }
+
+    /// Registers a connection that keeps this many bytes beyond those that its listener counts.
+    fn register(&self, bytes: usize) -> Result<(Entry, Calls), RequestError> {
+        let mut charge = ConnectionCharge::new(&self.config.memory);
+        if !charge.try_raise(bytes) {
+            return Err(RequestError::NoMemory);
+        }
+        let (mut entry, calls) = self.registry.register().ok_or(RequestError::Full)?;
+        entry.charge = Some(charge);
+        Ok((entry, calls))
     }
 
     /// Looks up a connection on this node.
@@ -355,23 +381,23 @@ impl<M: AppFactory> EngineIo<M> {
                     self.hub.relay_websocket(node, id, link, early).await?;
                 let mut frames = frames(link, early);
                 frames.queue_raw(first);
-                match self.hub.registry.register() {
-                    Some((entry, calls)) => {
+                match self.hub.register(introduction.excess_bytes()) {
+                    Ok((entry, calls)) => {
                         let driver = self
                             .migrated_driver(introduction, connection, entry, calls)
                             .with_websocket(frames);
                         return Some(Upgraded::Connection(Box::new(driver)));
                     }
-                    None => frames,
+                    Err(_) => frames,
                 }
             }
-            None => match self.hub.registry.register() {
-                Some((entry, calls)) => {
+            None => match self.hub.register(introduction.excess_bytes()) {
+                Ok((entry, calls)) => {
                     let driver =
                         self.driver(introduction, true, entry, calls).with_websocket(frames(link, early));
                     return Some(Upgraded::Connection(Box::new(driver)));
                 }
-                None => frames(link, early),
+                Err(_) => frames(link, early),
             },
             Some(Owner::Local(handle)) => {
                 let (result, closed) = oneshot::channel();
@@ -495,7 +521,7 @@ impl<M: AppFactory> EngineIo<M> {
             (None, &Method::GET) => {
                 let introduction = self.introduction(request.headers(), query, peer)?;
                 self.factory.admit().await;
-                let (entry, calls) = self.hub.registry.register().ok_or(RequestError::Full)?;
+                let (entry, calls) = self.hub.register(POLLING_BYTES + introduction.excess_bytes())?;
                 let (answer, response_rx) = oneshot::channel();
                 // The connection ends with the certificate that opened it, whichever links carry its later requests.
                 let certificate = introduction.peer.tracked_certificate();

@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::channel::mpsc;
 use parking_lot::Mutex;
+use zwerm_runtime::ConnectionCharge;
 
 use super::call::Call;
 
@@ -66,6 +67,8 @@ impl ConnectionHandle {
 pub(super) struct Entry {
     registry: Arc<ConnectionRegistry>,
     pub(super) id: String,
+    /// The memory that no listener counts for this connection.
+    pub(super) charge: Option<ConnectionCharge>,
 }
 
 impl Drop for Entry {
@@ -90,7 +93,7 @@ impl ConnectionRegistry {
         }
         let (calls, receiver) = mpsc::channel(0);
         entries.insert(id.clone(), ConnectionHandle { calls, posting: Arc::default() });
-        Some((Entry { registry: Arc::clone(self), id }, receiver))
+        Some((Entry { registry: Arc::clone(self), id, charge: None }, receiver))
     }
 
     /// Looks up a connection on this node.

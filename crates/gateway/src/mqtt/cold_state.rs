@@ -4,9 +4,9 @@
 
 use tokio::time::Instant;
 use zwerm_broker::AttachError;
+use zwerm_runtime::ConnectionCharge;
 use zwerm_wire::{Packet, Publish};
 
-use super::alias_charge::AliasCharge;
 use super::monitoring::TracedInFlight;
 use super::reception::Reception;
 use super::stall::Stall;
@@ -30,9 +30,11 @@ pub(super) struct ColdState<S> {
     /// It is set while the link does not accept all that is written.
     pub(super) stall: Option<Stall>,
     pub(super) reception: Option<Reception>,
-    pub(super) aliases: Option<AliasCharge>,
+    pub(super) charge: Option<ConnectionCharge>,
     /// Since when the next packet has been waiting for memory.
     pub(super) waiting_since: Option<Instant>,
+    /// Since when the client has not been read because a shard is out of memory.
+    pub(super) blocked_since: Option<Instant>,
     /// Set once the client has published to the extension.
     pub(super) sequencer: Option<Box<S>>,
     pub(super) traced: TracedInFlight,
@@ -54,8 +56,9 @@ impl<S> Default for ColdState<S> {
             rates: None,
             stall: None,
             reception: None,
-            aliases: None,
+            charge: None,
             waiting_since: None,
+            blocked_since: None,
             sequencer: None,
             mounted: None,
             ignores_qos2: false,

@@ -63,7 +63,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             self.readable = true;
         }
         self.shared.counters.payload_bytes_received_total.add(payload_bytes);
-        self.charge_aliases(now);
+        self.charge_session(now);
     }
 
     #[inline(always)]
@@ -398,6 +398,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         if self.busy && self.cold.as_ref().is_none_or(|cold| cold.waiting_request.is_none()) {
             let attachment = self.attachment.as_mut();
             self.busy = attachment.is_some_and(|attachment| attachment.poll_admission() == Admission::Busy);
+            self.check_blocked(now);
         }
     }
 

@@ -3,7 +3,6 @@
 //! `driver` has the connection's state and its event loop, and the other modules implement the steps of that loop. Start at
 //! `driver`, then read `intake` and `delivery`.
 
-mod alias_charge;
 mod closing;
 mod cold_state;
 mod connect;
@@ -15,6 +14,7 @@ mod leased_input;
 mod monitoring;
 mod notes;
 mod reception;
+mod session_charge;
 mod stall;
 mod tenancy;
 mod unacked_shared;

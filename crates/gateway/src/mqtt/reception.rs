@@ -20,7 +20,7 @@ use crate::extension::Extension;
 /// The size in bytes above which a packet always gets its own buffer.
 const LARGE_PACKET: usize = 64 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a packet may wait. Its client may have left, which cannot be seen without reading.
+/// How long a client may go unread for lack of memory. It may have left, which cannot be seen without reading.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// While packets may have to wait, a client must finish its packet or send [`MIN_PROGRESS`] bytes of it in this time.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -84,6 +84,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let Some(due) = self.reception().filter(|reception| reception.deadline() <= now) else { return };
         let Reception::Reading { received: before, .. } = due else {
             self.cold.get_or_insert_default().reception = None;
+            // The time in which the packet cannot try again does not count.
+            if !self.may_read() {
+                self.set_reception(None);
+            }
             return;
         };
         let received = self.input.bytes().len();
@@ -96,6 +100,19 @@ impl<L: Link, E: Extension> Driver<L, E> {
         {
             self.disconnect_for_memory(
                 "it sends a large packet too slowly while memory is low (limits.memory)",
+                now,
+            );
+        }
+    }
+
+    /// Disconnects a client that has long been unread because its messages wait for a full shard. The connections of clients that
+    /// have left would otherwise stay, and keep out the consumers. The broker checks such a wait every second, which calls this.
+    pub(super) fn check_blocked(&mut self, now: Instant) {
+        if !(self.busy && self.attachment.as_ref().is_some_and(Attachment::waits_for_memory)) {
+            self.cold.iter_mut().for_each(|cold| cold.blocked_since = None);
+        } else if now >= *self.cold.get_or_insert_default().blocked_since.get_or_insert(now) + MAX_WAIT {
+            self.disconnect_for_memory(
+                "its messages have waited for a full shard for a minute (limits.memory)",
                 now,
             );
         }

@@ -14,11 +14,16 @@ use crate::authentication::connack_reason;
 use crate::browser::Browser;
 use crate::client::{Client, Server, ack, durable, id, publish, subscription, transient};
 
-const PLENTY: Watermarks =
-    Watermarks { low: usize::MAX, packets: usize::MAX, high: usize::MAX, critical: usize::MAX };
+const PLENTY: Watermarks = Watermarks {
+    low: usize::MAX,
+    packets: usize::MAX,
+    high: usize::MAX,
+    critical: usize::MAX,
+    copies: usize::MAX,
+};
 const LOW: Watermarks = Watermarks { low: 0, ..PLENTY };
 const NO_PACKETS: Watermarks = Watermarks { packets: 0, ..LOW };
-const EXHAUSTED: Watermarks = Watermarks { high: 0, critical: 0, ..NO_PACKETS };
+const EXHAUSTED: Watermarks = Watermarks { high: 0, critical: 0, copies: 0, ..NO_PACKETS };
 
 async fn set_state(server: &Server, state: MemoryState) {
     server.cluster().own.set_memory(state);
@@ -152,6 +157,38 @@ async fn long_topic_aliases_count_as_memory_until_their_connection_closes() {
     );
     client.cut();
     until("the memory is returned", || memory.connection_bytes() == 0).await;
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn unreleased_packet_ids_of_mqtt_3_count_as_memory() {
+    let server = Server::start().await;
+    server.broker().memory().allow_connections(10_000);
+    let (mut client, _) = Client::connect(&server, transient(Protocol::V311, "device")).await;
+    let mut received = 0;
+    while received < 1_000 {
+        client.send(Packet::Publish(publish("t", "", QoS::ExactlyOnce, received + 1))).await;
+        let Some(Packet::PubRec(_)) = client.next_or_eof().await else { break };
+        received += 1;
+    }
+    assert!((400..500).contains(&received), "{received}");
+    client.cut();
+    server.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_is_not_read_because_state_is_full_is_disconnected_after_a_minute() {
+    let server = Server::start().await;
+    set_state(&server, MemoryState::Full).await;
+    server.broker().memory().set_watermarks(LOW);
+    let (mut client, _) = Client::connect(&server, transient(Protocol::V311, "device")).await;
+    let large = Publish { retain: true, ..publish("new", &"x".repeat(3_000), QoS::AtLeastOnce, 1) };
+    client.send(Packet::Publish(large)).await;
+    tokio::time::sleep(Duration::from_secs(58)).await;
+    assert_eq!(server.connections.counters().connections_current.get(), 1);
+    assert_eq!(client.next_or_eof().await, None);
+    client.cut();
+    server.wait_for_connections(0).await;
     server.shutdown().await;
 }
 

@@ -33,15 +33,16 @@ impl MemoryCondition {
     #[must_use]
     pub fn problem(mut self, name: &str) -> Option<(Kind, String)> {
         let state: u64 = self.state.iter().map(|(_, bytes)| bytes).sum();
+        let effect = if self.is_full { ", and its shards accept no new data" } else { "" };
         if state <= self.state_limit / 100 * WARNING_PERCENT {
             let (used, limit) = (size(self.allocated), size(self.limit));
-            let message = format!("{name} uses {used} of its {limit} of memory and throttles publishers.");
+            let message =
+                format!("{name} uses {used} of its {limit} of memory and throttles publishers{effect}.");
             return self.is_low.then_some((kinds::MEMORY_PRESSURE, message));
         }
         self.state.sort_by_key(|(_, bytes)| Reverse(*bytes));
         let largest = self.state.iter().take(MAX_NAMED).filter(|(_, bytes)| *bytes > state / 100);
         let largest: Vec<_> = largest.map(|(kind, bytes)| format!("{kind}: {}", size(*bytes))).collect();
-        let effect = if self.is_full { ", and its shards accept no new data" } else { "" };
         let message = format!(
             "The state on {name} takes {} of the {} of memory that it may use ({}){effect}.",
             size(state),

@@ -1,7 +1,7 @@
 //! Divides a memory limit between state and messages in transit. Start at [`Levels::new`].
 
 use zwerm_cluster::MemoryState;
-use zwerm_runtime::Watermarks;
+use zwerm_runtime::{MemoryBudget, MemoryShare, Watermarks};
 
 /// What the allocator does not count: the program's code, stacks, and freed pages that it has yet to return.
 const UNCOUNTED_BYTES: usize = 64 << 20;
@@ -9,10 +9,19 @@ const UNCOUNTED_BYTES: usize = 64 << 20;
 const BASE_BYTES: usize = 34 << 20;
 /// With less, a node would be short of memory without any load.
 const MIN_USABLE_BYTES: usize = 96 << 20;
+/// The shares that can stay in use while no message is in transit.
+const CACHES: [MemoryShare; 5] = [
+    MemoryShare::PageCache,
+    MemoryShare::MessageCaches,
+    MemoryShare::LogCaches,
+    MemoryShare::Superseded,
+    MemoryShare::History,
+];
 
 /// The levels of one limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Levels {
+    limit: usize,
     usable: usize,
     /// The room for connections that does not count as state, because clients must connect in order to consume and delete.
     pub(super) connections: usize,
@@ -26,7 +35,7 @@ impl Levels {
     pub(super) fn new(limit: usize) -> Self {
         let usable = limit.saturating_sub(UNCOUNTED_BYTES).max(MIN_USABLE_BYTES);
         let full = usable / 32 * 15 - BASE_BYTES;
-        Self { usable, connections: limit / 32, full, reserve: full / 8 }
+        Self { limit, usable, connections: limit / 32, full, reserve: full / 8 }
     }
 
     /// Returns whether this much state is full. A full node stays so until a sixteenth is free again.
@@ -72,30 +81,38 @@ impl Levels {
     pub(super) fn watermarks(self, state: usize, overhead: usize) -> Watermarks {
         let excess = state.saturating_sub(self.full + self.reserve);
         let at = |parts: usize| self.usable / 32 * parts + excess - overhead.min(self.room(state));
-        Watermarks { low: at(22), packets: at(24), high: at(25), critical: at(26) }
+        // Nothing frees what an idle node holds, so the largest packet must fit on top of that, or it would wait forever.
+        let largest = MemoryBudget::PACKET_COPIES * MemoryShare::Packet.of(self.limit);
+        let copies = at(26).max(self.idle(state) + largest);
+        Watermarks { low: at(22), packets: at(24), high: at(25), critical: at(26), copies }
+    }
+
+    /// Returns the most that a node with this much state allocates while no message is in transit.
+    fn idle(self, state: usize) -> usize {
+        BASE_BYTES + state + self.connections + CACHES.iter().map(|share| share.of(self.limit)).sum::<usize>()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use zwerm_runtime::MemoryShare as Share;
+    use std::sync::atomic::{AtomicIsize, Ordering};
 
     use super::*;
 
     #[test]
     fn full_state_and_full_caches_leave_room_for_the_largest_packet() {
-        let caches =
-            [Share::PageCache, Share::MessageCaches, Share::LogCaches, Share::Superseded, Share::History];
-        for limit in [256 << 20, 1 << 30, 2 << 30, 64 << 30] {
+        static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
+        for limit in [256 << 20, 512 << 20, 1 << 30, 2 << 30, 64 << 30] {
             let levels = Levels::new(limit);
-            let caches: usize = caches.iter().map(|share| share.of(limit)).sum();
-            for (stored, sockets) in [(0, limit), (levels.full + levels.reserve, 0), (limit / 10 * 7, limit)]
-            {
-                let marks = levels.watermarks(stored, sockets);
-                assert!(BASE_BYTES + stored + caches + levels.connections < marks.low, "{limit}: {stored}");
-                assert!(marks.low + 2 * Share::Packet.of(limit) <= marks.packets);
+            let budget = MemoryBudget::new(limit, 1, &ALLOCATED);
+            let most = levels.full + levels.reserve;
+            for (stored, sockets) in [(0, limit), (most, 0), (limit / 10 * 7, limit)] {
+                budget.set_watermarks(levels.watermarks(stored, sockets));
+                ALLOCATED.store(levels.idle(stored).cast_signed(), Ordering::Relaxed);
+                assert!(!budget.is_low(), "{limit}: {stored}");
+                assert!(budget.admits_packet(MemoryShare::Packet.of(limit)), "{limit}: {stored}");
             }
-            assert!(levels.watermarks(levels.full, 0).critical + 10 * Share::Packet.of(limit) < limit);
+            assert!(levels.watermarks(most, 0).copies < levels.usable);
         }
     }
 

@@ -29,6 +29,8 @@ const GROWTH_DIVISOR: usize = 4;
 const EVICTION_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long low memory is reported, because under load it comes and goes many times a second.
 const LOW_REPORTED_FOR: Duration = Duration::from_secs(10);
+/// After this long above the critical watermark, where nothing in transit is added, the estimate of the state must be too low.
+const MAX_CRITICAL_TIME: Duration = Duration::from_secs(1);
 
 /// The latest condition of the node's memory, or `None` if its limit is unknown.
 pub(crate) type Reading = watch::Receiver<Option<MemoryCondition>>;
@@ -45,6 +47,7 @@ pub(crate) struct Monitor {
     renew_at: Instant,
     evict_at: Instant,
     low_until: Instant,
+    critical_since: Option<Instant>,
     reading: watch::Sender<Option<MemoryCondition>>,
 }
 
@@ -71,6 +74,7 @@ impl Monitor {
             renew_at: now,
             evict_at: now,
             low_until: now,
+            critical_since: None,
             reading,
         };
         monitor.round();
@@ -101,9 +105,13 @@ impl Monitor {
         }
 
         usage.fragmentation = fragmentation;
-        let room = levels.room(usage.total());
+        self.critical_since = memory.is_critical().then(|| self.critical_since.unwrap_or(now));
+        let is_underestimated = self.critical_since.is_some_and(|since| now >= since + MAX_CRITICAL_TIME);
+        let state =
+            if is_underestimated { usage.total().max(levels.full + levels.reserve) } else { usage.total() };
+        let room = levels.room(state);
         let own = &self.cluster.own;
-        own.set_memory(levels.classify(own.memory(), usage.total(), usage.retained, usage.queue_entries));
+        own.set_memory(levels.classify(own.memory(), state, usage.retained, usage.queue_entries));
         self.limit_proposals(room.max(levels.reserve), usage.per_message);
         memory.allow_connections(levels.for_connections(usage.stored()));
         if memory.is_low() {

@@ -113,7 +113,8 @@ impl Attachment {
         let (reason, closes) = if decision == PublishDecision::Undecided {
             self.ownership.context.local.counters.undecided.add(1);
             // MQTT 3 has no negative acknowledgment. The client resends the message, which later ones must not overtake.
-            let is_v3 = self.ownership.when_full == WhenFull::Wait && !self.permissions().kind().is_socket();
+            let is_v3 =
+                self.ownership.when_full != WhenFull::Reject && !self.permissions().kind().is_socket();
             (ReasonCode::UnspecifiedError, is_v3 && message.qos() != QoS::AtMostOnce)
         } else {
             (ReasonCode::NotAuthorized, decision == PublishDecision::Disconnect)

@@ -20,6 +20,11 @@ impl Mailbox {
         self.memory.as_ref().is_some_and(MemoryBudget::is_low)
     }
 
+    /// Returns whether no packet has to wait for memory.
+    pub(super) fn is_memory_ample(&self) -> bool {
+        self.memory.as_ref().is_none_or(|memory| memory.admits_packet(usize::MAX))
+    }
+
     pub(super) fn is_memory_scarce(&self) -> bool {
         self.memory.as_ref().is_some_and(MemoryBudget::is_scarce)
     }
@@ -50,5 +55,32 @@ impl Mailbox {
         }
         queue.idle_since.get_or_insert_with(Instant::now);
         !std::mem::replace(&mut queue.watched, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use zwerm_runtime::Watermarks;
+    use zwerm_wire::QoS;
+
+    use super::super::tests::{delivery, mailbox};
+    use super::*;
+
+    #[test]
+    fn a_client_within_its_limits_is_timed_only_while_memory_is_low() {
+        let memory = MemoryBudget::default();
+        let set_low = |low| {
+            let max = usize::MAX;
+            memory.set_watermarks(Watermarks { low, packets: max, high: max, critical: max, copies: max });
+        };
+        let mailbox = mailbox(10_000).0.within(memory.clone());
+        let deliveries = iter::repeat_with(|| (delivery(QoS::AtLeastOnce, "0123456789", false), 0));
+        mailbox.push(0, deliveries.take(300), &mut |_| None);
+        set_low(0);
+        assert!(mailbox.mark_if_holding_memory() && mailbox.idle_since().is_some());
+        set_low(usize::MAX);
+        assert!(mailbox.idle_since().is_none());
     }
 }
