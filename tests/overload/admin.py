@@ -15,14 +15,15 @@ from node import Node
 Json = dict[str, Any]
 
 
-async def request(node: Node, method: str, path: str, body: str = "") -> str:
+async def request(node: Node, method: str, path: str, body: str = "", port: int | None = None) -> str:
+    port = port or node.http_port
     message = (
-        f"{method} {path} HTTP/1.0\r\nHost: {LOOPBACK}:{node.http_port}\r\n"
+        f"{method} {path} HTTP/1.0\r\nHost: {LOOPBACK}:{port}\r\n"
         f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}"
     )
     try:
         async with asyncio.timeout(PATIENCE_SECONDS):
-            reader, writer = await asyncio.open_connection(sock=await node.dial(node.http_port))
+            reader, writer = await asyncio.open_connection(sock=await node.dial(port))
             try:
                 writer.write(message.encode())
                 head, _, content = (await reader.read()).decode().partition("\r\n\r\n")

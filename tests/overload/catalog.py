@@ -5,11 +5,11 @@ from checks import together
 from churn import Churn
 from cluster import Cluster
 from load import Load
-from message_loads import Delayed, Qos2, Queues, Retained, RetainedSmall, Streams
+from message_loads import Delayed, Qos2, Queues, Retained, RetainedDeep, RetainedSmall, Streams
 from secondary_loads import Due, Fragments, Replays, Resize
 from session_loads import Sessions, SessionsLarge, Subscriptions, Wills
-from socket_loads import Connections, SocketIo, Unfinished
-from traffic_loads import Burst, Large, SlowReaders
+from socket_loads import Connections, Polling, SocketIo, Unfinished
+from traffic_loads import Burst, Chatter, Large, SlowReaders
 
 MIXABLE: list[type[Load]] = [
     Retained, RetainedSmall, Sessions, Subscriptions, Wills, Queues, Delayed, Qos2, Streams,
@@ -57,5 +57,7 @@ class Mix(Load):
         return " + ".join(f"{part.name} [{part.summary()}]" for part in self._parts)
 
 
-DEFAULT: list[type[Load]] = [*MIXABLE, SessionsLarge, Due, Replays, Fragments, Resize, Broadcast, Mix]
+DEFAULT: list[type[Load]] = [
+    *MIXABLE, RetainedDeep, SessionsLarge, Chatter, Polling, Due, Replays, Fragments, Resize, Broadcast, Mix,
+]
 BY_NAME: dict[str, type[Load]] = {kind.name: kind for kind in DEFAULT} | {Churn.name: Churn}

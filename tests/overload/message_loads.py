@@ -44,6 +44,15 @@ class RetainedSmall(Retained):
     window = 128
 
 
+class RetainedDeep(RetainedSmall):
+    """Retains 16 bytes under topics of 64 levels, of which each 32 differ only in the last one."""
+
+    name = "retained-deep"
+
+    def message(self, publisher: int, number: int) -> Message:
+        return Message(f"{self.name}/{number // 32}{'/' * 62}{number}", self.payload, retain=True)
+
+
 class Delayed(ListedMessages):
     """Publishes messages of 4 kB that are due in a day."""
 

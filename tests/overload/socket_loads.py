@@ -3,7 +3,7 @@
 import asyncio
 
 import admin
-from checks import for_each, together
+from checks import Unavailable, for_each, together
 from load import Load
 from packets import Connect, Message
 from socketio_client import Socket, frame_header
@@ -98,3 +98,21 @@ class SocketIo(Load):
                 await socket.stream(self._unfinished)
                 self.offered_bytes += len(self._unfinished)
             await socket.closed()
+
+
+class Polling(Load):
+    """Opens long-polling Engine.IO connections with a query of 30 kB, and abandons them."""
+
+    name = "polling"
+    path = "/socket.io/?EIO=4&transport=polling" + "&a" * 15_000
+
+    async def push(self) -> None:
+        self._node = self.random.choice(self.cluster.nodes)
+        await for_each(self.numbers, self._open, at_once=20)
+
+    async def _open(self, number: int) -> None:
+        try:
+            await admin.request(self._node, "GET", self.path, port=self._node.websocket_port)
+            self.accepted.add(number)
+        except Unavailable:
+            self.refused["not opened"] += 1

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from checks import await_all, for_each, race, together
-from load import PublishingLoad
+from load import Load, PublishingLoad
 from mqtt_client import Client, Inbox
 from packets import Connect, Message
 
@@ -82,3 +82,28 @@ class SlowReaders(PublishingLoad):
         client = await self.subscriber(number + 1, Connect(f"{self.name}/reader/{number}"), f"{self.name}/{number}/#")
         client.transport.pause_reading()
         return client
+
+
+class Chatter(Load):
+    """Lets 2,500 clients on one node subscribe to one topic, to which each then publishes once."""
+
+    name = "chatter"
+    clients = 2500
+
+    async def prepare(self) -> None:
+        self._clients: list[Client] = []
+        await for_each(range(self.clients), self._join)
+
+    async def push(self) -> None:
+        for client in self._clients:
+            client.write(Message(self.name, b"", qos=0).header(0))
+        # A node handles the packets of a client in order.
+        await for_each(range(self.clients), self._confirm, at_once=self.clients)
+
+    async def _join(self, number: int) -> None:
+        self._clients.append(await self.subscriber(0, Connect(f"{self.name}/{number}"), self.name))
+
+    async def _confirm(self, number: int) -> None:
+        async with self.counting_refusal():
+            await self._clients[number].publish(Message(f"{self.name}/{number}", b""))
+            self.accepted.add(number)
