@@ -4,15 +4,16 @@ import asyncio
 import itertools
 import random
 import resource
+import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from weakref import WeakSet
 
 import admin
 import packets
-from checks import await_all, race, require, retry, together
+from checks import PATIENCE_SECONDS, await_all, race, require, require_all, retry, together
 from cluster import Cluster
 from connection import Connection, Refused
 from mqtt_client import Client, Inbox
@@ -116,6 +117,17 @@ class Load:
             self.refused[refusal.cause] += 1
             await asyncio.sleep(0.05)
 
+    async def require_listed(self, expected: set[int], numbers: Callable[[], AsyncIterator[int]], what: str) -> None:
+        """Reads a list of the admin API until it is complete. It comes from replicas that can lag after a restart."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            is_last = time.monotonic() > deadline
+            found = {number async for number in numbers()}
+            if is_last or expected <= found:
+                return require_all(expected, found, what)
+            self.notes.append(f"a list lagged by {len(expected - found)} {what}")
+            await asyncio.sleep(3)
+
     def close_connections(self) -> None:
         for connection in list(self.connections):
             connection.abort()
@@ -139,6 +151,11 @@ class Load:
         require(client.session_present, f"the session {login.client_id} is lost")
         return client
 
+    async def listed_sessions(self, min_queued: int = 0) -> AsyncIterator[int]:
+        async for row in admin.items(self.admin_node, "clients", prefix=f"{self.name}/session/"):
+            if not min_queued or row["queued_messages"] >= min_queued:
+                yield packets.topic_number(row["id"])
+
     def session(self, number: int) -> Connect:
         return Connect(f"{self.name}/session/{number}", expiry=DAY)
 
@@ -147,6 +164,14 @@ class Load:
         client = await retry(partial(self.connect, 0, Connect(f"{self.name}/size")))
         await client.disconnect()
         return self.random.randbytes(client.maximum_packet_size - 48)
+
+    async def publish_largest(self) -> None:
+        """Sends a packet of the Maximum Packet Size that adds no state, which even a full node must admit."""
+        payload = await self.largest_payload()
+        for number in range(self.settings.nodes):
+            client = await retry(partial(self.connect, number, Connect(f"{self.name}/largest")))
+            await client.publish(Message("largest", payload))
+            await client.disconnect()
 
 
 class PublishingLoad(Load):

@@ -1,9 +1,11 @@
 """Loads that fill the cluster with stored messages."""
 
 from collections import defaultdict
+from collections.abc import AsyncIterator
+from functools import partial
 
 import admin
-from checks import for_each, require, require_all, together
+from checks import for_each, require, together
 from load import PublishingLoad
 from packets import DAY, Connect, Message, topic_number
 
@@ -13,10 +15,12 @@ class ListedMessages(PublishingLoad):
 
     stores_state = True
 
-    async def require_listed(self, route: str, **query: str) -> None:
-        listed = admin.items(self.admin_node, route, **query)
-        found = {topic_number(item["topic"]) async for item in listed if item["size"] == len(self.payload)}
-        require_all(self.accepted, found, f"messages in /{route}")
+    async def require_messages(self, route: str, **query: str) -> None:
+        def numbers() -> AsyncIterator[int]:
+            listed = admin.items(self.admin_node, route, **query)
+            return (topic_number(item["topic"]) async for item in listed if item["size"] == len(self.payload))
+
+        await self.require_listed(self.accepted, numbers, f"messages in /{route}")
 
 
 class Retained(ListedMessages):
@@ -30,7 +34,7 @@ class Retained(ListedMessages):
         return Message(f"{self.name}/{number}", self.payload, retain=True)
 
     async def verify(self) -> None:
-        await self.require_listed("retained", filter=f"{self.name}/#")
+        await self.require_messages("retained", filter=f"{self.name}/#")
 
     async def remove(self) -> None:
         await admin.bulk(self.admin_node, "retained/delete", filter=f"{self.name}/#")
@@ -63,7 +67,7 @@ class Delayed(ListedMessages):
         return Message(f"$delayed/{DAY}/{self.name}/{number}", self.payload)
 
     async def verify(self) -> None:
-        await self.require_listed("delayed", filter=f"{self.name}/#")
+        await self.require_messages("delayed", filter=f"{self.name}/#")
 
     async def remove(self) -> None:
         await admin.bulk(self.admin_node, "delayed/cancel", filter=f"{self.name}/#")
@@ -81,7 +85,7 @@ class Streams(ListedMessages):
         await together(admin.call(self.admin_node, "PUT", route, definition) for route in self.routes)
 
     async def verify(self) -> None:
-        await self.require_listed(f"{self.random.choice(self.routes)}/messages", **{"from": "earliest"})
+        await self.require_messages(f"{self.random.choice(self.routes)}/messages", **{"from": "earliest"})
         for route in self.routes:
             count = (await admin.call(self.admin_node, "GET", route))["stream"]["usage"]["messages"]
             require(count >= len(self.accepted), f"{route} has {count} of {len(self.accepted)} messages")
@@ -103,9 +107,8 @@ class Queues(PublishingLoad):
         await for_each(range(self.sessions), self.create_queue)
 
     async def verify(self) -> None:
-        listed = admin.items(self.admin_node, "clients", prefix=f"{self.name}/session/")
-        complete = {topic_number(row["id"]) async for row in listed if row["queued_messages"] >= len(self.accepted)}
-        require_all(set(range(self.sessions)), complete, "complete queues")
+        complete = partial(self.listed_sessions, min_queued=len(self.accepted))
+        await self.require_listed(set(range(self.sessions)), complete, "complete queues")
         await for_each(self.random.sample(range(self.sessions), 2 * self.settings.nodes), self.consume_queue)
 
 

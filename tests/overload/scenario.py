@@ -51,6 +51,7 @@ class Scenario:
         require(load.had_effect(), "nothing was acknowledged")
         if load.fills_memory and not load.settings.filled_by:
             require(load.was_refused(), "the cluster never became full; it may need more --seconds")
+            await self._timed("largest packet", load.publish_largest())
         await self._timed("settle", load.settle())
         if load.stores_state:
             await self._timed("restart", cluster.restart())

@@ -1,9 +1,10 @@
 """Loads in which the memory changes after the data was accepted."""
 
 import asyncio
+from collections.abc import AsyncIterator
 
 import admin
-from checks import Failure, await_all, for_each, race, require_all, retry, together
+from checks import Failure, await_all, for_each, race, retry, together
 from load import PublishingLoad
 from message_loads import Retained
 from mqtt_client import Inbox
@@ -73,9 +74,11 @@ class Fragments(Retained):
             await asyncio.sleep(1)
 
     async def verify(self) -> None:
-        listed = admin.items(self.admin_node, "retained", filter=f"{self.name}/kept/#")
-        kept = {number for number in self.accepted if number % 8 == 0}
-        require_all(kept, {topic_number(item["topic"]) async for item in listed}, "retained messages")
+        def numbers() -> AsyncIterator[int]:
+            listed = admin.items(self.admin_node, "retained", filter=f"{self.name}/kept/#")
+            return (topic_number(item["topic"]) async for item in listed)
+
+        await self.require_listed({number for number in self.accepted if number % 8 == 0}, numbers, "retained messages")
 
 
 class Resize(Retained):

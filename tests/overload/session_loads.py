@@ -1,10 +1,11 @@
 """Loads that fill the cluster with sessions and what belongs to them."""
 
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
 
 import admin
-from checks import await_all, for_each, require_all, retry, together
+from checks import await_all, for_each, retry, together
 from load import Load
 from mqtt_client import Inbox
 from packets import DAY, Connect, Message, topic_number
@@ -23,8 +24,7 @@ class Sessions(Load):
         await for_each(self.numbers, self._create, at_once=600)
 
     async def verify(self) -> None:
-        listed = admin.items(self.admin_node, "clients", prefix=f"{self.name}/session/")
-        require_all(self.accepted, {topic_number(row["id"]) async for row in listed}, "sessions")
+        await self.require_listed(self.accepted, self.listed_sessions, "sessions")
         sample = self.random.sample(sorted(self.accepted), min(30, len(self.accepted)))
         await together(self.resume(number, self.session(number)) for number in sample)
 
@@ -59,9 +59,11 @@ class Subscriptions(Load):
         await together(map(self._keep_subscribing, range(self.clients)))
 
     async def verify(self) -> None:
-        listed = admin.items(self.admin_node, "subscriptions")
-        found = {topic_number(row["filter"]) async for row in listed if row["filter"].startswith(f"{self.name}/")}
-        require_all(self.accepted & self._persistent, found, "persistent subscriptions")
+        def numbers() -> AsyncIterator[int]:
+            listed = admin.items(self.admin_node, "subscriptions")
+            return (topic_number(row["filter"]) async for row in listed if row["filter"].startswith(f"{self.name}/"))
+
+        await self.require_listed(self.accepted & self._persistent, numbers, "persistent subscriptions")
 
     async def _keep_subscribing(self, index: int) -> None:
         login = self.session(index) if index % 2 else Connect(f"{self.name}/clean/{index}")
@@ -94,8 +96,7 @@ class Wills(Load):
         await for_each(self.numbers, self._register)
 
     async def verify(self) -> None:
-        listed = admin.items(self.admin_node, "clients", prefix=f"{self.name}/session/")
-        require_all(self._delayed, {topic_number(row["id"]) async for row in listed}, "sessions with a will")
+        await self.require_listed(self._delayed, self.listed_sessions, "sessions with a will")
 
     async def remove(self) -> None:
         """Ends the sessions, which must publish their wills."""

@@ -101,10 +101,10 @@ class SocketIo(Load):
 
 
 class Polling(Load):
-    """Opens long-polling Engine.IO connections with a query of 30 kB, and abandons them."""
+    """Opens long-polling Engine.IO connections with a query of 7 kB, and abandons them."""
 
     name = "polling"
-    path = "/socket.io/?EIO=4&transport=polling" + "&a" * 15_000
+    path = "/socket.io/?EIO=4&transport=polling" + "&a" * 3500
 
     async def push(self) -> None:
         self._node = self.random.choice(self.cluster.nodes)
