@@ -106,7 +106,7 @@ async fn a_client_that_publishes_from_its_own_queue_waits_only_for_exhausted_mem
     let mut relay = world.client(other, "relay").await;
     relay.attachment.publish_from_own_queue();
     set_state(&world, host, MemoryState::Exhausted).await;
-    relay.publish(publish("copy", "1", QoS::AtLeastOnce, 1));
+    relay.offer(publish("copy", "1", QoS::AtLeastOnce, 1));
     relay.take_accepted();
     assert!(relay.attachment.waits_for_memory());
     set_state(&world, host, MemoryState::Full).await;
