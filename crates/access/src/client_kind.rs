@@ -46,6 +46,12 @@ impl ClientKind {
         }
     }
 
+    /// Returns whether this is an MQTT client, with or without a mount point.
+    #[must_use]
+    pub fn is_mqtt(self) -> bool {
+        matches!(self, Self::Mqtt | Self::Mounted)
+    }
+
     /// Returns whether this is a Socket.IO socket.
     #[must_use]
     #[inline]

@@ -213,6 +213,7 @@ mod tests {
             retain: false,
             origin: Some(Origin { shard, sequence }),
             version: 0,
+            follows_queued: false,
             expires_in_ms: None,
             properties: None,
             payload: Bytes::from_static(b"offline"),
@@ -240,7 +241,7 @@ mod tests {
             options: SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() },
             subscription_id: None,
             durable: false,
-            bypasses_mailbox: false,
+            path: crate::delivery::DeliveryPath::default(),
             covered: 0.into(),
             saturated_samples: 0.into(),
         };

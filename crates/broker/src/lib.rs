@@ -27,6 +27,7 @@ mod stream;
 mod subscribe;
 mod sys;
 mod trace;
+mod wait_limit;
 
 pub use access::{
     AclDecision, AclDenial, AclProbe, AuthorizationService, CountRequest, Decision, DeniedOperation,
@@ -40,7 +41,7 @@ pub use connector_drops::{ConnectorDrops, QueuedFilters};
 pub use counters::{Counter, Counters};
 pub use delivery::{
     ClientProtocol, ConnectionInfo, ConnectionMonitor, ControlTopic, Delivery, DropReason, Drops, FilterNote,
-    FilterOutcome, MessageRates, Transport, Turn,
+    FilterOutcome, MessageRates, Transport, Turn, is_planned_stop,
 };
 pub use durable::{SendWindow, Stage};
 pub use error::AttachError;

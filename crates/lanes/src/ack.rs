@@ -7,10 +7,10 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Wake, Waker};
 
 use futures::task::AtomicWaker;
-use zwerm_state_machine::records::Refusal;
+use zwerm_state_machine::records::{Refusal, Retained};
 
 /// Marks that no destination rejected the message. `Refusal` values are never negative.
 const NOT_REJECTED: i32 = -1;
@@ -42,6 +42,12 @@ impl Notifier {
         }
     }
 
+    /// Returns a waker that notifies, so that code that cannot await can still poll a future.
+    #[must_use]
+    pub fn waker(&self) -> Waker {
+        Waker::from(Arc::clone(&self.0))
+    }
+
     /// Waits for a notification.
     ///
     /// # Cancel safety
@@ -61,6 +67,12 @@ impl Notifier {
     }
 }
 
+impl Wake for NotifierState {
+    fn wake(self: Arc<Self>) {
+        Notifier(self).notify();
+    }
+}
+
 #[derive(Debug)]
 struct WaitGroup {
     outstanding: AtomicUsize,
@@ -68,6 +80,8 @@ struct WaitGroup {
     refusal: AtomicI32,
     /// The version that a shard assigned to the retained message.
     version: AtomicU64,
+    /// See [`AckWaiter::follows_queued`].
+    follows_queued: AtomicBool,
     notifier: Notifier,
 }
 
@@ -87,6 +101,7 @@ impl AckWaiter {
             outstanding: AtomicUsize::new(0),
             refusal: AtomicI32::new(NOT_REJECTED),
             version: AtomicU64::new(0),
+            follows_queued: AtomicBool::new(false),
             notifier,
         }))
     }
@@ -119,10 +134,17 @@ impl AckWaiter {
     }
 
     /// Returns the version that a shard assigned to a retained message, or 0. For a PUBREL, it is the outbox entry that
-    /// its PUBCOMP must wait for. The result is final only once the waiter is complete.
+    /// its PUBCOMP must wait for, and for a read of a queue's end, that position. The result is final only once the waiter is complete.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
+    }
+
+    /// Returns whether a retained QoS 0 message has replaced one that persistent sessions get through their queues. The
+    /// result is final only once the waiter is complete.
+    #[must_use]
+    pub fn follows_queued(&self) -> bool {
+        self.0.follows_queued.load(Ordering::Acquire)
     }
 }
 
@@ -166,10 +188,16 @@ impl WakeBatch {
         }
     }
 
-    /// Like `accept`, and records the version assigned to a retained message.
+    /// Like `accept`, and records a number for [`AckWaiter::version`].
     pub fn accept_with_version(&mut self, guard: AckGuard, version: u64) {
         guard.0.version.store(version, Ordering::Release);
         self.accept(guard);
+    }
+
+    /// Like `accept`, and records the shard's reply to a retained message.
+    pub fn accept_retained(&mut self, guard: AckGuard, retained: Retained) {
+        guard.0.follows_queued.store(retained.follows_queued, Ordering::Release);
+        self.accept_with_version(guard, retained.version);
     }
 }
 

@@ -201,6 +201,7 @@ mod tests {
             retain: false,
             origin,
             version: 0,
+            follows_queued: false,
             expires_in_ms: None,
             properties: None,
             payload: Bytes::new(),

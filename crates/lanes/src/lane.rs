@@ -347,6 +347,7 @@ mod tests {
             retain: false,
             origin: None,
             version: 0,
+            follows_queued: false,
             expires_in_ms,
             properties: None,
             payload: Bytes::from_static(b"x"),

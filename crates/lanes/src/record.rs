@@ -8,6 +8,7 @@
 //!            [shard:varint outbox-sequence:varint] [version:varint] [expiry-ms:varint] [properties-length:varint properties]
 //!            payload (the rest)
 //! flags   := qos (2 bits) | 0x04 retain | 0x08 properties | 0x10 expiry | 0x20 of a shard's outbox | 0x40 version (level 3)
+//!            | 0x80 follows a queued value (ignored before level 7)
 //! ```
 //!
 //! The body is encoded once and copied into the batch of every peer. Only the target and the waiting time differ per
@@ -34,6 +35,7 @@ const PROPERTIES: u8 = 0x08;
 const EXPIRY: u8 = 0x10;
 const ORIGIN: u8 = 0x20;
 const VERSIONED: u8 = 0x40;
+const FOLLOWS_QUEUED: u8 = 0x80;
 const PLAIN: u8 = 0x01;
 const GROUPS: u8 = 0x02;
 const WAITED: u8 = 0x04;
@@ -95,6 +97,8 @@ pub struct Record {
     pub origin: Option<Origin>,
     /// The version that its shard assigned to a retained message, or 0. Shards assign none until all nodes support it.
     pub version: u64,
+    /// Whether it is a retained message whose predecessor may still be in the queues of persistent sessions.
+    pub follows_queued: bool,
     /// The remaining lifetime in milliseconds, or `None` if it does not expire.
     pub expires_in_ms: Option<u64>,
     /// The MQTT properties. Their `message_expiry` is not used.
@@ -114,6 +118,7 @@ impl Record {
             retain: self.retain,
             origin: self.origin,
             version: self.version,
+            follows_queued: self.follows_queued,
             expires_in_ms: self.expires_in_ms,
             properties: self.properties.as_deref(),
             payload: &self.payload,
@@ -136,6 +141,8 @@ pub struct Outgoing<'a> {
     pub origin: Option<Origin>,
     /// The version that its shard assigned to a retained message, or 0. Shards assign none until all nodes support it.
     pub version: u64,
+    /// Whether it is a retained message whose predecessor may still be in the queues of persistent sessions.
+    pub follows_queued: bool,
     /// The remaining lifetime in milliseconds, or `None` if it does not expire.
     pub expires_in_ms: Option<u64>,
     /// The MQTT properties. Their `message_expiry` is not used.
@@ -164,7 +171,8 @@ impl Outgoing<'_> {
                 | flag(properties.is_some(), PROPERTIES)
                 | flag(self.expires_in_ms.is_some(), EXPIRY)
                 | flag(self.origin.is_some(), ORIGIN)
-                | flag(self.version > 0, VERSIONED),
+                | flag(self.version > 0, VERSIONED)
+                | flag(self.follows_queued, FOLLOWS_QUEUED),
         );
         put_bytes(self.publisher.as_bytes(), out);
         put_bytes(self.topic.as_bytes(), out);
@@ -331,6 +339,7 @@ fn take_body(target: Target, mut body: Bytes) -> Result<Record, RecordError> {
         retain: flags & RETAIN != 0,
         origin,
         version,
+        follows_queued: flags & FOLLOWS_QUEUED != 0,
         expires_in_ms,
         properties,
         payload: body,
@@ -387,6 +396,7 @@ mod tests {
             retain: true,
             origin: None,
             version: 0,
+            follows_queued: false,
             expires_in_ms: Some(1_500),
             properties: Some(Box::new(MessageProperties {
                 content_type: Some("text".into()),

@@ -76,7 +76,7 @@ fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(list: &[(K, V)], key: &Q) -> Result<
 
 impl<K: Ord, V> SmallMap<K, V> {
     /// Returns the entries in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.entries()
     }
 
@@ -256,6 +256,16 @@ impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
             Self::Few(list) => list.next().map(|(key, value)| (key, value)),
             Self::Many(map) => map.next(),
             Self::Range(range) => range.next(),
+        }
+    }
+}
+
+impl<K: Ord, V> DoubleEndedIterator for Iter<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Few(list) => list.next_back().map(|(key, value)| (key, value)),
+            Self::Many(map) => map.next_back(),
+            Self::Range(range) => range.next_back(),
         }
     }
 }

@@ -150,11 +150,31 @@ pub enum Rule {
     ResumeStreamExactly,
     /// Each message of a stream is checked against the ACL of its reader (P11).
     AuthorizeStreamMessages,
+    /// A queued filter stays queued when it is subscribed again with QoS 0.
+    KeepQueuing,
+    /// The mailbox delivers a filter's messages until every node routes them to the queue.
+    SwitchAfterRoute,
+    /// The QoS 0 subscriptions that overlap a queued filter move to the queue before that filter is removed.
+    QueueOverlapping,
+    /// The mailbox skips a message that another subscription of the session queues.
+    SkipQueuedCopies,
+    /// A retained QoS 0 message waits for the older values of its topic in the queue.
+    RetainedAfterQueue,
+    /// A resumed session gets its backlog before the contents of its mailbox.
+    BacklogFirst,
+    /// A queued message waits for an older one of its topic in the mailbox.
+    OlderValueFirst,
+    /// A retained QoS 0 message is routed after its publisher's earlier values of the topic are queued.
+    RouteValuesInOrder,
+    /// A persistent session gets a SUBACK before the messages that match it.
+    SubackFirst,
+    /// A planned stop lets the open QoS 2 exchanges of a persistent session finish.
+    FinishQos2OnDrain,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 81] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -226,6 +246,16 @@ impl Rule {
         Self::RejectForeignStreamIds,
         Self::ResumeStreamExactly,
         Self::AuthorizeStreamMessages,
+        Self::KeepQueuing,
+        Self::SwitchAfterRoute,
+        Self::QueueOverlapping,
+        Self::SkipQueuedCopies,
+        Self::RetainedAfterQueue,
+        Self::BacklogFirst,
+        Self::OlderValueFirst,
+        Self::RouteValuesInOrder,
+        Self::SubackFirst,
+        Self::FinishQos2OnDrain,
     ];
 
     /// Returns the rule with this name, as [`Debug`](std::fmt::Debug) writes it.

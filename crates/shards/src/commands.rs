@@ -241,6 +241,23 @@ impl Shards {
         self.client_of(&subscribe.client_id)?.subscribe(subscribe).await
     }
 
+    /// Reads the last pending position of a session's queue, after all commands that this node has submitted to its shard. It
+    /// becomes the [version](zwerm_lanes::ack::AckWaiter::version) of the guard's waiter. On error, `guard` is not called.
+    ///
+    /// # Errors
+    /// [`ShardError::Busy`] if the proposal queue is full.
+    pub fn read_queue_end(
+        &self,
+        client_id: &str,
+        epoch: u64,
+        guard: impl FnOnce() -> AckGuard,
+    ) -> Result<(), ShardError> {
+        let read = || {
+            Command::Subscribe(Subscribe { client_id: client_id.to_owned(), epoch, ..Subscribe::default() })
+        };
+        self.client_of(client_id)?.try_submit(PRIORITY_LIMITS, read, || Some(guard()))
+    }
+
     /// Removes subscriptions from a persistent session, and returns when that is committed.
     ///
     /// # Errors

@@ -129,6 +129,8 @@ impl Cycle {
                 Urgency::Join
             }
             Command::Release(_) => Urgency::Join,
+            // This only reads the end of a queue, for a message that is on its way.
+            Command::Subscribe(subscribe) if subscribe.subscriptions.is_empty() => Urgency::Message,
             Command::Subscribe(_) | Command::Retain(_) if sender.continue_join(now) => Urgency::Join,
             Command::Subscribe(_) => Urgency::Immediate,
             _ if sender.send(now, self.interval) => Urgency::Message,

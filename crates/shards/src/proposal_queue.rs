@@ -99,8 +99,9 @@ impl Completion {
     pub(crate) fn resolve(mut self, reply: Option<Reply>, wakes: &mut WakeBatch) {
         match (self.0.take(), reply) {
             (Some(guard), Some(Reply::Ignored(ignored))) => guard.reject_with(ignored.reason()),
-            (Some(guard), Some(Reply::Retained(retained))) => {
-                wakes.accept_with_version(guard, retained.version)
+            (Some(guard), Some(Reply::Retained(retained))) => wakes.accept_retained(guard, retained),
+            (Some(guard), Some(Reply::Subscribed(subscribed))) => {
+                wakes.accept_with_version(guard, subscribed.queue_end)
             }
             (Some(guard), Some(Reply::OutboxPending(pending))) => {
                 wakes.accept_with_version(guard, pending.sequence)

@@ -268,7 +268,7 @@ impl Fanout<'_> {
         identifiers.sort_unstable();
         identifiers.dedup();
         DeliveryOptions {
-            qos: granted.min(self.qos).max(QoS::AtLeastOnce),
+            qos: granted.min(self.qos.max(QoS::AtLeastOnce)),
             retain: self.message.retain && options.iter().any(|options| options.retain_as_published),
             identifiers,
             group,

@@ -97,6 +97,7 @@ mod tests {
         identifier: 0,
         implied: false,
         queues_qos0: false,
+        is_kept: false,
     };
 
     fn picks(group: &mut Group, lengths: &[u64]) -> Option<u64> {

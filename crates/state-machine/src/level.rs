@@ -86,12 +86,17 @@ pub const FEATURES: &[(Level, &str)] = &[
     ),
     (
         7,
-        "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`",
+        "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`; \
+         filters that stay queued with QoS 0: `Subscription.is_kept`, `Subscribe.only_keeps`; the order between a \
+         mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`",
     ),
 ];
 
 /// The level at which nodes report that their memory is full, and send a large payload to each other only once.
 pub const MEMORY_BUDGETS: Level = 7;
+
+/// The level at which a shard can go on queuing the messages of a subscription with QoS 0.
+pub const KEPT_FILTERS: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
 pub const REPLICAS: Level = 2;
@@ -361,6 +366,11 @@ impl ShardBatch {
         let needs = |command: &ShardCommand| match command.command.as_ref()? {
             shard_command::Command::Retain(Retain { max_superseded: 1.., .. }) => Some(MEMORY_BUDGETS),
             shard_command::Command::Claim(claim) if claim.requires_session => Some(MEMORY_BUDGETS),
+            shard_command::Command::Subscribe(subscribe)
+                if subscribe.only_keeps || subscribe.subscriptions.iter().any(|one| one.is_kept) =>
+            {
+                Some(KEPT_FILTERS)
+            }
             any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
                 Some(COUNTED_PROPERTIES)
             }

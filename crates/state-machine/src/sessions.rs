@@ -52,12 +52,28 @@ impl Shard {
         }
     }
 
-    /// Marks a session as online or offline in all its shared subscriptions.
-    pub(crate) fn set_online(&mut self, session: u64, is_online: bool) {
-        let Some(found) = self.sessions.get(&session) else { return };
-        for filter in found.subscriptions.keys().filter(|filter| filter.is_shared()) {
-            self.interest.move_member(filter, session, is_online);
+    /// Records that a connection of a session has begun or ended. The session becomes online or offline in its shared
+    /// subscriptions, and those that were [kept](Options::is_kept) for the previous connection are no longer queued.
+    pub(crate) fn set_online(&mut self, number: u64, is_online: bool) {
+        let Some(session) = self.sessions.get(&number) else { return };
+        let mut kept = Vec::new();
+        for (filter, options) in session.subscriptions.iter() {
+            if filter.is_shared() {
+                self.interest.move_member(filter, number, is_online);
+            } else if options.is_kept {
+                kept.push((filter.clone(), Options { is_kept: false, queues_qos0: false, ..*options }));
+            }
         }
+        for (filter, options) in kept {
+            self.set_subscription(number, &filter, options);
+        }
+    }
+
+    fn set_subscription(&mut self, number: u64, filter: &TopicFilter, options: Options) {
+        let Some(session) = self.sessions.get_mut(&number).map(Arc::make_mut) else { return };
+        let filter = self.interest.intern(filter).clone();
+        self.interest.set(&filter, number, Some(options), true);
+        session.subscriptions.insert(filter, options);
     }
 
     /// Ends a session. It gets no more messages, and those that it holds are released incrementally.
@@ -144,29 +160,38 @@ impl Shard {
         let wanted = subscribe.subscriptions.iter().map(Options::restore);
         let wanted: Vec<_> = wanted.collect::<Option<_>>().ok_or(Refusal::Invalid)?;
         let existing = self.sessions.get(&number).map_or(0, |session| session.subscriptions.len());
-        if wanted.len() > MAX_FILTERS || existing + wanted.len() > MAX_SUBSCRIPTIONS {
+        let added = if subscribe.only_keeps { 0 } else { wanted.len() };
+        if wanted.len() > MAX_FILTERS || existing + added > MAX_SUBSCRIPTIONS {
             return Err(Refusal::Limit);
         }
         let mut filters = Vec::with_capacity(wanted.len());
-        for (filter, options) in wanted {
-            let Some(session) = self.sessions.get_mut(&number).map(Arc::make_mut) else { break };
+        for (filter, wanted) in wanted {
+            let Some(session) = self.sessions.get(&number) else { break };
             let old = session.subscriptions.get(&filter).copied();
-            if old.is_none() {
-                self.tally.subscription_bytes += memory::of_subscription(&filter);
-            }
+            let new = match old {
+                _ if !subscribe.only_keeps => Some(wanted),
+                Some(old) if old.qos == QoS::AtMostOnce => Some(Options {
+                    is_kept: wanted.is_kept,
+                    queues_qos0: wanted.queues_qos0 && !old.implied,
+                    ..old
+                }),
+                _ => old,
+            };
             // Most devices repeat their subscriptions on every connection.
-            if old != Some(options) {
-                let filter = self.interest.intern(&filter).clone();
-                self.interest.set(&filter, number, Some(options), true);
-                session.subscriptions.insert(filter, options);
+            if let Some(new) = new.filter(|new| old != Some(*new)) {
+                if old.is_none() {
+                    self.tally.subscription_bytes += memory::of_subscription(&filter);
+                }
+                self.set_subscription(number, &filter, new);
             }
-            let since = if options.is_routed() { self.interest.since(&filter) } else { 0 };
+            let since = if new.is_some_and(Options::is_routed) { self.interest.since(&filter) } else { 0 };
             filters.push(SubscribedFilter { existed: old.is_some(), since });
         }
         if let Some(session) = self.session_mut(number).filter(|_| subscribe.replay) {
             session.replay.begin();
         }
-        Ok(Reply::Subscribed(Subscribed { filters }))
+        let queue_end = self.sessions.get(&number).map_or(0, |session| session.queue.last_pending());
+        Ok(Reply::Subscribed(Subscribed { filters, queue_end }))
     }
 
     pub(crate) fn unsubscribe(&mut self, unsubscribe: &Unsubscribe) -> Outcome {

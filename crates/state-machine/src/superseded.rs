@@ -46,6 +46,12 @@ impl SupersededRetained {
             && newest().is_some_and(|newest| newest.epoch > *publisher_epoch)
     }
 
+    /// Returns whether a message of any publisher was recently superseded on a topic.
+    pub(crate) fn has_topic(&self, topic: &str) -> bool {
+        let prefix = key(topic, "");
+        self.newest.get_next(prefix.as_str()).is_some_and(|(key, _)| key.starts_with(&prefix))
+    }
+
     /// Records the epoch of a superseded message.
     pub(crate) fn record(&mut self, message: &Message) {
         if message.publisher_epoch > 0 {

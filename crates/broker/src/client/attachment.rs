@@ -7,6 +7,7 @@ mod authorization;
 mod mounting;
 mod predecessors;
 mod streams;
+mod taking;
 
 use std::sync::Arc;
 
@@ -16,7 +17,6 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, Instant, timeout};
 use zwerm_access::RoleLimits;
-use zwerm_cluster::QueuedMessage;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
 use zwerm_sabotage::inject_bug;
@@ -26,11 +26,9 @@ use zwerm_wire::{PacketId, Publish, QoS, ReasonCode, Subscribe, TopicFilter, Top
 use self::predecessors::Predecessors;
 use self::streams::Streams;
 use super::ack_timer::AckTimer;
-use super::delivery_check::DeliveryCheck;
 use super::permission::{PublishAuthorizer, PublishDecision};
-use super::review::disconnect_if_excluded;
 use super::teardown::{Detach, Ownership};
-use crate::access::{ClientPermissions, Decision, Identity, Waiter};
+use crate::access::{ClientPermissions, Decision, Identity};
 use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest};
 use crate::durable::{Durable, Stage};
 use crate::error::AttachError;
@@ -456,6 +454,13 @@ impl Attachment {
         }
     }
 
+    /// Returns whether a persistent session has been sent a QoS 2 message whose exchange is not complete.
+    #[must_use]
+    pub fn has_open_exchanges(&self) -> bool {
+        inject_bug!(FinishQos2OnDrain, return false);
+        self.durable.as_ref().is_some_and(|durable| durable.has_open_exchanges())
+    }
+
     /// Returns the queue position of a delivery that is not acknowledged yet. A session never reuses a position.
     #[must_use]
     pub fn position_of(&self, packet_id: PacketId) -> Option<u64> {
@@ -614,69 +619,6 @@ impl Attachment {
         }
     }
 
-    /// Takes up to `max` deliveries, or none while this node holds no lease. QoS 1 and 2 messages of a persistent
-    /// session come from its queue, those of streams from their readers, and all others from the mailbox. Each source is in
-    /// order.
-    pub fn take(&mut self, max: usize, into: &mut Vec<Delivery>) {
-        if !self.is_serving() {
-            return;
-        }
-        if self.durable.is_some() {
-            self.reassign(None);
-        }
-        let Ownership { context, mailbox, .. } = &self.ownership;
-        let check = DeliveryCheck::of(context, mailbox);
-        let take = |max, into: &mut Vec<Delivery>| match check {
-            None => context.local.take(mailbox, max, into),
-            Some(check) => check.take(max, into),
-        };
-        if self.durable.is_none() && self.streams.is_none() {
-            return take(max, into);
-        }
-        // Give each source half of the budget so that neither starves. Either may use what the other leaves.
-        let before = into.len();
-        take(max.div_ceil(2), into);
-        let rules = &*context.local.rules;
-        let may_receive = |topic: &TopicName, later: &mut dyn Iterator<Item = &str>| {
-            let allowed = mailbox.permissions().check_receive(topic, rules);
-            if allowed.is_none() {
-                disconnect_if_excluded(mailbox, rules);
-            }
-            match check {
-                Some(check) if allowed == Some(true) => {
-                    check.may_receive(Waiter::PersistentQueue, topic, later)
-                }
-                _ => allowed,
-            }
-        };
-        let from_mailbox = into.len();
-        let Some(durable) = &mut self.durable else {
-            if let Some(streams) = &mut self.streams {
-                streams.inbox.take(
-                    &context.cluster,
-                    mailbox,
-                    max - (from_mailbox - before),
-                    may_receive,
-                    into,
-                );
-            }
-            return take(max - (into.len() - before), into);
-        };
-        let may_receive = |topic: &TopicName, later: &[QueuedMessage]| {
-            may_receive(topic, &mut later.iter().map(|queued| &*queued.message.topic))
-        };
-        durable.take(max - (into.len() - before), may_receive, into);
-        for queued in into.iter().skip(from_mailbox) {
-            context
-                .local
-                .subscriptions
-                .control_topics
-                .check(&queued.message, std::iter::once(mailbox.client_id()));
-        }
-        take(max - (into.len() - before), into);
-        self.ownership.sent = durable.finish();
-    }
-
     /// Returns the reason if the connection must be closed.
     #[must_use]
     pub fn kicked(&self) -> Option<ReasonCode> {
@@ -703,6 +645,8 @@ impl Attachment {
         let subscribing = self.subscribing();
         let change =
             self.watch_change(EventKind::Subscribed, subscribe.filters.iter().map(|entry| &entry.filter));
+        let filters = subscribe.filters.iter().map(|entry| &entry.filter);
+        let hold = self.durable.as_mut().and_then(|durable| durable.hold_for_suback(filters));
         let reply = async move {
             let guard = barrier.wait().await;
             let reasons = match asks_since {
@@ -712,7 +656,9 @@ impl Attachment {
             change.inspect(|change| change.report(&reasons));
             mounted.merge(reasons, ReasonCode::NotAuthorized)
         };
-        self.when_serving(reply)
+        let reply = self.when_serving(reply);
+        // The connection sends the reply before it takes any further delivery.
+        if hold.is_some() { reply.inspect(|_| drop(hold)).boxed() } else { reply }
     }
 
     /// Unsubscribes, with the same ordering as `subscribe`. The future resolves with one reason code per filter.

@@ -11,7 +11,7 @@ use zwerm_wire::TopicName;
 
 use super::context::ClientContext;
 use crate::access::{Decision, Operation, ServiceClient, Waiter};
-use crate::delivery::{Delivery, Mailbox};
+use crate::delivery::{Delivery, Mailbox, Waiting};
 
 /// The check for one client.
 #[derive(Clone, Copy)]
@@ -71,12 +71,12 @@ impl<'a> DeliveryCheck<'a> {
     }
 
     /// Takes up to `max` allowed deliveries from the mailbox.
-    pub(super) fn take(self, max: usize, into: &mut Vec<Delivery>) {
+    pub(super) fn take(self, max: usize, due: impl FnOnce(&Waiting<'_>) -> usize, into: &mut Vec<Delivery>) {
         if self.service.is_asking(Waiter::Mailbox) {
             return;
         }
         let mut taken = Vec::new();
-        self.context.local.take(self.mailbox, max, &mut taken);
+        self.context.local.take(self.mailbox, max, due, &mut taken);
         let mut taken = taken.into_iter();
         let mut allowed = None;
         while let Some(delivery) = taken.next() {

@@ -167,7 +167,7 @@ mod tests {
                 options: SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() },
                 subscription_id: None,
                 durable: false,
-                bypasses_mailbox: false,
+                path: crate::delivery::DeliveryPath::default(),
                 covered: 0.into(),
                 saturated_samples: 0.into(),
             };

@@ -18,7 +18,7 @@ use super::acceptance::AckCollector;
 use super::activity::DropReason;
 use super::batch::Receivers;
 use super::group::Group;
-use super::mailbox::{AckGuardSource, Delivery, Mailbox, NumberedDelivery, PushOutcome};
+use super::mailbox::{AckGuardSource, Delivery, Mailbox, NumberedDelivery, PushOutcome, Waiting};
 use super::monitor::ConnectionMonitor;
 use super::outbox_arrivals::OutboxArrivals;
 use super::redispatch::{Redispatch, RedispatchQueue};
@@ -202,8 +202,7 @@ impl LocalSessions {
     ) -> bool {
         let subscriber = &copy.subscriber;
         let delivery = |(message, number): (Arc<Message>, u64)| {
-            let is_own = subscriber.options.no_local && subscriber.client_id == *message.publisher();
-            let qos = copy.delivery_qos(message.qos()).filter(|_| !is_own)?;
+            let qos = copy.delivery_qos_of(&message)?;
             let delivery = Delivery {
                 qos,
                 retain: message.retain() && subscriber.options.retain_as_published,
@@ -342,10 +341,16 @@ impl LocalSessions {
         });
     }
 
-    /// Takes up to `max` deliveries for a client, in order.
-    pub(crate) fn take(&self, mailbox: &Mailbox, max: usize, into: &mut Vec<Delivery>) {
+    /// Takes up to `max` deliveries for a client, in order. See [`Mailbox::take_due`] for `due`.
+    pub(crate) fn take(
+        &self,
+        mailbox: &Mailbox,
+        max: usize,
+        due: impl FnOnce(&Waiting<'_>) -> usize,
+        into: &mut Vec<Delivery>,
+    ) {
         let before = into.len();
-        let allowed_by = mailbox.take(max, into);
+        let allowed_by = mailbox.take_due(max, due, into);
         if allowed_by < self.rules.version() {
             self.withhold(mailbox, before, into);
         }

@@ -10,6 +10,7 @@
 
 mod contents;
 mod load;
+mod merging;
 mod overflow;
 mod pressure;
 mod replaying;
@@ -31,6 +32,7 @@ use zwerm_sabotage::inject_bug;
 use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
 pub(crate) use self::load::ReassignRequest;
+pub(crate) use self::merging::Waiting;
 pub(crate) use self::replays::ReplayId;
 use self::replays::Replays;
 use super::activity::Activity;
@@ -43,6 +45,12 @@ const QOS0_SEARCH_DEPTH: usize = 64;
 /// The maximum number of bytes taken at once, which one message can exceed. The rest stays queued, where it exerts
 /// backpressure.
 const MAX_TAKE_BYTES: usize = 1024 * 1024;
+
+/// Returns whether a client is disconnected with this reason because its node drains or shuts down.
+#[must_use]
+pub fn is_planned_stop(reason: ReasonCode) -> bool {
+    matches!(reason, ReasonCode::UseAnotherServer | ReasonCode::ServerMoved | ReasonCode::ServerShuttingDown)
+}
 
 /// One message for one client.
 #[derive(Debug, Clone)]
@@ -87,6 +95,8 @@ struct Queue {
     closed: bool,
     /// Whether the connection is closing, and only waits for its client's input to be processed.
     closing: bool,
+    /// Whether the connection has left messages here that were not due, so that it must learn when they pile up.
+    is_paused: bool,
     /// The retained replays in progress. Boxed because there usually are none.
     replays: Option<Box<Replays>>,
     reassign: Option<Box<ReassignRequest>>,
@@ -148,6 +158,8 @@ pub(crate) struct Mailbox {
     is_saturated: AtomicBool,
     /// Whether `Queue::reassign` is set. It saves taking the lock in each turn of the connection.
     has_request: AtomicBool,
+    /// The paths that the subscriptions of a persistent session have used; see `merging`.
+    paths: AtomicU8,
     /// The key of the connection in the subscription table.
     key: u64,
     activity: Activity,
@@ -169,6 +181,7 @@ impl Mailbox {
             is_fenced: AtomicBool::new(false),
             is_saturated: AtomicBool::new(false),
             has_request: AtomicBool::new(false),
+            paths: AtomicU8::new(0),
             key: 0,
             activity: Activity::default(),
         }
@@ -268,7 +281,9 @@ impl Mailbox {
                 last.ack_guard = ack_guard(first);
             }
         }
-        let wake = (was_empty && !queue.items.is_empty()) || (!was_over && queue.idle_since.is_some());
+        let wake = (was_empty && !queue.items.is_empty())
+            || (!was_over && queue.idle_since.is_some())
+            || self.must_resume(&queue);
         drop(queue);
         if wake {
             self.notifier.notify();
@@ -323,13 +338,27 @@ impl Mailbox {
         self.queue.lock().idle_since.is_some()
     }
 
+    #[cfg(test)]
+    pub(crate) fn take(&self, max: usize, into: &mut Vec<Delivery>) -> u64 {
+        self.take_due(max, Waiting::all, into)
+    }
+
     /// Takes up to `max` deliveries in order, and wakes the connection again if the byte limit cut the batch short.
     /// Returns the policy version that authorized them. If the policy is newer, they must be checked again.
-    pub(crate) fn take(&self, max: usize, into: &mut Vec<Delivery>) -> u64 {
+    ///
+    /// `due` returns how many of them may be sent now. It runs under the lock.
+    pub(crate) fn take_due(
+        &self,
+        max: usize,
+        due: impl FnOnce(&Waiting<'_>) -> usize,
+        into: &mut Vec<Delivery>,
+    ) -> u64 {
         let mut released = SmallVec::<[Option<AckGuard>; 8]>::new();
         let mut queue = self.queue.lock();
         // A client that is being disconnected gets nothing more, so that its messages can be redispatched.
-        let max_count = if self.kicked().is_some() { 0 } else { max.min(queue.items.len()) };
+        let offered = if self.kicked().is_some() { 0 } else { max.min(queue.items.len()) };
+        let max_count = due(&Waiting { mailbox: self, queue: &queue, offered });
+        queue.is_paused = max_count < offered || (queue.is_paused && max == 0);
         into.reserve(max_count);
         let allowed_by = queue.allowed_by;
         let mut count = 0;
@@ -416,10 +445,16 @@ impl Mailbox {
         self.queue.lock().closing = true;
     }
 
-    /// Requests that the connection be closed. The first reason wins, and only that call returns true.
+    /// Requests that the connection be closed. The first reason wins, and only that call returns true. A takeover still replaces
+    /// a planned stop, for which the connection may take its time.
     pub(crate) fn kick(&self, reason: ReasonCode) -> bool {
-        let first =
-            self.kicked.compare_exchange(0, reason as u8, Ordering::AcqRel, Ordering::Acquire).is_ok();
+        let is_replaced = |old| {
+            old == 0
+                || (reason == ReasonCode::SessionTakenOver
+                    && ReasonCode::from_byte(old).is_some_and(is_planned_stop))
+        };
+        let replace = |old| is_replaced(old).then_some(reason as u8);
+        let first = self.kicked.fetch_update(Ordering::AcqRel, Ordering::Acquire, replace) == Ok(0);
         self.notifier.notify();
         first
     }

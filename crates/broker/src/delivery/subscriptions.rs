@@ -14,11 +14,12 @@ use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
 use parking_lot::Mutex;
 use zwerm_routing::{ConnectedMember, FilterTrie, Interest, MAX_LISTED_MEMBERS, stable_id};
-use zwerm_wire::{QoS, ReasonCode, SubscribeOptions, TopicFilter, TopicName};
+use zwerm_wire::{ReasonCode, SubscribeOptions, TopicFilter, TopicName};
 
 use super::change_stamps::ChangeStamps;
 use super::control_topics::ControlTopics;
 use super::mailbox::Mailbox;
+use super::path::{DeliveryPath, Scope};
 use super::qos0_topics::Qos0Topics;
 use crate::access::Rules;
 
@@ -39,11 +40,9 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) options: SubscribeOptions,
     pub(crate) subscription_id: Option<NonZeroU32>,
-    /// Whether the session is persistent, so that QoS 1 and 2 messages come through its queue instead of the mailbox.
+    /// Whether the session is persistent, so that its mailbox serves only QoS 0.
     pub(crate) durable: bool,
-    /// Whether QoS 0 messages come through its queue too. It is not set for a shared subscription, whose publishers send
-    /// each message to only one of the two.
-    pub(crate) bypasses_mailbox: bool,
+    pub(crate) path: DeliveryPath,
     /// The policy version under which the client may read everything that the filter matches, or 0 if unknown.
     pub(crate) covered: AtomicU64,
     /// For a member of a shared subscription: the number of consecutive samples that found its connection saturated.
@@ -51,9 +50,16 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
-    /// Returns whether a copy with this QoS is delivered through the mailbox.
-    pub(crate) fn uses_mailbox(&self, qos: QoS) -> bool {
-        !self.durable || (qos == QoS::AtMostOnce && !self.bypasses_mailbox)
+    /// Returns a copy with another path.
+    fn with_path(&self, path: DeliveryPath) -> Self {
+        Self {
+            client_id: self.client_id.clone(),
+            mailbox: Arc::clone(&self.mailbox),
+            path,
+            covered: self.covered.load(Ordering::Acquire).into(),
+            saturated_samples: AtomicU8::default(),
+            ..*self
+        }
     }
 
     /// Returns whether the client may receive messages on a topic.
@@ -82,7 +88,7 @@ impl Subscriber {
 
     /// Whether its QoS 1 and 2 messages are queued in a shard, so that only QoS 0 messages have to be sent to this node.
     pub(crate) fn is_queued(&self) -> bool {
-        self.durable && self.options.qos != QoS::AtMostOnce
+        self.path.skipped != Scope::Nothing
     }
 
     /// Samples the state of its connection for [`is_busy`](Self::is_busy).
@@ -188,7 +194,28 @@ impl Subscriptions {
         if subscriber.mailbox.kicked().is_some() {
             return is_new;
         }
-        let Table { trie, members, groups, .. } = &mut *table;
+        self.link(&mut table, filter, subscriber);
+        is_new
+    }
+
+    /// Changes the path of a subscription, unless it has been replaced or removed. Returns the changed subscription.
+    pub(crate) fn set_path(
+        &self,
+        filter: &TopicFilter,
+        old: &Arc<Subscriber>,
+        path: DeliveryPath,
+    ) -> Option<Arc<Subscriber>> {
+        let mut table = self.table.lock();
+        table.trie.get(filter, &old.key).filter(|current| Arc::ptr_eq(current, old))?;
+        let new = Arc::new(old.with_path(path));
+        self.link(&mut table, filter, Arc::clone(&new));
+        Some(new)
+    }
+
+    /// Makes a subscription match, in place of any that the connection has for the filter.
+    fn link(&self, table: &mut Table, filter: &TopicFilter, subscriber: Arc<Subscriber>) {
+        let key = subscriber.key;
+        let Table { trie, members, groups, .. } = table;
         if filter.is_shared() {
             groups.entry(filter.clone()).or_default().insert(key, Arc::clone(&subscriber));
         }
@@ -202,8 +229,12 @@ impl Subscriptions {
             members.insert(filter.clone(), counts);
         }
         self.changes.record(filter, self.generation() + 1);
-        self.publish(&table);
-        is_new
+        self.publish(table);
+    }
+
+    /// Returns the path of a connection's subscription.
+    pub(crate) fn path_of(&self, filter: &TopicFilter, key: SessionKey) -> Option<DeliveryPath> {
+        self.snapshot().get(filter, &key).map(|subscriber| subscriber.path)
     }
 
     /// Whether a connection has a subscription.
@@ -218,9 +249,19 @@ impl Subscriptions {
 
     /// Returns the subscriptions of one connection, sorted by filter.
     pub(crate) fn of(&self, key: SessionKey) -> Vec<(TopicFilter, Arc<Subscriber>)> {
+        self.select(key, |_| true)
+    }
+
+    /// Like [`of`](Self::of), for some of the filters.
+    pub(crate) fn select(
+        &self,
+        key: SessionKey,
+        is_selected: impl Fn(&TopicFilter) -> bool,
+    ) -> Vec<(TopicFilter, Arc<Subscriber>)> {
         let table = self.table.lock();
         let filters = table.by_session.range(session_range(key)).filter_map(|(_, filter)| filter.as_ref());
         filters
+            .filter(|filter| is_selected(filter))
             .filter_map(|filter| Some((filter.clone(), Arc::clone(table.trie.get(filter, &key)?))))
             .collect()
     }
@@ -368,7 +409,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use zwerm_cluster::ack::Notifier;
-    use zwerm_wire::RetainHandling;
+    use zwerm_wire::{QoS, RetainHandling};
 
     use super::*;
     use crate::Config;
@@ -390,7 +431,10 @@ mod tests {
             },
             subscription_id: None,
             durable,
-            bypasses_mailbox: false,
+            path: DeliveryPath {
+                skipped: if durable { Scope::Qos1And2 } else { Scope::Nothing },
+                ..DeliveryPath::default()
+            },
             covered: AtomicU64::default(),
             saturated_samples: AtomicU8::default(),
         })

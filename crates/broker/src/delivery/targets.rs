@@ -17,6 +17,7 @@ use zwerm_wire::{QoS, TopicFilter, TopicName};
 use super::cache_admission::CacheAdmissionFilter;
 use super::group::Group;
 use super::implied::implied;
+use super::path::Scope;
 use super::subscriptions::{SessionKey, Subscriber, Subscriptions};
 use crate::access::Rules;
 use crate::config::Overlapping;
@@ -29,7 +30,11 @@ const MAX_CACHED_TOPICS: usize = 512;
 #[derive(Debug, Clone)]
 pub(crate) struct LocalTarget {
     pub(crate) subscriber: Arc<Subscriber>,
-    pub(crate) qos: QoS,
+    /// The highest QoS with which the mailbox delivers it.
+    qos: QoS,
+    /// The messages that the mailbox skips: those of other clients, and the client's own.
+    skipped: Scope,
+    skipped_own: Scope,
     pub(crate) ids: SmallVec<[NonZeroU32; 1]>,
     /// The policy version that authorized this copy.
     pub(crate) allowed_by: u64,
@@ -38,17 +43,37 @@ pub(crate) struct LocalTarget {
 impl LocalTarget {
     fn new(subscriber: &Arc<Subscriber>, allowed_by: u64) -> Self {
         let ids = subscriber.subscription_id.into_iter().collect();
-        Self { subscriber: Arc::clone(subscriber), qos: subscriber.options.qos, ids, allowed_by }
+        let qos = if subscriber.durable { QoS::AtMostOnce } else { subscriber.options.qos };
+        let skipped = subscriber.path.skipped;
+        let skipped_own = if subscriber.options.no_local { Scope::Everything } else { skipped };
+        Self { subscriber: Arc::clone(subscriber), qos, skipped, skipped_own, ids, allowed_by }
     }
 
     fn merge(&mut self, other: Self) {
         self.qos = self.qos.max(other.qos);
+        self.skipped = self.skipped.min(other.skipped);
+        self.skipped_own = self.skipped_own.min(other.skipped_own);
         self.ids.extend(other.ids);
+    }
+
+    /// Makes all copies for one client skip what any of them has queued. This is rule 2 in `path.rs`.
+    fn skip_covered(copies: &mut [Self], is_merged: bool) {
+        let covered = |is_own: bool| {
+            let subscribers = copies.iter().map(|copy| &copy.subscriber);
+            let wanting = subscribers.filter(|subscriber| !(is_own && subscriber.options.no_local));
+            wanting.map(|subscriber| subscriber.path.covered(is_merged)).max().unwrap_or_default()
+        };
+        let (others, own) = (covered(false), covered(true));
+        for copy in copies {
+            copy.skipped = copy.skipped.max(others);
+            copy.skipped_own = copy.skipped_own.max(own);
+        }
     }
 
     fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.subscriber, &other.subscriber)
             && (self.qos, &self.ids, self.allowed_by) == (other.qos, &other.ids, other.allowed_by)
+            && (self.skipped, self.skipped_own) == (other.skipped, other.skipped_own)
     }
 
     fn has_same_client(&self, other: &Self) -> bool {
@@ -69,8 +94,15 @@ impl LocalTarget {
     /// Returns the QoS to deliver with, or `None` if the message goes through the persistent queue instead of the
     /// mailbox.
     pub(crate) fn delivery_qos(&self, published: QoS) -> Option<QoS> {
-        let qos = published.min(self.qos);
-        self.subscriber.uses_mailbox(qos).then_some(qos)
+        (!self.skipped.contains(published)).then(|| published.min(self.qos))
+    }
+
+    /// Like [`delivery_qos`](Self::delivery_qos), but it also applies No Local.
+    #[inline(always)]
+    pub(super) fn delivery_qos_of(&self, message: &Message) -> Option<QoS> {
+        let is_own = self.skipped != self.skipped_own && self.subscriber.client_id == *message.publisher();
+        let skipped = if is_own { self.skipped_own } else { self.skipped };
+        (!skipped.contains(message.qos())).then(|| message.qos().min(self.qos))
     }
 }
 
@@ -379,7 +411,11 @@ impl Resolver {
         let copy = |(_, subscriber): &(SessionKey, Arc<Subscriber>)| LocalTarget::new(subscriber, allowed_by);
         let mut copies: Vec<LocalTarget> = self.local.plain.iter().map(copy).collect();
         copies.sort_by_key(|copy| copy.subscriber.key);
-        if self.overlapping == Overlapping::Merged {
+        let is_merged = self.overlapping == Overlapping::Merged;
+        for copies in copies.chunk_by_mut(LocalTarget::has_same_client).filter(|copies| copies.len() > 1) {
+            LocalTarget::skip_covered(copies, is_merged);
+        }
+        if is_merged {
             let mut merged: Vec<LocalTarget> = Vec::with_capacity(copies.len());
             for copy in copies {
                 match merged.last_mut().filter(|last| last.merges_with(&copy)) {
@@ -440,7 +476,7 @@ mod tests {
             options: SubscribeOptions::default(),
             subscription_id: None,
             durable: false,
-            bypasses_mailbox: false,
+            path: crate::delivery::DeliveryPath::default(),
             covered: 0.into(),
             saturated_samples: 0.into(),
         })

@@ -68,6 +68,11 @@ impl InflightPositions {
         self.unreceived
     }
 
+    /// Returns whether any position awaits a PUBREC or a PUBCOMP.
+    pub(crate) fn has_qos2(&self) -> bool {
+        self.positions.iter().any(|(_, awaited)| *awaited != Awaited::Ack)
+    }
+
     /// Records the PUBREC of a position.
     pub(crate) fn received(&mut self, position: u64) {
         let Ok(index) = self.search(position) else { return };

@@ -2,12 +2,13 @@
 //! and QoS 2 publishes to its shard.
 //!
 //! All lasting state is in the shard. The state here may be lost at any time, because the next owner starts from the
-//! shard again. QoS 0 messages go through the mailbox while the client is connected, unless the subscription queues them
-//! too. Start at [`Durable::take`].
+//! shard again. `delivery/path.rs` decides which messages take the mailbox instead of the queue, and `merge.rs` orders the
+//! two. Start at [`Durable::take`].
 
 mod acknowledgments;
 mod inbound;
 mod inflight;
+mod merge;
 mod owner;
 mod reassign;
 mod space_wait;
@@ -17,23 +18,24 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use zwerm_access::ClientKind;
-use zwerm_cluster::ack::Notifier;
+use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_cluster::{Cluster, Fence, QueueReader, QueuedMessage};
 use zwerm_runtime::Tasks;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Resumed;
-use zwerm_wire::{PacketId, QoS, ReasonCode, TopicName};
+use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter, TopicName};
 
 use self::acknowledgments::{Acknowledgments, Ending, MAX_UNCOMMITTED};
 use self::inbound::Inbound;
 pub(crate) use self::inflight::packet_id_of;
 use self::inflight::{Awaited, InflightPositions};
+use self::merge::Merge;
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};
 use crate::access::ClientPermissions;
 use crate::config::SessionQueue;
-use crate::delivery::{Delivery, LocalSessions, ReassignRequest};
+use crate::delivery::{Delivery, LocalSessions, Mailbox, ReassignRequest, Waiting};
 use crate::message::Message;
 use crate::publish::WhenFull;
 
@@ -83,6 +85,8 @@ pub(crate) struct Durable {
     inflight: InflightPositions,
     acknowledgments: Acknowledgments,
     inbound: Inbound,
+    /// `None` unless the client speaks MQTT.
+    merge: Option<Merge>,
     /// QoS 2 messages that wait for disk space, if there are any.
     space_wait: Option<Box<SpaceWait>>,
     /// `None` until it is asked to give messages to other members of a shared subscription.
@@ -126,6 +130,7 @@ impl Durable {
             inflight,
             acknowledgments: Acknowledgments::new(is_connector, limits),
             inbound: Inbound::default(),
+            merge: client.kind().is_mqtt().then(|| Merge::new(resumed.queue_end)),
             space_wait: None,
             reassignments: None,
             batch: Vec::new(),
@@ -144,6 +149,7 @@ impl Durable {
     pub(crate) fn take(
         &mut self,
         max: usize,
+        mailbox: &Mailbox,
         may_receive: impl Fn(&TopicName, &[QueuedMessage]) -> Option<bool>,
         into: &mut Vec<Delivery>,
     ) {
@@ -175,8 +181,16 @@ impl Durable {
             let is_qos2 = queued.qos == QoS::ExactlyOnce;
             self.acknowledgments.record_size(content_size(&queued.message));
             let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
-            let delivery = self.delivery(queued, now_ms, now);
+            let delivery = self.delivery(&queued, now_ms, now);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
+            if self
+                .merge
+                .as_mut()
+                .zip(topic)
+                .is_some_and(|(merge, topic)| !merge.is_due(&queued, topic, mailbox))
+            {
+                break;
+            }
             let Some(allowed) = topic.map_or(Some(false), |topic| may_receive(topic, rest.as_slice())) else {
                 break;
             };
@@ -206,6 +220,34 @@ impl Durable {
         self.batch = batch;
     }
 
+    /// Returns how many of the messages that wait in the mailbox are due.
+    pub(crate) fn count_due(&mut self, waiting: &Waiting<'_>, mailbox: &Mailbox) -> usize {
+        match &mut self.merge {
+            Some(merge) => merge.count_due(waiting, self.taken, mailbox.uses_queue()),
+            None => Waiting::all(waiting),
+        }
+    }
+
+    /// Ends a round of taking messages from the mailbox and the queue.
+    pub(crate) fn end_round(&mut self) {
+        if let Some(merge) = &mut self.merge {
+            merge.end_round(&self.owner, self.taken, || self.reader.is_half_full());
+        }
+    }
+
+    /// Holds the messages that match a SUBSCRIBE until the guard is dropped, or for a bounded time.
+    pub(crate) fn hold_for_suback<'a>(
+        &mut self,
+        filters: impl ExactSizeIterator<Item = &'a TopicFilter>,
+    ) -> Option<AckGuard> {
+        Some(self.merge.as_mut()?.hold_for_suback(filters, &self.owner))
+    }
+
+    /// Returns whether a QoS 2 message has been sent whose PUBCOMP has not arrived.
+    pub(crate) fn has_open_exchanges(&self) -> bool {
+        self.inflight.has_qos2()
+    }
+
     /// Returns whether another message would exceed the window. The client's acknowledgments and their commits free it,
     /// and wake the connection.
     fn is_window_full(&self) -> bool {
@@ -217,6 +259,10 @@ impl Durable {
     /// of messages that the last one moved.
     pub(crate) fn reassign(&mut self, request: Option<ReassignRequest>, tasks: &Tasks) -> usize {
         let moved = self.reassignments.as_mut().map_or(0, |reassignments| reassignments.poll());
+        if let Some(merge) = self.merge.as_mut().filter(|_| moved > 0) {
+            merge.forget_backlog();
+            self.owner.notifier.notify();
+        }
         let Some(request) = request else { return moved };
         let reassignments = self.reassignments.get_or_insert_default();
         if reassignments.is_pending() {
@@ -235,9 +281,9 @@ impl Durable {
     }
 
     /// Converts a queued message, or returns `None` if its record is malformed or it must not be sent again.
-    fn delivery(&self, queued: QueuedMessage, now_ms: u64, now: Instant) -> Option<Delivery> {
-        let QueuedMessage { position, message, qos, retain, identifiers, .. } = queued;
-        let recorded = Message::from_record(&message, now_ms, now);
+    fn delivery(&self, queued: &QueuedMessage, now_ms: u64, now: Instant) -> Option<Delivery> {
+        let QueuedMessage { position, ref message, qos, retain, ref identifiers, .. } = *queued;
+        let recorded = Message::from_record(message, now_ms, now);
         let recorded = recorded.inspect_err(|error| {
             tracing::error!(%error, topic = message.topic, "dropping a malformed queued message");
         });
@@ -248,7 +294,7 @@ impl Durable {
                 let qos = qos.min(recorded.qos());
                 (recorded, qos)
             }
-            _ => (recorded.with_provenance(&message), qos),
+            _ => (recorded.with_provenance(message), qos),
         };
         let is_acknowledged = qos != QoS::AtMostOnce;
         let may_be_duplicate = position <= self.maybe_sent;
@@ -256,7 +302,7 @@ impl Durable {
             message: Arc::new(message),
             qos,
             retain,
-            subscription_ids: identifiers.into_iter().filter_map(std::num::NonZeroU32::new).collect(),
+            subscription_ids: identifiers.iter().copied().filter_map(std::num::NonZeroU32::new).collect(),
             dup: may_be_duplicate,
             packet_id: is_acknowledged.then(|| packet_id_of(position)),
             group: None,

@@ -65,6 +65,8 @@ struct MessageExtras {
     origin: Option<Origin>,
     /// The version that its shard assigned to a retained message.
     version: u64,
+    /// See [`Message::follows_queued`].
+    follows_queued: bool,
     /// Whether it was given to another member of a shared subscription before.
     is_redispatched: bool,
     /// Whether a client's later messages wait until this outbox message has arrived.
@@ -119,7 +121,17 @@ impl Message {
     #[must_use]
     pub fn from_forwarded(record: Record, now: Instant) -> Self {
         let Record {
-            publisher, topic, qos, retain, origin, version, expires_in_ms, properties, payload, ..
+            publisher,
+            topic,
+            qos,
+            retain,
+            origin,
+            version,
+            follows_queued,
+            expires_in_ms,
+            properties,
+            payload,
+            ..
         } = record;
         let expires_at = expires_in_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
         // The record has only milliseconds, but receivers are sent seconds (MQTT 5.0 section 3.3.2.3.3).
@@ -134,7 +146,9 @@ impl Message {
         let message = Self::new(publisher, topic, qos, retain, payload, properties, expires_at);
         match (origin, version) {
             (None, 0) => message,
-            _ => message.with_extras(|extras| (extras.origin, extras.version) = (origin, version)),
+            _ => message.with_extras(|extras| {
+                (extras.origin, extras.version, extras.follows_queued) = (origin, version, follows_queued)
+            }),
         }
     }
 
@@ -246,13 +260,22 @@ impl Message {
         self
     }
 
-    /// Sets the version that the shard assigned when it retained the message, or 0 for none.
-    pub(crate) fn with_version(self: Arc<Self>, version: u64) -> Arc<Self> {
-        if version == self.version() {
+    /// Sets the version that the shard assigned when it retained the message, or 0 for none, and whether it
+    /// [follows a queued value](Self::follows_queued).
+    pub(crate) fn with_version(self: Arc<Self>, version: u64, follows_queued: bool) -> Arc<Self> {
+        if (version, follows_queued) == (self.version(), self.follows_queued()) {
             return self;
         }
         let message = Arc::try_unwrap(self).unwrap_or_else(|shared| shared.copy());
-        Arc::new(message.with_extras(|extras| extras.version = version))
+        Arc::new(
+            message.with_extras(|extras| (extras.version, extras.follows_queued) = (version, follows_queued)),
+        )
+    }
+
+    /// Returns whether it is a retained message that takes the mailbox, while an older value of its topic may still be in
+    /// the queue of a persistent session.
+    pub(crate) fn follows_queued(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.follows_queued)
     }
 
     pub(crate) fn copy(&self) -> Self {
@@ -422,6 +445,7 @@ impl Message {
             retain: self.retain,
             origin: self.origin(),
             version: self.version(),
+            follows_queued: self.follows_queued(),
             expires_in_ms: self.expires_in_ms(now),
             properties: self.properties.as_deref(),
             payload: &self.payload,

@@ -31,6 +31,7 @@
 
 mod outbox_steps;
 mod space_steps;
+mod value_steps;
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -64,6 +65,7 @@ use crate::delivery::{
 use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, PublishSource};
 use crate::trace::Step;
+use crate::wait_limit::WaitLimit;
 
 /// The number of pending messages at which backpressure applies to the publisher.
 const MAX_PENDING: usize = 1_024;
@@ -81,6 +83,8 @@ struct Pending<T> {
     size: usize,
     /// Whether the client marked it as a retransmission.
     is_resent: bool,
+    /// For a retained QoS 1 or 2 message that is stored, a hash of its topic. Otherwise 0.
+    value_id: u32,
 }
 
 /// What is already decided about the destinations of a message.
@@ -108,7 +112,7 @@ impl Selection {
 impl<T> Pending<T> {
     /// Creates the entry for a first transmission that goes to all matching subscribers.
     fn new(token: Option<T>, stage: Stage, size: usize) -> Self {
-        Self { token, stage, selection: None, size, is_resent: false }
+        Self { token, stage, selection: None, size, is_resent: false, value_id: 0 }
     }
 }
 
@@ -148,6 +152,8 @@ pub(crate) struct Pipeline<T> {
     when_full: WhenFull,
     /// Set while a message waits for disk space.
     space_wait: Option<SpaceWait>,
+    /// The number of a retained message that waits for earlier values of its topic, and its timer.
+    value_wait: Option<(u64, WaitLimit)>,
     /// Set while a message waits for the lease.
     waits_for_lease: bool,
     /// Set while a message is not authorized yet.
@@ -193,6 +199,7 @@ impl<T> Pipeline<T> {
             full: None,
             when_full: WhenFull::Store,
             space_wait: None,
+            value_wait: None,
             waits_for_lease: false,
             waits_for_authorization: false,
             is_aborted: false,
@@ -661,6 +668,9 @@ impl<T> Pipeline<T> {
         if !self.can_route() || (self.checks_space() && !self.check_space(self.routed)) {
             return false;
         }
+        if self.waits_for_values() {
+            return false;
+        }
         let Some(pending) = self.pending.get_mut(self.routed) else { return false };
         let acknowledged = pending.token.is_some();
         let Selection { only, mut picks, replacement } =
@@ -677,8 +687,9 @@ impl<T> Pipeline<T> {
             }
             Stage::Storing(message, ack_waiter) if ack_waiter.is_complete() => match ack_waiter.refusal() {
                 None => {
+                    pending.value_id = value_steps::value_id(&message);
                     self.local.trace(Step::Stored, &message, "as the retained message of its topic");
-                    let message = Message::with_version(message, ack_waiter.version());
+                    let message = message.with_version(ack_waiter.version(), ack_waiter.follows_queued());
                     self.pick(message, None, &mut picks, acknowledged)
                 }
                 Some(refusal) => {

@@ -9,6 +9,7 @@ mod revoked;
 mod service_check;
 mod streams;
 mod subscribing;
+mod switching;
 mod sys_values;
 
 pub(crate) use self::exclusive::merge_reasons;

@@ -159,6 +159,8 @@ impl Budget {
 #[derive(Debug)]
 struct DurableReplay {
     epoch: u64,
+    /// Whether the queue had messages when the subscription was committed.
+    has_backlog: bool,
     notifier: Notifier,
     ack_waiter: AckWaiter,
     /// The bytes that were queued while the shard was full.
@@ -166,9 +168,15 @@ struct DurableReplay {
 }
 
 impl DurableReplay {
-    fn new(epoch: u64) -> Self {
+    fn new(epoch: u64, has_backlog: bool) -> Self {
         let notifier = Notifier::new();
-        Self { epoch, ack_waiter: AckWaiter::new(notifier.clone()), notifier, bytes_while_full: 0 }
+        Self {
+            epoch,
+            has_backlog,
+            ack_waiter: AckWaiter::new(notifier.clone()),
+            notifier,
+            bytes_while_full: 0,
+        }
     }
 
     /// Submits a message to the session's shard, waiting for capacity. Fails if the node is stopping.
@@ -260,8 +268,8 @@ impl Replay {
     }
 
     /// Directs QoS 1 and 2 messages to the queue of a persistent session, ahead of the client's later publishes.
-    pub(crate) fn into_durable(self, epoch: u64, barrier: BarrierGuard) -> Self {
-        Self { durable: Some(DurableReplay::new(epoch)), barrier: Some(barrier), ..self }
+    pub(crate) fn into_durable(self, epoch: u64, has_backlog: bool, barrier: BarrierGuard) -> Self {
+        Self { durable: Some(DurableReplay::new(epoch, has_backlog)), barrier: Some(barrier), ..self }
     }
 
     fn to_read(&self) -> (&TopicFilter, &Found) {
@@ -339,9 +347,9 @@ impl Replay {
             for record in batch {
                 let Some(delivery) = self.delivery(retained, &record) else { continue };
                 retained.counters.replayed.add(1);
-                if let Some(durable) =
-                    self.durable.as_mut().filter(|_| !self.subscriber.uses_mailbox(delivery.qos))
-                {
+                let is_queued =
+                    self.subscriber.path.queues_replay(self.subscriber.options.qos, delivery.message.qos());
+                if let Some(durable) = self.durable.as_mut().filter(|_| is_queued) {
                     // The shard knows only the live messages that it has queued.
                     if self.subscriber.mailbox.is_outdated(self.id, &delivery) {
                         continue;
@@ -393,7 +401,9 @@ impl Replay {
         }
         retained.subscriptions.control_topics.check(&message, std::iter::once(&self.subscriber.client_id));
         let qos = message.qos().min(options.qos);
-        Some(self.new_delivery(Arc::new(message), qos))
+        // The backlog may have older values of the topic.
+        let follows_queued = self.durable.as_ref().is_some_and(|durable| durable.has_backlog);
+        Some(self.new_delivery(Arc::new(message).with_version(record.version, follows_queued), qos))
     }
 
     fn new_delivery(&self, message: Arc<Message>, qos: QoS) -> Delivery {

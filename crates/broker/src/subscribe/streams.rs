@@ -12,6 +12,7 @@ use zwerm_state_machine::StreamStart;
 use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, SubscribeOptions, TopicFilter};
 
 use super::subscribing::Subscribing;
+use crate::delivery::DeliveryPath;
 use crate::stream::{Reader, Reading, Rejection, StreamFilter, check_role, is_stream_filter};
 
 impl Subscribing {
@@ -65,9 +66,10 @@ impl Subscribing {
             return Err(Rejection::RoleLimit);
         }
         let reading = self.local.stream_readers.add(reading)?;
-        self.local
-            .subscriptions
-            .add(&reading.subscription, Arc::new(self.subscriber(options, identifier, false)));
+        self.local.subscriptions.add(
+            &reading.subscription,
+            Arc::new(self.subscriber(options, identifier, DeliveryPath::default())),
+        );
         Ok(reading)
     }
 

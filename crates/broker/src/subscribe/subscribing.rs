@@ -1,7 +1,8 @@
 //! Processes one client's SUBSCRIBE and UNSUBSCRIBE packets, and produces their reason codes.
 //!
 //! The subscriptions of a clean session exist only on this node and in its routes. Those of a persistent session are
-//! committed in its shard and routed there. They are also registered on this node, for QoS 0 messages. Start at
+//! committed in its shard and routed there. They are also registered on this node, for what takes the mailbox
+//! (`delivery/path.rs`). Start at
 //! [`Subscribing::subscribe`].
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use futures::future::{BoxFuture, join_all};
 use smallvec::SmallVec;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
-use zwerm_cluster::level::QUEUED_QOS0;
+use zwerm_cluster::level::{KEPT_FILTERS, QUEUED_QOS0};
 use zwerm_cluster::{Cluster, Routed};
 use zwerm_routing::{Destination, Interest};
 use zwerm_runtime::Tasks;
@@ -28,7 +29,8 @@ use super::replay::{Budget, Head, Replay, ReplayGuard, Retained, WantedReplay, w
 use super::revoked::{remove_revoked, revoked};
 use super::service_check::reauthorize;
 use crate::delivery::{
-    FilterOutcome, LocalSessions, Mailbox, SessionKey, Subscriber, Subscriptions, is_implied,
+    DeliveryPath, FilterOutcome, LocalSessions, Mailbox, Scope, SessionKey, Subscriber, Subscriptions,
+    is_implied,
 };
 use crate::error::AttachError;
 use crate::message::is_sys;
@@ -79,7 +81,6 @@ struct FilterRequest {
     subscriber: Arc<Subscriber>,
     filter: SubscribeFilter,
     is_new: bool,
-    queues_qos0: bool,
     replay_guard: Option<ReplayGuard>,
 }
 
@@ -106,12 +107,8 @@ impl Subscribing {
             (wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox, &filter.filter)), filter)
         };
         for (replay_guard, filter) in filters.into_iter().map(begin).collect::<SmallVec<[_; 4]>>() {
-            let queues_qos0 = self.queues_qos0(&filter);
-            let subscriber = Arc::new(self.subscriber(
-                filter.options,
-                subscription_id,
-                queues_qos0 && !filter.filter.is_shared(),
-            ));
+            let path = if self.is_durable { self.path(&filter) } else { DeliveryPath::default() };
+            let subscriber = Arc::new(self.subscriber(filter.options, subscription_id, path));
             let is_new = self.local.subscriptions.add(&filter.filter, Arc::clone(&subscriber));
             // A socket joins its rooms without retained messages, and expects none.
             if (is_new || filter.options.retain_handling == RetainHandling::Send)
@@ -122,7 +119,7 @@ impl Subscribing {
             }
             // A policy change reviews only existing subscriptions, so check again in case it changed just before.
             subscriber.update_coverage(&filter.filter, &self.local.rules);
-            requests.push(FilterRequest { subscriber, filter, is_new, queues_qos0, replay_guard });
+            requests.push(FilterRequest { subscriber, filter, is_new, replay_guard });
         }
         if self.is_durable {
             self.subscribe_durable(requests, barrier).boxed()
@@ -131,22 +128,30 @@ impl Subscribing {
         }
     }
 
-    /// `$SYS` values describe the present and mostly reach only local clients, and sockets rely on implied routes.
-    fn queues_qos0(&self, SubscribeFilter { filter, options }: &SubscribeFilter) -> bool {
-        self.wants_qos0_queued
-            && self.is_durable
-            && options.qos != QoS::AtMostOnce
+    /// Returns the path for a subscription of a persistent session.
+    fn path(&self, SubscribeFilter { filter, options }: &SubscribeFilter) -> DeliveryPath {
+        // `$SYS` values describe the present and mostly reach only local clients, and sockets rely on implied routes.
+        let queues_qos0 = self.wants_qos0_queued
             && !is_sys(filter.parts().filter)
             && !self.mailbox.permissions().kind().is_socket()
-            && self.cluster.control.level() >= QUEUED_QOS0
+            && self.cluster.control.level() >= QUEUED_QOS0;
+        let old = self.local.subscriptions.path_of(filter, self.key);
+        DeliveryPath::choose(filter, Scope::of(options.qos, queues_qos0), old, self.has_sticky_paths())
+    }
+
+    fn has_sticky_paths(&self) -> bool {
+        self.mailbox.permissions().kind().is_mqtt() && self.cluster.control.level() >= KEPT_FILTERS
     }
 
     pub(super) fn subscriber(
         &self,
         options: SubscribeOptions,
         subscription_id: Option<std::num::NonZeroU32>,
-        bypasses_mailbox: bool,
+        path: DeliveryPath,
     ) -> Subscriber {
+        if self.is_durable {
+            self.mailbox.note_path(path);
+        }
         Subscriber {
             key: self.key,
             client_id: self.client_id().clone(),
@@ -154,7 +159,7 @@ impl Subscribing {
             options,
             subscription_id,
             durable: self.is_durable,
-            bypasses_mailbox,
+            path,
             covered: AtomicU64::default(),
             saturated_samples: AtomicU8::default(),
         }
@@ -221,9 +226,10 @@ impl Subscribing {
                 .map(|request| request.record(implied(&request.filter.filter)))
                 .collect(),
             replay,
+            only_keeps: false,
         };
-        let subscribed = match self.cluster.shards.subscribe(subscribe).await {
-            Ok(subscribed) => subscribed.filters,
+        let (subscribed, has_backlog) = match self.cluster.shards.subscribe(subscribe).await {
+            Ok(subscribed) => (subscribed.filters, subscribed.queue_end > 0),
             Err(error) => {
                 tracing::debug!(%error, "failed to commit a subscription of a persistent session");
                 return requests.iter().map(|_| ReasonCode::UnspecifiedError).collect();
@@ -235,13 +241,22 @@ impl Subscribing {
         let (local, shard) = tokio::join!(local, self.wait_shard_routes(wanted));
         let routed: Vec<bool> = local.iter().zip(&shard).map(|(local, shard)| *local && *shard).collect();
         let reasons = reason_codes(&requests, &routed);
+        let switching = requests.iter().zip(&routed).filter(|(_, routed)| **routed);
+        let switching: Vec<_> = switching
+            .filter(|(request, _)| request.subscriber.path != request.subscriber.path.confirmed())
+            .map(|(request, _)| (request.filter.filter.clone(), Arc::clone(&request.subscriber)))
+            .collect();
         let wanted = requests
             .into_iter()
             .zip(&subscribed)
             .filter_map(|(request, done)| request.into_wanted_replay(!done.existed));
         let replays = self.retained.look_up(wanted.collect()).await;
-        let replays: Vec<Replay> =
-            replays.into_iter().map(|replay| replay.into_durable(epoch, barrier.clone())).collect();
+        // This comes as late as possible, because messages that were routed only to the mailbox may still be in a lane.
+        self.finish_switch(switching).await;
+        let replays: Vec<Replay> = replays
+            .into_iter()
+            .map(|replay| replay.into_durable(epoch, has_backlog, barrier.clone()))
+            .collect();
         drop(barrier);
         // Boxed because most subscriptions have nothing to replay.
         let is_replayed = replays.is_empty() || Box::pin(self.retained.replay(replays)).await;
@@ -268,7 +283,10 @@ impl Subscribing {
     }
 
     /// Waits until every node routes these filters to the client's shard, as of these versions.
-    async fn wait_shard_routes<'a>(&self, wanted: impl Iterator<Item = (&'a TopicFilter, u64)>) -> Vec<bool> {
+    pub(super) async fn wait_shard_routes<'a>(
+        &self,
+        wanted: impl Iterator<Item = (&'a TopicFilter, u64)>,
+    ) -> Vec<bool> {
         let Some(shard) = self.cluster.shard_of(self.client_id()) else { return Vec::new() };
         let cluster = &self.cluster;
         join_all(wanted.map(|(filter, since)| cluster.routed.wait(shard, filter, since))).await
@@ -297,11 +315,10 @@ impl Subscribing {
                 continue;
             }
             let identifier = std::num::NonZeroU32::new(record.identifier);
-            let subscriber = Arc::new(self.subscriber(
-                options(record),
-                identifier,
-                record.queues_qos0 && !filter.is_shared(),
-            ));
+            // CONNACK waits for the routes to the shard, and nothing is owed before it.
+            let queued = Scope::of(options(record).qos, record.queues_qos0);
+            let path = DeliveryPath::choose(&filter, queued, None, self.has_sticky_paths()).confirmed();
+            let subscriber = Arc::new(self.subscriber(options(record), identifier, path));
             self.local.subscriptions.add(&filter, Arc::clone(&subscriber));
             subscriber.update_coverage(&filter, &self.local.rules);
             filters.push((filter, record.since));
@@ -338,6 +355,18 @@ impl Subscribing {
 
     /// See [`Attachment::unsubscribe`](crate::Attachment::unsubscribe).
     pub(crate) fn unsubscribe(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
+        let dependents = self.keep_dependents(&filters);
+        if dependents.is_empty() {
+            return self.remove(filters);
+        }
+        async move {
+            self.switch_to_queue(dependents).await;
+            self.remove(filters).await
+        }
+        .boxed()
+    }
+
+    fn remove(self, filters: Vec<TopicFilter>) -> BoxFuture<'static, Vec<ReasonCode>> {
         let remove = |filter: &TopicFilter| self.local.subscriptions.remove(filter, self.key);
         let existed: Vec<bool> = filters.iter().map(remove).collect();
         self.mailbox.cancel_replays(&filters);
@@ -379,16 +408,17 @@ impl FilterRequest {
 
     fn record(&self, implied: bool) -> Subscription {
         let options = &self.filter.options;
-        Subscription {
+        let mut record = Subscription {
             filter: self.filter.filter.to_string(),
             qos: u32::from(options.qos as u8),
             no_local: options.no_local,
             retain_as_published: options.retain_as_published,
             identifier: self.subscriber.subscription_id.map_or(0, std::num::NonZeroU32::get),
-            since: 0,
-            implied: implied && !self.queues_qos0,
-            queues_qos0: self.queues_qos0,
-        }
+            implied,
+            ..Subscription::default()
+        };
+        self.subscriber.path.write_to(&mut record);
+        record
     }
 }
 

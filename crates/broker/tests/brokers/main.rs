@@ -24,6 +24,7 @@ mod implied;
 mod leases;
 mod memory;
 mod owners;
+mod paths;
 mod presence;
 mod queued_qos0;
 mod retained;

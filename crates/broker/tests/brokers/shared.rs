@@ -137,6 +137,7 @@ async fn qos_2_without_a_local_member_is_committed_before_it_is_confirmed() {
         retain: false,
         origin: None,
         version: 0,
+        follows_queued: false,
         expires_in_ms: None,
         properties: None,
         payload: Bytes::from_static(b"x"),

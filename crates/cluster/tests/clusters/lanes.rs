@@ -36,6 +36,7 @@ fn forward_with(
         retain: false,
         origin: None,
         version: 0,
+        follows_queued: false,
         expires_in_ms: None,
         properties: None,
         payload: Bytes::copy_from_slice(payload.as_bytes()),

@@ -69,8 +69,13 @@ async fn run_session(cluster: Cluster, client_id: String, stop: Arc<AtomicBool>,
     };
     let epoch = soon("a claim", cluster.shards.claim(claim)).await.unwrap().epoch;
     let subscription = Subscription { filter: client_id.clone(), qos: 1, ..Subscription::default() };
-    let subscribe =
-        Subscribe { client_id: client_id.clone(), epoch, subscriptions: vec![subscription], replay: false };
+    let subscribe = Subscribe {
+        client_id: client_id.clone(),
+        epoch,
+        subscriptions: vec![subscription],
+        replay: false,
+        only_keeps: false,
+    };
     soon("a subscription", cluster.shards.subscribe(subscribe)).await.unwrap();
     let notifier = Notifier::new();
     let mut reader =

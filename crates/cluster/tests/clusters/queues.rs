@@ -37,8 +37,13 @@ pub async fn claim(world: &Cluster, node: NodeId) -> u64 {
 pub async fn subscribed(world: &Cluster, node: NodeId) -> u64 {
     let epoch = claim(world, node).await;
     let subscription = Subscription { filter: "t".to_owned(), qos: 1, ..Subscription::default() };
-    let subscribe =
-        Subscribe { client_id: CLIENT.to_owned(), epoch, subscriptions: vec![subscription], replay: false };
+    let subscribe = Subscribe {
+        client_id: CLIENT.to_owned(),
+        epoch,
+        subscriptions: vec![subscription],
+        replay: false,
+        only_keeps: false,
+    };
     soon("a subscription", world.cluster(node).shards.subscribe(subscribe)).await.unwrap();
     epoch
 }

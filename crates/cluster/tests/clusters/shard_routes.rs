@@ -45,6 +45,7 @@ impl Session {
             epoch: self.epoch,
             subscriptions: filters.iter().map(subscription).collect(),
             replay: false,
+            only_keeps: false,
         };
         let subscribed =
             soon("a subscription", world.cluster(self.node).shards.subscribe(subscribe)).await.unwrap();

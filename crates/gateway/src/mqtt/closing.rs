@@ -1,18 +1,23 @@
 //! Graceful close: everything that the client sent before the close takes effect first, and is acknowledged if the
 //! client can still receive.
 //!
-//! This applies to DISCONNECT, EOF, a broken link and session takeover alike. Start at `Driver::begin_close`.
+//! This applies to DISCONNECT, EOF, a broken link and session takeover alike. A planned stop instead lets a persistent
+//! session finish its QoS 2 exchanges. Start at `Driver::begin_close`.
 
 use std::io;
 
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use tracing::debug;
-use zwerm_broker::{Attachment, DisconnectReason, kick_reason};
+use zwerm_broker::{Attachment, DisconnectReason, is_planned_stop, kick_reason};
 use zwerm_session::{Cause, Deadline, Input};
 use zwerm_transport::{Link, Output};
+use zwerm_wire::ReasonCode;
 
 use super::driver::{Driver, PendingResponses, next_response};
 use crate::extension::Extension;
+
+/// How long a planned stop waits for a client to finish its QoS 2 exchanges.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A close that is waiting for earlier packets to be processed.
 #[derive(Debug)]
@@ -30,6 +35,8 @@ pub(super) struct Closing {
 enum ReplyMode {
     /// The close waits for all replies.
     All,
+    /// The close waits for the QoS 2 messages that were sent to the client. Other replies are sent if they are ready by then.
+    Exchanges,
     /// Only the replies that are ready are sent.
     ReadyOnly,
     /// Nothing is sent, because the link is broken.
@@ -42,9 +49,41 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let until = now + self.shared.config.close_timeout;
         match &mut self.closing {
             _ if self.attachment.is_none() => self.feed(end, now),
-            Some(closing) => (closing.end, closing.reads) = (end, false),
-            None => self.set_closing(Closing { end, reads: false, replies: ReplyMode::All, until }),
+            Some(closing) if closing.replies != ReplyMode::Exchanges => {
+                (closing.end, closing.reads) = (end, false)
+            }
+            _ => self.set_closing(Closing { end, reads: false, replies: ReplyMode::All, until }),
         }
+    }
+
+    /// Closes the connection at the broker's request.
+    ///
+    /// An exchange that a planned stop cuts would continue with a PUBREL on the next connection. MQTT allows that, but some
+    /// libraries take it for an error. Such a connection therefore gets no more messages, and a moment to finish.
+    pub(super) fn close_for(&mut self, reason: ReasonCode, now: Instant) {
+        let can_finish = |attachment: &Attachment| attachment.has_open_exchanges() && attachment.is_serving();
+        let waits = is_planned_stop(reason) && self.attachment.as_ref().is_some_and(can_finish);
+        let end = Input::Kicked(reason);
+        if waits && self.closing.is_none() {
+            self.set_closing(Closing {
+                end,
+                reads: true,
+                replies: ReplyMode::Exchanges,
+                until: now + EXCHANGE_TIMEOUT,
+            });
+        } else if !(waits && self.finishes_exchanges()) {
+            // A DISCONNECT that was read meanwhile still discards the will.
+            let has_left = |closing: &mut Box<Closing>| {
+                is_planned_stop(reason) && matches!(closing.end, Input::Packet(_))
+            };
+            let end = self.closing.take_if(has_left).map_or(end, |closing| closing.end);
+            self.feed(end, now);
+        }
+    }
+
+    /// Returns whether a planned stop is waiting for the client.
+    pub(super) fn finishes_exchanges(&self) -> bool {
+        self.closing.as_ref().is_some_and(|closing| closing.replies == ReplyMode::Exchanges)
     }
 
     fn set_closing(&mut self, closing: Closing) {
@@ -78,8 +117,8 @@ impl<L: Link, E: Extension> Driver<L, E> {
         match &mut self.closing {
             _ if self.attachment.is_none() => self.feed(end, now),
             Some(closing) if closing.replies == ReplyMode::Discard => {}
-            Some(closing) => closing.replies = replies,
-            None => {
+            Some(closing) if closing.replies != ReplyMode::Exchanges => closing.replies = replies,
+            _ => {
                 let until = now + self.shared.config.close_timeout;
                 self.set_closing(Closing { end, reads: true, replies, until });
                 self.readable = true;
@@ -105,6 +144,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Returns whether the pending close has nothing left to wait for.
     pub(super) fn is_ready_to_close(&self) -> bool {
         self.closing.as_ref().is_some_and(|closing| {
+            if closing.replies == ReplyMode::Exchanges {
+                return !self.attachment.as_ref().is_some_and(Attachment::has_open_exchanges);
+            }
             let has_more = closing.reads && (self.backlog || self.readable);
             let waits = closing.replies == ReplyMode::All && self.has_pending_replies();
             !has_more && !waits

@@ -321,7 +321,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             Some(ReasonCode::SessionTakenOver) => {
                 self.close_for_takeover(Input::Kicked(ReasonCode::SessionTakenOver), now)
             }
-            Some(reason) => self.feed(Input::Kicked(reason), now),
+            Some(reason) => self.close_for(reason, now),
             None => {}
         }
     }
@@ -369,6 +369,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let holds = !self.output.is_empty() || self.link.has_buffered_output();
         let reading = self.may_read();
         let writing = holds && self.can_write();
+        let may_stop = !self.finishes_exchanges();
         let link = &self.link;
         let responses = &mut self.responses;
         let attachment = self.attachment.as_ref();
@@ -376,7 +377,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let awaits_response = responses.is_some();
         tokio::select! {
             biased;
-            () = poll_fn(|_| if stop.is_cancelled() { Poll::Ready(()) } else { Poll::Pending }) => Wake::Stop,
+            () = poll_fn(|_| if stop.is_cancelled() { Poll::Ready(()) } else { Poll::Pending }), if may_stop => Wake::Stop,
             result = poll_fn(|context| link.poll_readable(context)), if reading => {
                 result.map_or_else(Wake::Broken, |()| Wake::Readable)
             }
@@ -393,7 +394,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let now = Instant::now();
         match wake {
             Wake::Stop if self.peer.revocation().is_some() => self.close_if_revoked(),
-            Wake::Stop => self.feed(Input::Kicked(ReasonCode::ServerShuttingDown), now),
+            Wake::Stop => self.close_for(ReasonCode::ServerShuttingDown, now),
             Wake::Readable => self.readable = true,
             Wake::Broker => self.has_deliveries = true,
             Wake::Writable => {}

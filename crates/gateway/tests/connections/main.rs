@@ -18,6 +18,7 @@ mod budget;
 mod buffered_link;
 mod client;
 mod closing;
+mod draining;
 mod durable;
 mod flood;
 mod http_auth;

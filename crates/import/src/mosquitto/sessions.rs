@@ -296,7 +296,7 @@ impl StateBuilder {
         for subscriptions in subscriptions.chunks(MAX_FILTERS) {
             let client_id = client.to_owned();
             let subscriptions = subscriptions.to_vec();
-            let subscribe = Subscribe { client_id, epoch, subscriptions, replay: false };
+            let subscribe = Subscribe { client_id, epoch, subscriptions, ..Subscribe::default() };
             self.apply(client, Command::Subscribe(subscribe));
         }
     }

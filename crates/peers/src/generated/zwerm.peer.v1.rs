@@ -755,7 +755,7 @@ pub struct QueueEntry {
     /// Encoded zwerm.records.v1.Message.
     #[prost(bytes = "bytes", tag = "2")]
     pub message: ::prost::bytes::Bytes,
-    /// The QoS to deliver with, 1 or 2.
+    /// The QoS to deliver with. 0 needs level 7.
     #[prost(uint32, tag = "3")]
     pub qos: u32,
     #[prost(bool, tag = "4")]

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use zwerm_runtime::Tasks;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
-use zwerm_state_machine::{Queued, Shard};
+use zwerm_state_machine::{Queued, Session, Shard};
 
 use super::message::QueuedMessage;
 use super::wakeups::{Wake, WakeupGuard};
@@ -104,6 +104,12 @@ impl LocalReader {
     /// Returns whether the replica has lost messages.
     pub(super) fn is_damaged(&self) -> bool {
         self.view.is_damaged()
+    }
+
+    /// Returns whether the queue has reached half of a limit. The reader is woken when the queue changes.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.wakeup.arm();
+        self.view.state().session(&self.client_id).is_some_and(Session::is_half_full)
     }
 
     /// Reads up to `max` messages after position `after`. If it returns fewer, the reader is woken when another read is

@@ -14,7 +14,7 @@ pub struct QueuedMessage {
     pub position: u64,
     /// The message.
     pub message: Arc<Message>,
-    /// The QoS to deliver with: 1 or 2.
+    /// The QoS to deliver with.
     pub qos: QoS,
     /// The RETAIN flag to deliver with.
     pub retain: bool,

@@ -134,6 +134,13 @@ impl QueueReader {
         }
     }
 
+    /// Returns whether the queue is known to have reached half of a limit, which needs a local replica. The `Notifier` is
+    /// then notified when that may have changed.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        matches!(&self.source, Source::Local(reader) if reader.is_half_full())
+    }
+
     /// Returns whether a read has found that the fence has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {

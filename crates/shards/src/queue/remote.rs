@@ -278,6 +278,7 @@ fn decode_entry(entry: QueueEntry) -> Result<QueuedMessage, CallError> {
     let malformed = |what: &str| CallError::Failed(format!("malformed queue entry: {what}"));
     let message = Message::decode(entry.message).map_err(|error| malformed(&error.to_string()))?;
     let qos = match entry.qos {
+        0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         2 => QoS::ExactlyOnce,
         _ => return Err(malformed("invalid QoS")),

@@ -1224,6 +1224,9 @@ pub struct Resumed {
     /// For the session of a connector: the epoch of the claim that created it. Otherwise 0.
     #[prost(uint64, tag = "5")]
     pub number: u64,
+    /// The last position with a message, or 0 if there is none or the shard's leader predates level 7.
+    #[prost(uint64, tag = "6")]
+    pub queue_end: u64,
 }
 /// A subscription of a persistent session.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1251,11 +1254,16 @@ pub struct Subscription {
     /// feature level 3 on.
     #[prost(bool, tag = "7")]
     pub implied: bool,
-    /// From level 4: QoS 0 messages are queued too, if `qos` is 1 or 2.
+    /// From level 4: QoS 0 messages are queued too, if `qos` is 1 or 2 or `is_kept` is set.
     #[prost(bool, tag = "8")]
     pub queues_qos0: bool,
+    /// From level 7: its messages are queued although `qos` is 0, until the connection ends. Never set for shared
+    /// subscriptions.
+    #[prost(bool, tag = "9")]
+    pub is_kept: bool,
 }
-/// Adds subscriptions to a persistent session. Ignored unless the epoch is current.
+/// Adds subscriptions to a persistent session. Ignored unless the epoch is current. Without subscriptions, it only reads
+/// the end of the queue.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Subscribe {
     /// The client.
@@ -1271,6 +1279,9 @@ pub struct Subscribe {
     /// messages, so that an older value is never queued after a newer one.
     #[prost(bool, tag = "4")]
     pub replay: bool,
+    /// From level 7: only `is_kept` and `queues_qos0` are applied, and only to existing subscriptions with QoS 0.
+    #[prost(bool, tag = "5")]
+    pub only_keeps: bool,
 }
 /// The reply to `Subscribe`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1278,6 +1289,9 @@ pub struct Subscribed {
     /// One for each subscription, in order.
     #[prost(message, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<SubscribedFilter>,
+    /// See `Resumed.queue_end`.
+    #[prost(uint64, tag = "2")]
+    pub queue_end: u64,
 }
 /// The result for one subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1721,6 +1735,10 @@ pub struct Retained {
     /// The version of the message; 0 if it has none or was stale. A duplicate gets one just below the current value's.
     #[prost(uint64, tag = "3")]
     pub version: u64,
+    /// True if the message has QoS 0 and the topic's previous value may have had a higher one. A shard leader that predates
+    /// level 7 never sets it.
+    #[prost(bool, tag = "4")]
+    pub follows_queued: bool,
 }
 /// Drops the oldest messages of a queue. One command drops a bounded number, so it is repeated until it drops none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2566,7 +2584,7 @@ pub struct QueueRecord {
 /// The options with which a message is delivered to one session.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeliveryOptionsRecord {
-    /// The QoS, 1 or 2.
+    /// The QoS. 0 needs level 7.
     #[prost(uint32, tag = "1")]
     pub qos: u32,
     /// The retain flag.

@@ -276,7 +276,7 @@ mod tests {
                 client_id: client_id.clone(),
                 epoch: 5,
                 subscriptions,
-                replay: false,
+                ..Subscribe::default()
             }),
             deliver(),
             Command::Acknowledge(Acknowledge {

@@ -16,7 +16,6 @@ pub(super) const CHUNK_SIZE: u64 = 64;
 /// The options for delivering a message to one session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DeliveryOptions {
-    /// QoS 1 or 2.
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     /// The subscription identifiers, ascending.

@@ -79,8 +79,10 @@ pub struct Options {
     pub identifier: u32,
     /// Whether publishers derive this shard from the topic, so that no route is needed.
     pub implied: bool,
-    /// Whether QoS 0 messages are queued too. It is never set for a subscription with QoS 0.
+    /// Whether QoS 0 messages are queued too. It is set only if the others are.
     pub queues_qos0: bool,
+    /// Whether its messages are queued although it has QoS 0. This ends with the connection.
+    pub is_kept: bool,
 }
 
 /// A message in the queue of a session.
@@ -90,7 +92,7 @@ pub struct Queued {
     pub position: u64,
     /// The number of the message.
     pub message: u64,
-    /// The QoS to send it with, 1 or 2.
+    /// The QoS to send it with. It is 0 only for a [kept](Options::is_kept) subscription.
     pub qos: QoS,
     /// The retain flag to send.
     pub retain: bool,
@@ -174,6 +176,7 @@ impl Session {
             released: self.queue.released().collect(),
             maybe_sent: self.maybe_sent,
             number: if ClientKind::of(&self.client) == ClientKind::Connector { self.number } else { 0 },
+            queue_end: self.queue.last_pending(),
         }
     }
 
@@ -186,6 +189,10 @@ impl Session {
         is_connected: impl FnOnce(&str) -> bool,
     ) -> OfferOutcome {
         let mut offered = OfferOutcome::default();
+        // A copy that the client asked to get at most once must not displace the others.
+        if options.qos == QoS::AtMostOnce && (self.is_mostly_full() || self.is_full(bytes)) {
+            return offered;
+        }
         if self.is_full(bytes) {
             let too_large = self.max_bytes > 0 && u64::from(bytes) > self.max_bytes;
             if too_large || self.limit().full() == QueueFull::DropNewest {
@@ -262,8 +269,16 @@ impl Session {
             || (limit.bytes > 0 && usage.bytes + u64::from(bytes) > limit.bytes)
     }
 
-    pub(crate) fn is_half_full(&self) -> bool {
+    /// Returns whether its queue has reached half of a limit.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
         self.limit().is_half_used(self.queued_messages(), self.queued_bytes())
+    }
+
+    /// Returns whether its queue has reached three quarters of a limit. An owner stops holding messages back at half.
+    fn is_mostly_full(&self) -> bool {
+        let reaches = |used: u64, limit: u64| limit > 0 && used >= limit - limit / 4;
+        reaches(self.queued_messages(), self.max_messages) || reaches(self.queued_bytes(), self.max_bytes)
     }
 
     /// Returns whether its queue is a stream, which is read without being consumed.
@@ -359,7 +374,7 @@ impl QueueUsage {
 impl Options {
     /// Returns whether messages are queued for this subscription.
     pub(crate) fn is_queued(self) -> bool {
-        self.qos != QoS::AtMostOnce
+        self.qos != QoS::AtMostOnce || self.is_kept
     }
 
     /// Returns whether this subscription needs a route.
@@ -377,6 +392,7 @@ impl Options {
             since: 0,
             implied: self.implied,
             queues_qos0: self.queues_qos0,
+            is_kept: self.is_kept,
         }
     }
 
@@ -386,13 +402,15 @@ impl Options {
         if record.implied && filter.is_shared() {
             return None;
         }
+        let is_kept = record.is_kept && record.qos == 0 && !filter.is_shared();
         let options = Self {
             qos: crate::message::parse_qos(record.qos).ok()?,
             no_local: record.no_local,
             retain_as_published: record.retain_as_published,
             identifier: record.identifier,
             implied: record.implied,
-            queues_qos0: record.queues_qos0 && record.qos > 0 && !record.implied,
+            queues_qos0: record.queues_qos0 && (record.qos > 0 || is_kept) && !record.implied,
+            is_kept,
         };
         Some((filter, options))
     }

@@ -29,6 +29,12 @@ impl Queue {
         self.last
     }
 
+    /// Returns the last pending position, or 0 if there is none.
+    pub(crate) fn last_pending(&self) -> u64 {
+        let last = self.chunks.iter().rev().find(|(_, chunk)| chunk.pending != 0);
+        last.map_or(0, |(index, chunk)| index * CHUNK_SIZE + u64::from(chunk.pending.ilog2()))
+    }
+
     pub(crate) fn usage(&self) -> QueueUsage {
         self.usage
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use smol_str::SmolStr;
-use zwerm_wire::{QoS, TopicFilter};
+use zwerm_wire::TopicFilter;
 
 use super::chunk::{Chunk, Slot};
 use super::{DeliveryOptions, Options, Queue, Received, Replay, Session};
@@ -145,7 +145,7 @@ impl DeliveryOptions {
             group => Some(TopicFilter::new(group).ok()?),
         };
         Some(Self {
-            qos: parse_qos(record.qos).ok().filter(|qos| *qos != QoS::AtMostOnce)?,
+            qos: parse_qos(record.qos).ok()?,
             retain: record.retain,
             identifiers: SmallVec::from_vec(record.identifiers),
             group,

@@ -27,7 +27,13 @@ fn holds(by: Option<Holder>) -> Command {
 
 fn subscribe(client_id: &str, epoch: u64) -> Command {
     let subscriptions = vec![Subscription { filter: FILTER.into(), qos: 1, ..Subscription::default() }];
-    Command::Subscribe(Subscribe { client_id: client_id.into(), epoch, subscriptions, replay: false })
+    Command::Subscribe(Subscribe {
+        client_id: client_id.into(),
+        epoch,
+        subscriptions,
+        replay: false,
+        only_keeps: false,
+    })
 }
 
 /// Tries to acquire the filter and returns the resulting holder.

@@ -239,12 +239,19 @@ fn the_bytes_of_every_reply_are_frozen() {
                 received: vec![9],
                 released: vec![2, 300],
                 maybe_sent: 301,
+                queue_end: 0,
             }),
             durable: true,
             waits: false,
         }),
-        shard_reply::Reply::Retained(Retained { replaced: true, repeated: true, version: 0 }),
+        shard_reply::Reply::Retained(Retained {
+            replaced: true,
+            repeated: true,
+            version: 0,
+            follows_queued: false,
+        }),
         shard_reply::Reply::Subscribed(Subscribed {
+            queue_end: 0,
             filters: vec![SubscribedFilter { existed: true, since: 300 }],
         }),
         shard_reply::Reply::Unsubscribed(Unsubscribed { existed: vec![true, false] }),
@@ -286,7 +293,7 @@ fn full_subscribe(epoch: u64) -> Subscribe {
         ..Subscription::default()
     };
     let subscriptions = vec![subscription("sensors/#", 2, 7), subscription("$share/g/#", 1, 0)];
-    Subscribe { client_id: "client".into(), epoch, subscriptions, replay: true }
+    Subscribe { client_id: "client".into(), epoch, subscriptions, replay: true, only_keeps: false }
 }
 
 fn full_enqueue() -> Enqueue {

@@ -8,9 +8,9 @@ use zwerm_state_machine::records::{Message, Origin, OwnerLost, Properties, Refus
 
 use crate::commands::*;
 
-const NEW: Retained = Retained { replaced: false, repeated: false, version: 0 };
-const REPLACED: Retained = Retained { replaced: true, repeated: false, version: 0 };
-const REPEATED: Retained = Retained { replaced: false, repeated: true, version: 0 };
+const NEW: Retained = Retained { replaced: false, repeated: false, version: 0, follows_queued: false };
+const REPLACED: Retained = Retained { replaced: true, repeated: false, version: 0, follows_queued: false };
+const REPEATED: Retained = Retained { replaced: false, repeated: true, version: 0, follows_queued: false };
 
 #[test]
 fn a_retained_message_replaces_the_one_before_and_an_empty_one_deletes_it() {
@@ -124,6 +124,30 @@ fn stale_write_from_an_older_connection_or_dead_node_is_ignored() {
     assert_eq!(shard.apply_rejected(retain("too late", "q", 9, 7)), Refusal::StaleIncarnation);
     assert_eq!(shard.retained_payloads("a", NOW), ["of another"]);
     assert_eq!(shard.reply(NOW, retain("back", "q", 9, 8)), Reply::Retained(REPLACED));
+}
+
+#[test]
+fn a_qos_0_value_is_marked_if_its_predecessor_may_be_queued() {
+    let mut shard = Replica::new();
+    for (topic, payload, qos, expected) in [
+        ("ab", "first", 0, false),
+        ("ab", "same QoS", 0, false),
+        ("ab", "queued", 1, false),
+        ("ab", "queued too", 2, false),
+        ("ab", "follows", 0, true),
+        ("ab", "same QoS", 0, false),
+        ("ab", "", 1, false),
+        ("a", "another topic", 0, false),
+        ("ab", "follows the deletion", 0, true),
+    ] {
+        let message = Some(Message { qos, publisher_epoch: 1, ..message(topic, payload) });
+        let reply = shard
+            .reply(NOW, Command::Retain(Retain { message, track_superseded: true, ..Retain::default() }));
+        assert!(
+            matches!(reply, Reply::Retained(retained) if retained.follows_queued == expected),
+            "{payload}"
+        );
+    }
 }
 
 #[test]

@@ -61,8 +61,9 @@ impl Mailbox {
         replays.replayed = (replays.replayed.0 + 1, replays.replayed.1 + delivery.message.size());
         queue.allowed_by = 0;
         queue.append(delivery);
+        let wake = queued == 0 || self.must_resume(&queue);
         drop(queue);
-        if queued == 0 {
+        if wake {
             self.notifier.notify();
         }
     }
@@ -192,7 +193,7 @@ mod tests {
 
     fn versioned(text: &'static str, version: u64) -> Delivery {
         let plain = delivery(QoS::AtMostOnce, text, true);
-        Delivery { message: plain.message.with_version(version), ..plain }
+        Delivery { message: plain.message.with_version(version, false), ..plain }
     }
 
     /// Takes until the mailbox is empty.
@@ -268,7 +269,7 @@ mod tests {
         let replay = begin(&mailbox, "t");
         let late =
             Message::plain("q".into(), TopicName::new("t").unwrap(), QoS::AtMostOnce, true, "3".into());
-        live(&mailbox, Delivery { message: Arc::new(late).with_version(3), ..versioned("", 0) });
+        live(&mailbox, Delivery { message: Arc::new(late).with_version(3, false), ..versioned("", 0) });
         mailbox.replay_now(replay, versioned("4", 4));
         mailbox.end_replay(replay);
         assert_eq!(all_texts(&mailbox), ["4", "3", "4"]);

@@ -42,9 +42,9 @@ impl Values {
         self.last_position >= replay.0 && self.newest_version >= stored.version()
     }
 
-    fn add(&mut self, position: u64, message: &Message) {
+    fn add(&mut self, position: u64, version: u64) {
         self.last_position = self.last_position.max(position);
-        self.newest_version = self.newest_version.max(message.version());
+        self.newest_version = self.newest_version.max(version);
     }
 }
 
@@ -117,7 +117,7 @@ impl Replays {
         let message = &delivery.message;
         if is_value(message) {
             let new = Values { first_position: Some(position), ..Values::default() };
-            self.held_values.entry(message.topic().clone()).or_insert(new).add(position, message);
+            self.held_values.entry(message.topic().clone()).or_insert(new).add(position, message.version());
         }
         self.held_bytes += message.size();
         self.held.push_back((position, delivery));
@@ -128,13 +128,18 @@ impl Replays {
         (self.held.len(), self.held_bytes)
     }
 
+    /// Returns the held messages in order.
+    pub(super) fn held_deliveries(&self) -> impl Iterator<Item = &Delivery> {
+        self.held.iter().map(|(_, delivery)| delivery)
+    }
+
     /// Removes and returns the oldest held message, unless it still has to wait.
     pub(super) fn release_next(&mut self) -> Option<Delivery> {
         let position = self.held.front()?.0;
         let must_wait =
             self.unsent > 0 || self.running.keys().next().is_some_and(|oldest| oldest.0 <= position);
         let delivery = (self.is_overtaken || !must_wait).then(|| self.remove(0))??;
-        self.note_delivered_at(position, &delivery.message);
+        self.note_delivered_at(position, &delivery.message, delivery.message.version());
         Some(delivery)
     }
 
@@ -157,15 +162,23 @@ impl Replays {
 
     /// Records a live message that is queued without being held, so that an older value does not follow it.
     pub(super) fn note_delivered(&mut self, message: &Message) {
-        self.note_delivered_at(self.next, message);
+        self.note_delivered_at(self.next, message, message.version());
     }
 
-    fn note_delivered_at(&mut self, position: u64, message: &Message) {
+    /// Records a message that was sent from a persistent queue. It may predate the SUBSCRIBE, so it supersedes only older
+    /// values, and not its own replay.
+    pub(super) fn note_queued(&mut self, message: &Message) {
+        if let Some(older) = message.version().checked_sub(1) {
+            self.note_delivered_at(self.next, message, older);
+        }
+    }
+
+    fn note_delivered_at(&mut self, position: u64, message: &Message, version: u64) {
         if !is_value(message) || self.running.is_empty() {
             return;
         }
         if self.delivered.len() < MAX_REPLAY_TOPICS || self.delivered.contains_key(message.topic()) {
-            self.delivered.entry(message.topic().detached()).or_default().add(position, message);
+            self.delivered.entry(message.topic().detached()).or_default().add(position, version);
         }
     }
 

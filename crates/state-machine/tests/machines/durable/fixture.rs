@@ -22,7 +22,13 @@ pub(crate) fn limited(client: &str, messages: u64, bytes: u64, full: QueueFull) 
 
 pub(crate) fn subscribe(client: &str, epoch: u64, subscriptions: &[Subscription]) -> Command {
     let subscriptions = subscriptions.to_vec();
-    Command::Subscribe(Subscribe { client_id: client.into(), epoch, subscriptions, replay: false })
+    Command::Subscribe(Subscribe {
+        client_id: client.into(),
+        epoch,
+        subscriptions,
+        replay: false,
+        only_keeps: false,
+    })
 }
 
 pub(crate) fn enqueue(message: Message) -> Enqueue {

@@ -8,6 +8,7 @@ mod exchange;
 mod expiry_limit;
 mod fixture;
 mod groups;
+mod kept;
 mod memory;
 mod model;
 mod qos0;

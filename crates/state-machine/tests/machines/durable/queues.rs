@@ -168,7 +168,13 @@ fn a_queue_is_read_from_any_position() {
 fn a_replayed_value_is_not_queued_behind_a_newer_live_one() {
     let mut shard = Replica::new();
     let epoch = shard.claim(&claim_of("c")).epoch;
-    let subscribe = Subscribe { client_id: "c".into(), epoch, subscriptions: vec![to("#", 1)], replay: true };
+    let subscribe = Subscribe {
+        client_id: "c".into(),
+        epoch,
+        subscriptions: vec![to("#", 1)],
+        replay: true,
+        only_keeps: false,
+    };
     let replayed =
         |topic, replay_epoch| Deliver { replay_epoch, retain: true, ..deliver("c", message(topic, "old")) };
     assert_eq!(shard.apply_rejected(Command::Deliver(replayed("a", epoch))), Refusal::StaleEpoch);

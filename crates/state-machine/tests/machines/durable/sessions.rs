@@ -45,6 +45,7 @@ fn resumed_session_has_all_its_state() {
         received: vec![4, 9],
         released: vec![1],
         maybe_sent: 2,
+        queue_end: 3,
     };
     assert_eq!(second.resumed, Some(resumed));
     assert_eq!(shard.queued_payloads("c"), ["3"]);

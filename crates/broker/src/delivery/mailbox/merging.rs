@@ -1,0 +1,99 @@
+//! What the mailbox of a persistent session tells `durable/merge.rs`, which orders it against the session's queue.
+//!
+//! Start at [`Waiting`].
+
+use std::sync::atomic::Ordering;
+
+use super::{Delivery, Mailbox, Queue};
+use crate::delivery::{DeliveryPath, Scope};
+use crate::message::Message;
+
+/// The number of messages that are compared with one from the queue, besides those of a replay. It bounds the time for which publishers wait for the lock.
+const MAX_COMPARED: usize = 1_024;
+
+/// The bits of `Mailbox::paths`.
+const USES_QUEUE: u8 = 1;
+const USES_ONLY_MAILBOX: u8 = 2;
+
+/// The messages in a mailbox while its connection takes some.
+#[derive(Debug)]
+pub(crate) struct Waiting<'a> {
+    pub(super) mailbox: &'a Mailbox,
+    pub(super) queue: &'a Queue,
+    /// How many the connection can take.
+    pub(super) offered: usize,
+}
+
+impl Waiting<'_> {
+    /// Returns how many the connection can take, which is also how many are due if none has to wait.
+    #[inline(always)]
+    pub(crate) fn all(waiting: &Waiting<'_>) -> usize {
+        waiting.offered
+    }
+
+    /// Returns those that the connection can take, in order.
+    pub(crate) fn offered(&self) -> impl Iterator<Item = &Message> {
+        self.queue.items.iter().take(self.offered).map(|queued| &*queued.delivery.message)
+    }
+
+    /// Returns how many there are in all.
+    pub(crate) fn len(&self) -> usize {
+        self.queue.items.len()
+    }
+
+    /// Returns whether waiting any longer risks dropping some.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.mailbox.is_half_full(self.queue)
+    }
+}
+
+impl Mailbox {
+    fn is_half_full(&self, queue: &Queue) -> bool {
+        self.exceeds_limits((2 * queue.items.len(), 2 * queue.bytes)) || self.is_memory_low()
+    }
+
+    /// Returns whether the connection must be woken, because the messages that it has left here pile up.
+    #[inline(always)]
+    pub(super) fn must_resume(&self, queue: &Queue) -> bool {
+        queue.is_paused && self.is_half_full(queue)
+    }
+
+    /// Records the path of a persistent session's subscription, before it takes effect.
+    pub(crate) fn note_path(&self, path: DeliveryPath) {
+        let bit = if path.queued == Scope::Nothing { USES_ONLY_MAILBOX } else { USES_QUEUE };
+        self.paths.fetch_or(bit, Ordering::AcqRel);
+    }
+
+    /// Returns whether any subscription of this connection has had messages queued.
+    pub(crate) fn uses_queue(&self) -> bool {
+        self.paths.load(Ordering::Acquire) & USES_QUEUE != 0
+    }
+
+    /// Returns whether the connection has had subscriptions of both kinds, so that messages may switch to the queue.
+    pub(crate) fn has_mixed_paths(&self) -> bool {
+        self.paths.load(Ordering::Acquire) == USES_QUEUE | USES_ONLY_MAILBOX
+    }
+
+    /// Returns the number of messages up to the last one that `is_older` selects, or 0 if it selects none near the front.
+    pub(crate) fn count_through(&self, is_older: impl Fn(&Message) -> bool) -> usize {
+        let queue = self.queue.lock();
+        let held = queue.replays.iter().flat_map(|replays| replays.held_deliveries());
+        let replayed = queue.replays.as_ref().map_or(0, |replays| replays.unsent);
+        let all = queue.items.iter().map(|queued| &queued.delivery).chain(held).take(replayed + MAX_COMPARED);
+        (1..)
+            .zip(all)
+            .filter(|(_, delivery)| is_older(&delivery.message))
+            .last()
+            .map_or(0, |(count, _)| count)
+    }
+
+    /// Records deliveries from the queue, so that no replay in this mailbox follows them with an older value (P5).
+    pub(crate) fn note_queued(&self, deliveries: &[Delivery]) {
+        let mut values = deliveries.iter().filter(|delivery| delivery.message.retain()).peekable();
+        if values.peek().is_some()
+            && let Some(replays) = &mut self.queue.lock().replays
+        {
+            values.for_each(|delivery| replays.note_queued(&delivery.message));
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Orders the two paths of an MQTT client's persistent session, so that it sees what it would see on a single broker.
+//!
+//! Each path is in order, but the mailbox is faster than the queue, and `delivery/path.rs` divides the messages of one topic
+//! between them. Nothing is skipped or repeated to hide that. Instead, one path waits for the other:
+//!
+//! | This waits | for | Otherwise |
+//! |---|---|---|
+//! | The mailbox | the backlog that a resumed session had at CONNECT. | New messages overtake old ones. |
+//! | A retained message in the mailbox | the queue, if the previous value of its topic may be there. | `online` with QoS 0 overtakes the will `offline`. |
+//! | A queued message | an older one of its topic in the mailbox. | A value that waits is overtaken in turn. |
+//! | Any message | the SUBACK of a filter that matches it. | Small libraries discard it. |
+//!
+//! The replica that is read may lag, so only the shard knows where the queue ends, and asking takes a commit. The shard of a
+//! retained message therefore marks it if it replaces a value with QoS 1 or 2, and only a marked message asks. The values after it
+//! follow it through the mailbox, so a topic with one QoS costs nothing. Messages that are not retained have no version to compare.
+//! They are ordered only within each QoS, as MQTT requires.
+//!
+//! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
+//! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
+
+use tokio::time::Duration;
+use zwerm_cluster::QueuedMessage;
+use zwerm_cluster::ack::{AckGuard, AckWaiter};
+use zwerm_sabotage::inject_bug;
+use zwerm_wire::{QoS, TopicFilter, TopicName};
+
+use super::owner::Owner;
+use crate::delivery::{Mailbox, Waiting};
+use crate::message::Message;
+use crate::wait_limit::WaitLimit;
+
+/// How long one path waits for the other. It outlasts the election of a shard's leader.
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a message waits for a SUBACK, which itself has no deadline.
+const SUBACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The messages of all topics wait for a SUBSCRIBE with more filters than this.
+const MAX_COMPARED_FILTERS: usize = 16;
+
+/// Why the first unsent message of a path is not due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    OtherPath,
+    Suback,
+}
+
+/// The state of one path.
+#[derive(Debug, Default)]
+struct PathState {
+    /// Why it has stopped. The queue keeps this between rounds, because its reader may have to fetch the message again.
+    stopped: Option<Cause>,
+    /// Whether it has sent anything in the current round.
+    has_moved: bool,
+    /// The cause of the wait that `limit` times.
+    timed: Option<Cause>,
+    limit: WaitLimit,
+}
+
+/// Where the queue ended after some messages had arrived in the mailbox.
+#[derive(Debug)]
+enum QueueEnd {
+    /// It has to be read at the end of this round.
+    Wanted,
+    Reading(AckWaiter),
+    Known(u64),
+}
+
+/// A SUBSCRIBE whose SUBACK has not been sent.
+#[derive(Debug)]
+struct Unanswered {
+    /// `None` stands for all topics.
+    filters: Option<Box<[TopicFilter]>>,
+    answered: AckWaiter,
+}
+
+/// The order between one connection's mailbox and its queue. A round is one call of
+/// [`Attachment::take`](crate::Attachment::take), and ends with [`end_round`](Self::end_round).
+#[derive(Debug)]
+pub(super) struct Merge {
+    /// The last position that was queued at CONNECT.
+    backlog_end: u64,
+    queue_end: QueueEnd,
+    /// The number of messages at the front of the mailbox that `queue_end` is valid for.
+    before_queue_end: usize,
+    /// The number of messages at the front of the mailbox that the queue waits for in this round.
+    awaited: usize,
+    unanswered: Vec<Unanswered>,
+    mailbox: PathState,
+    queue: PathState,
+    is_mailbox_half_full: bool,
+    is_mailbox_empty: bool,
+    /// Whether the paths interleave, because a wait has ended at its bound.
+    has_given_up: bool,
+}
+
+impl Merge {
+    pub(super) fn new(backlog_end: u64) -> Self {
+        inject_bug!(BacklogFirst, backlog_end = 0);
+        Self {
+            backlog_end,
+            queue_end: QueueEnd::Known(0),
+            before_queue_end: 0,
+            awaited: 0,
+            unanswered: Vec::new(),
+            mailbox: PathState::default(),
+            queue: PathState::default(),
+            is_mailbox_half_full: false,
+            is_mailbox_empty: true,
+            has_given_up: false,
+        }
+    }
+
+    /// Holds the messages that match these filters until the guard is dropped.
+    pub(super) fn hold_for_suback<'a>(
+        &mut self,
+        filters: impl ExactSizeIterator<Item = &'a TopicFilter>,
+        owner: &Owner,
+    ) -> AckGuard {
+        let filters =
+            (filters.len() <= MAX_COMPARED_FILTERS).then(|| filters.map(TopicFilter::detached).collect());
+        let answered = AckWaiter::new(owner.notifier.clone());
+        let guard = answered.guard();
+        self.unanswered.retain(|subscribe| !subscribe.answered.is_complete());
+        self.unanswered.push(Unanswered { filters, answered });
+        guard
+    }
+
+    /// Stops waiting for the backlog, because its end may have gone to other members of a shared subscription.
+    pub(super) fn forget_backlog(&mut self) {
+        self.backlog_end = 0;
+    }
+
+    fn waits_for_suback(&self, topic: &TopicName) -> bool {
+        inject_bug!(SubackFirst, return false);
+        let matches = |filters: &[TopicFilter]| filters.iter().any(|filter| filter.matches(topic));
+        let is_held = |subscribe: &Unanswered| subscribe.filters.as_deref().is_none_or(matches);
+        self.unanswered.iter().any(|subscribe| !subscribe.answered.is_complete() && is_held(subscribe))
+    }
+
+    /// Returns how many messages of the mailbox are due, when the queue has been sent up to position `taken`.
+    pub(super) fn count_due(&mut self, waiting: &Waiting<'_>, taken: u64, uses_queue: bool) -> usize {
+        let offered = Waiting::all(waiting);
+        let stop = waiting.offered().enumerate().find_map(|(index, message)| {
+            let is_ordered = !self.has_given_up && index >= self.awaited;
+            if is_ordered && taken < self.backlog_end {
+                return Some((index, Cause::OtherPath));
+            }
+            if is_ordered
+                && uses_queue
+                && message.follows_queued()
+                && !self.has_sent_queue(index, waiting, taken)
+            {
+                return Some((index, Cause::OtherPath));
+            }
+            self.waits_for_suback(message.topic()).then_some((index, Cause::Suback))
+        });
+        let due = stop.map_or(offered, |(index, _)| index);
+        // Fewer may be taken, or some be put back. Both counts are then too low, which only makes a message wait again.
+        self.before_queue_end = self.before_queue_end.saturating_sub(due);
+        self.awaited = self.awaited.saturating_sub(due);
+        self.is_mailbox_empty = due == waiting.len();
+        self.mailbox.has_moved |= due > 0;
+        // A call without room in the batch says nothing about the first message.
+        if offered > 0 {
+            self.mailbox.stopped = stop.map(|(_, cause)| cause);
+            self.is_mailbox_half_full = stop.is_some() && waiting.is_half_full();
+        }
+        due
+    }
+
+    /// Returns whether the queue has been sent as far as it reached when the message at this index arrived in the mailbox.
+    fn has_sent_queue(&mut self, index: usize, waiting: &Waiting<'_>, taken: u64) -> bool {
+        inject_bug!(RetainedAfterQueue, return true);
+        if index >= self.before_queue_end {
+            // One read serves all messages that have arrived.
+            self.before_queue_end = waiting.len();
+            self.queue_end = QueueEnd::Wanted;
+        }
+        self.queue_end.is_reached(taken)
+    }
+
+    /// Returns whether the next message of the queue is due.
+    pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> bool {
+        let record = &*queued.message;
+        let is_older = |message: &Message| {
+            let is_older = if message.retain() && record.retain {
+                message.version() < record.version
+            } else {
+                // The mailbox had such a message only before its topic switched to the queue, or from a replay.
+                message.qos() != QoS::AtMostOnce
+            };
+            is_older && message.topic() == topic
+        };
+        let may_have_older =
+            queued.position > self.backlog_end && (record.retain || mailbox.has_mixed_paths());
+        inject_bug!(OlderValueFirst, may_have_older = false);
+        self.awaited = if may_have_older && !self.has_given_up { mailbox.count_through(is_older) } else { 0 };
+        self.queue.stopped = match self.awaited {
+            _ if self.waits_for_suback(topic) => Some(Cause::Suback),
+            0 => None,
+            _ => Some(Cause::OtherPath),
+        };
+        self.queue.has_moved |= self.queue.stopped.is_none();
+        self.queue.stopped.is_none()
+    }
+
+    /// Starts what the paths wait for, and ends the waits that have reached a bound. The connection is woken when another
+    /// round is worthwhile.
+    pub(super) fn end_round(&mut self, owner: &Owner, taken: u64, is_queue_half_full: impl FnOnce() -> bool) {
+        if matches!(self.queue_end, QueueEnd::Wanted) {
+            self.queue_end = QueueEnd::read(owner);
+        }
+        let may_go_on = self.queue.stopped == Some(Cause::OtherPath) && self.mailbox.has_moved;
+        if self.unanswered.iter().all(|subscribe| subscribe.answered.is_complete()) {
+            self.unanswered = Vec::new();
+            self.queue.stopped.take_if(|cause| *cause == Cause::Suback);
+        }
+        let is_mailbox_half_full = self.is_mailbox_half_full;
+        let exhausted = [
+            self.mailbox.end_round(owner, || is_mailbox_half_full),
+            self.queue.end_round(owner, is_queue_half_full),
+        ];
+        if exhausted.contains(&Some(Cause::Suback)) {
+            self.unanswered.clear();
+        }
+        if exhausted.contains(&Some(Cause::OtherPath)) {
+            self.has_given_up = true;
+        } else if self.has_given_up {
+            self.has_given_up =
+                !(self.is_mailbox_empty && taken >= self.backlog_end && self.queue_end.is_reached(taken));
+        }
+        (self.awaited, self.mailbox.stopped) = (0, None);
+        if may_go_on || exhausted != [None; 2] {
+            owner.notifier.notify();
+        }
+    }
+}
+
+impl PathState {
+    /// Returns the cause of a wait that has reached its bound.
+    fn end_round(&mut self, owner: &Owner, is_half_full: impl FnOnce() -> bool) -> Option<Cause> {
+        let cause = self.stopped;
+        if std::mem::take(&mut self.has_moved) || cause != self.timed {
+            self.limit.reset();
+        }
+        self.timed = cause;
+        let limit = if cause? == Cause::Suback { SUBACK_TIMEOUT } else { PATH_TIMEOUT };
+        self.stopped.take_if(|_| self.limit.has_expired(limit, &owner.notifier) || is_half_full())
+    }
+}
+
+impl QueueEnd {
+    /// Asks the shard. If that fails, nothing waits for the answer.
+    fn read(owner: &Owner) -> Self {
+        let reply = AckWaiter::new(owner.notifier.clone());
+        if owner.cluster.shards.read_queue_end(&owner.client_id, owner.epoch, || reply.guard()).is_err() {
+            owner.notifier.notify();
+        }
+        Self::Reading(reply)
+    }
+
+    fn is_reached(&mut self, taken: u64) -> bool {
+        if let Self::Reading(reply) = self
+            && reply.is_complete()
+        {
+            *self = Self::Known(reply.version());
+        }
+        matches!(self, Self::Known(end) if taken >= *end)
+    }
+}

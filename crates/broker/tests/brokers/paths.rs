@@ -1,0 +1,241 @@
+//! Tests of the two paths of a persistent session: which one a message takes, and the order between them. The clock is
+//! paused, so a message that waited for a time limit shows in the elapsed time.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use zwerm_broker::{Config, Overlapping, QueueLimits, SessionQueue};
+use zwerm_wire::QoS::{AtLeastOnce, AtMostOnce};
+use zwerm_wire::{PacketId, Publish, QoS, Subscribe};
+
+use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
+
+async fn start(config: Config) -> (Brokers, Client, Client) {
+    let world = Brokers::formed(config).await;
+    let (subscriber, publisher) = (world.durable(1, "s").await, world.client(2, "p").await);
+    (world, subscriber, publisher)
+}
+
+/// Publishes back to back, and waits until the messages have arrived everywhere. The subscriber takes none meanwhile.
+async fn send(publisher: &mut Client, retain: bool, messages: &[(&str, &str, QoS)]) {
+    for (topic, payload, qos) in messages {
+        publisher.offer(Publish { retain, ..publish(topic, payload, *qos, 1) });
+    }
+    publisher.await_reply("the messages have arrived", sleep(Duration::from_millis(500))).await;
+}
+
+/// Takes all that is due now, and returns each payload with its QoS and subscription identifiers.
+fn copies(client: &mut Client) -> Vec<(String, QoS, Vec<u32>)> {
+    client.take();
+    let payloads = client.taken_payloads();
+    let copy = |(payload, taken): (String, zwerm_broker::Delivery)| {
+        (payload, taken.qos, taken.subscription_ids.iter().map(|id| id.get()).collect())
+    };
+    payloads.into_iter().zip(client.taken.drain(..)).map(copy).collect()
+}
+
+/// Waits for `count` deliveries in all, and returns their payloads with the whole seconds that this took.
+async fn timed(client: &mut Client, count: usize) -> (String, u64) {
+    let start = Instant::now();
+    (client.payloads(count).await.join(" "), start.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_downgraded_filter_stays_behind_its_backlog_until_the_connection_ends() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("t", AtMostOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
+    assert_eq!(timed(&mut subscriber, 2).await, ("a b".into(), 0));
+    assert_eq!((subscriber.taken[1].qos, subscriber.taken[1].packet_id), (AtMostOnce, None));
+    subscriber.acknowledge(1);
+    subscriber.disconnect().await;
+
+    send(&mut publisher, false, &[("t", "offline", AtLeastOnce)]).await;
+    let mut subscriber = world.durable(3, "s").await;
+    send(&mut publisher, false, &[("t", "c", AtLeastOnce)]).await;
+    assert_eq!(copies(&mut subscriber), [("c".into(), AtMostOnce, vec![])]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_filters_share_the_queued_copy() {
+    for overlapping in [Overlapping::Each, Overlapping::Merged] {
+        let (world, mut subscriber, mut publisher) = start(Config { overlapping, ..Config::default() }).await;
+        subscriber.subscribe(vec![sub_filter("home/#", AtMostOnce)], 1).await;
+        let mut lock = sub_filter("home/lock", AtLeastOnce);
+        lock.options.no_local = true;
+        subscriber.subscribe(vec![lock], 2).await;
+        send(&mut publisher, false, &[("home/lamp", "on", AtLeastOnce), ("home/lock", "open", AtLeastOnce)])
+            .await;
+        send(&mut subscriber, false, &[("home/lock", "own", AtLeastOnce)]).await;
+        let mailbox = |payload: &str| (payload.into(), AtMostOnce, vec![1]);
+        assert_eq!(
+            copies(&mut subscriber),
+            [mailbox("on"), mailbox("own"), ("open".into(), AtLeastOnce, vec![1, 2])]
+        );
+
+        send(&mut publisher, false, &[("home/lock", "before", AtLeastOnce)]).await;
+        subscriber.unsubscribe("home/lock").await;
+        send(&mut publisher, false, &[("home/lock", "after", AtLeastOnce)]).await;
+        let expected = [("before".into(), AtLeastOnce, vec![1, 2]), ("after".into(), AtMostOnce, vec![1])];
+        assert_eq!(copies(&mut subscriber), expected);
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_values_keep_their_order_across_qos_in_batches_of_any_size() {
+    for batch in [1, 2, 128] {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+        let values = [("a", 1), ("b", 0), ("c", 0), ("d", 1), ("", 1), ("e", 0), ("f", 1), ("g", 0)];
+        let qos = |qos| if qos == 0 { AtMostOnce } else { AtLeastOnce };
+        send(&mut publisher, true, &values.map(|(payload, level)| ("t", payload, qos(level)))).await;
+        let start = Instant::now();
+        while subscriber.taken.len() < values.len() {
+            let before = subscriber.taken.len();
+            subscriber.attachment.take(batch, &mut subscriber.taken);
+            if subscriber.taken.len() - before < batch && subscriber.taken.len() < values.len() {
+                zwerm_fixture::soon("a wake-up", subscriber.attachment.wait()).await;
+            }
+        }
+        assert_eq!(subscriber.taken_payloads(), values.map(|(payload, _)| payload), "batches of {batch}");
+        assert_eq!(start.elapsed().as_secs(), 0);
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_session_gets_its_backlog_before_new_messages_and_a_replay() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    subscriber.disconnect().await;
+    send(&mut publisher, true, &[("t", "offline", AtLeastOnce), ("t", "online", AtMostOnce)]).await;
+    let mut subscriber = world.durable(3, "s").await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "live", AtMostOnce)]).await;
+    assert_eq!(timed(&mut subscriber, 3).await, ("offline online live".into(), 0));
+    world.shutdown().await;
+}
+
+/// Begins a SUBSCRIBE whose reply never comes, because the future is not polled.
+fn unanswered(client: &mut Client, filter: &str) -> impl Sized + use<> {
+    let filters = vec![sub_filter(filter, AtLeastOnce)];
+    client.attachment.subscribe(Subscribe {
+        packet_id: PacketId::MIN,
+        subscription_id: None,
+        user: Vec::new(),
+        filters,
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_matching_messages_wait_for_a_suback_and_only_for_a_second() {
+    for qos in [AtMostOnce, AtLeastOnce] {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("#", AtLeastOnce)], 0).await;
+        let _reply = unanswered(&mut subscriber, "config");
+        send(&mut publisher, false, &[("other", "a", qos), ("config", "b", qos)]).await;
+        assert_eq!(timed(&mut subscriber, 1).await, ("a".into(), 0));
+        assert_eq!(timed(&mut subscriber, 2).await, ("a b".into(), 1));
+        world.shutdown().await;
+    }
+}
+
+/// Such a reader fetches a message again in each round, so the wait must not depend on seeing it.
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_suback_is_bounded_on_a_node_without_a_replica() {
+    let mut world = Brokers::new(3);
+    world.replicas = 1;
+    world.form(&Config::default()).await;
+    let shard = world.cluster(1).shard_of("s").unwrap();
+    let node = (1..=3).find(|node| world.cluster(*node).replicas.readable(shard).is_none()).unwrap();
+    let (mut subscriber, mut publisher) = (world.durable(node, "s").await, world.client(2, "p").await);
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    let _reply = unanswered(&mut subscriber, "t");
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    assert_eq!(timed(&mut subscriber, 1).await, ("a".into(), 1));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_waits_a_second_for_its_predecessor_also_after_an_earlier_timeout() {
+    let queue = QueueLimits { messages: 1, ..QueueLimits::default() };
+    let world = Brokers::formed(Config { queue, ..Config::default() }).await;
+    let (mut slow, mut publisher) = (world.client(2, "slow").await, world.client(1, "p").await);
+    slow.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    for _ in 0..2 {
+        for qos in [AtLeastOnce, AtLeastOnce, AtMostOnce] {
+            publisher.offer(Publish { retain: true, ..publish("t", "x", qos, 1) });
+        }
+        let start = Instant::now();
+        while !publisher.attachment.is_flushed() {
+            zwerm_fixture::soon("a wake-up", publisher.attachment.wait()).await;
+        }
+        assert_eq!(start.elapsed().as_secs(), 1);
+        slow.take();
+        publisher.until("all is accepted", |publisher| publisher.attachment.is_idle()).await;
+    }
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_value_follows_its_predecessor_deep_in_a_replay() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    let topics: Vec<String> = (0..1_200).map(|number| format!("t/{number}")).collect();
+    let values = |payload, qos| topics.iter().map(|topic| (&**topic, payload, qos)).collect::<Vec<_>>();
+    send(&mut publisher, true, &values("old", AtMostOnce)).await;
+    subscriber.subscribe(vec![sub_filter("t/#", AtLeastOnce)], 0).await;
+    // The replay is in the order of the shards, so some of these are near its end.
+    send(&mut publisher, true, &values("new", AtLeastOnce)[1_100..]).await;
+    while subscriber.taken.len() < 1_300 {
+        subscriber.attachment.take(16, &mut subscriber.taken);
+        tokio::task::yield_now().await;
+    }
+    let mut changed = std::collections::BTreeSet::new();
+    for delivery in &subscriber.taken {
+        let topic = delivery.message.topic();
+        assert!(!changed.contains(topic), "{topic} went backward");
+        changed.extend((delivery.message.payload() == "new").then_some(topic));
+    }
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_before_a_path_overflows() {
+    let defaults = Config::default();
+    let queue = QueueLimits { messages: 8, ..defaults.queue };
+    let session_queue = SessionQueue { messages: 8, ..defaults.session_queue };
+    for qos in [AtMostOnce, AtLeastOnce] {
+        let (world, mut subscriber, mut publisher) =
+            start(Config { queue, session_queue, ..Config::default() }).await;
+        subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+        let _reply = unanswered(&mut subscriber, "t");
+        send(&mut publisher, false, &[("t", "x", qos)]).await;
+        // The subscriber waits before the rest arrives, so it has to be woken.
+        let rest = async {
+            sleep(Duration::from_millis(100)).await;
+            send(&mut publisher, false, &[("t", "x", qos); 3]).await;
+        };
+        assert_eq!(tokio::join!(timed(&mut subscriber, 4), rest).0, ("x x x x".into(), 0));
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_mailbox_waits_at_most_five_seconds_for_a_long_backlog() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    subscriber.disconnect().await;
+    send(&mut publisher, false, &[("t", "old", AtLeastOnce); 20]).await;
+    let mut subscriber = world.durable(1, "s").await;
+    send(&mut publisher, false, &[("t", "new", AtMostOnce)]).await;
+    for _ in 0..10 {
+        subscriber.attachment.take(1, &mut subscriber.taken);
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(subscriber.taken_payloads().join(" "), "old old old old old old new old old old");
+    world.shutdown().await;
+}
