@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use crate::changes;
 use crate::index::{Arrival, HistoryIndex};
 use crate::report::{Guarantee, Violation, ViolationKind};
 
@@ -15,7 +16,10 @@ pub(crate) fn check(index: &HistoryIndex<'_>) -> Vec<Violation> {
     let mut first: HashMap<(usize, u64), &Arrival> = HashMap::new();
     let mut violations = Vec::new();
     let mut reported = HashSet::new();
-    for arrival in index.arrivals.iter().filter(|arrival| !arrival.retain) {
+    // These clients may get a copy for each subscription, which the `changes` module checks.
+    let changing = changes::clients(index.events);
+    let is_changing = |arrival: &Arrival| changing.contains(&*index.sessions[arrival.session].client);
+    for arrival in index.arrivals.iter().filter(|arrival| !arrival.retain && !is_changing(arrival)) {
         let key = (arrival.session, arrival.message);
         let Some(before) = first.get(&key).copied() else {
             first.insert(key, arrival);

@@ -69,6 +69,25 @@ pub enum EventKind {
         /// The filters, exactly as they were subscribed to.
         filters: Vec<Arc<str>>,
     },
+    /// A client whose subscriptions change and overlap sent SUBSCRIBE or UNSUBSCRIBE for one filter, after its CONNACK.
+    /// Such a client records no [`Subscribe`](Self::Subscribe) or [`Unsubscribe`](Self::Unsubscribe).
+    ChangeSent {
+        /// The packet ID.
+        packet_id: u16,
+        /// The filter.
+        filter: Arc<str>,
+        /// What it subscribes with, or `None` if it unsubscribes.
+        subscription: Option<NewSubscription>,
+    },
+    /// The client received the SUBACK or UNSUBACK of a [`ChangeSent`](Self::ChangeSent).
+    ChangeAnswered {
+        /// The packet ID of the change.
+        packet_id: u16,
+        /// Whether the reason code is below 0x80.
+        success: bool,
+    },
+    /// The subscription identifiers of a message. Record them directly after [`Delivered`](Self::Delivered).
+    Identifiers(Vec<u32>),
     /// The client sent or retransmitted a PUBLISH.
     Publish {
         /// The number in its payload.
@@ -336,6 +355,15 @@ pub struct Filter {
     pub retained: RetainedRead,
 }
 
+/// The options of a SUBSCRIBE that adds or replaces a subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewSubscription {
+    /// The requested QoS, which the server grants.
+    pub qos: u8,
+    /// The subscription identifier, which no other SUBSCRIBE of the client has.
+    pub identifier: u32,
+}
+
 /// Which retained messages a SUBSCRIBE asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RetainedRead {
@@ -461,10 +489,15 @@ impl History {
 impl EventKind {
     /// Returns whether the event is a packet that the client received from the server.
     pub(crate) fn is_received(&self) -> bool {
-        use EventKind::{Acknowledged, ConnAck, Delivered, Released, SubAck};
+        use EventKind::{Acknowledged, ChangeAnswered, ConnAck, Delivered, Released, SubAck};
         matches!(
             self,
-            ConnAck { .. } | SubAck { .. } | Acknowledged { .. } | Delivered { .. } | Released { .. }
+            ConnAck { .. }
+                | SubAck { .. }
+                | ChangeAnswered { .. }
+                | Acknowledged { .. }
+                | Delivered { .. }
+                | Released { .. }
         )
     }
 }

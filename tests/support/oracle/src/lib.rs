@@ -11,6 +11,7 @@
 mod access;
 mod affinity;
 mod availability;
+mod changes;
 mod duplicate;
 mod exclusive;
 mod history;
@@ -34,8 +35,8 @@ mod unsolicited;
 mod will;
 
 pub use history::{
-    Action, Affinity, CheckOptions, Ending, Event, EventKind, Filter, Granted, History, Impairment, Presence,
-    RetainedRead, Stage, StreamEvent, StreamId, Will,
+    Action, Affinity, CheckOptions, Ending, Event, EventKind, Filter, Granted, History, Impairment,
+    NewSubscription, Presence, RetainedRead, Stage, StreamEvent, StreamId, Will,
 };
 pub use presence::PRESENCE_FILTER;
 pub use report::{Counts, Guarantee, Report, Violation, ViolationKind};
@@ -63,6 +64,7 @@ pub fn check(history: &History, options: &CheckOptions) -> Report {
     violations.extend(loss::check(&index, options));
     violations.extend(unsolicited::check(&index));
     violations.extend(duplicate::check(&index));
+    violations.extend(changes::check(&index));
     violations.extend(packet_ids::check(&index, options));
     violations.extend(order::check(&index, options));
     violations.extend(superseded::check(&index, options));

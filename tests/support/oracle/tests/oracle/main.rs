@@ -3,6 +3,7 @@
 
 mod access;
 mod availability;
+mod changes;
 mod deliveries;
 mod exclusive;
 mod owners;
