@@ -30,6 +30,7 @@ use zwerm_gateway_socketio::{SocketIo, SocketIoConfig};
 use zwerm_raft::DiskWork;
 use zwerm_store::{StoreError, Stores};
 use zwerm_transport::Peer;
+use zwerm_wire::ReasonCode;
 
 use crate::clock::EPOCH_MS;
 use crate::disk_speed::DiskSpeed;
@@ -478,6 +479,13 @@ impl Node {
         let serving = async move { parts.connections.serve(socket, peer, CancellationToken::new()).await };
         instance.runtime.spawn(without_busy_loop(serving));
         true
+    }
+
+    /// Disconnects all clients as a drain does, but keeps accepting connections. Returns their number, or `None` if the
+    /// node is not running.
+    pub(crate) fn drain_clients(&self) -> Option<usize> {
+        let _guard = self.instance.as_ref()?.runtime.enter();
+        Some(self.parts()?.broker.drain_clients().disconnect_next(usize::MAX, ReasonCode::UseAnotherServer))
     }
 
     /// Submits a change of the access policy, based on the version that this node has. Returns `None` if the node is

@@ -22,6 +22,7 @@ const REBUILD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) cluster: Cluster,
+    pub(crate) broker: Broker,
     pub(crate) stores: Stores,
     pub(crate) connections: Connections<SocketIo>,
     /// Set in a run with streams.
@@ -63,8 +64,9 @@ impl Process {
         let has_browsers = socketio.is_some();
         let socketio =
             SocketIo::new(socketio, broker.clone(), Arc::clone(&cluster.relays), CancellationToken::new());
-        let connections = Connections::new(zwerm_gateway::Config::default(), broker, socketio);
-        let parts = Parts { cluster: cluster.clone(), stores, connections: connections.clone(), connectors };
+        let connections = Connections::new(zwerm_gateway::Config::default(), broker.clone(), socketio);
+        let parts =
+            Parts { cluster: cluster.clone(), broker, stores, connections: connections.clone(), connectors };
         *self.parts.lock() = Some(parts);
         if has_browsers {
             tokio::spawn(SocketIo::run(connections, CancellationToken::new()));

@@ -1,7 +1,9 @@
 //! Generates the clients of a run from its seed.
 //!
-//! The filters of one client never overlap, so it should receive each message once. Start at [`clients`].
+//! Except in `changes.rs`, the filters of one client never overlap, so it should receive each message once. Start at
+//! [`clients`].
 
+mod changes;
 mod devices;
 mod impatient;
 mod observer;
@@ -12,6 +14,7 @@ mod workers;
 use zwerm_oracle::RetainedRead;
 use zwerm_wire::{Protocol, QoS};
 
+pub(crate) use self::changes::changes;
 pub(crate) use self::devices::devices;
 pub(crate) use self::impatient::impatient;
 pub(crate) use self::observer::{has_observer, observer};

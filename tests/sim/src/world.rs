@@ -178,6 +178,9 @@ impl RunConfig {
         };
         if !self.basic_clients_only && self.is_at_newest_level() {
             clients.extend(workload::impatient(self.seed, self.sessions));
+            if self.scenario.is_none() {
+                clients.extend(workload::changes(self.seed, self.sessions));
+            }
         }
         if self.has_observer {
             clients.extend(workload::observer(self.seed));

@@ -7,6 +7,7 @@
 mod back_end;
 mod browser;
 mod caller;
+mod changes;
 mod connection;
 mod devices;
 mod early_close;
@@ -29,6 +30,7 @@ use zwerm_wire::{Connect, ConnectProperties, Disconnect, Packet, Protocol, QoS, 
 use crate::net::{HostId, Socket};
 use crate::recorder::Recorder;
 use crate::rng::Rng;
+use changes::Changes;
 use connection::Phase;
 use early_close::EarlyCloses;
 use scripted::QueuedMessage;
@@ -37,6 +39,7 @@ use session::{Outgoing, Session};
 pub(crate) use back_end::BackEnd;
 pub(crate) use browser::{BEAT_TOPIC, Browser, DISCONNECT_FILTER, without_unconfirmed_sockets};
 pub(crate) use caller::Caller;
+pub(crate) use changes::ChangePlan;
 pub(crate) use connection::Connection;
 pub(crate) use devices::{Device, Devices};
 pub(crate) use hijacker::Hijacker;
@@ -92,6 +95,7 @@ pub(crate) struct Client {
     session: Session,
     /// The messages that a scenario has asked it to publish.
     queued: VecDeque<QueuedMessage>,
+    changes: Changes,
     connect_at_ms: u64,
     publish_at_ms: u64,
     behavior_at_ms: u64,
@@ -120,6 +124,7 @@ impl Client {
             leaked: VecDeque::new(),
             early_closes: EarlyCloses::default(),
             queued: VecDeque::new(),
+            changes: Changes::default(),
             connect_at_ms,
             publish_at_ms: 0,
             behavior_at_ms: u64::MAX,
@@ -190,6 +195,7 @@ impl Client {
             && connection.is_flushed()
             && self.session.is_idle()
             && self.queued.is_empty()
+            && self.changes.is_empty()
             && subscribed
             && self.superseded.is_empty()
     }
@@ -368,6 +374,7 @@ impl Client {
 
     /// Performs the actions that are due on an open connection.
     fn run_workload(&mut self, connection: &mut Connection, now_ms: u64, env: &mut impl Environment) {
+        self.change_subscriptions(connection, now_ms, env);
         self.send_requests(connection, now_ms, env);
         if !env.is_ending()
             && now_ms >= self.behavior_at_ms

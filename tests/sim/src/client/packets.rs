@@ -54,6 +54,9 @@ impl Client {
                 self.record_event(connection, now_ms, env, kind);
                 self.send_ack(connection, now_ms, Packet::PubComp(Ack::success(ack.packet_id)));
             }
+            Packet::SubAck(ack) | Packet::UnsubAck(ack) if self.session.changing.contains(&ack.packet_id) => {
+                self.handle_change_ack(connection, &ack, now_ms, env);
+            }
             Packet::SubAck(suback) => self.handle_suback(connection, &suback, now_ms, env),
             Packet::UnsubAck(suback) => {
                 self.session.unsubscribing.remove(&suback.packet_id);
@@ -130,6 +133,10 @@ impl Client {
                 packet_id: publish.packet_id.map(PacketId::get),
             };
             self.record_event(connection, now_ms, env, kind);
+            if !publish.subscription_ids.is_empty() {
+                let identifiers = publish.subscription_ids.iter().map(|identifier| identifier.get());
+                self.record_event(connection, now_ms, env, EventKind::Identifiers(identifiers.collect()));
+            }
         }
         if self.plan.responds {
             self.reply(connection, publish, now_ms, env);

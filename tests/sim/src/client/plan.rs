@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zwerm_oracle::RetainedRead;
 use zwerm_wire::{Protocol, QoS};
 
-use super::Impatience;
+use super::{ChangePlan, Impatience};
 
 /// The user whose role limits the queues of its sessions, and that limit.
 pub(crate) const SMALL_QUEUE_USER: &str = "meter";
@@ -28,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) expiry_s: u32,
     pub(crate) start_within_ms: u64,
     pub(crate) subscriptions: Vec<SubscriptionPlan>,
+    /// How it keeps changing its subscriptions, in which case `subscriptions` is empty.
+    pub(crate) changes: Option<ChangePlan>,
     pub(crate) publishing: Option<PublishPlan>,
     /// The maximum number of its own QoS 1 and 2 messages in flight.
     pub(crate) max_inflight: usize,
@@ -55,6 +57,7 @@ impl Plan {
             expiry_s: 0,
             start_within_ms: 0,
             subscriptions: Vec::new(),
+            changes: None,
             publishing: None,
             max_inflight: 8,
             will_delay_s: None,

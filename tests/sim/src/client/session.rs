@@ -22,6 +22,8 @@ pub(crate) struct Session {
     pub(crate) subscribing: BTreeMap<PacketId, Vec<Arc<str>>>,
     /// The unanswered UNSUBSCRIBE packets on this connection.
     pub(crate) unsubscribing: BTreeSet<PacketId>,
+    /// The unanswered changes of subscriptions on this connection.
+    pub(crate) changing: BTreeSet<PacketId>,
     pub(crate) subscribed: BTreeSet<Arc<str>>,
 }
 
@@ -91,6 +93,7 @@ impl Session {
     pub(crate) fn disconnected(&mut self) {
         self.subscribing.clear();
         self.unsubscribing.clear();
+        self.changing.clear();
     }
 
     /// Treats pending subscriptions as granted, because the client disconnects before the SUBACK.
@@ -108,7 +111,11 @@ impl Session {
             self.next_id = self.next_id.wrapping_add(1);
             let Some(id) = PacketId::new(self.next_id) else { continue };
             let in_use = self.unacknowledged.iter().any(|outgoing| outgoing.packet_id == Some(id));
-            if !in_use && !self.subscribing.contains_key(&id) && !self.unsubscribing.contains(&id) {
+            if !in_use
+                && !self.subscribing.contains_key(&id)
+                && !self.unsubscribing.contains(&id)
+                && !self.changing.contains(&id)
+            {
                 return id;
             }
         }
@@ -146,6 +153,9 @@ impl Session {
 
     /// Returns whether no packet is waiting for an acknowledgment.
     pub(crate) fn is_idle(&self) -> bool {
-        self.unacknowledged.is_empty() && self.subscribing.is_empty() && self.unsubscribing.is_empty()
+        self.unacknowledged.is_empty()
+            && self.subscribing.is_empty()
+            && self.unsubscribing.is_empty()
+            && self.changing.is_empty()
     }
 }

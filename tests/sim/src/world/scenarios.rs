@@ -10,6 +10,7 @@ mod attempts;
 mod availability;
 mod delivery;
 mod outbox;
+mod paths;
 mod routes;
 mod script;
 mod shared;
@@ -102,6 +103,27 @@ pub(crate) enum Scenario {
     UnreachableRetained,
     /// A client subscribes to retained messages in all shards, while the link to one shard's leader stays cut.
     ReplayAcrossCut,
+
+    /// A persistent session subscribes again with QoS 0 while messages are on their way to its shard.
+    QosDowngrade,
+    /// A persistent session subscribes again with QoS 1 while the publisher's node learns of routes late.
+    QosUpgrade,
+    /// A persistent session removes a QoS 1 filter that overlaps a QoS 0 one, while messages are on their way.
+    OverlapRemoved,
+    /// A message matches a QoS 0 and a QoS 1 filter of a persistent session.
+    OverlappingFilters,
+    /// A retained QoS 0 message replaces a QoS 1 value that the subscriber's replica does not have yet.
+    LaggingQueue,
+    /// A QoS 0 message arrives while a resumed session receives its backlog.
+    ResumedBacklog,
+    /// A client publishes retained messages with QoS 1, 0 and 1 in one write.
+    ValueBetweenQueued,
+    /// A client publishes retained messages with QoS 1 and 0 in one write, far from the subscriber's shard.
+    PipelinedValues,
+    /// A persistent session subscribes to a retained message.
+    RetainedAtSubscribe,
+    /// A node drains while a persistent session has an open QoS 2 exchange.
+    DrainDuringQos2,
 
     /// A topic is denied to clients that are already using it.
     DeniedTopic,
@@ -289,6 +311,16 @@ impl World {
             Scenario::StaleReplica => Self::stale_replica,
             Scenario::UnreachableRetained => Self::unreachable_retained,
             Scenario::ReplayAcrossCut => Self::replay_across_cut,
+            Scenario::QosDowngrade => Self::qos_downgrade,
+            Scenario::QosUpgrade => Self::qos_upgrade,
+            Scenario::OverlapRemoved => Self::overlap_removed,
+            Scenario::OverlappingFilters => Self::overlapping_filters,
+            Scenario::LaggingQueue => Self::lagging_queue,
+            Scenario::ResumedBacklog => Self::resumed_backlog,
+            Scenario::ValueBetweenQueued => Self::value_between_queued,
+            Scenario::PipelinedValues => Self::pipelined_values,
+            Scenario::RetainedAtSubscribe => Self::retained_at_subscribe,
+            Scenario::DrainDuringQos2 => Self::drain_during_qos2,
             Scenario::DeniedTopic => Self::denied_topic,
             Scenario::Hijack => Self::hijack,
             Scenario::ResumedStream => Self::resumed_stream,

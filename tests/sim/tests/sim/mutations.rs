@@ -382,3 +382,53 @@ fn detects_history_that_bypasses_the_acl() {
 fn detects_a_reader_that_resumes_in_a_namesake_stream() {
     assert_detected("recreated-stream", "RejectForeignStreamIds", "P17 Forged");
 }
+
+#[test]
+fn detects_a_downgrade_that_loses_messages_in_flight() {
+    assert_detected("qos-downgrade", "KeepQueuing", "P1 Lost");
+}
+
+#[test]
+fn detects_an_upgrade_that_stops_the_mailbox_before_the_route_is_active() {
+    assert_detected("qos-upgrade", "SwitchAfterRoute", "P1 Lost");
+}
+
+#[test]
+fn detects_an_unsubscribe_that_loses_messages_of_an_overlapping_filter() {
+    assert_detected("overlap-removed", "QueueOverlapping", "P1 Lost");
+}
+
+#[test]
+fn detects_a_message_that_takes_both_the_mailbox_and_the_queue() {
+    assert_detected("overlapping-filters", "SkipQueuedCopies", "P2 Twice");
+}
+
+#[test]
+fn detects_a_retained_message_that_overtakes_the_queue() {
+    assert_detected("lagging-queue", "RetainedAfterQueue", "out of order");
+}
+
+#[test]
+fn detects_a_message_that_overtakes_the_backlog_of_a_resumed_session() {
+    assert_detected("resumed-backlog", "BacklogFirst", "out of order");
+}
+
+#[test]
+fn detects_a_queued_value_that_overtakes_the_mailbox() {
+    assert_detected("value-between-queued", "OlderValueFirst", "out of order");
+}
+
+#[test]
+fn detects_a_value_that_is_routed_before_its_predecessor_is_queued() {
+    assert_detected("pipelined-values", "RouteValuesInOrder", "out of order");
+}
+
+#[test]
+fn detects_a_retained_message_before_its_suback() {
+    assert_detected("retained-at-subscribe", "SubackFirst", "preceded the SUBACK");
+}
+
+#[test]
+fn detects_a_drain_that_cuts_a_qos_2_exchange() {
+    assert_detected("drain-during-qos2", "FinishQos2OnDrain", "left a QoS 2 exchange");
+}

@@ -205,6 +205,11 @@ impl World {
         self.count(|event| event.client == *name && matches!(event.kind, EventKind::Delivered { .. }))
     }
 
+    pub(super) fn events_of(&self, ClientIndex(index): ClientIndex) -> impl Iterator<Item = &Event> {
+        let name = &self.clients[index].name;
+        self.recorder.history.events().iter().filter(move |event| event.client == *name)
+    }
+
     /// Waits until a node that is running knows that `host` was declared down.
     pub(super) fn wait_declared_down(&mut self, host: HostId) -> anyhow::Result<()> {
         self.wait_until(&format!("node {host} is declared down"), |world| {
