@@ -1,5 +1,6 @@
 //! Messaging on a cluster: clients, sessions, failover, restarts and membership changes.
 
+mod differential;
 mod drain;
 mod durable;
 mod failover;

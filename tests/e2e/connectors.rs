@@ -2,7 +2,7 @@
 
 mod api;
 mod bridge;
-mod brokers;
+pub(crate) mod brokers;
 mod certificates;
 mod cli;
 mod clouds;
