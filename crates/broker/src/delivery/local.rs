@@ -202,7 +202,7 @@ impl LocalSessions {
     ) -> bool {
         let subscriber = &copy.subscriber;
         let delivery = |(message, number): (Arc<Message>, u64)| {
-            let qos = copy.delivery_qos_of(&message)?;
+            let qos = copy.delivery_qos(&message)?;
             let delivery = Delivery {
                 qos,
                 retain: message.retain() && subscriber.options.retain_as_published,
@@ -286,7 +286,7 @@ impl LocalSessions {
         ack_guard: &mut dyn FnMut() -> Option<AckGuard>,
     ) {
         let (before, from) = group.local.split_at(picked.min(group.local.len()));
-        let mut members = from.iter().chain(before).filter(|copy| copy.delivery_qos(message.qos()).is_some());
+        let mut members = from.iter().chain(before).filter(|copy| copy.delivery_qos(message).is_some());
         let taken = members.any(|copy| {
             let message = once((Arc::clone(message), 0));
             self.deliver_all(copy, Some(&group.label), message, &mut |_| ack_guard())
@@ -304,7 +304,7 @@ impl LocalSessions {
         message: &Arc<Message>,
         ack_guard: &mut dyn FnMut() -> Option<AckGuard>,
     ) -> bool {
-        let mut refused = group.local.iter().filter(|copy| copy.delivery_qos(message.qos()).is_some());
+        let mut refused = group.local.iter().filter(|copy| copy.delivery_qos(message).is_some());
         message.qos() != QoS::AtMostOnce
             && refused.any(|copy| {
                 let delivery = Delivery {

@@ -91,15 +91,9 @@ impl LocalTarget {
 }
 
 impl LocalTarget {
-    /// Returns the QoS to deliver with, or `None` if the message goes through the persistent queue instead of the
-    /// mailbox.
-    pub(crate) fn delivery_qos(&self, published: QoS) -> Option<QoS> {
-        (!self.skipped.contains(published)).then(|| published.min(self.qos))
-    }
-
-    /// Like [`delivery_qos`](Self::delivery_qos), but it also applies No Local.
+    /// Returns the QoS to deliver with, or `None` if the mailbox skips the message, because of No Local or a persistent queue.
     #[inline(always)]
-    pub(super) fn delivery_qos_of(&self, message: &Message) -> Option<QoS> {
+    pub(crate) fn delivery_qos(&self, message: &Message) -> Option<QoS> {
         let is_own = self.skipped != self.skipped_own && self.subscriber.client_id == *message.publisher();
         let skipped = if is_own { self.skipped_own } else { self.skipped };
         (!skipped.contains(message.qos())).then(|| message.qos().min(self.qos))

@@ -15,7 +15,6 @@ use zwerm_cluster::level::PINNED_ROUTES;
 use zwerm_cluster::{Cluster, OutboxMessage, ShardError};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::records::{PickedNode, PinRoute, PinnedRoute};
-use zwerm_wire::QoS;
 
 use super::remote::FullQueue;
 use crate::delivery::{Targets, wants};
@@ -48,7 +47,7 @@ impl RoutePin {
         targets: &Targets,
     ) -> Result<Self, FullQueue> {
         let Some(origin) = message.origin() else { return Ok(Self::Failed) };
-        let route = route_to(targets, message.qos(), cluster);
+        let route = route_to(targets, message, cluster);
         let ack_waiter = AckWaiter::new(notifier.clone());
         let command = || PinRoute { sequence: origin.sequence, route: Some(route.clone()) };
         match cluster.shards.pin_route(origin.shard, command, || ack_waiter.guard()) {
@@ -71,12 +70,13 @@ impl RoutePin {
     }
 }
 
-fn route_to(targets: &Targets, qos: QoS, cluster: &Cluster) -> PinnedRoute {
+fn route_to(targets: &Targets, message: &Message, cluster: &Cluster) -> PinnedRoute {
+    let qos = message.qos();
     let peers = targets.nodes.iter().filter(|(_, interest)| wants(*interest, qos));
     let mut nodes: Vec<_> = peers
         .filter_map(|&(id, _)| Some(PickedNode { id, incarnation: cluster.lanes.get(id)?.incarnation() }))
         .collect();
-    if targets.local.iter().any(|target| target.delivery_qos(qos).is_some()) {
+    if targets.local.iter().any(|target| target.delivery_qos(message).is_some()) {
         nodes.push(PickedNode { id: cluster.own.id, incarnation: cluster.own.incarnation() });
     }
     nodes.sort_by_key(|node| node.id);

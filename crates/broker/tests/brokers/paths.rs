@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use zwerm_broker::{Config, Overlapping, QueueLimits, SessionQueue};
 use zwerm_wire::QoS::{AtLeastOnce, AtMostOnce};
-use zwerm_wire::{PacketId, Publish, QoS, Subscribe};
+use zwerm_wire::{PacketId, Publish, QoS, RetainHandling, Subscribe};
 
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 
@@ -83,6 +83,24 @@ async fn overlapping_filters_share_the_queued_copy() {
         assert_eq!(copies(&mut subscriber), expected);
         world.shutdown().await;
     }
+}
+
+/// The shard's leader fixes the destinations of such a message, and must count its own node among them.
+#[tokio::test(start_paused = true)]
+async fn no_local_on_a_queued_filter_leaves_an_own_outbox_message_to_the_mailbox() {
+    let world = Brokers::formed(Config::default()).await;
+    for node in 1..=3 {
+        let mut client = world.durable(node, "s").await;
+        let mut filters = vec![sub_filter("t", AtMostOnce), sub_filter("#", AtLeastOnce)];
+        filters.iter_mut().for_each(|filter| filter.options.retain_handling = RetainHandling::DoNotSend);
+        filters[1].options.no_local = true;
+        client.subscribe(filters, 0).await;
+        client.publish_accepted(Publish { retain: true, ..publish("t", "own", QoS::ExactlyOnce, 1) }).await;
+        client.attachment.complete(PacketId::MIN);
+        assert_eq!(client.payloads(1).await, ["own"]);
+        client.disconnect().await;
+    }
+    world.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -89,7 +89,7 @@ pub(super) fn may_overtake(later: &Transfer, earlier: &Transfer, durations: Dura
     let must_wait =
         (earlier.origin.retain && later.origin.retain) || matches!(earlier.occasion, Occasion::Backlog);
     (take_different_paths && (!must_wait || durations.may_have_ended_a_wait()))
-        || overtakes_outbox(&later.origin, &earlier.origin)
+        || passes_outbox(&later.origin, &earlier.origin)
 }
 
 /// A persistent publisher's QoS 2 message is routed by its shard's outbox after PUBREL, to be exactly once across a
@@ -101,15 +101,18 @@ pub(super) fn takes_outbox(origin: &Origin) -> bool {
         && (origin.pipelined || !origin.retain)
 }
 
-/// The same publisher's next messages with a lower QoS do not wait for the outbox.
-fn overtakes_outbox(later: &Origin, earlier: &Origin) -> bool {
-    takes_outbox(earlier) && later.operation == earlier.operation && later.qos < QoS::Two
+/// The same publisher's next messages with a lower QoS do not wait for the outbox. Neither does the outbox wait for earlier
+/// ones that are not acknowledged yet.
+fn passes_outbox(later: &Origin, earlier: &Origin) -> bool {
+    let is_overtaken = takes_outbox(earlier) && later.qos < QoS::Two;
+    let overtakes = takes_outbox(later) && later.pipelined && earlier.qos < QoS::Two;
+    later.operation == earlier.operation && (is_overtaken || overtakes)
 }
 
 /// If both such messages are retained, either can be stored last. Scripts have no such pair, because every later
 /// SUBSCRIBE would depend on it.
 pub(super) fn leaves_retained_value_open(earlier: &Origin, later: &Origin) -> bool {
-    earlier.retain && later.retain && overtakes_outbox(later, earlier)
+    earlier.retain && later.retain && passes_outbox(later, earlier)
 }
 
 /// Returns whether a message that is published during a change of subscriptions may arrive as `copies`.
