@@ -53,9 +53,15 @@ impl Attempt {
         let ms_until = |end: Instant| {
             u32::try_from(end.saturating_duration_since(earliest).as_millis()).unwrap_or(u32::MAX)
         };
+        let by_clock = context.cluster.now_ms().saturating_sub(ms_until(now).into());
+        // If the cluster time stepped forward during a pause, the CONNECT would look newer than those that overtook it.
+        let before_pause = context.interruptions.time_before_pause(earliest);
+        let step_ms = before_pause.map_or(0, |before_pause| by_clock.saturating_sub(before_pause));
+        let uncertainty_ms =
+            ms_until(self.read_at).saturating_add(u32::try_from(step_ms).unwrap_or(u32::MAX));
         Arrival {
-            arrived_ms: context.cluster.now_ms().saturating_sub(ms_until(now).into()).max(1),
-            uncertainty_ms: if self.is_closed { 0 } else { ms_until(self.read_at) },
+            arrived_ms: (by_clock - step_ms).max(1),
+            uncertainty_ms: if self.is_closed { 0 } else { uncertainty_ms },
         }
     }
 

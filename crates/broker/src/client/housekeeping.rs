@@ -41,6 +41,10 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
         }
         let now = Instant::now();
         let observed = context.interruptions.tick(now, context.can_serve());
+        // The clock is set with each grant.
+        if context.cluster.lease.is_valid() {
+            context.interruptions.note_clock(now, context.cluster.now_ms());
+        }
         if context.local.memory.is_low() {
             for mailbox in context.clients.matching(Mailbox::is_behind) {
                 context.local.watch_if_holding_memory(mailbox);

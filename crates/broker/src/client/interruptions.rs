@@ -36,15 +36,20 @@ struct History {
     past: VecDeque<Range<Instant>>,
     /// The last time at which the process is known to have run.
     ran_at: Instant,
-    /// The times without a tick or a CONNECT that exceeded [`MAX_BRIEF_PAUSE`], oldest first.
-    pauses: VecDeque<Range<Instant>>,
+    /// The times without a tick or a CONNECT that exceeded [`MAX_BRIEF_PAUSE`], oldest first, each with the last
+    /// reading of the clock before it.
+    pauses: VecDeque<(Range<Instant>, Option<ClockReading>)>,
+    clock: Option<ClockReading>,
 }
+
+/// An instant, and the cluster time in milliseconds at that instant.
+type ClockReading = (Instant, u64);
 
 impl History {
     /// Records that the process is running, which ends a pause.
     fn record_running(&mut self, now: Instant) {
         if now > self.ran_at + MAX_BRIEF_PAUSE {
-            self.pauses.push_back(self.ran_at..now);
+            self.pauses.push_back((self.ran_at..now, self.clock));
             if self.pauses.len() > MAX_INTERRUPTIONS {
                 self.pauses.pop_front();
             }
@@ -70,6 +75,7 @@ impl Interruptions {
             past: VecDeque::new(),
             ran_at: now,
             pauses: VecDeque::new(),
+            clock: None,
         }))
     }
 
@@ -95,8 +101,23 @@ impl Interruptions {
     pub(super) fn first_pause(&self, since: Instant, now: Instant) -> Option<Range<Instant>> {
         let mut history = self.0.lock();
         history.record_running(now);
-        let first = history.pauses.partition_point(|pause| pause.end < since);
-        history.pauses.get(first).cloned()
+        let first = history.pauses.partition_point(|(pause, _)| pause.end < since);
+        history.pauses.get(first).map(|(pause, _)| pause.clone())
+    }
+
+    /// Records the cluster time, after a [`tick`](Self::tick).
+    pub(super) fn note_clock(&self, now: Instant, now_ms: u64) {
+        self.0.lock().clock = Some((now, now_ms));
+    }
+
+    /// Returns the cluster time at an instant that a pause includes or follows, by the clock as it was before that pause.
+    pub(super) fn time_before_pause(&self, at: Instant) -> Option<u64> {
+        let history = self.0.lock();
+        let first = history.pauses.partition_point(|(pause, _)| pause.end <= at);
+        let (read_at, read_ms) = history.pauses.get(first)?.1?;
+        let ms =
+            |from: Instant, to: Instant| u64::try_from(to.saturating_duration_since(from).as_millis()).ok();
+        read_ms.checked_add(ms(read_at, at)?)?.checked_sub(ms(at, read_at)?)
     }
 
     /// Returns for how long the node was interrupted between `since` and `now`.
@@ -111,6 +132,19 @@ impl Interruptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_of_the_clock_during_a_pause_does_not_change_the_time_of_its_start() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let interruptions = Interruptions::new(start);
+        for (ms, cluster_ms) in [(400, 50_400), (9_000, 63_000)] {
+            interruptions.tick(at(ms), true);
+            interruptions.note_clock(at(ms), cluster_ms);
+        }
+        let times = [100, 1_000, 9_100].map(|ms| interruptions.time_before_pause(at(ms)));
+        assert_eq!(times, [Some(50_100), Some(51_000), None]);
+    }
 
     #[test]
     fn a_pause_starts_after_the_last_connect_that_was_read_before_it() {
