@@ -72,6 +72,7 @@ impl Replica {
             let subscriptions =
                 filters.map(|filter| Subscription { filter, qos: 1, ..Subscription::default() }).into();
             self.apply(Command::Subscribe(Subscribe {
+                only_keeps: false,
                 client_id: client_id(),
                 epoch,
                 subscriptions,

@@ -15,7 +15,7 @@ pub(crate) struct Interest {
     /// Non-shared subscriptions. Those with QoS 0 are included, because their identifiers are attached to messages that
     /// overlapping subscriptions queue.
     plain: FilterTrie<u64, Options>,
-    /// Shared subscriptions with QoS 1 or 2.
+    /// Shared subscriptions whose messages are queued.
     groups: OrdMap<TopicFilter, Group>,
     /// Session counts for the non-shared filters whose route more than one session needs.
     route_refcounts: OrdMap<TopicFilter, u32>,

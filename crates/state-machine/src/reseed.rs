@@ -151,7 +151,8 @@ mod tests {
         let subscription =
             |filter: &str| Subscription { filter: filter.to_owned(), qos: 1, ..Subscription::default() };
         let subscriptions = vec![subscription("t/#"), subscription("$share/g/t")];
-        let subscribe = Subscribe { client_id: "a".to_owned(), epoch: 1, subscriptions, replay: false };
+        let subscribe =
+            Subscribe { client_id: "a".to_owned(), epoch: 1, subscriptions, ..Subscribe::default() };
         apply(&mut shard, 1, ShardCommandKind::Subscribe(subscribe));
         let mut control = Control::reseed("c", 2, Node { id: 9, ..Node::default() }, 50).unwrap();
         assert!(control.adopt_routes(1, &shard, 50) && control.adopt_routes(0, &Shard::new(), 50));

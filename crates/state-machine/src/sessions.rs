@@ -60,7 +60,8 @@ impl Shard {
         for (filter, options) in session.subscriptions.iter() {
             if filter.is_shared() {
                 self.interest.move_member(filter, number, is_online);
-            } else if options.is_kept {
+            }
+            if options.is_kept {
                 kept.push((filter.clone(), Options { is_kept: false, queues_qos0: false, ..*options }));
             }
         }

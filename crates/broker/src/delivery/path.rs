@@ -5,7 +5,7 @@
 //! 1. A subscription with QoS 1 or 2 has its messages *queued*, except for those that were published with QoS 0.
 //!    `mqtt.queue_qos0` adds those too. All other messages take the mailbox.
 //! 2. A message that is queued for one subscription is queued for all that match it, as one copy with all their
-//!    identifiers. The mailbox skips it. Shared subscriptions are separate, because each picks its own member.
+//!    identifiers. The mailbox skips it. This rule leaves out shared subscriptions, which each pick a member.
 //! 3. During a connection, messages only ever switch *toward* the queue. A filter that is subscribed again with QoS 0 is
 //!    *kept*: its messages are still queued, and sent with QoS 0. Before a queued filter is removed, the subscriptions that
 //!    relied on it under rule 2 are kept in the same way.
@@ -56,6 +56,8 @@ pub(crate) struct DeliveryPath {
     pub(crate) routed: Scope,
     /// What the mailbox skips for this subscription.
     pub(crate) skipped: Scope,
+    /// The most that it ever skips.
+    pub(crate) skippable: Scope,
     /// Whether rules 2 and 3 apply.
     pub(crate) is_sticky: bool,
 }
@@ -63,30 +65,28 @@ pub(crate) struct DeliveryPath {
 impl DeliveryPath {
     /// Returns the path of a persistent subscription that wants a scope queued. `old` is that of the one that it replaces.
     pub(crate) fn choose(filter: &TopicFilter, wanted: Scope, old: Option<Self>, is_sticky: bool) -> Self {
-        if filter.is_shared() {
-            // A publisher sends each message to one of the two paths, and a path without a member passes it on.
-            let skipped = wanted.min(Scope::Qos1And2);
-            return Self { queued: wanted, routed: wanted, skipped, is_sticky: false };
-        }
+        // A publisher sends a QoS 0 message for a shared subscription to only one of the two paths.
+        let skippable = if filter.is_shared() { Scope::Qos1And2 } else { Scope::Everything };
         // A new subscription is owed nothing before its SUBACK, so its mailbox has no gap to bridge.
-        let old = old.unwrap_or(Self { skipped: wanted, ..Self::default() });
+        let old = old.unwrap_or(Self { skipped: wanted.min(skippable), ..Self::default() });
         // Otherwise `wanted` applies even if it is less, because the shard stores it beyond this connection.
         let keeps = is_sticky && wanted == Scope::Nothing;
         inject_bug!(KeepQueuing, keeps = false);
         let queued = if keeps { old.queued } else { wanted };
-        let path =
-            Self { queued, routed: old.routed.min(queued), skipped: old.skipped.min(queued), is_sticky };
+        let path = Self {
+            queued,
+            routed: old.routed.min(queued),
+            skipped: old.skipped.min(queued),
+            skippable,
+            is_sticky,
+        };
         inject_bug!(SwitchAfterRoute, return path.confirmed());
         path
     }
 
     /// Returns the path once every node routes to the queue (rule 4).
     pub(crate) fn confirmed(self) -> Self {
-        if self.routed == self.queued {
-            self
-        } else {
-            Self { routed: self.queued, skipped: self.queued, ..self }
-        }
+        Self { routed: self.queued, skipped: self.queued.min(self.skippable), ..self }
     }
 
     /// Returns what the mailbox also skips for the session's other subscriptions (rule 2). `is_merged` is true if the
@@ -165,15 +165,19 @@ mod tests {
     fn without_the_feature_level_a_filter_is_neither_kept_nor_covers_others() {
         let old = DeliveryPath::choose(&filter("t"), Qos1And2, None, false).confirmed();
         assert_eq!((old.covered(false), old.covered(true)), (Nothing, Qos1And2));
-        assert_eq!(DeliveryPath::choose(&filter("t"), Nothing, Some(old), false), DeliveryPath::default());
+        let new = DeliveryPath::choose(&filter("t"), Nothing, Some(old), false);
+        assert_eq!([new.queued, new.skipped], [Nothing; 2]);
     }
 
     #[test]
-    fn a_shared_subscription_takes_qos_0_from_its_mailbox_and_is_never_kept() {
+    fn a_shared_subscription_takes_qos_0_from_its_mailbox_even_if_it_is_kept() {
         let shared = filter("$share/g/t");
-        let old = DeliveryPath::choose(&shared, Everything, None, true).confirmed();
-        assert_eq!((old.queued, old.skipped, old.covered(false)), (Everything, Qos1And2, Nothing));
-        assert_eq!(DeliveryPath::choose(&shared, Nothing, Some(old), true), DeliveryPath::default());
+        let old = DeliveryPath::choose(&shared, Everything, None, true);
+        for path in
+            [old, old.confirmed(), DeliveryPath::choose(&shared, Nothing, Some(old), true).confirmed()]
+        {
+            assert_eq!((path.queued, path.skipped), (Everything, Qos1And2));
+        }
     }
 
     #[test]

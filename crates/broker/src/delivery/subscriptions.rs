@@ -57,7 +57,7 @@ impl Subscriber {
             mailbox: Arc::clone(&self.mailbox),
             path,
             covered: self.covered.load(Ordering::Acquire).into(),
-            saturated_samples: AtomicU8::default(),
+            saturated_samples: self.saturated_samples.load(Ordering::Relaxed).into(),
             ..*self
         }
     }

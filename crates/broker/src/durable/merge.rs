@@ -5,7 +5,7 @@
 //!
 //! | This waits | for | Otherwise |
 //! |---|---|---|
-//! | The mailbox | the backlog that a resumed session had at CONNECT. | New messages overtake old ones. |
+//! | The mailbox | the backlog that a resumed session had at CONNECT. Unless a message is retained, one full batch of that is enough. | New messages overtake old ones. |
 //! | A retained message in the mailbox | the queue, if the previous value of its topic may be there. | `online` with QoS 0 overtakes the will `offline`. |
 //! | A queued message | an older one of its topic in the mailbox. | A value that waits is overtaken in turn. |
 //! | Any message | the SUBACK of a filter that matches it. | Small libraries discard it. |
@@ -78,6 +78,8 @@ struct Unanswered {
 pub(super) struct Merge {
     /// The last position that was queued at CONNECT.
     backlog_end: u64,
+    /// Whether the client has been sent as much as it could take. A command must then not wait for a long backlog.
+    has_filled_batch: bool,
     queue_end: QueueEnd,
     /// The number of messages at the front of the mailbox that `queue_end` is valid for.
     before_queue_end: usize,
@@ -97,6 +99,7 @@ impl Merge {
         inject_bug!(BacklogFirst, backlog_end = 0);
         Self {
             backlog_end,
+            has_filled_batch: false,
             queue_end: QueueEnd::Known(0),
             before_queue_end: 0,
             awaited: 0,
@@ -141,7 +144,7 @@ impl Merge {
         let offered = Waiting::all(waiting);
         let stop = waiting.offered().enumerate().find_map(|(index, message)| {
             let is_ordered = !self.has_given_up && index >= self.awaited;
-            if is_ordered && taken < self.backlog_end {
+            if is_ordered && taken < self.backlog_end && (message.retain() || !self.has_filled_batch) {
                 return Some((index, Cause::OtherPath));
             }
             if is_ordered
@@ -205,7 +208,14 @@ impl Merge {
 
     /// Starts what the paths wait for, and ends the waits that have reached a bound. The connection is woken when another
     /// round is worthwhile.
-    pub(super) fn end_round(&mut self, owner: &Owner, taken: u64, is_queue_half_full: impl FnOnce() -> bool) {
+    pub(super) fn end_round(
+        &mut self,
+        owner: &Owner,
+        taken: u64,
+        is_batch_full: bool,
+        is_queue_half_full: impl FnOnce() -> bool,
+    ) {
+        self.has_filled_batch |= is_batch_full;
         if matches!(self.queue_end, QueueEnd::Wanted) {
             self.queue_end = QueueEnd::read(owner);
         }

@@ -229,9 +229,9 @@ impl Durable {
     }
 
     /// Ends a round of taking messages from the mailbox and the queue.
-    pub(crate) fn end_round(&mut self) {
+    pub(crate) fn end_round(&mut self, is_batch_full: bool) {
         if let Some(merge) = &mut self.merge {
-            merge.end_round(&self.owner, self.taken, || self.reader.is_half_full());
+            merge.end_round(&self.owner, self.taken, is_batch_full, || self.reader.is_half_full());
         }
     }
 

@@ -30,8 +30,9 @@ impl Subscribing {
         let subscriptions = &self.local.subscriptions;
         let paths =
             filters.iter().filter_map(|filter| Some((filter, subscriptions.path_of(filter, self.key)?)));
-        let queued: Vec<_> =
-            paths.filter(|(_, path)| path.is_sticky && path.routed != Scope::Nothing).collect();
+        let queued: Vec<_> = paths
+            .filter(|(filter, path)| !filter.is_shared() && path.is_sticky && path.routed != Scope::Nothing)
+            .collect();
         let Some(scope) = queued.iter().map(|(_, path)| path.routed).max() else { return Vec::new() };
         let overlaps = |other: &TopicFilter| {
             queued.len() > MAX_COMPARED_FILTERS || queued.iter().any(|(filter, _)| overlap(filter, other))

@@ -243,17 +243,47 @@ async fn a_wait_ends_before_a_path_overflows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_mailbox_waits_at_most_five_seconds_for_a_long_backlog() {
-    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
-    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
-    subscriber.disconnect().await;
-    send(&mut publisher, false, &[("t", "old", AtLeastOnce); 20]).await;
-    let mut subscriber = world.durable(1, "s").await;
-    send(&mut publisher, false, &[("t", "new", AtMostOnce)]).await;
-    for _ in 0..10 {
-        subscriber.attachment.take(1, &mut subscriber.taken);
-        sleep(Duration::from_secs(1)).await;
+async fn only_a_retained_message_waits_for_a_long_backlog_and_only_for_five_seconds() {
+    for (retain, expected) in [(false, 1), (true, 6)] {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("#", AtLeastOnce)], 0).await;
+        subscriber.disconnect().await;
+        send(&mut publisher, false, &[("job", "old", AtLeastOnce); 20]).await;
+        let mut subscriber = world.durable(1, "s").await;
+        send(&mut publisher, retain, &[("command", "stop", AtMostOnce)]).await;
+        for _ in 0..10 {
+            subscriber.attachment.take(1, &mut subscriber.taken);
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(subscriber.taken_payloads().iter().position(|payload| payload == "stop"), Some(expected));
+        world.shutdown().await;
     }
-    assert_eq!(subscriber.taken_payloads().join(" "), "old old old old old old new old old old");
-    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_member_of_a_group_loses_nothing_while_it_changes_its_qos() {
+    const COUNT: u16 = 300;
+    for node in 1..=3 {
+        let world = Brokers::formed(Config::default()).await;
+        let (mut member, mut publisher) = (world.durable(1, "s").await, world.client(node, "p").await);
+        member.subscribe(vec![sub_filter("$share/g/t", AtMostOnce)], 0).await;
+        let publish_all = async {
+            for number in 0..COUNT {
+                publisher.offer(publish("t", &number.to_string(), AtLeastOnce, number + 1));
+                publisher.await_reply("a pause", sleep(Duration::from_millis(1))).await;
+            }
+            send(&mut publisher, false, &[]).await;
+        };
+        let change = async {
+            for qos in [AtLeastOnce, AtMostOnce, AtLeastOnce, AtMostOnce] {
+                sleep(Duration::from_millis(20)).await;
+                member.subscribe(vec![sub_filter("$share/g/t", qos)], 0).await;
+            }
+        };
+        tokio::join!(publish_all, change);
+        let mut received = member.payloads(COUNT.into()).await;
+        received.sort_by_key(|payload| payload.parse::<u16>().unwrap());
+        assert_eq!(received, crate::client::numbers(0..COUNT), "published on node {node}");
+        world.shutdown().await;
+    }
 }

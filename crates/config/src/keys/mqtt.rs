@@ -245,6 +245,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "overlapping",
         |c| &mut c.mqtt.overlapping,
         "How a message is delivered to a client with overlapping subscriptions. `each` sends one copy per matching \
-         subscription, and `merged` sends one copy with all subscription identifiers.",
+         subscription, and `merged` sends one copy with all subscription identifiers. A persistent session always \
+         gets one copy of a message that is queued for it.",
     ),
 ];

@@ -1257,8 +1257,7 @@ pub struct Subscription {
     /// From level 4: QoS 0 messages are queued too, if `qos` is 1 or 2 or `is_kept` is set.
     #[prost(bool, tag = "8")]
     pub queues_qos0: bool,
-    /// From level 7: its messages are queued although `qos` is 0, until the connection ends. Never set for shared
-    /// subscriptions.
+    /// From level 7: its messages are queued although `qos` is 0, until the connection ends.
     #[prost(bool, tag = "9")]
     pub is_kept: bool,
 }

@@ -82,7 +82,7 @@ impl Model {
         let subscriptions = vec![Subscription { filter: filter.into(), qos: 2, ..Subscription::default() }];
         self.apply(
             self.of(client),
-            Command::Subscribe(Subscribe { client_id, epoch, subscriptions, replay: false }),
+            Command::Subscribe(Subscribe { client_id, epoch, subscriptions, ..Subscribe::default() }),
         );
     }
 

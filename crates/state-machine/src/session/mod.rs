@@ -402,7 +402,7 @@ impl Options {
         if record.implied && filter.is_shared() {
             return None;
         }
-        let is_kept = record.is_kept && record.qos == 0 && !filter.is_shared();
+        let is_kept = record.is_kept && record.qos == 0;
         let options = Self {
             qos: crate::message::parse_qos(record.qos).ok()?,
             no_local: record.no_local,

@@ -16,6 +16,8 @@ pub(super) struct Transfer {
     pub(super) origin: Origin,
     pub(super) subscriber: usize,
     pub(super) is_subscriber_persistent: bool,
+    /// Whether the subscriber has a Receive Maximum, which its backlog may exceed.
+    pub(super) has_small_window: bool,
     pub(super) occasion: Occasion,
 }
 
@@ -83,11 +85,12 @@ pub(super) fn is_optional(transfer: &Transfer, copy: &Delivery) -> bool {
 /// (MQTT-4.6.0-6), and Mosquitto orders all.
 pub(super) fn may_overtake(later: &Transfer, earlier: &Transfer, durations: Durations) -> bool {
     // Messages that are published with QoS 0 bypass a persistent session's queue. Even so, retained messages keep their
-    // order, and a backlog comes first.
+    // order. A backlog comes first as far as it fits into the client's window, as on Mosquitto.
     let take_different_paths = later.is_subscriber_persistent
         && (earlier.origin.qos == QoS::Zero) != (later.origin.qos == QoS::Zero);
-    let must_wait =
-        (earlier.origin.retain && later.origin.retain) || matches!(earlier.occasion, Occasion::Backlog);
+    let is_backlog = matches!(earlier.occasion, Occasion::Backlog);
+    let must_wait = (later.origin.retain && (earlier.origin.retain || is_backlog))
+        || (is_backlog && !later.has_small_window);
     (take_different_paths && (!must_wait || durations.may_have_ended_a_wait()))
         || passes_outbox(&later.origin, &earlier.origin)
 }

@@ -85,7 +85,13 @@ fn expect(
             _ if origin.is_will && origin.operation >= round.start => Occasion::OwnWill,
             _ => Occasion::Backlog,
         };
-        let transfer = Transfer { origin, subscriber, is_subscriber_persistent: login.persistent, occasion };
+        let transfer = Transfer {
+            origin,
+            subscriber,
+            is_subscriber_persistent: login.persistent,
+            has_small_window: login.receive_maximum.is_some(),
+            occasion,
+        };
         let copies = accepted::expected_copies(&transfer, copies);
         let count = |all: &[Delivery]| all.iter().filter(|copy| copy.payload == copies[0].payload).count();
         let copies = match accepted::kept_copy(

@@ -75,7 +75,7 @@ impl Attachment {
             control_topics.check(&queued.message, std::iter::once(mailbox.client_id()));
         }
         take_due(durable, left(into), into);
-        durable.end_round();
+        durable.end_round(max > 0 && left(into) == 0);
         self.ownership.sent = durable.finish();
     }
 }

@@ -34,14 +34,15 @@ fn a_kept_filter_keeps_its_route_and_queues_with_qos_0() {
 
 #[test]
 fn a_filter_is_not_kept_beyond_its_connection() {
-    for is_taken_over in [false, true] {
+    for (is_taken_over, filter) in [(false, "t"), (true, "t"), (false, "$share/g/t"), (true, "$share/g/t")] {
         let mut shard = Replica::new();
-        let epoch = shard.join(&claim_of("c"), &[Subscription { queues_qos0: true, ..kept("t") }]);
+        let epoch = shard.join(&claim_of("c"), &[Subscription { queues_qos0: true, ..kept(filter) }]);
+        assert_eq!(shard.restored().routes().len(), 1);
         if !is_taken_over {
             shard.reply(NOW, disconnected("c", epoch, 0));
             assert_eq!(shard.publish("t", "offline"), (0, 0));
         }
-        assert_eq!(shard.claim(&claim_of("c")).resumed.unwrap().subscriptions, [to("t", 0)]);
+        assert_eq!(shard.claim(&claim_of("c")).resumed.unwrap().subscriptions, [to(filter, 0)]);
         assert!(shard.restored().routes().is_empty());
     }
 }

@@ -90,7 +90,7 @@ impl World {
         self.delay(host, follower, SLOW_LINK_MS);
         self.client(subscriber).reconnect();
         self.wait_reconnected(subscriber)?;
-        self.publish(publisher, TOPIC, QoS::AtMostOnce, 1)?;
+        self.publish_values(publisher, TOPIC, &[QoS::AtMostOnce])?;
         self.expect_in_order(subscriber, BACKLOG + 1)
     }
 
