@@ -29,7 +29,7 @@ use super::ack_timer::AckTimer;
 use super::permission::{PublishAuthorizer, PublishDecision};
 use super::teardown::{Detach, Ownership};
 use crate::access::{ClientPermissions, Decision, Identity};
-use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest};
+use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest, Scope};
 use crate::durable::{Durable, Stage};
 use crate::error::AttachError;
 use crate::lease_seen::LeaseSeen;
@@ -636,6 +636,10 @@ impl Attachment {
             return self.subscribe_with_streams(subscribe);
         }
         let mounted = self.mount_subscribe(&mut subscribe);
+        // An UNSUBSCRIBE that is pipelined behind this must already know.
+        for entry in subscribe.filters.iter().filter(|_| self.durable.is_some()) {
+            self.ownership.mailbox.note_path(Scope::of(entry.options.qos, false));
+        }
         // A decision takes time, in which the next SUBSCRIBE must not overtake this one.
         let asks_since = self.permissions().service().map(|_| Instant::now());
         let is_exclusive =
@@ -665,7 +669,9 @@ impl Attachment {
     pub fn unsubscribe(&mut self, mut unsubscribe: Unsubscribe) -> BoxFuture<'static, Vec<ReasonCode>> {
         let mounted = self.mount_unsubscribe(&mut unsubscribe);
         let is_exclusive = unsubscribe.filters.iter().any(TopicFilter::is_exclusive);
-        let barrier = self.pipeline().reserve_barrier(if is_exclusive {
+        // Switching other subscriptions to the queue takes time, in which the next UNSUBSCRIBE must not overtake this one (P9).
+        let may_switch = self.ownership.mailbox.has_mixed_paths();
+        let barrier = self.pipeline().reserve_barrier(if is_exclusive || may_switch {
             Change::Exclusive
         } else {
             Change::Unsubscribe

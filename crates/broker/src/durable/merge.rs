@@ -18,6 +18,8 @@
 //! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
 //! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
 
+use std::task::Poll;
+
 use tokio::time::Duration;
 use zwerm_cluster::QueuedMessage;
 use zwerm_cluster::ack::{AckGuard, AckWaiter};
@@ -46,7 +48,7 @@ enum Cause {
 /// The state of one path.
 #[derive(Debug, Default)]
 struct PathState {
-    /// Why it has stopped. The queue keeps this between rounds, because its reader may have to fetch the message again.
+    /// Why it has stopped in the current round.
     stopped: Option<Cause>,
     /// Whether it has sent anything in the current round.
     has_moved: bool,
@@ -85,6 +87,9 @@ pub(super) struct Merge {
     before_queue_end: usize,
     /// The number of messages at the front of the mailbox that the queue waits for in this round.
     awaited: usize,
+    /// The first message of the queue while it is not due. Reading it again in each round could mean a fetch from the disk or
+    /// another node, whose completion would begin the next round.
+    held: Option<Box<(QueuedMessage, TopicName)>>,
     unanswered: Vec<Unanswered>,
     mailbox: PathState,
     queue: PathState,
@@ -103,6 +108,7 @@ impl Merge {
             queue_end: QueueEnd::Known(0),
             before_queue_end: 0,
             awaited: 0,
+            held: None,
             unanswered: Vec::new(),
             mailbox: PathState::default(),
             queue: PathState::default(),
@@ -181,7 +187,13 @@ impl Merge {
         self.queue_end.is_reached(taken)
     }
 
-    /// Returns whether the next message of the queue is due.
+    /// Returns the message at which the queue has stopped, if any, once it is due.
+    pub(super) fn poll_held(&mut self, mailbox: &Mailbox) -> Poll<Option<QueuedMessage>> {
+        let Some((queued, topic)) = self.held.take().map(|held| *held) else { return Poll::Ready(None) };
+        if self.is_due(&queued, &topic, mailbox) { Poll::Ready(Some(queued)) } else { Poll::Pending }
+    }
+
+    /// Returns whether the next message of the queue is due. If not, it is [held](Self::poll_held).
     pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> bool {
         let record = &*queued.message;
         let is_older = |message: &Message| {
@@ -203,6 +215,7 @@ impl Merge {
             _ => Some(Cause::OtherPath),
         };
         self.queue.has_moved |= self.queue.stopped.is_none();
+        self.held = self.queue.stopped.map(|_| Box::new((queued.clone(), topic.clone())));
         self.queue.stopped.is_none()
     }
 
@@ -222,7 +235,6 @@ impl Merge {
         let may_go_on = self.queue.stopped == Some(Cause::OtherPath) && self.mailbox.has_moved;
         if self.unanswered.iter().all(|subscribe| subscribe.answered.is_complete()) {
             self.unanswered = Vec::new();
-            self.queue.stopped.take_if(|cause| *cause == Cause::Suback);
         }
         let is_mailbox_half_full = self.is_mailbox_half_full;
         let exhausted = [
@@ -238,7 +250,7 @@ impl Merge {
             self.has_given_up =
                 !(self.is_mailbox_empty && taken >= self.backlog_end && self.queue_end.is_reached(taken));
         }
-        (self.awaited, self.mailbox.stopped) = (0, None);
+        self.awaited = 0;
         if may_go_on || exhausted != [None; 2] {
             owner.notifier.notify();
         }
@@ -248,13 +260,13 @@ impl Merge {
 impl PathState {
     /// Returns the cause of a wait that has reached its bound.
     fn end_round(&mut self, owner: &Owner, is_half_full: impl FnOnce() -> bool) -> Option<Cause> {
-        let cause = self.stopped;
+        let cause = self.stopped.take();
         if std::mem::take(&mut self.has_moved) || cause != self.timed {
             self.limit.reset();
         }
         self.timed = cause;
         let limit = if cause? == Cause::Suback { SUBACK_TIMEOUT } else { PATH_TIMEOUT };
-        self.stopped.take_if(|_| self.limit.has_expired(limit, &owner.notifier) || is_half_full())
+        cause.filter(|_| self.limit.has_expired(limit, &owner.notifier) || is_half_full())
     }
 }
 

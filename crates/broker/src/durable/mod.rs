@@ -15,6 +15,7 @@ mod space_wait;
 mod withheld;
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use tokio::time::Instant;
 use zwerm_access::ClientKind;
@@ -157,8 +158,12 @@ impl Durable {
             return;
         }
         let max = max.min(self.acknowledgments.capacity());
+        let held = self.merge.as_mut().map_or(Poll::Ready(None), |merge| merge.poll_held(mailbox));
+        let Poll::Ready(held) = held else { return };
         let mut batch = std::mem::take(&mut self.batch);
-        self.reader.read(self.taken, max, &mut batch);
+        batch.extend(held.filter(|_| max > 0));
+        let after = batch.last().map_or(self.taken, |held| held.position);
+        self.reader.read(after, max - batch.len(), &mut batch);
         let mut now = None;
         let mut rest = batch.drain(..);
         while let Some(queued) = rest.next() {

@@ -17,7 +17,7 @@ pub(crate) enum Change {
     Subscribe,
     /// UNSUBSCRIBE.
     Unsubscribe,
-    /// A change with an exclusive filter, or a pause of the publisher. It never shares a barrier.
+    /// A change that the next one must not overtake, or a pause of the publisher. It never shares a barrier.
     Exclusive,
 }
 

@@ -150,7 +150,7 @@ impl Subscribing {
         path: DeliveryPath,
     ) -> Subscriber {
         if self.is_durable {
-            self.mailbox.note_path(path);
+            self.mailbox.note_path(path.queued);
         }
         Subscriber {
             key: self.key,

@@ -48,7 +48,7 @@ impl Subscribing {
             let is_dependent = old.options.qos == QoS::AtMostOnce && old.path.routed < scope;
             let path = is_dependent
                 .then(|| DeliveryPath::choose(&filter, scope.max(old.path.queued), Some(old.path), true))?;
-            // A concurrent UNSUBSCRIBE may have begun the same switch, and must still be able to finish it.
+            // An administrator's concurrent removal may have begun the same switch, and must still be able to finish it.
             let new = if path == old.path { old } else { subscriptions.set_path(&filter, &old, path)? };
             Some((filter, new))
         };

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep};
 use zwerm_broker::{Config, Overlapping, QueueLimits, SessionQueue};
 use zwerm_wire::QoS::{AtLeastOnce, AtMostOnce};
-use zwerm_wire::{PacketId, Publish, QoS, RetainHandling, Subscribe};
+use zwerm_wire::{PacketId, Publish, QoS, RetainHandling, Subscribe, TopicFilter, Unsubscribe};
 
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 
@@ -83,6 +85,22 @@ async fn overlapping_filters_share_the_queued_copy() {
         assert_eq!(copies(&mut subscriber), expected);
         world.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unsubscribe_that_switches_other_filters_is_not_overtaken_by_the_next() {
+    let (world, mut subscriber, _) = start(Config::default()).await;
+    let filters = [("t/#", AtMostOnce), ("t/a", AtLeastOnce), ("other", AtMostOnce)];
+    subscriber.subscribe(filters.map(|(filter, qos)| sub_filter(filter, qos)).into(), 0).await;
+    let replies = ["t/a", "other"].map(|filter| {
+        let filters = vec![TopicFilter::new(filter).unwrap()];
+        let unsubscribe = Unsubscribe { packet_id: PacketId::MIN, user: Vec::new(), filters };
+        subscriber.attachment.unsubscribe(unsubscribe).map(move |_| filter)
+    });
+    let order: Vec<_> =
+        subscriber.await_reply("both UNSUBACKs", FuturesUnordered::from_iter(replies).collect()).await;
+    assert_eq!(order, ["t/a", "other"]);
+    world.shutdown().await;
 }
 
 /// The shard's leader fixes the destinations of such a message, and must count its own node among them.
@@ -162,7 +180,6 @@ async fn only_matching_messages_wait_for_a_suback_and_only_for_a_second() {
     }
 }
 
-/// Such a reader fetches a message again in each round, so the wait must not depend on seeing it.
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_suback_is_bounded_on_a_node_without_a_replica() {
     let mut world = Brokers::new(3);
@@ -218,6 +235,23 @@ async fn a_new_value_follows_its_predecessor_deep_in_a_replay() {
         assert!(!changed.contains(topic), "{topic} went backward");
         changed.extend((delivery.message.payload() == "new").then_some(topic));
     }
+    world.shutdown().await;
+}
+
+/// A read of this size asks for the next one at once, so repeating it would keep the paused clock from advancing.
+#[tokio::test(start_paused = true)]
+async fn a_large_backlog_is_not_read_again_while_it_waits() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", &*"x".repeat(60_000), AtLeastOnce); 20]).await;
+    let _reply = unanswered(&mut subscriber, "t");
+    let mut rounds = 0;
+    let has_all = |subscriber: &Client| {
+        rounds += 1;
+        assert!(rounds < 100, "the connection is in a busy loop");
+        subscriber.taken.len() == 20
+    };
+    subscriber.until("the backlog", has_all).await;
     world.shutdown().await;
 }
 

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Delivery, Mailbox, Queue};
-use crate::delivery::{DeliveryPath, Scope};
+use crate::delivery::Scope;
 use crate::message::Message;
 
 /// The number of messages that are compared with one from the queue, besides those of a replay. It bounds the time for which publishers wait for the lock.
@@ -58,9 +58,9 @@ impl Mailbox {
         queue.is_paused && self.is_half_full(queue)
     }
 
-    /// Records the path of a persistent session's subscription, before it takes effect.
-    pub(crate) fn note_path(&self, path: DeliveryPath) {
-        let bit = if path.queued == Scope::Nothing { USES_ONLY_MAILBOX } else { USES_QUEUE };
+    /// Records what a persistent session's subscription has queued, before it takes effect.
+    pub(crate) fn note_path(&self, queued: Scope) {
+        let bit = if queued == Scope::Nothing { USES_ONLY_MAILBOX } else { USES_QUEUE };
         self.paths.fetch_or(bit, Ordering::AcqRel);
     }
 
