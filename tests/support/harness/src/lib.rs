@@ -25,6 +25,7 @@ mod percentile;
 mod ports;
 mod program;
 pub mod raw;
+pub mod releases;
 pub mod rolling_load;
 mod skip;
 mod wait;
