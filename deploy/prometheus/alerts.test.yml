@@ -449,6 +449,21 @@ tests:
               description: '`zwerm ctl connector dead-letters list db` gives the reasons.'
               manual: docs/operations/monitoring.md#connector_dead_letters
 
+  - name: ZwermConnectorRemoteQueueFull
+    interval: 1m
+    input_series:
+      - {series: 'zwerm_alarm{name="connector_remote_queue_full", job="zwerm", instance="a"}', values: 0x9 1x60}
+    alert_rule_test:
+      - {alertname: ZwermConnectorRemoteQueueFull, eval_time: 10m, exp_alerts: []}
+      - alertname: ZwermConnectorRemoteQueueFull
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, name: connector_remote_queue_full, job: zwerm, severity: warning}
+            exp_annotations:
+              summary: 'A bridge on a may have lost inbound messages.'
+              description: 'Its queue at the remote broker was full. `zwerm ctl alarms` names the bridge.'
+              manual: docs/operations/monitoring.md#connector_remote_queue_full
+
   - name: ZwermConnectorRetainedMismatch
     interval: 1m
     input_series:

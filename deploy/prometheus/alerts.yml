@@ -262,6 +262,15 @@ groups:
           description: '`zwerm ctl connector show {{ $labels.connector }}` gives the cause and the topics.'
           manual: docs/operations/monitoring.md#connector_retained_mismatch
 
+      - alert: ZwermConnectorRemoteQueueFull
+        expr: zwerm_alarm{name="connector_remote_queue_full"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A bridge on {{ $labels.instance }} may have lost inbound messages.'
+          description: 'Its queue at the remote broker was full. `zwerm ctl alarms` names the bridge.'
+          manual: docs/operations/monitoring.md#connector_remote_queue_full
+
       - alert: ZwermConnectorQueueNearLimit
         expr: max without (instance, pod) (zwerm_connector_queue_usage_ratio) >= 0.8
         for: 1m

@@ -42,6 +42,9 @@ use zwerm_connector::{
 
 use crate::settings::Settings;
 
+/// The event that is counted when the queue of a bridge's remote session may have overflowed.
+pub const REMOTE_QUEUE_FULL: &str = "remote_queue_full";
+
 /// The connector type `mqtt`.
 pub const TYPE: ConnectorType = ConnectorType {
     name: "mqtt",

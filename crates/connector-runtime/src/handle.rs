@@ -134,6 +134,12 @@ impl Connectors {
         self.workers.snapshot()
     }
 
+    /// Returns the names of the bridges on this node whose remote queue may have overflowed within the last hour.
+    #[must_use]
+    pub fn with_full_remote_queue(&self) -> Vec<String> {
+        self.workers.with_full_remote_queue()
+    }
+
     /// Returns the number of dead letters of each connector whose dead letters are stored on this node.
     #[must_use]
     pub fn dead_letter_counts(&self) -> Vec<(String, u64)> {

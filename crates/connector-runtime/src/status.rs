@@ -8,6 +8,7 @@ use zwerm_api_types::{
 };
 use zwerm_cluster::ClusterData;
 use zwerm_connector::{Failure, FailureKind, Rejection, RetainedState};
+use zwerm_connector_mqtt::REMOTE_QUEUE_FULL;
 
 use crate::health::Health;
 use crate::session::client_id;
@@ -15,6 +16,8 @@ use crate::text::shorten;
 
 /// The number of errors, and of skipped messages, that are kept.
 const MAX_RECENT: usize = 10;
+/// How long a full remote queue is reported. Its messages are lost for good, so nothing else could end the alarm.
+const OVERFLOW_ALARM_MS: u64 = 3_600_000;
 /// The reason of a message that `zwerm ctl connector skip` has removed.
 pub(crate) const SKIPPED_BY_OPERATOR: &str = "skipped_by_operator";
 
@@ -49,6 +52,8 @@ struct Progress {
     /// A problem that makes the worker fail even while its endpoint works.
     obstacle: Option<ConnectorError>,
     retained: RetainedState,
+    /// When the remote queue of a bridge was last found full.
+    overflowed_ms: Option<u64>,
     /// Set once the worker of a stream has measured it.
     stream: Option<StreamUsage>,
 }
@@ -69,6 +74,7 @@ impl Status {
             logged: None,
             obstacle: None,
             retained: RetainedState::default(),
+            overflowed_ms: None,
             stream: None,
         });
         let client_id = client_id(connector, index);
@@ -174,6 +180,19 @@ impl Status {
 
     pub(crate) fn count(&self, event: &'static str) {
         *self.progress().events.entry(event).or_default() += 1;
+        if event == REMOTE_QUEUE_FULL {
+            self.progress().overflowed_ms = Some(self.cluster.now_ms());
+            tracing::warn!(
+                connector = self.connector,
+                "the remote queue may have overflowed and lost inbound messages"
+            );
+        }
+    }
+
+    /// Returns whether the remote queue of a bridge was found full within the last hour.
+    pub(crate) fn has_full_remote_queue(&self) -> bool {
+        let now_ms = self.cluster.now_ms();
+        self.progress().overflowed_ms.is_some_and(|at_ms| now_ms < at_ms + OVERFLOW_ALARM_MS)
     }
 
     /// Counts a message that expired in the queue. Its publisher asked for that, so it is not a sign of a problem.

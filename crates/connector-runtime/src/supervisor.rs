@@ -45,6 +45,15 @@ impl LocalWorkers {
         let statuses = self.0.borrow().clone();
         statuses.iter().map(|status| status.snapshot()).collect()
     }
+
+    pub(crate) fn with_full_remote_queue(&self) -> Vec<String> {
+        let statuses = self.0.borrow().clone();
+        statuses
+            .iter()
+            .filter(|status| status.has_full_remote_queue())
+            .map(|status| status.connector.clone())
+            .collect()
+    }
 }
 
 /// The owner of this node's workers.

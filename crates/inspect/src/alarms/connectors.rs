@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use zwerm_api_types::{Alarm, ConnectorState};
 use zwerm_connector_runtime::Connectors;
 
-use super::kinds::{CONNECTOR_DEAD_LETTERS, CONNECTOR_FAILING, CONNECTOR_RETAINED_MISMATCH};
+use super::kinds::{
+    CONNECTOR_DEAD_LETTERS, CONNECTOR_FAILING, CONNECTOR_REMOTE_QUEUE_FULL, CONNECTOR_RETAINED_MISMATCH,
+};
 
 /// The number of connectors that one alarm names.
 const MAX_NAMED: usize = 3;
@@ -21,6 +23,8 @@ pub struct FailingConnectors {
     pub with_dead_letters: BTreeSet<String>,
     /// The bridges on the node whose retained messages are not synchronized.
     pub unsynchronized: BTreeSet<String>,
+    /// The bridges on the node whose remote queue may have overflowed within the last hour.
+    pub overflowed: BTreeSet<String>,
 }
 
 impl FailingConnectors {
@@ -34,12 +38,13 @@ impl FailingConnectors {
         Self {
             local: failing.map(|worker| worker.connector.clone()).collect(),
             unsynchronized: unsynchronized.map(|worker| worker.connector.clone()).collect(),
+            overflowed: connectors.with_full_remote_queue().into_iter().collect(),
             unplaced: connectors.unplaced().into_iter().collect(),
             with_dead_letters: dead_letters.map(|(name, _)| name).collect(),
         }
     }
 
-    /// Returns at most two alarms about `node`, and two about the cluster.
+    /// Returns at most three alarms about `node`, and two about the cluster.
     pub(super) fn alarms(&self, node: &str, now_ms: u64) -> impl Iterator<Item = Alarm> {
         let local = subject(&self.local).map(|subject| {
             let verb = if self.local.len() == 1 { "is" } else { "are" };
@@ -58,11 +63,17 @@ impl FailingConnectors {
             let message = format!("The {subject} on {node} cannot synchronize some retained messages.");
             CONNECTOR_RETAINED_MISMATCH.raise(Some(node), now_ms, message)
         });
+        let overflowed = subject(&self.overflowed).map(|subject| {
+            let message =
+                format!("The {subject} on {node} may have lost inbound messages to a full remote queue.");
+            CONNECTOR_REMOTE_QUEUE_FULL.raise(Some(node), now_ms, message)
+        });
         [
             (local, &self.local),
             (unplaced, &self.unplaced),
             (dead_letters, &self.with_dead_letters),
             (unsynchronized, &self.unsynchronized),
+            (overflowed, &self.overflowed),
         ]
         .into_iter()
         .filter_map(|(alarm, names)| Some(with_names(alarm?, names)))

@@ -38,7 +38,7 @@ impl Kind {
 }
 
 /// All alarms.
-pub const KINDS: [Kind; 31] = [
+pub const KINDS: [Kind; 32] = [
     QUORUM_LOST,
     SHARD_UNAVAILABLE,
     NODE_DOWN,
@@ -62,6 +62,7 @@ pub const KINDS: [Kind; 31] = [
     CONNECTOR_FAILING,
     CONNECTOR_DEAD_LETTERS,
     CONNECTOR_RETAINED_MISMATCH,
+    CONNECTOR_REMOTE_QUEUE_FULL,
     AUTH_BACKEND_FAILING,
     LOGINS_BLOCKED,
     CERTIFICATE_EXPIRING,
@@ -205,6 +206,12 @@ pub(crate) const CONNECTOR_RETAINED_MISMATCH: Kind = Kind {
     name: "connector_retained_mismatch",
     severity: Warning,
     remedy: "Find the cause and the topics with `zwerm ctl connector show NAME`. Other messages are still forwarded.",
+};
+pub(crate) const CONNECTOR_REMOTE_QUEUE_FULL: Kind = Kind {
+    name: "connector_remote_queue_full",
+    severity: Warning,
+    remedy: "Raise the queue limit of the remote broker, such as max_queued_messages in Mosquitto, and set the bridge's \
+             max_retained_fetch just below it.",
 };
 pub(crate) const AUTH_BACKEND_FAILING: Kind = Kind {
     name: "auth_backend_failing",

@@ -301,6 +301,11 @@ const RAISING: &[(Change, &str)] = &[
         "Warning connector_retained_mismatch node-1: The connector site on node-1 cannot synchronize some retained messages.",
     ),
     (
+        |node| node.connectors.overflowed = ["site".into()].into(),
+        "Warning connector_remote_queue_full node-1: The connector site on node-1 may have lost inbound messages to a full \
+         remote queue.",
+    ),
+    (
         |node| certificate(node, NOW_MS + 14 * DAY_MS),
         "Warning certificate_expiring node-1: The certificate in cluster.cert on node-1 expires within 14 days.",
     ),
