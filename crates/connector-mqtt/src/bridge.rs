@@ -20,6 +20,7 @@ use crate::retained::RetainedSync;
 use crate::settings::Settings;
 use crate::subscriptions::Subscriptions;
 use crate::translate::Translator;
+use crate::watchdog::Awaited;
 
 /// A connection that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -27,6 +28,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 const MIN_CONNECT_INTERVAL: Duration = Duration::from_millis(1_100);
 /// A lazy bridge also connects when this much is waiting, because the runtime limits the bytes that it offers.
 const LAZY_BYTES: usize = 1 << 20;
+/// After this many connections have ended with an UNSUBSCRIBE unanswered, the broker is presumed not to tolerate it.
+const MAX_LOST_UNSUBSCRIBES: u32 = 4;
 
 /// Runs a bridge until the link is closed or a rejected message stops it.
 pub(crate) async fn run(settings: &Settings, context: &Context, link: Link) -> Failure {
@@ -39,7 +42,14 @@ pub(crate) async fn run(settings: &Settings, context: &Context, link: Link) -> F
         inbox: Inbox::new(&settings.routes, translator, inbound, accepted),
         reports,
     };
-    let mut bridge = Bridge { settings, context, queues, backoff: Backoff::default(), has_failed: false };
+    let mut bridge = Bridge {
+        settings,
+        context,
+        queues,
+        backoff: Backoff::default(),
+        has_failed: false,
+        lost_unsubscribes: 0,
+    };
     let Err(failure) = bridge.run().await;
     failure
 }
@@ -51,11 +61,13 @@ struct Bridge<'a> {
     backoff: Backoff,
     /// Whether the last connection, or the last attempt to connect, has failed.
     has_failed: bool,
+    lost_unsubscribes: u32,
 }
 
 impl Bridge<'_> {
     async fn run(&mut self) -> Result<Infallible, Failure> {
         let mut dialer = Dialer::new(self.settings, self.context);
+        self.wait_for_checkpoint().await?;
         self.wait_for_messages().await?;
         let mut connect_at = Instant::now();
         loop {
@@ -90,12 +102,22 @@ impl Bridge<'_> {
         let crossings = self.while_disconnected(reading).await?;
         self.queues.outbox.set_crossings(crossings);
         let retained = &self.queues.outbox.retained;
-        let mut subscriptions =
-            Subscriptions::new(&self.settings.routes, &connection, |filter| retained.retain_handling(filter));
+        let removed = if self.lost_unsubscribes < MAX_LOST_UNSUBSCRIBES {
+            retained.removed_filters(address)
+        } else {
+            Vec::new()
+        };
+        let mut subscriptions = Subscriptions::new(&self.settings.routes, &connection, removed, |filter| {
+            retained.retain_handling(filter)
+        });
         let exchange =
             Exchange::new(self.settings, self.context, &mut self.queues, &mut connection, &mut subscriptions);
         let end = exchange.run().await?;
         let Queues { outbox, inbox, reports } = &mut self.queues;
+        if subscriptions.awaited() == Some(Awaited::Unsubscription) {
+            self.lost_unsubscribes += 1;
+            reports.push(Event::Counted("unsubscribe_failed"));
+        }
         inbox.end_connection();
         let has_delivered = outbox.end_connection(end.as_ref().err(), reports);
         if has_delivered || started.elapsed() >= STABLE_AFTER {
@@ -106,6 +128,15 @@ impl Bridge<'_> {
         }
         let address = &self.settings.addresses[address];
         Ok(end.map_err(|loss| Failure { message: format!("{address}: {}", loss.failure), ..loss.failure }))
+    }
+
+    /// Waits for the first attempt to save the checkpoint, so that the next definition knows the filters that this one changes.
+    async fn wait_for_checkpoint(&mut self) -> Result<(), Failure> {
+        let Queues { outbox, reports, .. } = &mut self.queues;
+        while outbox.retained.is_starting() {
+            outbox.retained.wait(reports).await;
+        }
+        reports.send().await
     }
 
     /// If the bridge is lazy, waits until it has enough messages to connect.

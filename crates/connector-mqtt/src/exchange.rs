@@ -126,7 +126,9 @@ impl<'a, 'q> Exchange<'a, 'q> {
     fn start(&mut self) -> Result<(), ClientError> {
         self.queues.outbox.start_connection(self.connection, Instant::now())?;
         let retained = &self.queues.outbox.retained;
-        self.subscriptions.is_deferred = retained.phase == Phase::Backlog && retained.expects_replay();
+        if retained.phase == Phase::Backlog {
+            self.subscriptions.defer(retained.expects_replay(), Instant::now());
+        }
         if let Some(topic) = self.settings.state_topic_of(self.context) {
             let qos = self.connection.limits.max_qos.min(QoS::AtLeastOnce);
             self.publish_state(topic, b"1", qos)?;
@@ -153,8 +155,16 @@ impl<'a, 'q> Exchange<'a, 'q> {
                     self.queues.outbox.retained.start_replay();
                     return Ok(Some(now));
                 }
-                Phase::Live => self.repair(now),
-                _ => self.queues.outbox.retained.go_live(self.subscriptions.is_complete()),
+                Phase::Live => {
+                    self.repair(now);
+                    if self.queues.outbox.retained.phase == Phase::Replay {
+                        return Ok(Some(now));
+                    }
+                }
+                _ => {
+                    self.queues.outbox.retained.go_live(self.subscriptions.is_complete());
+                    self.queues.inbox.set_mark();
+                }
             }
         }
         let Queues { outbox, inbox, .. } = &mut *self.queues;
@@ -181,6 +191,10 @@ impl<'a, 'q> Exchange<'a, 'q> {
                 }
                 Repair::Copy(value) => outbox.push_copy(value),
                 Repair::Conflict(topic) => outbox.retained.add_conflict(&topic, 0, reports),
+                Repair::Replay(filter) => {
+                    self.subscriptions.replay(&filter);
+                    outbox.retained.start_late_replay(filter);
+                }
             }
         }
         inbox.set_mark();
@@ -231,7 +245,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
     }
 
     fn awaited(&self) -> Option<Awaited> {
-        let setup = self.subscriptions.is_waiting().then_some(Awaited::Subscription);
+        let setup = self.subscriptions.awaited();
         setup.or(self.awaits_state_ack.then_some(Awaited::State)).or(self
             .queues
             .outbox
@@ -265,7 +279,7 @@ impl<'a, 'q> Exchange<'a, 'q> {
                 self.last_message_at = now;
                 if publish.packet_id.is_some() {
                     self.catch_up.record_received(client);
-                    outbox.retained.record_inbound(reports);
+                    outbox.retained.record_inbound(publish.retain, reports);
                 }
                 inbox.receive(publish, outbox, reports, now)?;
             }
@@ -293,6 +307,13 @@ impl<'a, 'q> Exchange<'a, 'q> {
                 self.catch_up.delay(now);
                 if self.subscriptions.is_complete() && self.subscriptions.is_downgraded() {
                     reports.push(Event::Counted("subscription_downgraded"));
+                }
+            }
+            Packet::UnsubAck(unsuback) => {
+                if !self.subscriptions.acknowledge_removal(&unsuback)? {
+                    reports.push(Event::Counted("unsubscribe_failed"));
+                } else if self.subscriptions.has_removed_all() {
+                    outbox.retained.record_unsubscribed(self.connection.address);
                 }
             }
             _ => return Err(ClientError::Unexpected("an unexpected packet")),

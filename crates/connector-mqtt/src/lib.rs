@@ -19,6 +19,7 @@ mod property_bag;
 mod reports;
 mod retained;
 mod routes;
+mod session_filters;
 mod settings;
 mod subscriptions;
 mod suspicion;

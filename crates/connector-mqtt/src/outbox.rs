@@ -279,8 +279,9 @@ impl<'a> Outbox<'a> {
                 continue;
             }
             if entry.is_copy() {
-                if result.is_err() {
-                    self.retained.record_refused_copy(&entry.message.topic, reports);
+                match result {
+                    Ok(()) => self.retained.record_stored(&entry.message),
+                    Err(_) => self.retained.record_refused_copy(&entry.message.topic, reports),
                 }
                 continue;
             }

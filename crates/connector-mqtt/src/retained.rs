@@ -1,19 +1,27 @@
-//! Repairs the retained messages that forwarding has missed, without ever guessing which of two values is newer.
+//! Repairs the retained messages that forwarding has missed.
 //!
-//! `checkpoint` has the reasons for a repair, and `upkeep` saves it. While there is one, `schedule` runs a `comparison`, which reads
-//! the remote broker through `reader`. A repair is applied after the bridge has [caught up](crate::catch_up), and only if no live
-//! message has touched its topic since it was read. This file and `crossings` handle the live messages themselves.
-//! Start at [`RetainedSync::start_connection`].
+//! Read `rules` first, which says what happens to each topic and why. The other parts collect its arguments and carry it out:
+//!
+//! 1. `checkpoint` records the reasons that each connection gives, `coverage` the topics of earlier definitions, and `sightings`
+//!    the remote values so far. `upkeep` saves the first two.
+//! 2. While there is a reason, `schedule` runs a `comparison`, which reads the remote broker through `reader`.
+//! 3. A repair is applied after the bridge has [caught up](crate::catch_up), and only if no live message has touched its topic
+//!    since it was read. The reasons end with a complete comparison, so an interrupted one is repeated.
+//!
+//! This file and `crossings` handle the live messages and the replays. Start at [`RetainedSync::start_connection`].
 
 mod checkpoint;
 mod comparison;
+mod coverage;
 mod crossings;
 mod reader;
 mod retries;
+mod rules;
 mod schedule;
+mod sightings;
 mod upkeep;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +29,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
 use zwerm_connector::{Context, Event, Inbound, Message, RetainedSource};
-use zwerm_wire::{Protocol, RetainHandling, TopicName};
+use zwerm_wire::{Protocol, RetainHandling, TopicFilter, TopicName};
 
 use self::checkpoint::Checkpoint;
 use self::comparison::Plan;
@@ -29,8 +37,11 @@ pub(crate) use self::comparison::Repair;
 pub(crate) use self::crossings::Crossings;
 use self::crossings::Verdict;
 use self::retries::Retries;
+use self::rules::{Case, Direction, Occasion, Sighting, Value};
 use self::schedule::Run;
+use self::sightings::Sightings;
 use self::upkeep::Upkeep;
+use crate::REMOTE_QUEUE_FULL;
 use crate::connection::Connection;
 use crate::reports::Reports;
 use crate::routes::RemoteFilter;
@@ -85,6 +96,16 @@ pub(crate) struct RetainedSync<'a> {
     refusal: Option<String>,
     /// Whether the connection's own SUBSCRIBE brings the values of new filters.
     subscribes_with_replay: bool,
+    /// Whether the cluster may lack remote values without a known reason, until the next replay has ended.
+    may_lack_values: bool,
+    /// The keys of the edited filters that bring no new topic, and that this connection can request without a replay.
+    narrowed: BTreeSet<u32>,
+    /// The filters that a comparison has the broker replay at the moment.
+    late_replay: Vec<TopicFilter>,
+    sightings: Sightings,
+    /// While local values await their copies, the hash of the last payload that the remote session has acknowledged on each topic.
+    /// It keeps them from being sent twice, or reported, if the reader cannot see them.
+    acknowledged: Option<HashMap<TopicKey, u64>>,
 }
 
 impl<'a> RetainedSync<'a> {
@@ -98,7 +119,7 @@ impl<'a> RetainedSync<'a> {
         let saved = source.as_ref().and_then(|source| source.checkpoint());
         let loaded = saved.as_deref().map(|text| Checkpoint::load(text, settings));
         let is_checkpoint_assumed = !matches!(loaded, Some(Ok(_)));
-        let checkpoint = match loaded {
+        let mut checkpoint = match loaded {
             Some(Ok(checkpoint)) => checkpoint,
             unusable => {
                 let mut checkpoint = Checkpoint::assume(settings);
@@ -111,6 +132,7 @@ impl<'a> RetainedSync<'a> {
                 checkpoint
             }
         };
+        checkpoint.record_start(settings, context);
         Self {
             settings,
             context,
@@ -128,6 +150,11 @@ impl<'a> RetainedSync<'a> {
             retries: Retries::new(),
             refusal: None,
             subscribes_with_replay: false,
+            may_lack_values: is_checkpoint_assumed,
+            narrowed: BTreeSet::new(),
+            late_replay: Vec::new(),
+            sightings: Sightings::default(),
+            acknowledged: None,
         }
     }
 
@@ -165,9 +192,18 @@ impl<'a> RetainedSync<'a> {
         self.qos0.outbound_qos0_ms =
             self.qos0.outbound_qos0_ms.or(self.sent_qos0_ms.take()).filter(|_| protocol == Protocol::V5);
         let has_backlog = connection.is_session_present || protocol == Protocol::V31;
+        if !has_backlog {
+            self.record_unsubscribed(connection.address);
+        }
         // Without Retain As Published, live messages never update the local values, so all of them would seem to be missed.
         self.qos0.inbound_qos0 = !settings.routes.inbound.is_empty() && connection.version.prevents_echo();
         self.subscribes_with_replay = protocol != Protocol::V5 || !self.can_read();
+        self.may_lack_values |= protocol == Protocol::V31
+            || connection.may_hide_new_session
+            || !connection.version.prevents_echo();
+        self.narrowed = self.find_narrowed(protocol);
+        self.late_replay.clear();
+        self.track_acknowledgments(connection);
         self.phase = Phase::Backlog;
         if !(has_backlog && self.needs_catch_up()) {
             self.start_replay();
@@ -176,9 +212,40 @@ impl<'a> RetainedSync<'a> {
             &settings.routes,
             Translator::new(&context.cluster_id),
             self.source.clone(),
-            self.expects_replay(),
+            self.has_new_filters(),
             self.checkpoint.reasons.is_history_unknown,
         )
+    }
+
+    fn find_narrowed(&self, protocol: Protocol) -> BTreeSet<u32> {
+        let Checkpoint { inbound, coverage, reasons, .. } = &self.checkpoint;
+        let routes = &self.settings.routes;
+        if protocol != Protocol::V5 || reasons.has_other_session() {
+            return BTreeSet::new();
+        }
+        let edited = routes.remote_filters().iter().filter(|filter| !inbound.contains(&filter.key));
+        edited.filter(|filter| coverage.includes(routes, filter)).map(|filter| filter.key).collect()
+    }
+
+    fn track_acknowledgments(&mut self, connection: &Connection) {
+        let reasons = self.checkpoint.reasons;
+        let is_same_broker = connection.is_session_present && !reasons.has_moved;
+        let known = self.acknowledged.take().filter(|_| is_same_broker);
+        if reasons.has_other_session() || self.new_entries().next().is_some() {
+            self.acknowledged = Some(known.unwrap_or_default());
+        }
+    }
+
+    /// Returns the filters of earlier definitions that the session at the address with this index may still have.
+    pub(crate) fn removed_filters(&self, address: usize) -> Vec<TopicFilter> {
+        self.checkpoint.filters.removed_at(&self.settings.addresses[address])
+    }
+
+    /// Notes that it has none of them.
+    pub(crate) fn record_unsubscribed(&mut self, address: usize) {
+        let addresses = &self.settings.addresses;
+        self.checkpoint.filters.record_cleared(&addresses[address], addresses);
+        self.upkeep.save_soon();
     }
 
     pub(crate) fn set_crossings(&mut self, crossings: Crossings) {
@@ -190,21 +257,31 @@ impl<'a> RetainedSync<'a> {
         self.source.is_some() && !self.settings.routes.inbound.is_empty()
     }
 
+    /// Returns the keys of the entries of `out` whose existing values have yet to be exchanged.
+    fn new_entries(&self) -> impl Iterator<Item = u32> {
+        let keys = self.settings.routes.outbound.iter().map(|route| route.key);
+        keys.filter(|key| !self.checkpoint.outbound.contains(key))
+    }
+
+    /// Returns the remote filters whose existing values have yet to be exchanged.
     fn new_filters(&self) -> impl Iterator<Item = &RemoteFilter> {
-        self.settings
-            .routes
-            .remote_filters()
-            .iter()
-            .filter(|filter| !self.checkpoint.inbound.contains(&filter.key))
+        self.settings.routes.remote_filters().iter().filter(|filter| {
+            !self.checkpoint.inbound.contains(&filter.key) && !self.narrowed.contains(&filter.key)
+        })
+    }
+
+    fn has_new_filters(&self) -> bool {
+        self.new_filters().next().is_some()
     }
 
     pub(crate) fn expects_replay(&self) -> bool {
-        self.subscribes_with_replay && self.new_filters().next().is_some()
+        self.subscribes_with_replay && self.has_new_filters()
     }
 
     /// Returns whether the subscription to a filter should bring its values. Over MQTT 3.x, the session has those with `SendIfNew`.
     pub(crate) fn retain_handling(&self, filter: &RemoteFilter) -> RetainHandling {
         match self.checkpoint.inbound.contains(&filter.key) {
+            _ if self.narrowed.contains(&filter.key) => RetainHandling::DoNotSend,
             true if self.subscribes_with_replay || self.is_checkpoint_assumed => RetainHandling::SendIfNew,
             false if self.subscribes_with_replay => RetainHandling::Send,
             _ => RetainHandling::DoNotSend,
@@ -212,14 +289,19 @@ impl<'a> RetainedSync<'a> {
     }
 
     /// Counts an inbound message with QoS 1 or 2. A long backlog may have overflowed the remote session.
-    pub(crate) fn record_inbound(&mut self, reports: &mut Reports) {
-        if self.phase == Phase::Live {
+    pub(crate) fn record_inbound(&mut self, is_retained: bool, reports: &mut Reports) {
+        let may_have_waited = match self.phase {
+            Phase::Backlog => true,
+            Phase::Replay => self.checkpoint.is_replaying && (is_retained || self.late_replay.is_empty()),
+            Phase::Live => false,
+        };
+        if !may_have_waited {
             return;
         }
         self.backlog += 1;
         self.checkpoint.reasons.has_missed_inbound |= self.backlog >= self.settings.max_retained_fetch;
         if self.backlog == self.settings.max_retained_fetch {
-            reports.push(Event::Counted("remote_queue_full"));
+            reports.push(Event::Counted(REMOTE_QUEUE_FULL));
         }
     }
 
@@ -231,18 +313,44 @@ impl<'a> RetainedSync<'a> {
         self.upkeep.save_soon();
     }
 
+    /// Enters the phase `Replay` again, just before the bridge repeats its subscription to a filter for a comparison.
+    pub(crate) fn start_late_replay(&mut self, filter: TopicFilter) {
+        debug_assert!(self.new_filters().any(|new| new.filter == filter), "{filter} has nothing to replay");
+        self.start_replay();
+        self.checkpoint.is_replaying = true;
+        self.late_replay.push(filter);
+    }
+
     /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
     pub(crate) fn go_live(&mut self, is_subscribed: bool) {
         self.record_replay(is_subscribed);
         (self.phase, self.backlog, self.checkpoint.is_replaying) = (Phase::Live, 0, false);
-        self.crossings.end_replay();
+        self.late_replay.clear();
+        self.release_snapshot();
+    }
+
+    /// Frees the local values that a replay is compared with, unless one may still follow.
+    fn release_snapshot(&mut self) {
+        if !self.has_new_filters() {
+            self.crossings.end_replay();
+        }
     }
 
     fn record_replay(&mut self, is_subscribed: bool) {
-        if is_subscribed && self.expects_replay() {
-            self.checkpoint
-                .inbound
-                .extend(self.settings.routes.remote_filters().iter().map(|filter| filter.key));
+        if !is_subscribed {
+            return;
+        }
+        self.checkpoint.inbound.extend(&self.narrowed);
+        if self.expects_replay() {
+            let replayed: Vec<_> = self.new_filters().map(|filter| filter.key).collect();
+            for key in replayed {
+                self.checkpoint.inbound.insert(key);
+                if self.backlog < self.settings.max_retained_fetch {
+                    self.sightings.record_listed(key);
+                }
+            }
+            self.checkpoint.extend_coverage(&self.settings.routes);
+            self.may_lack_values = false;
             self.upkeep.save_soon();
         }
     }
@@ -281,14 +389,17 @@ impl<'a> RetainedSync<'a> {
         reports: &mut Reports,
     ) -> bool {
         let is_two_way = self.settings.routes.is_two_way(&inbound.topic);
-        let replayed = if self.may_be_replayed(&inbound.topic) {
-            self.crossings.classify_replay(inbound, is_two_way, self.checkpoint.reasons)
-        } else {
-            None
-        };
+        let replayed = self.replay_occasion(&inbound.topic, is_two_way).and_then(|occasion| {
+            let may_remote_be_older = self.checkpoint.reasons.may_remote_be_older(is_two_way);
+            let (direction, remote) = (Direction::In, Value::Original);
+            self.crossings.classify_replay(inbound, |local| {
+                rules::decide(Case { direction, is_two_way, occasion, local, remote, may_remote_be_older })
+            })
+        });
         let verdict =
             replayed.unwrap_or_else(|| self.crossings.classify(inbound, self.phase, is_in_flight, unsent_ms));
         self.touch(&inbound.topic, None);
+        self.record_sighting(inbound);
         match verdict {
             Verdict::Discard => return false,
             Verdict::Conflict => {
@@ -321,9 +432,35 @@ impl<'a> RetainedSync<'a> {
         self.now_ms().saturating_sub(CLOCK_TOLERANCE_MS)
     }
 
-    fn may_be_replayed(&self, topic: &TopicName) -> bool {
-        let is_under_new_filter = |(_, remote)| self.new_filters().any(|new| new.filter.matches(&remote));
-        self.checkpoint.is_replaying && self.settings.routes.source_of(topic).is_some_and(is_under_new_filter)
+    /// Returns the occasion for a message that may be replayed.
+    fn replay_occasion(&self, topic: &TopicName, is_two_way: bool) -> Option<Occasion> {
+        let Checkpoint { is_replaying: true, reasons, coverage, .. } = &self.checkpoint else { return None };
+        let (route, remote) = self.settings.routes.source_of(topic)?;
+        let is_replayed =
+            |filter: &TopicFilter| self.late_replay.is_empty() || self.late_replay.contains(filter);
+        self.new_filters().find(|new| new.filter.matches(&remote) && is_replayed(&new.filter))?;
+        Some(match Occasion::of_inbound(*reasons, coverage.inbound(route, topic)) {
+            Occasion::Other if is_two_way || self.may_lack_values => Occasion::Gap,
+            // The message may be a live one, so it must not be discarded silently.
+            Occasion::Other => Occasion::Unconfirmed(Sighting::Unknown),
+            occasion => occasion,
+        })
+    }
+
+    fn record_sighting(&mut self, inbound: &Inbound) {
+        if self.settings.repair_qos0 && self.can_read() {
+            self.sightings.record(&inbound.topic, &inbound.payload);
+        }
+        if let Some(acknowledged) = &mut self.acknowledged {
+            acknowledged.remove(&key(&inbound.topic));
+        }
+    }
+
+    /// Records a local value that the remote broker has acknowledged.
+    pub(crate) fn record_stored(&mut self, message: &Message) {
+        if let Some(acknowledged) = self.acknowledged.as_mut().filter(|known| known.len() < MAX_TOPICS) {
+            acknowledged.insert(key(&message.topic), xxh3_64(message.payload()));
+        }
     }
 
     pub(crate) fn add_conflict(&mut self, topic: &str, until_ms: u64, reports: &mut Reports) {
@@ -347,6 +484,9 @@ impl<'a> RetainedSync<'a> {
         self.touch(&message.topic, Some(Instant::now()));
         if !self.is_replaced(message) {
             self.checkpoint.conflicts.remove(&*message.topic);
+            if is_confirmed {
+                self.record_stored(message);
+            }
         }
         self.upkeep.record_delivered(message.received_ms);
         if !is_confirmed {

@@ -54,7 +54,7 @@ pub(crate) struct Side {
 /// A validated entry.
 #[derive(Debug)]
 pub(crate) struct Route {
-    local: Side,
+    pub(crate) local: Side,
     pub(crate) remote: Side,
     template: Option<Template>,
     /// The highest QoS with which its messages are forwarded.
@@ -63,6 +63,8 @@ pub(crate) struct Route {
     pub(crate) min_qos: QoS,
     /// A hash of its patterns, which identifies it in the saved state of a bridge.
     pub(crate) key: u32,
+    /// A hash of how it maps topics, which stays the same if only its filter changes.
+    pub(crate) mapping: u32,
 }
 
 /// A subscription at the remote broker.
@@ -139,6 +141,20 @@ pub(crate) fn topic_name(text: String) -> Result<TopicName, Rejection> {
         .map_err(|error| Rejection::new("invalid_topic", format!("the mapped topic is invalid: {error}")))
 }
 
+/// Hashes the beginnings in which two patterns differ, wherever the entry puts the boundary between prefix and filter.
+fn mapping(local: &TopicFilter, remote: &TopicFilter) -> u32 {
+    let [local, remote] = [local, remote].map(|pattern| pattern.as_str().as_bytes());
+    let shared = local.iter().rev().zip(remote.iter().rev()).take_while(|(one, other)| one == other).count();
+    xxh3_64(&[&local[..local.len() - shared], &remote[..remote.len() - shared]].join(&0)) as u32
+}
+
+impl RemoteFilter {
+    /// Returns whether it brings the messages of an entry of `in`.
+    pub(crate) fn serves(&self, route: &Route) -> bool {
+        pattern::covers(&self.filter, &route.remote.pattern)
+    }
+}
+
 impl Route {
     fn new(path: &str, entry: Entry, default_template: Option<&Template>) -> Result<Self, Invalid> {
         let Entry { filter, local, remote, qos, min_qos, remote_topic } = entry;
@@ -160,7 +176,11 @@ impl Route {
             None => Side::new(path, "remote", remote, &filter)?,
         };
         let key = xxh3_64(format!("{}\0{}", local.pattern, remote.pattern).as_bytes()) as u32;
-        Ok(Self { local, remote, template, qos, min_qos, key })
+        let mapping = match template {
+            Some(_) => xxh3_64(remote.pattern.as_str().as_bytes()) as u32,
+            None => mapping(&local.pattern, &remote.pattern),
+        };
+        Ok(Self { local, remote, template, qos, min_qos, key, mapping })
     }
 
     /// Returns the remote topic of an outbound message.

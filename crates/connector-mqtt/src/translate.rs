@@ -135,8 +135,8 @@ impl Translator {
             return Ok(None);
         }
         let route = routes.for_remote(topic).ok_or_else(|| {
-            let detail = "no entry of in matches; the remote session still has an earlier subscription, which \
-                          ends if you change client_id";
+            let detail = "no entry of in matches; it comes from an earlier subscription of the remote session; if \
+                          this continues, change client_id";
             Rejection::new("not_subscribed", detail)
         })?;
         via::append(&mut properties, &self.received);

@@ -122,7 +122,8 @@ async fn subscribe(
     if settings.routes.inbound.is_empty() {
         return Ok(());
     }
-    let mut subscriptions = Subscriptions::new(&settings.routes, connection, |_| RetainHandling::DoNotSend);
+    let mut subscriptions =
+        Subscriptions::new(&settings.routes, connection, Vec::new(), |_| RetainHandling::DoNotSend);
     subscriptions.request(connection, Instant::now()).map_err(lost)?;
     while subscriptions.is_waiting() {
         if let Packet::SubAck(suback) = connection.client.receive().await.map_err(lost)? {

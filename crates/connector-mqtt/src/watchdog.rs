@@ -14,6 +14,7 @@ use crate::connection::{Connection, Loss};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Awaited {
     Subscription,
+    Unsubscription,
     State,
     /// The oldest unacknowledged message. The number changes when another message becomes the oldest.
     Message(u64),
@@ -65,6 +66,9 @@ impl Watchdog {
     fn expire(&self, awaited: Awaited) -> Loss {
         let (subject, remedy) = match awaited {
             Awaited::Subscription => ("SUBSCRIBE", "check the permissions for the filters of in"),
+            Awaited::Unsubscription => {
+                ("UNSUBSCRIBE", "change client_id to leave the removed filters behind")
+            }
             Awaited::State => ("the message on state_topic", "check the permissions for that topic"),
             Awaited::Message(_) => ("a message", "if it does not support QoS 2, set max_qos = 1"),
         };

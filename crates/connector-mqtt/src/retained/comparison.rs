@@ -1,9 +1,9 @@
 //! One comparison of the two brokers, which proposes repairs a page at a time.
 //!
-//! MQTT does not say how old a value is, so only its origin can decide: a value that this bridge has forwarded is no newer than
-//! what its source has now. Start at [`Comparison::run`], and see [`judge`] for the rule.
+//! It lists the remote filters that have a reason, looks up the local copies that no listing has shown, and then looks up the
+//! values of `out`. [`rules`] decides about each topic. Start at [`Comparison::run`].
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +11,17 @@ use futures::{Stream, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{Failure, Filter, Inbound, Message, RetainedSource, RetainedValue, via};
+use zwerm_connector::{Failure, Filter, Inbound, Message, RetainedSource, RetainedValue, pattern, via};
 use zwerm_wire::{Protocol, Publish, QoS, TopicFilter, TopicName};
 
 use super::checkpoint::Reasons;
+use super::coverage::Coverage;
 use super::crossings::Change;
 use super::reader::{Reader, RemoteValue};
+use super::rules::{self, Case, Decision, Delivery, Direction, Novelty, Occasion, Sighting, Value};
+use super::sightings::Sightings;
 use super::{TopicKey, key};
+use crate::routes::{RemoteFilter, Route};
 use crate::settings::Settings;
 use crate::translate::Translator;
 
@@ -30,7 +34,7 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 /// How much earlier than its copy in the queue a retained value may have been stored, because their shards differ.
 const STORE_SKEW_MS: u64 = 10_000;
 
-/// What to do about a topic.
+/// What to do about a topic or a filter.
 pub(crate) enum Repair {
     /// Publish the remote value in the cluster.
     Adopt(Inbound),
@@ -38,6 +42,8 @@ pub(crate) enum Repair {
     Copy(Message),
     /// Change neither value, and report the topic.
     Conflict(TopicName),
+    /// Have the bridge's own subscription to this filter replay its values.
+    Replay(TopicFilter),
 }
 
 /// Repairs that are valid unless their topic has changed since `observed_at`.
@@ -58,45 +64,22 @@ impl Page {
     }
 }
 
-/// Which of two different values is known to be the newer one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Newer {
-    Local,
-    Remote,
-    Unknown,
-}
-
-/// Decides by which value is a copy from the other side. A broker that has lost the session may have gone back to older data,
-/// so it is then trusted only for topics of which it is the only source.
-pub(super) fn judge(
-    is_local_a_copy: bool,
-    is_remote_a_copy: bool,
-    is_two_way: bool,
-    reasons: Reasons,
-) -> Newer {
-    match (is_local_a_copy, is_remote_a_copy) {
-        (true, false) if !(reasons.has_moved || (is_two_way && reasons.is_session_lost)) => Newer::Remote,
-        (false, true) => Newer::Local,
-        _ => Newer::Unknown,
-    }
-}
-
-/// What it means if the remote broker has no value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum IfMissing {
-    /// It is sent if the bridge can read the topics of the entry of `out` with this key.
-    Send(u32),
-    /// It is sent without that evidence, because the bridge is set not to compare, or the value cannot be compared.
-    SendAnyway,
-    Report,
-    Ignore,
-}
-
 /// A local value to look up.
 struct Candidate {
     local: RetainedValue,
     remote_topic: TopicName,
-    if_missing: IfMissing,
+    /// The key of its entry.
+    route: u32,
+    occasion: Occasion,
+    /// Whether it is sent if the broker shows nothing, because the bridge is set not to compare, or it cannot be compared.
+    is_sent_anyway: bool,
+}
+
+/// What the listing of a remote filter has brought.
+#[derive(Clone, Copy)]
+struct Listing {
+    is_empty: bool,
+    is_complete: bool,
 }
 
 /// What to compare.
@@ -107,18 +90,20 @@ pub(super) struct Plan {
     pub(super) new_outbound: BTreeSet<u32>,
     /// Those of the entries whose remote topics could not be read before.
     pub(super) withheld: BTreeSet<u32>,
-    /// The remote filters to list.
-    pub(super) listed: Vec<TopicFilter>,
-    /// Whether to look up the inbound values with QoS 0, and from which time on the outbound ones.
+    /// The keys of the remote filters to list, and of those among them that may be replayed instead.
+    pub(super) listed: BTreeSet<u32>,
+    pub(super) replayable: BTreeSet<u32>,
+    /// Whether to list the filters that have a value with QoS 0, and from which time on to look up such outbound values.
     pub(super) inbound_qos0: bool,
     pub(super) outbound_qos0_ms: Option<u64>,
 }
 
-/// What a comparison has left undone.
+/// What a comparison has seen, and what it has left undone.
 #[derive(Default)]
 pub(super) struct Outcome {
-    /// A description of the remote values that could not be listed.
-    pub(super) omission: Option<String>,
+    pub(super) listings: Sightings,
+    /// The remote filters that could not be listed completely, by their keys.
+    pub(super) omitted: BTreeMap<u32, TopicFilter>,
     /// The keys of the entries of `out` whose remote topics cannot be read.
     pub(super) withheld: BTreeSet<u32>,
 }
@@ -135,6 +120,8 @@ pub(super) struct Comparison<'a> {
     pub(super) source: Arc<dyn RetainedSource>,
     /// The two-way topics that had a queued change when the connection began.
     pub(super) queued: HashMap<TopicKey, Change>,
+    pub(super) coverage: Coverage,
+    pub(super) sightings: Sightings,
     pub(super) pages: mpsc::Sender<Page>,
     /// The keys of the entries of `out` under which the reader has received a message.
     pub(super) readable: HashSet<u32>,
@@ -145,45 +132,66 @@ impl Comparison<'_> {
     pub(super) async fn run(mut self) -> Result<Outcome, Failure> {
         let routes = &self.reader.settings.routes;
         let plan = self.plan.clone();
-        let mut listed = HashSet::new();
         // This page also waits until the cluster has stored the inbound messages so far, before its values are read.
         let crossed = self.find_crossed().await?;
         propose(&self.pages, Vec::new(), crossed, Instant::now()).await;
-        for filter in &plan.listed {
-            if !self.compare_tree(filter, &mut listed).await? {
-                self.outcome.omission = Some(format!(
-                    "the broker did not send all values of {:?}; raise its queue limit (max_queued_messages in \
-                     Mosquitto), or split the filter",
-                    filter.as_str()
-                ));
+        let with_qos0 = self.find_qos0_filters().await;
+        let (mut settled, mut unproven) = (HashSet::new(), Vec::new());
+        for filter in routes.remote_filters() {
+            let has_qos0 = with_qos0.contains(&filter.key);
+            if !(has_qos0 || plan.listed.contains(&filter.key)) {
+                continue;
+            }
+            let listing = self.compare_tree(filter, has_qos0, &mut settled).await?;
+            // An ACL may hide the values from the reader's client ID, and not from that of the bridge.
+            if listing.is_empty && plan.replayable.contains(&filter.key) {
+                unproven.push(&filter.filter);
+            } else if !listing.is_complete {
+                self.outcome.omitted.insert(filter.key, filter.filter.clone());
             }
         }
+        let shares_topics =
+            |route: &Route, filter: &TopicFilter| pattern::overlap(&route.remote.pattern, filter);
+        let (mut two_way, one_way): (Vec<_>, Vec<_>) = unproven
+            .into_iter()
+            .partition(|filter| routes.outbound.iter().any(|route| shares_topics(route, filter)));
+        request_replay(&self.pages, one_way).await;
         if plan.inbound_qos0 || !plan.listed.is_empty() {
-            let queued = self.queued.clone();
-            let values = Arc::clone(&self.source).stored(routes.inbound_filters());
-            self.compare_values(values, |local| {
-                let topic = &local.message.topic;
-                let (route, remote_topic) = routes.source_of(topic)?;
-                let may_have_qos0 = local.message.qos == QoS::AtMostOnce || route.min_qos != QoS::AtMostOnce;
-                let is_due = (plan.inbound_qos0 && may_have_qos0)
-                    || plan.listed.iter().any(|filter| filter.matches(&remote_topic));
-                let is_left_to_outbound = plan.reasons.is_session_lost && routes.is_two_way(topic);
-                let is_settled = listed.contains(&key(topic)) || queued.contains_key(&key(topic));
-                (local.is_own && is_due && !is_left_to_outbound && !is_settled).then_some(Candidate {
-                    local,
-                    remote_topic,
-                    if_missing: IfMissing::Report,
-                })
-            })
-            .await?;
+            self.compare_copies(&plan, &settled).await?;
         }
         let has_outbound_reason = Reasons { has_missed_inbound: false, ..plan.reasons } != Reasons::default();
         if has_outbound_reason || !plan.new_outbound.is_empty() || plan.outbound_qos0_ms.is_some() {
             self.reader.close().await;
-            self.compare_outbound(&plan, &listed).await?;
+            self.compare_outbound(&plan, &settled).await?;
         }
         self.reader.close().await;
+        // A live change of a two-way topic could be mistaken for a replay, so none is requested where the reader has proved itself.
+        for route in routes.outbound.iter().filter(|route| self.readable.contains(&route.key)) {
+            two_way.retain(|filter| !shares_topics(route, filter));
+        }
+        request_replay(&self.pages, two_way).await;
         Ok(self.outcome)
+    }
+
+    /// Returns the keys of the remote filters under which the cluster has a value with QoS 0, if the plan asks for them.
+    async fn find_qos0_filters(&mut self) -> HashSet<u32> {
+        let routes = &self.reader.settings.routes;
+        let mut keys = HashSet::new();
+        if !self.plan.inbound_qos0 {
+            return keys;
+        }
+        let mut values = Arc::clone(&self.source).stored(routes.inbound_filters());
+        while let Some(RetainedValue { message, .. }) = values.next().await {
+            if let Some((route, remote_topic)) = routes.source_of(&message.topic)
+                && may_have_qos0(&message, route)
+            {
+                let filters = routes.remote_filters().iter();
+                keys.extend(
+                    filters.filter(|remote| remote.filter.matches(&remote_topic)).map(|remote| remote.key),
+                );
+            }
+        }
+        keys
     }
 
     fn max_page_values(&self) -> usize {
@@ -213,89 +221,150 @@ impl Comparison<'_> {
         Ok(crossed)
     }
 
-    /// Compares the remote values under a filter, and adds the settled topics to `listed`. Returns whether none was omitted.
+    /// Compares the remote values under a filter, and adds the topics that need no further look to `settled`.
     async fn compare_tree(
         &mut self,
-        filter: &TopicFilter,
-        listed: &mut HashSet<TopicKey>,
-    ) -> Result<bool, Failure> {
+        filter: &RemoteFilter,
+        has_qos0: bool,
+        settled: &mut HashSet<TopicKey>,
+    ) -> Result<Listing, Failure> {
         let routes = &self.reader.settings.routes;
         let observed_at = Instant::now();
-        let (values, is_complete) = self.reader.list(filter).await?;
+        let (values, is_complete) = self.reader.list(&filter.filter).await?;
         self.reader.close().await;
+        if is_complete {
+            self.outcome.listings.record_listed(filter.key);
+        }
         for page in values.chunks(MAX_PAGE_VALUES) {
-            let local_topic = |remote: &TopicName| routes.for_remote(remote)?.local_topic(remote).ok();
             let mut page: Vec<_> = page
                 .iter()
-                .filter_map(|publish| Some((local_topic(publish.topic.as_ref()?)?, publish)))
+                .filter_map(|publish| {
+                    let remote_topic = publish.topic.as_ref()?;
+                    let route = routes.for_remote(remote_topic)?;
+                    Some((route.local_topic(remote_topic).ok()?, route, publish))
+                })
                 .collect();
-            page.retain(|(topic, _)| !self.queued.contains_key(&key(topic)));
+            page.retain(|(topic, ..)| !self.queued.contains_key(&key(topic)));
             let filters =
-                page.iter().filter_map(|(topic, _)| TopicFilter::new(topic.to_string()).ok().map(Filter));
+                page.iter().filter_map(|(topic, ..)| TopicFilter::new(topic.to_string()).ok().map(Filter));
             let mut stored: Vec<_> = Arc::clone(&self.source).stored(filters.collect()).collect().await;
             let mut repairs = Vec::new();
-            for (topic, publish) in page {
-                let mut publish = publish.clone();
-                // Such a listing has hidden the real QoS, and a value with QoS 0 would be looked up after each outage.
-                if self.reader.protocol != Protocol::V5 {
-                    publish.qos = QoS::AtLeastOnce;
+            for (topic, route, publish) in page {
+                self.outcome.listings.record(&topic, &publish.payload);
+                let mut occasion = Occasion::Other;
+                if self.plan.listed.contains(&filter.key) {
+                    occasion = Occasion::of_inbound(self.plan.reasons, self.coverage.inbound(route, &topic));
+                }
+                if occasion == Occasion::Other {
+                    if !has_qos0 {
+                        continue;
+                    }
+                    occasion =
+                        Occasion::Unconfirmed(self.sightings.classify(filter.key, &topic, &publish.payload));
                 }
                 let local = stored.extract_if(.., |local| local.message.topic == topic).next();
-                match self.decide(&topic, local, publish) {
+                match self.compare_listed(&topic, occasion, local, publish.clone()) {
                     // Only the outbound part knows that no newer value is queued.
                     Some(Repair::Copy(_)) => continue,
                     repair => repairs.extend(repair),
                 }
-                listed.insert(key(&topic));
+                settled.insert(key(&topic));
             }
             propose(&self.pages, repairs, Vec::new(), observed_at).await;
         }
-        Ok(is_complete)
+        Ok(Listing { is_empty: values.is_empty(), is_complete })
     }
 
-    async fn compare_outbound(&mut self, plan: &Plan, listed: &HashSet<TopicKey>) -> Result<(), Failure> {
+    fn compare_listed(
+        &self,
+        topic: &TopicName,
+        occasion: Occasion,
+        local: Option<RetainedValue>,
+        mut remote: Publish,
+    ) -> Option<Repair> {
+        // Such a listing has hidden the real QoS, and a value with QoS 0 would have its filter listed after each outage.
+        let had_qos0 = local.as_ref().is_some_and(|local| local.message.qos == QoS::AtMostOnce);
+        if self.reader.protocol != Protocol::V5 && !had_qos0 {
+            remote.qos = QoS::AtLeastOnce;
+        }
+        let decision = self.decide(topic, Direction::In, occasion, local.as_ref(), Some(&remote));
+        // A value that has come around a ring is never forwarded, so it is no sign of a loss.
+        let is_one_way = !self.reader.settings.routes.is_two_way(topic);
+        if decision == Decision::Report && is_one_way && self.to_inbound(remote.clone()).is_none() {
+            return None;
+        }
+        self.to_repair(decision, topic, local, Some(remote))
+    }
+
+    /// Looks up the local copies that no listing has shown.
+    async fn compare_copies(&mut self, plan: &Plan, settled: &HashSet<TopicKey>) -> Result<(), Failure> {
+        let routes = &self.reader.settings.routes;
+        let (queued, coverage) = (self.queued.clone(), self.coverage.clone());
+        let listed: Vec<_> =
+            routes.remote_filters().iter().filter(|remote| plan.listed.contains(&remote.key)).collect();
+        let values = Arc::clone(&self.source).stored(routes.inbound_filters());
+        self.compare_values(Direction::In, values, |local| {
+            let topic = &local.message.topic;
+            let (route, remote_topic) = routes.source_of(topic)?;
+            let is_left_to_outbound = plan.reasons.is_session_lost && routes.is_two_way(topic);
+            let is_settled = settled.contains(&key(topic)) || queued.contains_key(&key(topic));
+            if !local.is_own || is_left_to_outbound || is_settled {
+                return None;
+            }
+            let is_listed = listed.iter().any(|remote| remote.filter.matches(&remote_topic));
+            let occasion = match Occasion::of_inbound(plan.reasons, coverage.inbound(route, topic)) {
+                occasion if is_listed && occasion != Occasion::Other => occasion,
+                _ if plan.inbound_qos0 && may_have_qos0(&local.message, route) => {
+                    Occasion::Unconfirmed(Sighting::Unknown)
+                }
+                _ => return None,
+            };
+            Some(Candidate { local, remote_topic, route: route.key, occasion, is_sent_anyway: false })
+        })
+        .await
+    }
+
+    async fn compare_outbound(&mut self, plan: &Plan, settled: &HashSet<TopicKey>) -> Result<(), Failure> {
         let Settings { ref routes, sync_retained, .. } = *self.reader.settings;
-        let Reasons { is_session_lost, is_history_unknown, dropped_after_ms, .. } = plan.reasons;
         let (translator, unretained_size) = (self.translator.clone(), self.unretained_size);
+        let coverage = self.coverage.clone();
         let queued_from_ms = self.source.wait_for_backlog().await;
         let values = Arc::clone(&self.source).stored(routes.local_filters());
-        self.compare_values(values, |local| {
+        self.compare_values(Direction::Out, values, |local| {
             let message = &local.message;
             let route = routes.for_local(&message.topic)?;
-            let is_comparable =
-                route.keeps_topics_apart(message) && message.payload().len() < unretained_size;
-            let is_forwarded = if local.is_own {
-                is_comparable && routes.is_two_way(&message.topic)
-            } else {
-                message.received_ms < queued_from_ms
-            };
+            let is_two_way = routes.is_two_way(&message.topic);
+            let is_comparable = sync_retained
+                && route.keeps_topics_apart(message)
+                && message.payload().len() < unretained_size;
+            let is_forwarded =
+                if local.is_own { is_comparable && is_two_way } else { message.received_ms < queued_from_ms };
             if !is_forwarded
                 || !local.meets_conditions
                 || translator.is_looping(message)
-                || listed.contains(&key(&message.topic))
+                || (is_two_way && settled.contains(&key(&message.topic)))
             {
                 return None;
             }
-            let is_local_since =
-                |ms: Option<u64>| !local.is_own && ms.is_some_and(|ms| message.received_ms > ms);
-            let is_local_near =
-                |ms: Option<u64>| is_local_since(ms.map(|ms| ms.saturating_sub(STORE_SKEW_MS)));
-            let has_qos0 = message.qos.min(route.qos) == QoS::AtMostOnce;
-            let is_new = plan.new_outbound.contains(&route.key);
-            let if_missing = match () {
-                () if is_new && !(is_comparable && sync_retained) && !local.is_own => IfMissing::SendAnyway,
-                () if is_new && sync_retained => IfMissing::Send(route.key),
-                () if !is_comparable => return None,
-                () if is_history_unknown => IfMissing::Report,
-                () if is_session_lost || is_local_since(dropped_after_ms) => IfMissing::Send(route.key),
-                () if is_local_near(dropped_after_ms)
-                    || (has_qos0 && is_local_near(plan.outbound_qos0_ms)) =>
-                {
-                    IfMissing::Ignore
-                }
-                () => return None,
+            let novelty = if !plan.new_outbound.contains(&route.key) {
+                Novelty::Covered
+            } else if plan.withheld.contains(&route.key) {
+                Novelty::Unknown
+            } else {
+                coverage.outbound(route, &message.topic)
             };
-            Some(Candidate { remote_topic: route.remote_topic(message).ok()?, local, if_missing })
+            let occasion = Occasion::of_outbound(plan.reasons, novelty, plan.delivery(&local, route));
+            if occasion == Occasion::Other || (!is_comparable && novelty == Novelty::Covered) {
+                return None;
+            }
+            let remote_topic = route.remote_topic(message).ok()?;
+            Some(Candidate {
+                local,
+                remote_topic,
+                route: route.key,
+                occasion,
+                is_sent_anyway: !is_comparable,
+            })
         })
         .await
     }
@@ -303,6 +372,7 @@ impl Comparison<'_> {
     /// Looks up the selected local values.
     async fn compare_values(
         &mut self,
+        direction: Direction,
         mut values: impl Stream<Item = RetainedValue> + Unpin,
         select: impl Fn(RetainedValue) -> Option<Candidate>,
     ) -> Result<(), Failure> {
@@ -321,7 +391,7 @@ impl Comparison<'_> {
                 }
             }
             let started = Instant::now();
-            let repairs = self.look_up(page, observed_at).await?;
+            let repairs = self.look_up(direction, page, observed_at).await?;
             propose(&self.pages, repairs, Vec::new(), observed_at).await;
             fastest = fastest.min(started.elapsed());
             max_bytes =
@@ -331,7 +401,12 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    async fn look_up(&mut self, page: Vec<Candidate>, observed_at: Instant) -> Result<Vec<Repair>, Failure> {
+    async fn look_up(
+        &mut self,
+        direction: Direction,
+        page: Vec<Candidate>,
+        observed_at: Instant,
+    ) -> Result<Vec<Repair>, Failure> {
         let mut found = Vec::new();
         if self.can_read && !page.is_empty() {
             found =
@@ -339,31 +414,32 @@ impl Comparison<'_> {
         }
         found.resize_with(page.len(), || RemoteValue::Hidden);
         for (candidate, remote) in page.iter().zip(&found) {
-            if let (IfMissing::Send(route), RemoteValue::Stored(_)) = (candidate.if_missing, remote) {
-                self.readable.insert(route);
+            if direction == Direction::Out && matches!(remote, RemoteValue::Stored(_)) {
+                self.readable.insert(candidate.route);
             }
         }
         let mut repairs = Vec::new();
-        for (Candidate { local, remote_topic, if_missing }, remote) in page.into_iter().zip(found) {
+        for (candidate, remote) in page.into_iter().zip(found) {
+            let Candidate { local, remote_topic, route, occasion, is_sent_anyway } = candidate;
             let topic = local.message.topic.clone();
-            match (remote, if_missing) {
-                (RemoteValue::Stored(publish), _) => {
-                    // The other side may well have replaced a message that did arrive.
-                    let is_news = |repair: &Repair| {
-                        if_missing != IfMissing::Ignore || !matches!(repair, Repair::Conflict(_))
-                    };
-                    repairs.extend(self.decide(&topic, Some(local), *publish).filter(is_news));
-                }
-                (_, IfMissing::Ignore) => {}
-                (_, IfMissing::Report) => repairs.push(Repair::Conflict(topic)),
-                (_, IfMissing::SendAnyway) => repairs.push(Repair::Copy(local.message)),
-                (RemoteValue::Missing, IfMissing::Send(route)) if self.readable.contains(&route) => {
+            let (remote, is_hidden) = match remote {
+                RemoteValue::Stored(publish) => (Some(*publish), false),
+                RemoteValue::Missing => (None, false),
+                RemoteValue::Hidden => (None, true),
+            };
+            match self.decide(&topic, direction, occasion, Some(&local), remote.as_ref()) {
+                Decision::SendIfReadable
+                    if is_sent_anyway || (!is_hidden && self.readable.contains(&route)) =>
+                {
                     repairs.push(Repair::Copy(local.message));
                 }
-                (RemoteValue::Missing, IfMissing::Send(route)) if !self.is_withheld(route) => {
+                Decision::SendIfReadable if is_hidden || self.is_withheld(route) => {
+                    self.outcome.withheld.insert(route);
+                }
+                Decision::SendIfReadable => {
                     self.send_first(route, local.message, &remote_topic, observed_at).await?;
                 }
-                (_, IfMissing::Send(route)) => drop(self.outcome.withheld.insert(route)),
+                decision => repairs.extend(self.to_repair(decision, &topic, Some(local), remote)),
             }
         }
         Ok(repairs)
@@ -390,29 +466,78 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    fn decide(&self, topic: &TopicName, local: Option<RetainedValue>, remote: Publish) -> Option<Repair> {
-        let routes = &self.reader.settings.routes;
-        if local.as_ref().is_some_and(|local| *local.message.payload() == remote.payload) {
-            return None;
+    /// Applies the rules to the values of a topic, unless they are equal.
+    fn decide(
+        &self,
+        topic: &TopicName,
+        direction: Direction,
+        occasion: Occasion,
+        local: Option<&RetainedValue>,
+        remote: Option<&Publish>,
+    ) -> Decision {
+        if local.zip(remote).is_some_and(|(local, remote)| *local.message.payload() == remote.payload) {
+            return Decision::Keep;
         }
-        let is_remote_a_copy = via::ends_with(remote.properties.as_deref(), &self.reader.context.cluster_id);
-        let is_two_way = routes.is_two_way(topic);
-        let newer = match &local {
-            Some(local) => judge(local.is_own, is_remote_a_copy, is_two_way, self.plan.reasons),
-            // The deletion here is the newer change, or the value has expired.
-            None if is_remote_a_copy && is_two_way => Newer::Unknown,
-            None => Newer::Remote,
-        };
-        match newer {
-            Newer::Local => local.map(|local| Repair::Copy(local.message)),
-            Newer::Remote => self
-                .translator
-                .inbound(routes, &remote.topic.clone()?, remote)
-                .ok()
-                .flatten()
-                .map(Repair::Adopt),
-            Newer::Unknown => Some(Repair::Conflict(topic.clone())),
+        let is_two_way = self.reader.settings.routes.is_two_way(topic);
+        let cluster = &self.reader.context.cluster_id;
+        rules::decide(Case {
+            direction,
+            is_two_way,
+            occasion,
+            local: Value::new(local.map(|local| local.is_own)),
+            remote: Value::new(remote.map(|remote| via::ends_with(remote.properties.as_deref(), cluster))),
+            may_remote_be_older: self.plan.reasons.may_remote_be_older(is_two_way),
+        })
+    }
+
+    fn to_repair(
+        &self,
+        decision: Decision,
+        topic: &TopicName,
+        local: Option<RetainedValue>,
+        remote: Option<Publish>,
+    ) -> Option<Repair> {
+        debug_assert_ne!(decision, Decision::SendIfReadable, "the probe was skipped");
+        match decision {
+            Decision::Keep | Decision::SendIfReadable => None,
+            Decision::Adopt => self.to_inbound(remote?).map(Repair::Adopt),
+            Decision::Send => Some(Repair::Copy(local?.message)),
+            Decision::Report => Some(Repair::Conflict(topic.clone())),
         }
+    }
+
+    /// Returns the local message for a remote value, unless it is looping.
+    fn to_inbound(&self, remote: Publish) -> Option<Inbound> {
+        self.translator.inbound(&self.reader.settings.routes, &remote.topic.clone()?, remote).ok().flatten()
+    }
+}
+
+impl Plan {
+    /// Returns what is known about the delivery of a local value of an entry of `out`.
+    fn delivery(&self, local: &RetainedValue, route: &Route) -> Delivery {
+        let is_since = |ms: Option<u64>| !local.is_own && ms.is_some_and(|ms| local.message.received_ms > ms);
+        let is_near = |ms: Option<u64>| is_since(ms.map(|ms| ms.saturating_sub(STORE_SKEW_MS)));
+        let has_qos0 = local.message.qos.min(route.qos) == QoS::AtMostOnce;
+        if is_since(self.reasons.dropped_after_ms) {
+            Delivery::Dropped
+        } else if is_near(self.reasons.dropped_after_ms) || (has_qos0 && is_near(self.outbound_qos0_ms)) {
+            Delivery::Unconfirmed
+        } else {
+            Delivery::Presumed
+        }
+    }
+}
+
+/// Returns whether a local value of an entry of `in` may have been published with QoS 0, which `min_qos` hides.
+fn may_have_qos0(value: &Message, route: &Route) -> bool {
+    value.qos == QoS::AtMostOnce || route.min_qos != QoS::AtMostOnce
+}
+
+/// Waits until the bridge's own subscriptions have replayed the values of these filters.
+async fn request_replay(pages: &mpsc::Sender<Page>, filters: Vec<&TopicFilter>) {
+    if !filters.is_empty() {
+        let repairs = filters.into_iter().cloned().map(Repair::Replay).collect();
+        propose(pages, repairs, Vec::new(), Instant::now()).await;
     }
 }
 

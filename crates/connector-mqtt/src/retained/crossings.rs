@@ -11,8 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use zwerm_connector::{Inbound, Message, RetainedSource};
 use zwerm_wire::TopicName;
 
-use super::checkpoint::Reasons;
-use super::comparison::{Newer, judge};
+use super::rules::{Decision, Value};
 use super::{MAX_TOPICS, Phase, TopicKey, key};
 use crate::routes::Routes;
 use crate::translate::Translator;
@@ -27,7 +26,7 @@ pub(super) enum Verdict {
     Crossed(u64),
     /// It is replayed, and tells the cluster nothing.
     Discard,
-    /// It is replayed, and differs from a local value that may be newer.
+    /// It is replayed, and differs from a local value or deletion that may be newer.
     Conflict,
 }
 
@@ -53,7 +52,7 @@ pub(crate) struct Crossings {
     pub(super) queued: HashMap<TopicKey, Change>,
     /// Whether a comparison has read the remote values of those topics.
     pub(super) is_looked_up: bool,
-    /// The values under `in` if a replay is expected, and the topics that it has brought.
+    /// The values under `in` if a replay may follow, and the topics that it has brought.
     values: Option<HashMap<TopicKey, LocalValue>>,
     replayed: HashSet<TopicKey>,
     /// The time of the last queued message that comes from a backup, and may have been delivered and replaced since.
@@ -65,7 +64,7 @@ impl Crossings {
         routes: &Routes,
         translator: Translator,
         source: Option<Arc<dyn RetainedSource>>,
-        expects_replay: bool,
+        may_replay: bool,
         may_be_restored: bool,
     ) -> Self {
         let mut crossings = Self::default();
@@ -81,7 +80,7 @@ impl Crossings {
                 }
             }
         }
-        if expects_replay {
+        if may_replay {
             let values = source.stored(routes.inbound_filters()).take(MAX_TOPICS).map(|value| {
                 let local =
                     LocalValue { payload_hash: xxh3_64(value.message.payload()), is_own: value.is_own };
@@ -115,11 +114,11 @@ impl Crossings {
     /// Returns the verdict on a message that may be replayed, unless it must be treated like a live one.
     ///
     /// A replay looks like a live message, and comes once for each topic. One that is taken for a live message is safe to store.
+    /// `decide` applies the rules to a local value that is not equal.
     pub(super) fn classify_replay(
         &mut self,
         inbound: &Inbound,
-        is_two_way: bool,
-        reasons: Reasons,
+        decide: impl FnOnce(Value) -> Decision,
     ) -> Option<Verdict> {
         let topic = key(&inbound.topic);
         let values = self
@@ -129,10 +128,10 @@ impl Crossings {
         let verdict = match values.get(&topic) {
             _ if self.queued.contains_key(&topic) => Verdict::Discard,
             Some(local) if local.payload_hash == xxh3_64(&inbound.payload) => Verdict::Discard,
-            Some(local) if judge(local.is_own, false, is_two_way, reasons) != Newer::Remote => {
-                Verdict::Conflict
-            }
-            _ => return None,
+            local => match decide(Value::new(local.map(|local| local.is_own))) {
+                Decision::Adopt => return None,
+                _ => Verdict::Conflict,
+            },
         };
         self.replayed.insert(topic);
         Some(verdict)
@@ -155,11 +154,17 @@ impl Crossings {
             _ if is_in_flight => Verdict::Superseded,
             (None, Some(last_ms)) => Verdict::Crossed(last_ms),
             (None, None) => {
-                if let Some(values) = self.values.as_mut().filter(|values| values.len() < MAX_TOPICS) {
-                    values.insert(topic, LocalValue { payload_hash: payload_hash(), is_own: true });
-                }
+                self.record_stored(inbound);
                 Verdict::Store
             }
+        }
+    }
+
+    /// Records a remote value that the cluster is about to store, so that a replay does not repeat it.
+    pub(super) fn record_stored(&mut self, inbound: &Inbound) {
+        if let Some(values) = self.values.as_mut().filter(|values| values.len() < MAX_TOPICS) {
+            let value = LocalValue { payload_hash: xxh3_64(&inbound.payload), is_own: true };
+            values.insert(key(&inbound.topic), value);
         }
     }
 }

@@ -1,21 +1,23 @@
 //! Starts a comparison when there is a reason, validates its repairs, and retries it. Start at [`RetainedSync::compare_if_due`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use zwerm_connector::{Event, Failure, FailureKind, Inbound};
+use xxhash_rust::xxh3::xxh3_64;
+use zwerm_connector::{Event, Failure, FailureKind, Inbound, Message};
+use zwerm_wire::TopicName;
 
 use super::checkpoint::{Checkpoint, Reasons};
 use super::comparison::{Comparison, Outcome, Page, Plan, Repair};
+use super::coverage::Coverage;
 use super::reader::Reader;
 use super::retries::{MAX_RESUME_DELAY, MAX_RETRY_DELAY, Retries};
-use super::{MAX_TOPICS, RetainedSync, TopicKey, key};
+use super::{MAX_TOPICS, Phase, RetainedSync, TopicKey, key};
 use crate::connection::Connection;
 use crate::reports::Reports;
-use crate::routes::RemoteFilter;
 use crate::translate::Translator;
 
 /// A comparison in progress.
@@ -27,12 +29,13 @@ pub(super) struct Run<'a> {
     touched: HashMap<TopicKey, Option<Instant>>,
     /// What it started with.
     dropped: u64,
-    is_subscribed: bool,
+    listed: BTreeSet<u32>,
 }
 
 impl RetainedSync<'_> {
     /// Starts a comparison if there is a reason. Call it only in the phase `Live`.
     pub(crate) fn compare_if_due(&mut self, connection: &Connection, is_subscribed: bool, now: Instant) {
+        debug_assert_eq!(self.phase, Phase::Live, "the backlog may still change the local values");
         if self.run.is_some() || !self.retries.take_turn(now) {
             return;
         }
@@ -40,35 +43,21 @@ impl RetainedSync<'_> {
         self.checkpoint.renew_session(connection, settings.keep_alive_s, self.now_ms());
         let Connection { address, version, ref limits, .. } = *connection;
         let can_read = self.can_read();
-        let filters = settings.routes.remote_filters();
         self.record_replay(is_subscribed);
-        let Checkpoint { reasons, ref outbound, ref inbound, ref withheld, dropped, .. } = self.checkpoint;
-        let is_listed = |filter: &&RemoteFilter| {
-            can_read
-                && is_subscribed
-                && (reasons.has_missed_inbound
-                    || reasons.is_history_unknown
-                    || !inbound.contains(&filter.key))
-        };
-        let routes = settings.routes.outbound.iter().map(|route| route.key);
-        let mut plan = Plan {
-            reasons,
-            new_outbound: routes.filter(|key| !outbound.contains(key)).collect(),
-            withheld: withheld.clone(),
-            listed: filters.iter().filter(is_listed).map(|filter| filter.filter.clone()).collect(),
-            ..if can_read && settings.repair_qos0 { self.qos0.clone() } else { Plan::default() }
-        };
+        let Checkpoint { ref withheld, dropped, .. } = self.checkpoint;
+        let mut plan = self.plan(is_subscribed);
         if plan == (Plan { withheld: withheld.clone(), ..Plan::default() }) {
             return;
         }
         if !settings.sync_retained {
             // The values of the other new entries have been queued.
-            plan = Plan { new_outbound: withheld.clone(), ..Plan::default() };
+            plan = Plan { new_outbound: withheld.clone(), withheld: withheld.clone(), ..Plan::default() };
         }
         let Some(source) = self.source.clone().filter(|_| plan != Plan::default()) else {
-            return self.record_complete(dropped, false);
+            return self.record_complete(dropped, &BTreeSet::new());
         };
         let (sender, pages) = mpsc::channel(1);
+        let listed = plan.listed.clone();
         let comparison = Comparison {
             plan,
             reader: Reader { settings, context, address, protocol: version.protocol, connection: None },
@@ -81,25 +70,54 @@ impl RetainedSync<'_> {
             translator: Translator::new(&context.cluster_id),
             source,
             queued: self.crossings.queued.clone(),
+            coverage: self.checkpoint.coverage.clone(),
+            sightings: self.sightings.clone(),
             pages: sender,
             readable: HashSet::new(),
             outcome: Outcome::default(),
         };
         let future = comparison.run().boxed();
-        let is_subscribed = is_subscribed && can_read;
-        self.run = Some(Run { future, pages, page: None, touched: HashMap::new(), dropped, is_subscribed });
+        self.run = Some(Run { future, pages, page: None, touched: HashMap::new(), dropped, listed });
     }
 
-    fn record_complete(&mut self, dropped: u64, has_listed: bool) {
+    fn plan(&self, is_subscribed: bool) -> Plan {
+        let reasons = self.checkpoint.reasons;
+        let can_list = self.can_read() && is_subscribed;
+        let new: BTreeSet<_> = self.new_filters().map(|filter| filter.key).filter(|_| can_list).collect();
+        let lists_all = can_list && (reasons.has_missed_inbound || reasons.is_history_unknown);
+        let filters = self.settings.routes.remote_filters().iter().map(|filter| filter.key);
+        let may_replay = !(self.subscribes_with_replay || reasons.is_history_unknown || reasons.has_moved);
+        Plan {
+            reasons,
+            new_outbound: self.new_entries().collect(),
+            withheld: self.checkpoint.withheld.clone(),
+            listed: filters.filter(|key| lists_all || new.contains(key)).collect(),
+            replayable: if may_replay { new } else { BTreeSet::new() },
+            ..if self.can_read() && self.settings.repair_qos0 { self.qos0.clone() } else { Plan::default() }
+        }
+    }
+
+    /// Ends the reasons for a comparison. `listed` has the keys of the remote filters whose values it has exchanged.
+    fn record_complete(&mut self, dropped: u64, listed: &BTreeSet<u32>) {
         let has_dropped_more = self.checkpoint.dropped != dropped;
         let Checkpoint { outbound, inbound, withheld, reasons, .. } = &mut self.checkpoint;
         let routes = &self.settings.routes;
-        withheld.retain(|key| outbound.contains(key));
+        // After a lost session, all values were sent or withheld anew.
+        let has_checked_all =
+            reasons.is_session_lost && !reasons.is_history_unknown && self.settings.sync_retained;
+        withheld.retain(|key| outbound.contains(key) && !has_checked_all);
         outbound.extend(routes.outbound.iter().map(|route| route.key));
-        inbound.extend(routes.remote_filters().iter().filter(|_| has_listed).map(|filter| filter.key));
+        inbound.extend(listed);
+        let had_other_session = reasons.has_other_session();
         let dropped_after_ms = reasons.dropped_after_ms.filter(|_| has_dropped_more);
         *reasons = Reasons { dropped_after_ms, ..Reasons::default() };
-        (self.qos0, self.checkpoint.unsaved_conflicts_ms) = (Plan::default(), None);
+        // Without the reasons, the topics of a filter that could not be listed would pass for being up to date.
+        if had_other_session && self.has_new_filters() {
+            self.checkpoint.coverage = Coverage::default();
+        }
+        self.checkpoint.extend_coverage(routes);
+        (self.qos0, self.checkpoint.unsaved_conflicts_ms, self.acknowledged) = (Plan::default(), None, None);
+        self.release_snapshot();
         self.upkeep.save_soon();
     }
 
@@ -114,14 +132,28 @@ impl RetainedSync<'_> {
     }
 
     pub(super) fn end_run(&mut self, outcome: Result<Outcome, Failure>, reports: &mut Reports) {
-        let Some(Run { dropped, is_subscribed, .. }) = self.run.take() else { return };
+        let Some(Run { dropped, mut listed, touched, .. }) = self.run.take() else { return };
         match outcome {
-            Ok(Outcome { omission, withheld }) => {
-                self.record_complete(dropped, is_subscribed);
+            Ok(Outcome { omitted, withheld, listings }) => {
+                let Reasons { has_missed_inbound, is_history_unknown, .. } = self.checkpoint.reasons;
+                let inbound_qos0 = self.qos0.inbound_qos0;
+                listed.retain(|key| !omitted.contains_key(key));
+                self.record_complete(dropped, &listed);
                 self.checkpoint.withheld.extend(withheld);
-                self.checkpoint.reasons.has_missed_inbound = omission.is_some();
-                match omission {
-                    Some(cause) => self.retries.record_omission(cause),
+                if self.settings.repair_qos0 {
+                    self.sightings.merge(listings, |topic| touched.get(&topic) == Some(&None));
+                }
+                match omitted.values().next() {
+                    // The next attempt must have no stronger reason than this one, or it could bring back cleared values.
+                    Some(filter) => {
+                        self.checkpoint.reasons.has_missed_inbound = has_missed_inbound || is_history_unknown;
+                        self.qos0.inbound_qos0 = inbound_qos0;
+                        self.retries.record_omission(format!(
+                            "the broker did not send all values of {:?}; raise its queue limit \
+                             (max_queued_messages in Mosquitto), or split the filter",
+                            filter.as_str()
+                        ));
+                    }
                     None => self.retries = Retries::new(),
                 }
                 reports.push(Event::Counted("retained_compared"));
@@ -130,15 +162,11 @@ impl RetainedSync<'_> {
                 self.retries.record_failure(message, MAX_RESUME_DELAY)
             }
             Err(Failure { kind, message, .. }) => {
-                let has_new_filter = self.new_filters().next().is_some()
-                    || self
-                        .settings
-                        .routes
-                        .outbound
-                        .iter()
-                        .any(|route| !self.checkpoint.outbound.contains(&route.key));
+                let can_copy_unread = self.has_new_filters()
+                    || self.new_entries().next().is_some()
+                    || self.checkpoint.reasons.is_session_lost;
                 let message = format!("{message}; allow a second client ID, or set sync_retained = false");
-                if kind == FailureKind::Stop || (has_new_filter && self.retries.is_exhausted()) {
+                if kind == FailureKind::Stop || (can_copy_unread && self.retries.is_exhausted()) {
                     self.refusal = Some(message);
                 } else {
                     self.retries.record_failure(message, MAX_RETRY_DELAY);
@@ -153,7 +181,7 @@ impl RetainedSync<'_> {
 
     /// Returns whether only a new connection can bring the values of new filters, because the reader was refused.
     pub(crate) fn needs_reconnect(&self) -> bool {
-        self.refusal.is_some() && !self.subscribes_with_replay && self.new_filters().next().is_some()
+        self.refusal.is_some() && !self.subscribes_with_replay && self.has_new_filters()
     }
 
     pub(super) fn receive_page(&mut self, page: Page, reports: &mut Reports) {
@@ -166,6 +194,7 @@ impl RetainedSync<'_> {
         }
         self.crossings.is_looked_up = true;
         if let Some(run) = &mut self.run {
+            debug_assert!(run.page.is_none(), "the comparison has not waited for its last page");
             run.page = Some(page);
         }
     }
@@ -176,25 +205,42 @@ impl RetainedSync<'_> {
 
     /// Returns the repairs that are still valid. The bridge must have caught up since [`has_repairs`](Self::has_repairs).
     pub(crate) fn take_repairs(&mut self, changing: &HashSet<TopicKey>) -> Vec<Repair> {
+        debug_assert_eq!(self.phase, Phase::Live, "a newer message may be on its way");
         let can_read = self.can_read();
+        let acknowledged = |topic: &str| self.acknowledged.as_ref()?.get(&key(topic)).copied();
+        let is_acknowledged = |value: &Message| acknowledged(&value.topic) == Some(xxh3_64(value.payload()));
+        let is_settled = |topic: &TopicName| {
+            acknowledged(topic).is_some()
+                && self.checkpoint.reasons.dropped_after_ms.is_none()
+                && !self.settings.routes.is_two_way(topic)
+        };
         let Some(Run { page: Some(page), touched, .. }) = &mut self.run else { return Vec::new() };
         let mut repairs = std::mem::take(&mut page.repairs);
         let proposed = repairs.len();
         repairs.retain(|repair| {
             let topic = match repair {
+                Repair::Conflict(topic) if is_settled(topic) => return false,
                 Repair::Adopt(Inbound { topic, .. }) | Repair::Conflict(topic) => topic,
+                Repair::Copy(message) if is_acknowledged(message) => return false,
                 Repair::Copy(message) => &message.topic,
+                Repair::Replay(_) => return true,
             };
             let is_current =
                 touched.get(&key(topic)).is_none_or(|at| at.is_some_and(|at| at < page.observed_at))
                     && !changing.contains(&key(topic));
-            // A copy replaces nothing newer, unless the bridge could not look.
+            // A copy ends a conflict, unless the bridge could not look.
             if is_current && matches!(repair, Repair::Copy(_)) && can_read {
                 self.checkpoint.conflicts.remove(&**topic);
             }
             is_current && !self.checkpoint.conflicts.contains_key(&**topic)
         });
         page.is_intact &= repairs.len() == proposed;
+        for repair in &repairs {
+            if let Repair::Adopt(value) = repair {
+                self.crossings.record_stored(value);
+                self.record_sighting(value);
+            }
+        }
         repairs
     }
 

@@ -71,6 +71,11 @@ impl Upkeep {
 }
 
 impl RetainedSync<'_> {
+    /// Returns whether the first attempt to save the checkpoint has yet to end.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.source.is_some() && self.upkeep.reported.is_none()
+    }
+
     /// Drives the comparison and the checkpoint, and returns when something has happened. It is cancel-safe.
     pub(crate) async fn wait(&mut self, reports: &mut Reports) {
         let Some(source) = self.source.clone() else { return std::future::pending().await };

@@ -1,6 +1,6 @@
 //! The synchronization of retained messages, in the cases that need an exact order of packets.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, ready};
@@ -8,13 +8,22 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use zwerm_connector::{Event, Filter, Message, Metadata, RetainedSource, RetainedState, RetainedValue};
-use zwerm_wire::{ConnAckProperties, Packet, Publish, QoS, ReasonCode, RetainHandling, SubAck};
+use zwerm_wire::{ConnAckProperties, Packet, Publish, QoS, ReasonCode, RetainHandling, SubAck, Unsubscribe};
 
 use super::fixture::{Fixture, Remote, ack, advance, metadata, numbered, soon};
 
 /// The retained values of a cluster, and the bridge's checkpoint. The payload of each value is its ID.
 #[derive(Debug)]
-struct Values(Vec<Metadata>, &'static str);
+struct Values {
+    values: Vec<Metadata>,
+    checkpoint: Mutex<String>,
+}
+
+impl Values {
+    fn new(values: Vec<Metadata>, checkpoint: &str) -> Arc<Self> {
+        Arc::new(Self { values, checkpoint: Mutex::new(checkpoint.to_owned()) })
+    }
+}
 
 impl RetainedSource for Values {
     fn queued(self: Arc<Self>) -> BoxStream<'static, Message> {
@@ -30,7 +39,7 @@ impl RetainedSource for Values {
             let payload = metadata.id.0.to_string().into();
             RetainedValue { message: Message::new(metadata, payload), is_own: false, meets_conditions: true }
         };
-        stream::iter(self.0.clone()).map(value).boxed()
+        stream::iter(self.values.clone()).map(value).boxed()
     }
 
     fn restored_until_ms(&self) -> BoxFuture<'_, u64> {
@@ -46,10 +55,11 @@ impl RetainedSource for Values {
     }
 
     fn checkpoint(&self) -> Option<String> {
-        Some(self.1.to_owned())
+        Some(self.checkpoint.lock().unwrap().clone())
     }
 
-    fn save(&self, _: String) -> BoxFuture<'_, bool> {
+    fn save(&self, checkpoint: String) -> BoxFuture<'_, bool> {
+        *self.checkpoint.lock().unwrap() = checkpoint;
         ready(true).boxed()
     }
 }
@@ -63,7 +73,7 @@ fn change(number: u16, topic: &str, qos: QoS) -> Packet {
 }
 
 async fn start(settings: Value, values: Vec<Metadata>) -> Fixture {
-    Fixture::start_with(settings, Some(Arc::new(Values(values, "")))).await
+    Fixture::start_with(settings, Some(Values::new(values, ""))).await
 }
 
 /// Accepts the probe and then the reader.
@@ -132,25 +142,25 @@ async fn other_messages_pass_a_change_that_waits_for_the_backlog_and_neither_sid
 }
 
 #[tokio::test]
-async fn a_new_filter_sends_only_the_missing_values_and_reports_the_others() {
+async fn a_new_filter_sends_the_values_that_are_not_visibly_equal() {
     let values = vec![retained(1, "equal"), retained(2, "different"), retained(3, "missing")];
-    let mut bridge = start(json!({ "out": [{ "filter": "#" }], "sync_retained": true }), values).await;
+    let bridge = start(json!({ "out": [{ "filter": "#" }], "sync_retained": true }), values).await;
     let mut remote = bridge.accept(false).await;
     let mut reader = accept_reader(&bridge).await;
     reader.grant().await;
     reader.send(change(1, "equal", QoS::AtMostOnce)).await;
     reader.send(change(4, "different", QoS::AtMostOnce)).await;
     end_lookup(&mut reader).await;
+    remote.answer(2, ReasonCode::Success).await;
     remote.answer(3, ReasonCode::Success).await;
-    assert_eq!(problem(&mut bridge).await.conflicts, ["different"]);
     remote.expect_silence().await;
 }
 
 #[tokio::test]
 async fn an_unreadable_checkpoint_is_reported_and_no_value_is_sent_again() {
     let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true });
-    let values = Values(vec![retained(1, "cleared")], "{\"outbound\":");
-    let mut bridge = Fixture::start_with(settings, Some(Arc::new(values))).await;
+    let values = Values::new(vec![retained(1, "cleared")], "{\"outbound\":");
+    let mut bridge = Fixture::start_with(settings, Some(values)).await;
     let mut remote = bridge.accept(false).await;
     let mut reader = accept_reader(&bridge).await;
     reader.grant().await;
@@ -189,14 +199,16 @@ async fn a_broker_that_gives_the_probe_the_session_of_the_bridge_never_gets_a_cl
     let (mut probe, connect) = bridge.incoming().await;
     assert!(!connect.clean_start && connect.will.is_none());
     probe.connack(ReasonCode::Success, true, ConnAckProperties::default()).await;
-    while !problem(&mut bridge).await.problem.unwrap().contains("were not sent") {}
+    remote.answer(1, ReasonCode::Success).await;
+    assert!(problem(&mut bridge).await.problem.unwrap().contains("the same session"));
     remote.expect_silence().await;
     assert!(bridge.listener.accept().now_or_never().is_none());
 }
 
 #[tokio::test]
 async fn a_replay_that_fills_the_window_is_not_over_until_fewer_messages_are_in_flight() {
-    let settings = json!({ "in": [{ "filter": "#" }], "protocol": "3.1.1" });
+    let both = json!([{ "filter": "#" }]);
+    let settings = json!({ "in": both, "out": both, "protocol": "3.1.1" });
     let mut bridge = start(settings, vec![retained(1, "a"), retained(2, "b")]).await;
     let mut remote = bridge.accept(false).await;
     remote.grant().await;
@@ -237,4 +249,117 @@ async fn the_rest_of_an_interrupted_replay_is_not_taken_for_live_messages() {
     remote.send(change(1, "gate", QoS::AtLeastOnce)).await;
     remote.send(change(2, "fence", QoS::AtLeastOnce)).await;
     assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "2");
+}
+
+/// Returns a cluster in which a bridge has been subscribed to these filters.
+async fn after_a_run_with(filters: Value) -> Arc<Values> {
+    let values = Values::new(Vec::new(), "");
+    let mut bridge = Fixture::start_with(json!({ "in": filters }), Some(values.clone())).await;
+    let mut remote = bridge.accept(false).await;
+    remote.grant().await;
+    bridge.connected().await;
+    bridge.task.abort();
+    values
+}
+
+async fn expect_unsubscribe(remote: &mut Remote, filter: &str) -> Unsubscribe {
+    let Some(Packet::Unsubscribe(request)) = remote.receive().await else { panic!("expected UNSUBSCRIBE") };
+    assert_eq!(request.filters.iter().map(|filter| filter.as_str()).collect::<Vec<_>>(), [filter]);
+    request
+}
+
+async fn unsuback(remote: &mut Remote, request: &Unsubscribe) {
+    let reasons = vec![ReasonCode::Success];
+    remote.send(Packet::UnsubAck(SubAck { packet_id: request.packet_id, reasons, properties: None })).await;
+}
+
+#[tokio::test]
+async fn a_replaced_filter_is_removed_after_the_backlog_and_once_its_successor_is_accepted() {
+    let values = after_a_run_with(json!([{ "filter": "a/#" }, { "filter": "b" }])).await;
+    let mut bridge = Fixture::start_with(json!({ "in": [{ "filter": "a/1" }] }), Some(values)).await;
+    let mut remote = bridge.accept(true).await;
+    let request = expect_unsubscribe(&mut remote, "b").await;
+    unsuback(&mut remote, &request).await;
+    assert_eq!(remote.next().await, Some(Packet::PingReq));
+    remote.send(Packet::PingResp).await;
+    let refused = remote.subscribe().await;
+    remote.suback(&refused, ReasonCode::NotAuthorized).await;
+    remote.grant().await;
+    let request = expect_unsubscribe(&mut remote, "a/#").await;
+    unsuback(&mut remote, &request).await;
+    bridge.connected().await;
+
+    drop(remote);
+    bridge.skip_backoff().await;
+    let mut remote = bridge.accept(true).await;
+    remote.grant().await;
+    remote.expect_silence().await;
+}
+
+#[tokio::test]
+async fn a_broker_that_closes_the_connection_for_an_unsubscribe_keeps_the_filter() {
+    let values = after_a_run_with(json!([{ "filter": "old" }])).await;
+    let mut bridge = Fixture::start_with(json!({ "in": [{ "filter": "new" }] }), Some(values)).await;
+    for _ in 0..4 {
+        expect_unsubscribe(&mut bridge.accept(true).await, "old").await;
+        bridge.skip_backoff().await;
+    }
+    bridge.accept(true).await.grant().await;
+    assert!(bridge.events.contains(&Event::Counted("unsubscribe_failed")));
+}
+
+#[tokio::test]
+async fn the_checkpoint_of_a_definition_with_many_long_filters_fits_in_the_cluster() {
+    let filters: Vec<_> = (0..200).map(|number| json!({ "filter": format!("{number:064}") })).collect();
+    let values = after_a_run_with(filters.into()).await;
+    let filters: Vec<_> = (200..400).map(|number| json!({ "filter": format!("{number:064}") })).collect();
+    let bridge = Fixture::start_with(json!({ "in": filters }), Some(values.clone())).await;
+    bridge.incoming().await;
+    let checkpoint = values.checkpoint().unwrap();
+    assert!(checkpoint.len() <= 16 << 10 && checkpoint.contains(&format!("{:064}", 399)), "{checkpoint}");
+}
+
+#[tokio::test]
+async fn an_entry_that_a_checkpoint_without_filters_does_not_know_replaces_no_value() {
+    let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true });
+    let values = Values::new(vec![retained(1, "gate")], "");
+    let mut bridge = Fixture::start_with(settings, Some(values.clone())).await;
+    let address = format!("mqtt://{}", bridge.listener.local_addr().unwrap());
+    // The bridge has not run yet, because this test has not yielded.
+    *values.checkpoint.lock().unwrap() =
+        json!({ "cluster": "here", "address": address, "outbound": [7] }).to_string();
+    let mut remote = bridge.accept(true).await;
+    let mut reader = accept_reader(&bridge).await;
+    reader.grant().await;
+    reader.send(change(2, "gate", QoS::AtMostOnce)).await;
+    end_lookup(&mut reader).await;
+    assert_eq!(problem(&mut bridge).await.conflicts, ["gate"]);
+    remote.expect_silence().await;
+}
+
+#[tokio::test]
+async fn a_second_lost_session_in_a_row_over_mqtt_311_sends_only_a_probe() {
+    let settings = json!({ "out": [{ "filter": "#" }], "sync_retained": true, "protocol": "3.1.1" });
+    let mut bridge = start(settings, vec![retained(1, "a"), retained(2, "b")]).await;
+    for _ in 0..2 {
+        let mut remote = bridge.accept(false).await;
+        let mut reader = accept_reader(&bridge).await;
+        reader.grant().await;
+        end_lookup(&mut reader).await;
+        remote.answer(1, ReasonCode::Success).await;
+        remote.answer(2, ReasonCode::Success).await;
+        reader.expect_disconnect().await;
+        bridge.event(|event| (*event == Event::Counted("retained_compared")).then_some(())).await;
+        drop(remote);
+        bridge.skip_backoff().await;
+    }
+    let mut remote = bridge.accept(false).await;
+    let mut reader = accept_reader(&bridge).await;
+    reader.grant().await;
+    end_lookup(&mut reader).await;
+    assert_eq!(reader.grant().await.filters.len(), 1);
+    remote.answer(1, ReasonCode::Success).await;
+    end_lookup(&mut reader).await;
+    assert!(problem(&mut bridge).await.problem.unwrap().contains("were not sent"));
+    remote.expect_silence().await;
 }

@@ -1,6 +1,10 @@
 //! The retained messages of a bridge to a mosquitto with its default limits. `model` combines the faults at random.
+//!
+//! `control` runs the `scenarios` with mosquitto's own bridge too.
 
+mod control;
 mod model;
+mod scenarios;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -121,11 +125,17 @@ async fn values(broker: SocketAddr) -> Result<BTreeMap<String, String>> {
     Ok(values)
 }
 
+/// Returns the values in the notation of [`store`].
+async fn describe_values(broker: SocketAddr) -> Result<String> {
+    let found: Vec<_> =
+        values(broker).await?.iter().map(|(topic, value)| format!("{topic}={value}")).collect();
+    Ok(found.join(" "))
+}
+
 async fn wait_for_values(broker: SocketAddr, expected: &str) -> Result<()> {
     let compare = async || {
-        let found: Vec<_> =
-            values(broker).await?.iter().map(|(topic, value)| format!("{topic}={value}")).collect();
-        ensure!(found.join(" ") == expected, "found {found:?}");
+        let found = describe_values(broker).await?;
+        ensure!(found == expected, "found {found:?}");
         Ok(())
     };
     until_ok(&format!("{broker} to have {expected}"), DEADLINE, compare).await.map(drop)
@@ -248,11 +258,17 @@ async fn a_queued_change_does_not_replace_one_that_a_full_remote_queue_has_dropp
         })
         .await?;
     wait_for_values(there, "both/fan=newer both/lamp=on in/door=open").await?;
+    let has_alarm = async || {
+        let status = site.cluster.cluster.node(1).status().await?;
+        ensure!(status["alarms"].to_string().contains("connector_remote_queue_full"), "{status}");
+        Ok(())
+    };
+    until_ok("the alarm", DEADLINE, has_alarm).await?;
     site.cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_that_an_acl_hides_are_not_replaced_until_the_operator_says_so() -> Result<()> {
+async fn two_way_values_that_an_acl_hides_are_not_replaced_until_the_operator_says_so() -> Result<()> {
     let remote = Remote::start(|directory, ports| {
         fs::write(directory.join("acl"), "topic readwrite #\nuser bridge\ntopic write out/#\n")?;
         mosquitto(directory, ports, "acl_file acl")
@@ -261,7 +277,7 @@ async fn values_that_an_acl_hides_are_not_replaced_until_the_operator_says_so() 
     let [here, there] = site.brokers();
     store(here, QoS::One, "out/1=old out/2=old out/3=old").await?;
     store(there, QoS::One, "out/1=new out/2=new out/3=new").await?;
-    let settings = "user = 'bridge'\nout = [{ filter = 'out/#' }]";
+    let settings = "user = 'bridge'\nout = [{ filter = 'out/#' }]\nin = [{ filter = 'out/#' }]";
     site.apply(settings).await?;
     let is_reported = |row: &ConnectorRow| {
         row.workers

@@ -2,7 +2,7 @@
 //!
 //! Each payload is the number of its change, so the test knows which value is newer although the bridge does not. After each round:
 //!
-//! 1. Every QoS 1 message has arrived, and none has arrived twice.
+//! 1. Every QoS 1 message has arrived, and none has arrived twice unless the link was cut during its transfer.
 //! 2. Nothing was exchanged without a reason.
 //! 3. No broker has an older value than before.
 //! 4. The brokers agree, or the bridge reports a topic on which it cannot know better.
@@ -10,16 +10,18 @@
 //! `ZWERM_TEST_SEED` selects other histories. Start at [`run`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use rand::prelude::*;
 use zwerm_api_types::ConnectorState;
-use zwerm_harness::{Client, DEADLINE, QoS, Signal, until_ok};
+use zwerm_harness::{Client, DEADLINE, QoS, Signal, until, until_ok};
 
 use super::{ALL_DIRECTIONS, NAME, Site, connect, events, store, values};
-use crate::connectors::harness::Speed;
+use crate::connectors::brokers::remote::Remote;
+use crate::connectors::brokers::systems::mosquitto;
+use crate::connectors::harness::{CONNECTOR_DEADLINE, Speed};
 
 const HERE: usize = 0;
 const THERE: usize = 1;
@@ -27,6 +29,27 @@ const THERE: usize = 1;
 const QOS0_TOPIC: &str = "in/0";
 const TOPICS: [&str; 8] = [QOS0_TOPIC, "in/1", "in/2", "out/1", "out/2", "both/1", "both/2", "both/3"];
 const SLOW: Speed = Speed { delay: Duration::from_millis(60), bytes_per_s: 2_000.0 };
+/// A reconnect with its backlog and its comparison takes about this many bytes.
+const TRANSFER_BYTES: usize = 1_200;
+/// The remote ACLs. The second hides the values of `out` from the bridge.
+const OPEN: &str = "topic readwrite #\nuser bridge\ntopic readwrite #\n";
+const RESTRICTED: &str =
+    "topic readwrite #\nuser bridge\ntopic write out/#\ntopic read in/#\ntopic readwrite both/#\n";
+
+/// The conditions of a run.
+#[derive(Clone, Copy)]
+struct Setup {
+    protocol: &'static str,
+    speed: Speed,
+    acl: &'static str,
+    /// The share of the rounds in which the link fails again while the bridge catches up and compares.
+    interruptions: f64,
+    repetitions: usize,
+    seed: u64,
+}
+
+const BASIC: Setup =
+    Setup { protocol: "5", speed: Speed::UNLIMITED, acl: OPEN, interruptions: 0.0, repetitions: 1, seed: 1 };
 
 /// What happens while the link is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +86,8 @@ struct Model {
     observers: Vec<Client>,
     /// The topics that may be reported as conflicts.
     doubtful: BTreeSet<&'static str>,
+    /// The first change that each side may get twice in this round.
+    repeatable_from: [u64; 2],
     markers: u64,
 }
 
@@ -139,7 +164,11 @@ impl Model {
             {
                 match message.text().parse() {
                     Ok(number) => {
-                        ensure!(self.sides[side].delivered.insert(number), "side {side} got {number} twice")
+                        let is_first = self.sides[side].delivered.insert(number);
+                        ensure!(
+                            is_first || number >= self.repeatable_from[side],
+                            "side {side} got {number} twice"
+                        );
                     }
                     Err(_) => deletions[side] += 1,
                 }
@@ -148,23 +177,47 @@ impl Model {
         Ok(deletions)
     }
 
-    async fn round(&mut self, fault: Fault) -> Result<()> {
+    /// Restores the link, and cuts it again after a random part of the transfer. Returns the number of comparisons until then.
+    async fn interrupt_transfer(&mut self, comparisons: u64) -> Result<u64> {
+        let site = &self.site;
+        let limit = site.link.bytes() + self.rng.random_range(1..TRANSFER_BYTES);
+        site.relay.restore();
+        let has_reached_limit = async || (site.link.bytes() >= limit).then_some(());
+        tokio::select! {
+            reached = until("a part of the transfer", CONNECTOR_DEADLINE, has_reached_limit) => reached.map(drop)?,
+            compared = site.wait_for_comparison(comparisons) => compared.map(drop)?,
+        }
+        site.relay.cut();
+        site.cluster.wait_for(NAME, "the outage", |row| row.state != ConnectorState::Running).await?;
+        site.comparisons().await
+    }
+
+    async fn round(&mut self, fault: Fault, is_interrupted: bool) -> Result<()> {
         let first = self.history.len();
         self.site.cut().await?;
         self.inject(fault).await?;
         let before = self.site.cluster.connector(NAME).await?;
         self.change_at_random(&TOPICS, fault).await?;
         self.site.cluster.set_paused(NAME, false).await?;
+        let mut comparisons = events(&before, "retained_compared");
+        self.repeatable_from = [u64::MAX; 2];
+        if is_interrupted {
+            comparisons = self.interrupt_transfer(comparisons).await?;
+            // A copy whose acknowledgment is lost is sent again if the bridge cannot see it.
+            let change = first as u64 + 1;
+            self.repeatable_from = [change, if fault == Fault::RemoteDataLoss { 0 } else { change }];
+        }
         self.site.relay.restore();
         // These race with the reconnect and the comparison.
         self.site.cluster.wait_for_state(NAME, ConnectorState::Running).await?;
         self.change_at_random(&TOPICS[..5], fault).await?;
-        let after = self.site.wait_for_comparison(events(&before, "retained_compared")).await?;
+        let after = self.site.wait_for_comparison(comparisons).await?;
         let deletions = self.read_deliveries().await?;
 
         let changes = self.history[first..].to_vec();
         let deleted = changes.iter().filter(|change| change.is_deletion).count();
-        ensure!(deletions == [deleted; 2], "{deleted} deletions arrived as {deletions:?}");
+        let is_complete = |count: &usize| *count == deleted || (is_interrupted && *count > deleted);
+        ensure!(deletions.iter().all(is_complete), "{deleted} deletions arrived as {deletions:?}");
         for change in &changes {
             let may_be_lost =
                 change.topic == QOS0_TOPIC || (change.side == THERE && fault == Fault::RemoteDataLoss);
@@ -219,20 +272,26 @@ impl Model {
     }
 }
 
-async fn run(protocol: &str, speed: Speed, repetitions: usize, default_seed: u64) -> Result<()> {
-    let seed = env::var("ZWERM_TEST_SEED").map_or(Ok(default_seed), |seed| seed.parse())?;
+async fn run(setup: Setup) -> Result<()> {
+    let Setup { protocol, speed, acl, interruptions, repetitions, seed } = setup;
+    let seed = env::var("ZWERM_TEST_SEED").map_or(Ok(seed), |seed| seed.parse())?;
+    let remote = Remote::start(|directory, ports| {
+        fs::write(directory.join("acl"), acl)?;
+        mosquitto(directory, ports, "max_queued_messages 1000\nacl_file acl")
+    });
     let mut model = Model {
-        site: Site::start(speed, &[]).await?,
+        site: Site::with_remote(remote.await?, speed, &[]).await?,
         rng: StdRng::seed_from_u64(seed),
         history: Vec::new(),
         sides: Default::default(),
         backup: Knowledge::default(),
         observers: Vec::new(),
         doubtful: BTreeSet::new(),
+        repeatable_from: [u64::MAX; 2],
         markers: 0,
     };
     model.observe().await?;
-    model.site.apply(&format!("protocol = '{protocol}'\n{ALL_DIRECTIONS}")).await?;
+    model.site.apply(&format!("user = 'bridge'\nprotocol = '{protocol}'\n{ALL_DIRECTIONS}")).await?;
     model.site.wait_for_comparison(0).await?;
     for topic in TOPICS {
         model.change(usize::from(topic.starts_with("in/") || topic == "both/1"), topic, false).await?;
@@ -250,7 +309,8 @@ async fn run(protocol: &str, speed: Speed, repetitions: usize, default_seed: u64
             model.backup = model.sides[HERE].clone();
         }
         let first = model.history.len();
-        let outcome = model.round(*fault).await;
+        let is_interrupted = model.rng.random_bool(interruptions);
+        let outcome = model.round(*fault, is_interrupted).await;
         outcome.with_context(|| {
             format!("seed {seed}, faults {:?}, changes {:?}", &faults[..=round], &model.history[first..])
         })?;
@@ -260,17 +320,22 @@ async fn run(protocol: &str, speed: Speed, repetitions: usize, default_seed: u64
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_value_is_repeated_or_rolled_back_over_mqtt_5() -> Result<()> {
-    run("5", Speed::UNLIMITED, 1, 1).await
+    run(BASIC).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_value_is_lost_or_rolled_back_with_an_acl_and_interrupted_transfers() -> Result<()> {
+    run(Setup { speed: SLOW, acl: RESTRICTED, interruptions: 1.0, seed: 4, ..BASIC }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: ./tests/run --full"]
 async fn no_value_is_repeated_or_rolled_back_over_a_slow_link() -> Result<()> {
-    run("5", SLOW, 2, 2).await
+    run(Setup { speed: SLOW, interruptions: 0.5, repetitions: 2, seed: 2, ..BASIC }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: ./tests/run --full"]
 async fn no_value_is_repeated_or_rolled_back_over_mqtt_311() -> Result<()> {
-    run("3.1.1", SLOW, 2, 3).await
+    run(Setup { protocol: "3.1.1", speed: SLOW, acl: RESTRICTED, repetitions: 2, seed: 3, ..BASIC }).await
 }
