@@ -4,6 +4,7 @@ mod access;
 mod api_tokens;
 pub(crate) mod backends;
 mod bans;
+mod client_ca;
 mod ctl_tls;
 mod http_auth;
 pub(crate) mod http_authorization;

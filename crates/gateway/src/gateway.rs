@@ -148,7 +148,7 @@ impl Gateway {
     pub fn check(config: &Config) -> Result<Vec<String>, StartError> {
         let mut warnings = Vec::new();
         for (index, handshake) in handshakes::<()>(config)?.iter().enumerate() {
-            let own = handshake.certificates.iter().flat_map(|certificates| certificates.crl_warnings());
+            let own = handshake.certificates.iter().flat_map(|certificates| certificates.warnings());
             warnings.extend(own.map(|warning| format!("listener.{index}.{warning}")));
         }
         Ok(warnings)
@@ -189,7 +189,7 @@ impl Gateway {
         self.logins.add(config.name.clone(), connections.0.logins.clone());
         let stop = shutdown.child_token();
         if let Some(certificates) = handshake.certificates.clone() {
-            certificates.log_crl();
+            certificates.log_status();
             self.revocation.listeners.push(Arc::clone(&certificates));
             let interval = connections.0.config.file_interval;
             let counters = Arc::clone(&self.counters);

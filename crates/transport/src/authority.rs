@@ -15,6 +15,23 @@ pub(crate) fn is_authority(certificate: &X509Certificate<'_>) -> bool {
     }
 }
 
+/// Describes the certificates of `client_ca` that are no authorities, if there are any. A file of device certificates can have
+/// thousands, so only the first is named.
+pub(crate) fn warning(certificates: &[CertificateDer<'_>]) -> Option<String> {
+    let parsed = certificates.iter().filter_map(|der| X509Certificate::from_der(der).ok());
+    let mut others =
+        parsed.map(|(_, certificate)| certificate).filter(|certificate| !is_authority(certificate));
+    let subject = others.next()?.subject().to_string();
+    let more = match others.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    Some(format!(
+        "the certificate {subject:?}{more} is not a CA, so it admits only its own holder, and clients that it has issued are \
+         rejected; to admit them, issue it again with CA:TRUE and the same key and name"
+    ))
+}
+
 /// Returns the authorities among some certificates.
 pub(crate) fn authorities<'a>(
     certificates: &[CertificateDer<'a>],

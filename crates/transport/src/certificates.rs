@@ -120,6 +120,8 @@ pub struct Certificates {
 struct Contents {
     server: Arc<ServerConfig>,
     crl: Option<Arc<Checker>>,
+    /// The warning about certificates in `client_ca` that cannot vouch for others.
+    ca_warning: Option<String>,
 }
 
 impl Certificates {
@@ -193,16 +195,19 @@ impl Certificates {
         Some(self.crl()?.status(reload_error, self.crl_rejections.load(Ordering::Relaxed)))
     }
 
-    /// Describes the revocation lists that have expired, and the CAs that are revoked or have no list.
-    pub fn crl_warnings(&self) -> Vec<String> {
-        self.crl().map(|crl| crl.warnings(UnixTime::now())).unwrap_or_default()
+    /// Describes the client CAs that are no authorities, are revoked or have no revocation list, and the lists that have expired.
+    pub fn warnings(&self) -> Vec<String> {
+        let contents = self.current.load();
+        let of_lists = contents.crl.iter().flat_map(|crl| crl.warnings(UnixTime::now()));
+        contents.ca_warning.iter().cloned().chain(of_lists).collect()
     }
 
-    /// Logs the active revocation lists, and the warnings about them.
-    pub fn log_crl(&self) {
-        let Some(status) = self.crl_status() else { return };
-        info!(file = %status.path.display(), revoked = status.revoked, "certificate revocation lists loaded");
-        for warning in self.crl_warnings() {
+    /// Logs the active revocation lists, and the [warnings](Self::warnings).
+    pub fn log_status(&self) {
+        if let Some(status) = self.crl_status() {
+            info!(file = %status.path.display(), revoked = status.revoked, "certificate revocation lists loaded");
+        }
+        for warning in self.warnings() {
             warn!("{warning}");
         }
     }
@@ -245,7 +250,7 @@ impl Reloadable for Certificates {
             format!("failed to reload certificates; the previous ones remain active: {error}")
         })?;
         self.current.store(Arc::new(contents));
-        self.log_crl();
+        self.log_status();
         let connections = self.crl().map_or(0, |crl| self.tracker.close_revoked(&crl));
         if connections > 0 {
             self.crl_rejections.fetch_add(connections, Ordering::Relaxed);
@@ -265,6 +270,9 @@ fn load(config: &TlsConfig, previous: Option<&Checker>) -> Result<Contents, Cert
     let key = private_key("key", &config.key)?;
     let client = config.client.as_ref().map(|client| verifier(client, &provider, previous)).transpose()?;
     let crl = client.as_ref().and_then(|client| client.crl.clone());
+    let ca_warning = client.as_ref().zip(config.client.as_ref()).and_then(|(client, config)| {
+        Some(format!("client_ca: {}: {}", config.ca.display(), authority::warning(&client.authorities)?))
+    });
     let client = match client {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(client) => Arc::new(client),
@@ -282,7 +290,7 @@ fn load(config: &TlsConfig, previous: Option<&Checker>) -> Result<Contents, Cert
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     server.ticketer = crypto::ring::Ticketer::new().map_err(unusable)?;
     server.session_storage = ServerSessionMemoryCache::new(SESSION_CACHE_SIZE);
-    Ok(Contents { server: Arc::new(server), crl })
+    Ok(Contents { server: Arc::new(server), crl, ca_warning })
 }
 
 /// Returns whether the key matches the first certificate. The check in rustls does not support X.509 version 1.
