@@ -18,3 +18,4 @@ mod revocation_lists;
 mod shared_addresses;
 mod tenants;
 pub(crate) mod tokens;
+mod unverified_names;

@@ -42,6 +42,7 @@ mod storage_view;
 mod sys;
 mod telemetry;
 mod token_keys;
+mod unverified_names;
 
 pub use memory::{fit_defaults_to_memory, system_memory_limit};
 pub use run::{check, run};

@@ -77,14 +77,16 @@ impl PolicyFile {
     }
 }
 
-/// Validates the configured policy file, for `serve --check`, and returns warnings about it.
+/// Validates the configured policy file, for `serve --check`, and returns its policy and the warnings about it. Without a file, the
+/// policy is that of a new cluster.
 ///
 /// # Errors
 /// The file is missing or invalid.
-pub(crate) fn check(config: &Config) -> anyhow::Result<Vec<String>> {
-    let Some(path) = &config.auth.policy_file else { return Ok(Vec::new()) };
-    let (_, warnings) = read(path, &listener_names(config)).context("auth.policy_file")?;
-    Ok(warnings)
+pub(crate) fn check(config: &Config) -> anyhow::Result<(Policy, Vec<String>)> {
+    let empty = Policy::default();
+    let Some(path) = &config.auth.policy_file else { return Ok((empty, Vec::new())) };
+    let (texts, warnings) = read(path, &listener_names(config)).context("auth.policy_file")?;
+    Ok((policy(&texts, &empty)?.policy, warnings))
 }
 
 fn files(path: &Path) -> io::Result<Vec<PathBuf>> {

@@ -9,7 +9,7 @@ use crate::http_port::HttpPort;
 use crate::lifecycle::{self, NextAction};
 use crate::peer_security::PeerSecurity;
 use crate::shutdown_deadline::ShutdownDeadline;
-use crate::{policy_file, settings, span_export};
+use crate::{policy_file, settings, span_export, unverified_names};
 
 /// How long a node that has stopped waits for its blocking calls. A DNS lookup or the read of a file may never return.
 const BLOCKING_CALLS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,7 +23,8 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     span_export::collector(config)?;
     settings::socketio(&config.socketio)?;
     settings::http(&config.http)?;
-    let mut warnings: Vec<_> = policy_file::check(config)?
+    let (policy, policy_warnings) = policy_file::check(config)?;
+    let mut warnings: Vec<_> = policy_warnings
         .iter()
         .map(|warning| format!("warning: auth.policy_file: {}", one_line(warning)))
         .collect();
@@ -31,6 +32,8 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     warnings.extend(crate::memory::warnings(config).iter().map(|warning| format!("warning: {warning}")));
     let unbound = config.auth.postgres.unbound().chain(config.auth.http.unbound());
     warnings.extend(unbound.map(|problem| format!("warning: {}", one_line(&problem))));
+    let unverified = unverified_names::warnings(config, &policy);
+    warnings.extend(unverified.iter().map(|problem| format!("warning: {}", one_line(problem))));
     warnings.extend(log_level_warning(&config.log.level).map(|warning| format!("warning: {warning}")));
     // This is only a warning, because the configuration is still valid for a node from a release without peer
     // authentication.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use zwerm_credentials::backend::{Request, RequestTemplate, ResponseMode};
+use zwerm_credentials::backend::{Request, RequestTemplate, ResponseMode, Variable};
 
 pub(crate) use self::authorization::ClientService;
 use self::cache::ResponseCache;
@@ -103,6 +103,11 @@ impl AuthBackend {
             .login
             .as_ref()
             .is_some_and(|login| identifies_without_name(|variable| login.uses(variable)))
+    }
+
+    /// Returns whether the service sees the user name of a client that it admits.
+    pub(crate) fn verifies_user_name(&self) -> bool {
+        self.settings.login.as_ref().is_some_and(|login| login.uses(&Variable::Username))
     }
 
     /// Returns the name by which the service knows a client.

@@ -24,7 +24,22 @@ impl From<BackendError> for Denial {
     }
 }
 
+/// Returns what a client has proved when a backend admits it.
+fn proof_by_backend(client: &ClientValues, verifies_name: bool) -> Proof {
+    if verifies_name || client.username.is_empty() { Proof::Service } else { Proof::NameIgnored }
+}
+
 impl Login {
+    /// Returns the values with which backends are asked about the client's permissions. They would trust a name that the login
+    /// has ignored.
+    pub(super) fn authorized_values(&self, client: ClientValues) -> ClientValues {
+        if self.proof == Proof::NameIgnored {
+            ClientValues { username: String::new(), ..client }
+        } else {
+            client
+        }
+    }
+
     pub(super) fn standing(&self) -> Standing {
         if self.proof == Proof::None { Standing::Unverified } else { Standing::Verified }
     }
@@ -37,7 +52,13 @@ impl Login {
         let Account { roles, is_superuser, .. } = account;
         let standing = if is_superuser { Standing::Superuser } else { Standing::Verified };
         let grant = (!roles.is_empty()).then(|| Box::new(Grant { roles, ..Grant::default() }));
-        Ok(Self { proof: Proof::Service, grant, until: None, rows: postgres.rows(client, standing).await? })
+        let login = Self {
+            proof: proof_by_backend(&client, postgres.verifies_user_name()),
+            grant,
+            ..Self::default()
+        };
+        let rows = postgres.rows(login.authorized_values(client), standing).await?;
+        Ok(Self { rows, ..login })
     }
 }
 
@@ -135,7 +156,7 @@ impl LoginChain {
             AuthDecision::Allow(grant, until_s) if until_s.is_none_or(|until_s| until_s > now_s()) => {
                 checks.record(&login, true)?;
                 return Ok(Login {
-                    proof: Proof::Service,
+                    proof: proof_by_backend(&client, service.verifies_user_name()),
                     grant: Some(Box::new((*grant).clone())),
                     until: until_s.and_then(|until_s| self.to_instant(until_s)),
                     rows: None,
@@ -180,7 +201,8 @@ impl LoginChain {
         let rows = login.rows.clone().map(|rows| rows as Arc<dyn RowSource>);
         let service = self.http().filter(|backend| backend.authorizes()).cloned().map(|backend| {
             let is_verified = login.proof != Proof::None;
-            Arc::new(ClientService::new(backend, client(), is_verified)) as Arc<dyn AuthorizationService>
+            Arc::new(ClientService::new(backend, login.authorized_values(client()), is_verified))
+                as Arc<dyn AuthorizationService>
         });
         let mount_point = self.mount_point.clone();
         (rows.is_some() || service.is_some() || mount_point.is_some())
@@ -208,19 +230,26 @@ impl LoginChain {
 
     async fn assume_login(&self, client: ClientValues) -> Result<Login, BackendError> {
         let has_name = !client.username.is_empty();
-        // A certificate is the one proof that is valid for every name.
-        let login =
-            Login { proof: if has_name { Proof::Certificate } else { Proof::None }, ..Login::default() };
-        let Some(postgres) = self.postgres() else { return Ok(login) };
         let is_listed =
             self.authenticator.has_user(&client.username, &self.broker.node().control.access().policy);
+        let proof = match self.http() {
+            _ if !has_name => Proof::None,
+            Some(service) if !is_listed && service.has_login() && !service.verifies_user_name() => {
+                Proof::NameIgnored
+            }
+            // A certificate is the one proof that is valid for every name.
+            _ => Proof::Certificate,
+        };
+        let login = Login { proof, ..Login::default() };
+        let Some(postgres) = self.postgres() else { return Ok(login) };
         if (has_name || postgres.ignores_user_name())
             && !is_listed
             && let Some(account) = postgres.account(&client).await?
         {
             return Login::from_account(postgres, account, client).await;
         }
-        Ok(Login { rows: postgres.rows(client, login.standing()).await?, ..login })
+        let rows = postgres.rows(login.authorized_values(client), login.standing()).await?;
+        Ok(Login { rows, ..login })
     }
 
     /// Empties the login cache, reloads all ACL rows, and discards the service's decisions, for all listeners. The work

@@ -178,6 +178,7 @@ impl LoginChain {
                 peer,
                 login.grant.as_deref(),
             );
+            let client = login.authorized_values(client);
             // The futures of backends are boxed, so that they do not enlarge the task of every connection.
             login.rows = Box::pin(postgres.rows(client, login.standing())).await?;
         }

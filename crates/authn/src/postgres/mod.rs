@@ -121,6 +121,11 @@ impl PostgresBackend {
             .is_some_and(|query| identifies_without_name(|variable| query.parameters.contains(variable)))
     }
 
+    /// Returns whether the login query sees the user name of a client for which it finds an account.
+    pub(crate) fn verifies_user_name(&self) -> bool {
+        self.settings.login.as_ref().is_some_and(|query| query.parameters.contains(&Variable::Username))
+    }
+
     /// Returns the account of a client, or `None` if the database has none.
     pub(crate) async fn account(&self, client: &ClientValues) -> Result<Option<Account>, BackendError> {
         let Some(query) = &self.settings.login else { return Ok(None) };

@@ -35,6 +35,13 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Returns the user name on which permissions may depend. A client whose login has ignored its name could have chosen any,
+    /// so it gets what it would get without one.
+    #[must_use]
+    pub fn authorized_user(&self) -> Option<&ByteString> {
+        self.user.as_ref().filter(|_| self.proof != Proof::NameIgnored)
+    }
+
     /// Returns the client as the rules see it. `client_id` is its own ID, without a mount point.
     pub(crate) fn client<'a>(&'a self, client_id: &'a str) -> Client<'a> {
         let certificate = self.certificate.as_deref().map(|names| Certificate {
@@ -48,7 +55,7 @@ impl Identity {
             attributes: &grant.attributes,
         });
         Client {
-            user: self.user.as_deref(),
+            user: self.authorized_user().map(|name| &**name),
             client_id,
             address: self.address,
             address_is_local_proxy: self.address_is_local_proxy,

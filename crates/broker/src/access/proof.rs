@@ -18,8 +18,10 @@ pub enum Proof {
     Certificate,
     /// The name is the one in its token.
     Token,
-    /// The HTTP authentication service accepted the name.
+    /// A login backend accepted the name, or a client without one.
     Service,
+    /// A login backend accepted the client by something else, such as its client ID, and never saw the name.
+    NameIgnored,
     /// The client knew the password behind these credentials, and sent it or proved it with SCRAM.
     Password(Fingerprint),
 }
@@ -56,7 +58,7 @@ impl Proof {
             Self::None => file.is_none() && policy.admits_unverified_names(),
             Self::Certificate => true,
             Self::Token => in_file().is_none() && user.is_none_or(|user| user.credentials.is_empty()),
-            Self::Service => in_file().is_none() && user.is_none(),
+            Self::Service | Self::NameIgnored => in_file().is_none() && user.is_none(),
             Self::Password(proved) => {
                 in_file().or_else(|| user.map(|user| Fingerprint::from_credentials(&user.credentials)))
                     == Some(proved)

@@ -149,10 +149,12 @@ impl ClientPermissions {
         let mounted_id = self.mount().map(|_| &**self.client_id());
         let keeps_mount =
             identity.mounted_id(client.client_id, policy).is_ok_and(|id| id.as_deref() == mounted_id);
+        // An unverified name grants nothing, but it can still exclude its client.
+        let claimed_name = identity.user.as_deref();
         let is_excluded = !keeps_mount
-            || client.user.is_some_and(is_revoked)
+            || claimed_name.is_some_and(is_revoked)
             || user.map_or(was_user, |user| user.disabled || !user.allows_client_id(client.client_id));
-        let acl = match policy.find_ban(self.client_id(), client.user, client.address, node.now_ms()) {
+        let acl = match policy.find_ban(self.client_id(), claimed_name, client.address, node.now_ms()) {
             Some(_) => Err(ReasonCode::Banned),
             None if is_excluded => Err(ReasonCode::NotAuthorized),
             None => Ok(self.compile(programs, rules.include_mount_point)),

@@ -260,9 +260,10 @@ impl PendingSocket {
                 _ => "not authorized".into(),
             }
         })?;
-        let user = connect.username.filter(|name| !name.is_empty());
         let until = login.until;
-        let identity = shared.logins.identity(user.as_deref(), login, peer);
+        let identity = shared.logins.identity(connect.username.as_deref(), login, peer);
+        // The name selects the room of a user, and back ends trust it.
+        let user = identity.authorized_user().cloned();
         let recovery_s = context.recovery(&introduction);
         Ok(Self { context, introduction, namespace, topics, user, identity, until, recovery_s })
     }

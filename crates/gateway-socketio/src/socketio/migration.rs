@@ -56,7 +56,7 @@ impl Socket {
             user: self.user.as_deref().unwrap_or_default().to_owned(),
             authenticated: identity.proof != Proof::None,
             credentials: if let Proof::Password(Fingerprint(number)) = identity.proof { number } else { 0 },
-            by_service: identity.proof == Proof::Service,
+            by_service: matches!(identity.proof, Proof::Service | Proof::NameIgnored),
             token: identity.token.as_deref().map(encode_grant),
             until_ms: until_ms.map_or(0, |left| now_ms + u64::try_from(left).unwrap_or_default()),
             recovery_s,

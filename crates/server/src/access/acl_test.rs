@@ -92,14 +92,17 @@ impl Test {
     fn new(
         broker: Option<&Broker>,
         policy: &Policy,
-        request: AclTestRequest,
+        mut request: AclTestRequest,
         mut identity: Identity,
         topic: Topic,
     ) -> Result<Self, String> {
         let now_ms = broker.map_or(0, |broker| broker.node().now_ms());
         let known = policy;
         let mut policy = policy.clone();
-        if let Some((name, grant)) = request.user.as_deref().zip(identity.token.as_mut()) {
+        let is_name_ignored = identity.user.is_some() && identity.authorized_user().is_none();
+        if let Some((name, grant)) =
+            request.user.as_deref().filter(|_| !is_name_ignored).zip(identity.token.as_mut())
+        {
             let user = Arc::make_mut(policy.users.entry(name.into()).or_default());
             user.roles.splice(..0, grant.roles.drain(..));
         }
@@ -110,6 +113,12 @@ impl Test {
         let full_id = client.as_ref().map_or(client_id, AclProbe::client_id);
         connect_rejection(known, &request, full_id, now_ms).map_or(Ok(()), Err)?;
         let client = client?;
+        if is_name_ignored {
+            notes.push(
+                "the login does not verify the user name, so the client counts as having none".to_owned(),
+            );
+            request.user = None;
+        }
         notes.extend(
             client.mount().map(|mount| format!("the mount point {} is added to the topic", mount.as_str())),
         );
