@@ -105,12 +105,18 @@ impl ServiceResponse {
         Ok(if is_allowed { Decision::Allow } else { Decision::Deny })
     }
 
-    /// Returns the decision about a topic. EMQX takes a 4xx status for no decision, but its services also deny with 403.
+    /// Returns the decision about a topic. EMQX takes a 4xx status for no decision, but its services also deny with 403, or
+    /// with such a status and a denial in the body.
     pub(super) fn topic_decision(&self, mode: ResponseMode) -> Result<Decision, String> {
-        if mode == ResponseMode::Emqx && self.status != 403 && self.status >= 400 {
+        if mode == ResponseMode::Emqx && self.status != 403 && self.status >= 400 && !self.denies_in_body() {
             return Err(format!("the service returned status {}", self.status));
         }
         self.decision(mode)
+    }
+
+    /// Returns whether the body has a denial, which a proxy would not write.
+    fn denies_in_body(&self) -> bool {
+        self.fields().is_ok_and(|fields| fields.get("result").is_some_and(|result| result == "deny"))
     }
 
     /// Returns the status of a denial that has no decision in its body, and could therefore come from anything.

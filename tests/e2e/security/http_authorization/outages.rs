@@ -1,7 +1,7 @@
 //! A service that is down, frozen or returns invalid responses.
 
 use anyhow::{Result, ensure};
-use zwerm_harness::raw::{Connect, Connection, PUBREC, Publish, try_connect};
+use zwerm_harness::raw::{Connect, Connection, PUBACK, PUBREC, Publish, try_connect};
 use zwerm_harness::{Cluster, DEADLINE, QoS, Version, until_ok};
 
 use super::service::{Answer, Service};
@@ -63,6 +63,24 @@ async fn a_message_outlasts_a_status_that_is_no_decision() -> Result<()> {
     }
     service.answer("forbidden", Answer::Raw(403, ""));
     assert_eq!(writer.publish("forbidden").await?, DENIED);
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_denial_in_the_body_of_a_4xx_response_costs_a_device_only_that_message() -> Result<()> {
+    let service = Service::start("emqx").await?;
+    let cluster = start(1, &service.config(SETTINGS)).await?;
+    let mut pump =
+        Connection::connect(cluster.mqtt(1), &Connect { version: Version::V311, ..login("pump") }).await?;
+    for (status, body) in
+        [(400, "result=deny"), (401, r#"{"result": "deny"}"#), (404, r#"{"result": "deny"}"#)]
+    {
+        let topic = format!("debug/{status}");
+        service.answer(&topic, Answer::Raw(status, body));
+        pump.send(&Publish::new(&topic, b"1", QoS::One, status).encode(Version::V311)).await?;
+        pump.expect_ack(PUBACK, status).await?;
+    }
+    assert_eq!(cluster.node(1).metric("zwerm_acl_denied_total{action=\"publish\"}").await?, 3.0);
     cluster.finish().await
 }
 
