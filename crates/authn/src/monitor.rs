@@ -31,6 +31,8 @@ pub struct BackendStatus {
     pub name: &'static str,
     /// Why it currently fails.
     pub problem: Option<String>,
+    /// Whether the problem consists of denials, which may also be correct.
+    pub is_only_denying: bool,
     /// The number of requests or queries for clients.
     pub requests: u64,
     /// The number of those that had no usable result.
@@ -122,6 +124,7 @@ impl Monitor {
         BackendStatus {
             name: self.name,
             problem: state.problem(),
+            is_only_denying: false,
             requests: state.requests,
             failures: state.failures,
         }
@@ -282,7 +285,7 @@ mod tests {
         assert!(call(&monitor, 2, Ok(())).await);
         assert_eq!(
             monitor.status(),
-            BackendStatus { name: "http", problem: None, requests: 89, failures: 80 }
+            BackendStatus { name: "http", problem: None, is_only_denying: false, requests: 89, failures: 80 }
         );
     }
 

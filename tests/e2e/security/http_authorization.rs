@@ -3,6 +3,7 @@
 mod bench;
 mod decisions;
 mod deliveries;
+mod doubts;
 mod outages;
 mod requests;
 pub(crate) mod service;

@@ -1,4 +1,12 @@
 //! Asks the HTTP service about one operation of one client. The broker caches the decisions, and retries failures.
+//!
+//! Services deny with a bare 400, 401 or 404, and a proxy sends the same during a deployment. Taking that for a denial would
+//! discard queued messages, and taking it for a failure would block a device behind one forbidden message. Such a denial is
+//! therefore *confirmed*: the service must allow something else, and then deny the same question again. An outage can begin or end
+//! between these three requests, but it cannot fail the first and the last and spare the second.
+//!
+//! An unconfirmed denial is a failure for a service that was written for EMQX, as it is there. For mosquitto-go-auth, it is a
+//! [doubtful](Ruling::is_doubtful) denial. Start at [`ClientService::ask_acl`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,14 +16,15 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use zwerm_broker::{AuthorizationService, Decision, Operation, Question, Ruling, ServiceSettings};
-use zwerm_credentials::backend::{RequestTemplate, ResponseMode, Variable};
+use zwerm_credentials::backend::{Request, RequestTemplate, ResponseMode, Variable};
 use zwerm_wire::QoS;
 
 use super::AuthBackend;
+use super::decision::TopicReply;
+use super::recently_allowed::RecentlyAllowed;
 use crate::client_values::{ClientValues, has_wildcard};
 use crate::monitor::BackendError;
 
-const ACL: &str = "acl_url";
 /// For how long a denial is cached whose status a proxy or an expired token may have caused.
 const DOUBTFUL_AGE: Duration = Duration::from_secs(1);
 
@@ -27,43 +36,134 @@ pub(crate) struct ClientService {
     /// Whether the client has proved its user name, which a superuser must.
     is_verified: bool,
     superuser: Mutex<Option<Flag>>,
+    /// Its subscriptions can confirm a denial even if no other client of this node is active.
+    allowed_filters: RecentlyAllowed<(QoS, Arc<str>)>,
 }
 
 /// The cached answer of `superuser_url`.
 #[derive(Debug, Clone, Copy)]
 struct Flag {
-    decision: Decision,
+    ruling: Ruling,
     expires_at: Instant,
     generation: u64,
 }
 
+/// A request to `acl_url`, which has no password.
+#[derive(Debug, Clone)]
+pub(super) struct AclRequest(Request);
+
+impl PartialEq for AclRequest {
+    fn eq(&self, Self(other): &Self) -> bool {
+        self.0.url == other.url && self.0.body == other.body && self.0.headers == other.headers
+    }
+}
+
+impl From<TopicReply> for Ruling {
+    fn from(reply: TopicReply) -> Self {
+        match reply {
+            TopicReply::Decided(decision) => decision.into(),
+            TopicReply::Forbidden(_) => Decision::Deny.into(),
+            TopicReply::Doubtful(_) => {
+                Self { decision: Decision::Deny, max_age: DOUBTFUL_AGE, is_doubtful: true }
+            }
+        }
+    }
+}
+
 impl ClientService {
     pub(crate) fn new(backend: Arc<AuthBackend>, client: ClientValues, is_verified: bool) -> Self {
-        Self { backend, client, is_verified, superuser: Mutex::default() }
+        Self {
+            backend,
+            client,
+            is_verified,
+            superuser: Mutex::default(),
+            allowed_filters: RecentlyAllowed::new(),
+        }
     }
 
-    /// Asks whether the client is a superuser. What follows from the answer expires with it.
-    async fn superuser(&self, question: Question<'_>) -> Result<Ruling, String> {
-        let AuthBackend { settings, generation, .. } = &*self.backend;
+    /// Returns whether the client is a superuser, if that is cached. What follows from the answer expires with it.
+    fn cached_superuser(&self) -> Option<Ruling> {
+        let generation = self.backend.generation.load(Ordering::Acquire);
+        let flag = self.superuser.lock().filter(|flag| flag.generation == generation)?;
+        let max_age = flag.expires_at.saturating_duration_since(Instant::now());
+        (!max_age.is_zero()).then_some(Ruling { max_age, ..flag.ruling })
+    }
+
+    /// Asks whether the client is a superuser, and caches the answer.
+    async fn ask_superuser(&self, question: Question<'_>) -> Result<Ruling, String> {
+        let AuthBackend { settings, generation, topics, .. } = &*self.backend;
         let Some(template) = settings.superuser.as_ref().filter(|_| self.is_verified) else {
             return Ok(Decision::Ignore.into());
         };
+        let Some(request) = self.render(template, question) else { return Ok(Decision::Deny.into()) };
         let generation = generation.load(Ordering::Acquire);
-        let cached = *self.superuser.lock();
-        let flag =
-            match cached.filter(|flag| flag.generation == generation && Instant::now() < flag.expires_at) {
-                Some(flag) => flag,
-                None => {
-                    let Ruling { decision, max_age } =
-                        self.request("superuser_url", Some(template), question).await?;
-                    let expires_at = Instant::now() + settings.acl_cache_ttl.min(max_age);
-                    *self.superuser.lock().insert(Flag { decision, expires_at, generation })
+        let reply = topics.call("superuser_url", &self.client.username, self.send(request)).await;
+        let ruling = Ruling::from(reply.map_err(|error| error.to_string())?);
+        let max_age = settings.acl_cache_ttl.min(ruling.max_age);
+        *self.superuser.lock() = Some(Flag { ruling, expires_at: Instant::now() + max_age, generation });
+        Ok(Ruling { max_age, ..ruling })
+    }
+
+    /// Asks `acl_url`, and tries to confirm a doubtful denial.
+    async fn ask_acl(&self, question: Question<'_>) -> Result<Ruling, String> {
+        let AuthBackend { settings, topics, topic_denials, .. } = &*self.backend;
+        let Some(template) = &settings.acl else { return Ok(Decision::Ignore.into()) };
+        let Some(request) = self.render(template, question) else { return Ok(Decision::Deny.into()) };
+        // The monitor sees the confirmation as part of one request, because only its outcome shows the health of the service.
+        let exchange = async {
+            let mut reply = self.send_and_remember(request.clone()).await?;
+            if matches!(reply, TopicReply::Doubtful(_)) && self.service_works(template, question).await {
+                reply = match self.send_and_remember(request).await? {
+                    TopicReply::Doubtful(_) => TopicReply::Decided(Decision::Deny),
+                    reply => reply,
+                };
+            }
+            match reply {
+                TopicReply::Doubtful(status) if settings.response == ResponseMode::Emqx => {
+                    Err(BackendError::InvalidResponse(format!(
+                        "the service returned status {status} without a decision, and has allowed nothing since"
+                    )))
                 }
-            };
-        Ok(Ruling {
-            decision: flag.decision,
-            max_age: flag.expires_at.saturating_duration_since(Instant::now()),
-        })
+                reply => Ok(reply),
+            }
+        };
+        let reply = topics
+            .call("acl_url", &self.client.username, exchange)
+            .await
+            .map_err(|error| error.to_string())?;
+        let ruling = Ruling::from(reply);
+        if let Operation::Subscribe(qos) = question.operation
+            && ruling.decision != Decision::Deny
+        {
+            self.allowed_filters.record((qos, question.topic.into()));
+        }
+        let bare_status = match reply {
+            TopicReply::Decided(_) => None,
+            TopicReply::Forbidden(status) | TopicReply::Doubtful(status) => Some(status),
+        };
+        let is_outage = topic_denials.record(question.client_id, bare_status);
+        if ruling.is_doubtful && !matches!(question.operation, Operation::Publish { .. }) {
+            topic_denials.record_waiting();
+        }
+        Ok(if is_outage { Ruling { max_age: Duration::ZERO, ..ruling } } else { ruling })
+    }
+
+    /// Returns whether the service still allows a recent question of this node, or else one of the client's subscriptions. Each call
+    /// tries other ones, which limits the additional requests to a service that is down.
+    async fn service_works(&self, template: &RequestTemplate, question: Question<'_>) -> bool {
+        if let Some(AclRequest(request)) = self.backend.allowed_requests.take_turn()
+            && self.send_and_remember(request).await.is_ok_and(proves_service)
+        {
+            return true;
+        }
+        let Some((qos, filter)) = self.allowed_filters.take_turn() else { return false };
+        let subscription = Question { operation: Operation::Subscribe(qos), topic: &filter, ..question };
+        let Some(request) = self.render(template, subscription) else { return false };
+        self.send_and_remember(request).await.is_ok_and(proves_service)
+    }
+
+    fn render(&self, template: &RequestTemplate, question: Question<'_>) -> Option<Request> {
+        template.render(&|variable| self.value(variable, question))
     }
 
     fn value(&self, variable: &Variable, question: Question<'_>) -> Option<String> {
@@ -87,33 +187,25 @@ impl ClientService {
         })
     }
 
-    async fn request(
-        &self,
-        key: &'static str,
-        template: Option<&RequestTemplate>,
-        question: Question<'_>,
-    ) -> Result<Ruling, String> {
-        let Some(template) = template else { return Ok(Decision::Ignore.into()) };
-        let request = template.render(&|variable| self.value(variable, question));
-        let Some(request) = request else { return Ok(Decision::Deny.into()) };
-        let AuthBackend { transport, settings, topics, topic_denials, .. } = &*self.backend;
-        let exchange = async {
-            let response = transport.send(request).await.map_err(BackendError::Unavailable)?;
-            let decision =
-                response.topic_decision(settings.response).map_err(BackendError::InvalidResponse)?;
-            Ok((decision, response.bare_status(settings.response)))
-        };
-        let (decision, status) =
-            topics.call(key, &self.client.username, exchange).await.map_err(|error| error.to_string())?;
-        // Most users are no superusers.
-        let is_outage = key == ACL && topic_denials.record(question.client_id, status);
-        let max_age = match status {
-            _ if is_outage => Duration::ZERO,
-            None | Some(403) => Duration::MAX,
-            Some(_) => DOUBTFUL_AGE,
-        };
-        Ok(Ruling { decision, max_age })
+    async fn send(&self, request: Request) -> Result<TopicReply, BackendError> {
+        let AuthBackend { transport, settings, .. } = &*self.backend;
+        let response = transport.send(request).await.map_err(BackendError::Unavailable)?;
+        response.topic_reply(settings.response).map_err(BackendError::InvalidResponse)
     }
+
+    /// Sends a request to `acl_url`, and keeps it for later confirmations if it is allowed.
+    async fn send_and_remember(&self, request: Request) -> Result<TopicReply, BackendError> {
+        let reply = self.send(request.clone()).await?;
+        if proves_service(reply) {
+            self.backend.allowed_requests.record(AclRequest(request));
+        }
+        Ok(reply)
+    }
+}
+
+/// Returns whether a reply shows that the service does not deny everything.
+fn proves_service(reply: TopicReply) -> bool {
+    matches!(reply, TopicReply::Decided(Decision::Allow | Decision::Ignore))
 }
 
 impl AuthorizationService for ClientService {
@@ -125,16 +217,25 @@ impl AuthorizationService for ClientService {
             {
                 return Ok(Decision::Deny.into());
             }
-            let superuser = self.superuser(question).await;
+            let superuser = match self.cached_superuser() {
+                Some(cached) => Ok(cached),
+                None => self.ask_superuser(question).await,
+            };
             if superuser.as_ref().is_ok_and(|ruling| ruling.decision == Decision::Allow) {
                 return superuser;
             }
-            let ruling = self.request(ACL, settings.acl.as_ref(), question).await?;
+            let ruling = self.ask_acl(question).await?;
             if ruling.decision == Decision::Allow {
                 return Ok(ruling);
             }
+            let superuser = superuser?;
+            if superuser.is_doubtful && ruling.decision == Decision::Deny && !ruling.is_doubtful {
+                // The service works now, but the earlier answer may be from an outage. The same answer again confirms it.
+                let repeated = self.ask_superuser(question).await?;
+                return Ok(if repeated.decision == Decision::Allow { repeated } else { ruling });
+            }
             // This applies only while the client is known not to be a superuser.
-            Ok(Ruling { max_age: superuser?.max_age.min(ruling.max_age), ..ruling })
+            Ok(Ruling { max_age: superuser.max_age.min(ruling.max_age), ..ruling })
         })
     }
 
@@ -151,7 +252,9 @@ impl AuthorizationService for ClientService {
 
 #[cfg(test)]
 mod tests {
-    use zwerm_credentials::backend::{Purpose, Request, RequestSettings};
+    use std::collections::VecDeque;
+
+    use zwerm_credentials::backend::{Purpose, RequestSettings};
 
     use super::*;
     use crate::{AuthTransport, HttpSettings, ServiceResponse};
@@ -167,11 +270,77 @@ mod tests {
         }
     }
 
+    /// A service that expects requests such as `b=404`, which names the end of the URL and the status to respond with.
+    #[derive(Debug, Clone)]
+    struct Script(Arc<Mutex<VecDeque<&'static str>>>);
+
+    impl AuthTransport for Script {
+        fn send(&self, request: Request) -> BoxFuture<'_, Result<ServiceResponse, String>> {
+            let step =
+                self.0.lock().pop_front().unwrap_or_else(|| panic!("unexpected request {}", request.url));
+            let (end, status) = step.split_once('=').unwrap();
+            assert_eq!(request.url, format!("http://h/{end}"));
+            let status = status.parse().unwrap();
+            Box::pin(async move { Ok(ServiceResponse { status, content_type: None, body: Vec::new() }) })
+        }
+    }
+
+    fn template(url: &str, purpose: Purpose) -> Option<RequestTemplate> {
+        RequestTemplate::parse(&RequestSettings { url, ..RequestSettings::default() }, purpose).ok()
+    }
+
+    /// Asks about the topic `q` after the service has allowed the client's subscription `own`, and then another client's `other`.
+    async fn outcome(response: ResponseMode, has_superusers: bool, steps: &'static str) -> &'static str {
+        let script = Script(Arc::new(Mutex::new(["own=204", "other=204"].into())));
+        let settings = HttpSettings {
+            superuser: template("http://h/root", Purpose::Superuser),
+            acl: template("http://h/${topic}", Purpose::Topic),
+            response,
+            ..HttpSettings::default()
+        };
+        let backend = Arc::new(AuthBackend::new(Box::new(script.clone()), settings));
+        let client = || ClientService::new(Arc::clone(&backend), ClientValues::default(), false);
+        let question = |operation, topic| Question { client_id: "c", mount_point: "", operation, topic };
+        let mut own = client();
+        own.ask(question(Operation::Subscribe(QoS::AtLeastOnce), "own")).await.unwrap();
+        client().ask(question(Operation::Receive, "other")).await.unwrap();
+        own.is_verified = has_superusers;
+        script.0.lock().extend(steps.split(' '));
+        let ruling = own.ask(question(Operation::Receive, "q")).await;
+        assert!(script.0.lock().is_empty(), "{steps}: requests are missing");
+        match ruling {
+            Err(_) => "failed",
+            Ok(Ruling { is_doubtful: true, .. }) => "doubtful",
+            Ok(Ruling { decision: Decision::Allow, .. }) => "allowed",
+            Ok(_) => "denied",
+        }
+    }
+
+    #[tokio::test]
+    async fn a_bare_status_denies_only_if_the_service_allows_something_in_between() {
+        use ResponseMode::{Emqx, Status};
+        for (mode, has_superusers, steps, expected) in [
+            (Status, false, "q=403", "denied"),
+            (Status, false, "q=401 other=204 q=401", "denied"),
+            (Emqx, false, "q=401 other=204 q=401", "denied"),
+            (Status, false, "q=401 other=401 own=204 q=401", "denied"),
+            (Status, false, "q=404 other=404 own=404", "doubtful"),
+            (Status, false, "q=404 other=503 own=403", "doubtful"),
+            (Emqx, false, "q=404 other=404 own=404", "failed"),
+            (Status, false, "q=404 other=204 q=204", "allowed"),
+            (Status, false, "q=404 other=204 q=503", "failed"),
+            (Status, true, "root=404 q=404 other=404 own=404", "doubtful"),
+            (Status, true, "root=404 q=403 root=204", "allowed"),
+            (Status, true, "root=404 q=404 other=204 q=401 root=204", "allowed"),
+            (Status, true, "root=401 q=401 other=204 q=401 root=401", "denied"),
+            (Status, true, "root=403 q=403", "denied"),
+        ] {
+            assert_eq!(outcome(mode, has_superusers, steps).await, expected, "{mode:?}: {steps}");
+        }
+    }
+
     #[tokio::test]
     async fn either_request_can_allow_but_a_denial_needs_both() {
-        let template = |url, purpose| {
-            RequestTemplate::parse(&RequestSettings { url, ..RequestSettings::default() }, purpose).ok()
-        };
         let settings = HttpSettings {
             superuser: template("http://h/${username}", Purpose::Superuser),
             acl: template("http://h/${topic}", Purpose::Topic),

@@ -36,6 +36,17 @@ pub(crate) enum AuthDecision {
     Allow(Arc<Grant>, Option<u64>),
 }
 
+/// What one response says about an operation, or about a superuser.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TopicReply {
+    /// The service itself has made this decision.
+    Decided(Decision),
+    /// This status always denies, although an expired token can cause it too.
+    Forbidden(u16),
+    /// Services deny with this status and no decision in the body, but a proxy sends the same while the service is away.
+    Doubtful(u16),
+}
+
 impl AuthDecision {
     /// Interprets a response.
     ///
@@ -90,9 +101,11 @@ impl ServiceResponse {
             },
             (204, ResponseMode::Emqx) | (200..=299, ResponseMode::Status) => true,
             (200..=299, ResponseMode::Text) => self.body == b"ok",
-            (200..=299, ResponseMode::Json) => {
-                self.ok_field().ok_or("invalid response body: expected a JSON object with a Boolean ok")?
-            }
+            (200..=299, ResponseMode::Json) => match self.ok_field() {
+                Some(Value::Bool(is_ok)) => is_ok,
+                Some(Value::Null) => false,
+                _ => return Err("invalid response body: expected a JSON object with a Boolean ok".to_owned()),
+            },
             (status @ 300..=399, _) => {
                 return Err(format!(
                     "the service returned status {status}: configure the redirect's target as the URL"
@@ -105,18 +118,29 @@ impl ServiceResponse {
         Ok(if is_allowed { Decision::Allow } else { Decision::Deny })
     }
 
-    /// Returns the decision about a topic. EMQX takes a 4xx status for no decision, but its services also deny with 403, or
-    /// with such a status and a denial in the body.
-    pub(super) fn topic_decision(&self, mode: ResponseMode) -> Result<Decision, String> {
-        if mode == ResponseMode::Emqx && self.status != 403 && self.status >= 400 && !self.denies_in_body() {
-            return Err(format!("the service returned status {}", self.status));
-        }
-        self.decision(mode)
+    /// Interprets a response of `acl_url` or `superuser_url`.
+    pub(super) fn topic_reply(&self, mode: ResponseMode) -> Result<TopicReply, String> {
+        let decision = self.decision(mode)?;
+        // With `text`, every body other than `ok` denies, so only the status can cast doubt on it.
+        let may_be_bare = self.status >= 400 || mode == ResponseMode::Json;
+        Ok(match self.status {
+            _ if decision != Decision::Deny || !may_be_bare || self.denies_in_body(mode) => {
+                TopicReply::Decided(decision)
+            }
+            403 => TopicReply::Forbidden(403),
+            status => TopicReply::Doubtful(status),
+        })
     }
 
     /// Returns whether the body has a denial, which a proxy would not write.
-    fn denies_in_body(&self) -> bool {
-        self.fields().is_ok_and(|fields| fields.get("result").is_some_and(|result| result == "deny"))
+    fn denies_in_body(&self, mode: ResponseMode) -> bool {
+        match mode {
+            ResponseMode::Emqx => {
+                self.fields().is_ok_and(|fields| fields.get("result").is_some_and(|result| result == "deny"))
+            }
+            ResponseMode::Json => self.ok_field() == Some(Value::Bool(false)),
+            ResponseMode::Status | ResponseMode::Text => false,
+        }
     }
 
     /// Returns the status of a denial that has no decision in its body, and could therefore come from anything.
@@ -126,11 +150,13 @@ impl ServiceResponse {
             .then_some(self.status)
     }
 
-    /// Go ignores the case of field names, so services also send `Ok`.
-    fn ok_field(&self) -> Option<bool> {
+    /// Returns the field `ok` of a JSON object, or null if it has none. Go ignores the case of field names, so services also
+    /// send `Ok`.
+    fn ok_field(&self) -> Option<Value> {
         let fields: Map<String, Value> = serde_json::from_slice(&self.body).ok()?;
-        let field = fields.iter().find(|(name, value)| name.eq_ignore_ascii_case("ok") && !value.is_null());
-        field.map_or(Some(false), |(_, value)| value.as_bool())
+        let field =
+            fields.into_iter().find(|(name, value)| name.eq_ignore_ascii_case("ok") && !value.is_null());
+        Some(field.map_or(Value::Null, |(_, value)| value))
     }
 
     /// The fields of the body, which is a JSON object unless the content type declares a form.
@@ -210,6 +236,32 @@ mod tests {
         ] {
             let response = ServiceResponse { status, content_type: None, body: body.into() };
             assert_eq!(response.decision(mode).ok(), expected, "{mode:?} {status} {body}");
+        }
+    }
+
+    #[test]
+    fn only_403_or_the_body_makes_a_4xx_status_a_certain_denial() {
+        use ResponseMode::{Emqx, Json, Status, Text};
+        use TopicReply::{Decided, Doubtful, Forbidden};
+        let denied = Some(Decided(Decision::Deny));
+        for (mode, status, body, expected) in [
+            (Emqx, 401, r#"{"result":"deny"}"#, denied),
+            (Emqx, 401, r#"{"result":"allow"}"#, Some(Doubtful(401))),
+            (Emqx, 403, "", Some(Forbidden(403))),
+            (Emqx, 404, "404 page not found", Some(Doubtful(404))),
+            (Emqx, 429, r#"{"result":"deny"}"#, None),
+            (Emqx, 500, r#"{"result":"deny"}"#, None),
+            (Status, 400, "", Some(Doubtful(400))),
+            (Status, 408, "", None),
+            (Text, 200, "no", denied),
+            (Text, 404, "no", Some(Doubtful(404))),
+            (Json, 200, r#"{"ok":true}"#, Some(Decided(Decision::Allow))),
+            (Json, 200, r#"{"message":"no route"}"#, Some(Doubtful(200))),
+            (Json, 401, r#"{"Ok":false}"#, denied),
+            (Json, 404, r#"{"message":"no route"}"#, Some(Doubtful(404))),
+        ] {
+            let response = ServiceResponse { status, content_type: None, body: body.into() };
+            assert_eq!(response.topic_reply(mode).ok(), expected, "{mode:?} {status} {body}");
         }
     }
 

@@ -30,6 +30,8 @@ struct Series {
     clients: Vec<String>,
     status: u16,
     last_at: Instant,
+    /// Whether messages may be waiting because one of the denials is doubtful.
+    has_waiting: bool,
 }
 
 impl Series {
@@ -49,28 +51,56 @@ impl Denials {
         let previous = guard.take().filter(|series| series.last_at.elapsed() < LIFETIME);
         let Some(status) = status else { return false };
         let was_outage = previous.as_ref().is_some_and(Series::is_outage);
-        let (count, mut clients) = previous.map(|series| (series.count, series.clients)).unwrap_or_default();
+        let (count, mut clients, has_waiting) =
+            previous.map(|series| (series.count, series.clients, series.has_waiting)).unwrap_or_default();
         if clients.len() < MIN_CLIENTS && !clients.iter().any(|known| known == client) {
             clients.push(client.to_owned());
         }
         let is_outage = guard
-            .insert(Series { count: count.saturating_add(1), clients, status, last_at: Instant::now() })
+            .insert(Series {
+                count: count.saturating_add(1),
+                clients,
+                status,
+                last_at: Instant::now(),
+                has_waiting,
+            })
             .is_outage();
         drop(guard);
-        if let Some(problem) = self.problem().filter(|_| !was_outage) {
+        if let Some(problem) = self.problem().filter(|_| is_outage && !was_outage) {
             warn!("auth.http: {problem}");
         }
         is_outage
     }
 
-    /// Describes the series if it looks like an outage.
+    /// Makes the current series a problem however short it is, because messages may wait for it to end.
+    pub(super) fn record_waiting(&self) {
+        let is_new = self.series.lock().as_mut().is_some_and(|series| {
+            let was_waiting = std::mem::replace(&mut series.has_waiting, true);
+            !was_waiting && !series.is_outage()
+        });
+        if let Some(problem) = self.problem().filter(|_| is_new) {
+            warn!("auth.http: {problem}");
+        }
+    }
+
+    /// Describes the series if it looks like an outage, or if messages may wait for it to end.
     pub(super) fn problem(&self) -> Option<String> {
-        let status = self.series.lock().as_ref().filter(|series| series.is_outage())?.status;
-        let key = self.key;
-        Some(format!(
-            "{key}: all recent requests got status {status} without a decision, which counts as a denial; check auth.http.{key} and \
-             auth.http.token_file"
-        ))
+        let guard = self.series.lock();
+        let series = guard.as_ref().filter(|series| series.last_at.elapsed() < LIFETIME)?;
+        let (key, status) = (self.key, series.status);
+        let symptom = match (series.is_outage(), series.has_waiting) {
+            (true, _) => format!("all recent requests got status {status} without a decision"),
+            (false, true) => format!(
+                "a request got status {status} without a decision, and nothing has been allowed since"
+            ),
+            (false, false) => return None,
+        };
+        let effect = if series.has_waiting {
+            "so new operations are denied and queued messages wait"
+        } else {
+            "which counts as a denial"
+        };
+        Some(format!("{key}: {symptom}, {effect}; check auth.http.{key} and auth.http.token_file"))
     }
 }
 

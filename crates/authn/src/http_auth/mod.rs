@@ -8,6 +8,7 @@ mod authorization;
 mod cache;
 mod decision;
 mod denials;
+mod recently_allowed;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,11 +19,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use zwerm_credentials::backend::{Request, RequestTemplate, ResponseMode, Variable};
 
+use self::authorization::AclRequest;
 pub(crate) use self::authorization::ClientService;
 use self::cache::ResponseCache;
 pub use self::decision::ServiceResponse;
 pub(crate) use self::decision::{AuthDecision, is_true};
 use self::denials::Denials;
+use self::recently_allowed::RecentlyAllowed;
 use crate::client_values::{ClientValues, identifies_without_name};
 use crate::monitor::{BackendError, BackendStatus, Monitor};
 
@@ -72,6 +75,8 @@ pub struct AuthBackend {
     doubted: Mutex<ResponseCache>,
     login_denials: Denials,
     topic_denials: Denials,
+    /// The requests of all clients with which a doubtful denial can be confirmed.
+    allowed_requests: RecentlyAllowed<AclRequest>,
     /// Incremented to invalidate the superuser flags that clients have cached.
     generation: AtomicU64,
 }
@@ -88,6 +93,7 @@ impl AuthBackend {
             doubted: Mutex::new(ResponseCache::new(DOUBT_LIFETIME, rand::random())),
             login_denials: Denials::new("url"),
             topic_denials: Denials::new("acl_url"),
+            allowed_requests: RecentlyAllowed::new(),
             generation: AtomicU64::new(0),
             settings,
         }
@@ -122,7 +128,10 @@ impl AuthBackend {
     pub(crate) fn status(&self) -> impl Iterator<Item = BackendStatus> {
         let status = |monitor: &Monitor, denials: &Denials| {
             let status = monitor.status();
-            BackendStatus { problem: status.problem.or_else(|| denials.problem()), ..status }
+            match denials.problem().filter(|_| status.problem.is_none()) {
+                Some(problem) => BackendStatus { problem: Some(problem), is_only_denying: true, ..status },
+                None => status,
+            }
         };
         let logins = self.has_login().then(|| status(&self.logins, &self.login_denials));
         logins.into_iter().chain(self.authorizes().then(|| status(&self.topics, &self.topic_denials)))

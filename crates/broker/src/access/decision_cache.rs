@@ -27,6 +27,8 @@ const SHARED_TOPICS: usize = 1_000_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Answer {
     pub(crate) decision: Decision,
+    /// See [`Ruling::is_doubtful`](super::Ruling::is_doubtful).
+    pub(crate) is_doubtful: bool,
     pub(crate) expires_at: Instant,
     /// The value of `Rules::decision_generation` before the request was sent.
     pub(super) generation: u64,
@@ -148,7 +150,7 @@ mod tests {
     fn entries_expire_and_are_bounded() {
         let now = Instant::now();
         let expires_at = now + Duration::from_secs(60);
-        let answer = Answer { decision: Decision::Deny, expires_at, generation: 0 };
+        let answer = Answer { decision: Decision::Deny, expires_at, generation: 0, is_doubtful: false };
         let limits = CacheLimits {
             max_topics: 2,
             budget: &CacheBudget::default(),
@@ -172,8 +174,12 @@ mod tests {
     #[test]
     fn a_tenant_cannot_use_up_the_room_of_a_back_end() {
         let now = Instant::now();
-        let answer =
-            Answer { decision: Decision::Allow, expires_at: now + Duration::from_secs(60), generation: 0 };
+        let answer = Answer {
+            decision: Decision::Allow,
+            expires_at: now + Duration::from_secs(60),
+            generation: 0,
+            is_doubtful: false,
+        };
         let budget = CacheBudget::default();
         let taken = SHARED_TOPICS / 2 - 10;
         budget.0.store(taken, Ordering::Relaxed);
@@ -201,8 +207,12 @@ mod tests {
     #[test]
     fn a_cache_does_not_grow_while_memory_is_low() {
         let now = Instant::now();
-        let answer =
-            Answer { decision: Decision::Deny, expires_at: now + Duration::from_secs(60), generation: 0 };
+        let answer = Answer {
+            decision: Decision::Deny,
+            expires_at: now + Duration::from_secs(60),
+            generation: 0,
+            is_doubtful: false,
+        };
         let budget = &CacheBudget::default();
         let mut cache = DecisionCache::default();
         for number in 0..1_000 {

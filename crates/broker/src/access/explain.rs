@@ -94,9 +94,12 @@ impl Broker {
         let decision = match service.map(|service| (service, service.cached(rules, operation, topic))) {
             None => Ok(Decision::Ignore),
             Some((_, Some(cached))) => Ok(cached.decision),
-            Some((service, None)) => {
-                service.ask(rules.include_mount_point, operation, topic).await.map(|ruling| ruling.decision)
-            }
+            Some((service, None)) => match service.ask(rules.include_mount_point, operation, topic).await {
+                Ok(ruling) if ruling.is_doubtful && operation == Operation::Receive => {
+                    Err("its denial may be caused by an outage".to_owned())
+                }
+                outcome => outcome.map(|ruling| ruling.decision),
+            },
         };
         let is_undecided = decision.is_err();
         let by_service = |reason: &str| (RuleSource::Service, reason.to_owned());

@@ -100,11 +100,14 @@ pub struct Ruling {
     pub decision: Decision,
     /// The longest time for which it may be cached, whatever the settings allow.
     pub max_age: Duration,
+    /// Whether this is a denial that an outage may have caused. It refuses a new operation like any other, but deliveries and
+    /// existing subscriptions wait for a certain answer. Only a service that checks deliveries may return it.
+    pub is_doubtful: bool,
 }
 
 impl From<Decision> for Ruling {
     fn from(decision: Decision) -> Self {
-        Self { decision, max_age: Duration::MAX }
+        Self { decision, max_age: Duration::MAX, is_doubtful: false }
     }
 }
 

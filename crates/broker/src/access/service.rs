@@ -1,8 +1,12 @@
 //! One client's use of the authorization service: requests, retries, cached decisions and decided subscriptions.
 //!
 //! Only the client's own work waits for the service. Publishers check a subscriber against its ACL, in which each decision
-//! about a subscription is a rule. A failure is never cached, and never passes to the roles. Start at
-//! [`ServiceClient::decide`] and [`ServiceClient::poll`].
+//! about a subscription is a rule. A failure is never cached, and never passes to the roles.
+//!
+//! A doubtful denial removes nothing. For a delivery, it counts as a failure. An existing subscription stays allowed, so that it
+//! keeps its messages and its place in a group, but its client is *held*: it takes no deliveries until the answer is certain.
+//!
+//! Start at [`ServiceClient::decide`] and [`ServiceClient::poll`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +64,8 @@ struct Subscription {
     /// `None` if the client's own rules decided.
     decision: Option<Decision>,
     rule: Option<Arc<Rule>>,
+    /// Whether it is allowed only because its denial is doubtful.
+    is_doubted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +77,10 @@ struct State {
     ahead: Vec<(Operation, Arc<str>)>,
     /// Whether the last response was not worth caching.
     has_failed: bool,
+    /// Whether the last response was a doubtful denial.
+    is_in_doubt: bool,
+    /// Set with a doubted subscription, and cleared by [`ServiceClient::release`].
+    is_held: bool,
     subscriptions: BTreeMap<TopicFilter, Subscription>,
 }
 
@@ -80,7 +90,21 @@ impl Background {
     }
 }
 
+impl Subscription {
+    fn needs_review(&self) -> bool {
+        self.is_doubted || self.decision == Some(Decision::Deny)
+    }
+}
+
 impl State {
+    fn is_asking(&self, waiter: Waiter) -> bool {
+        self.background.iter().any(|asked| asked.waiter == waiter && asked.result.is_none())
+    }
+
+    fn can_release(&self) -> bool {
+        self.is_held && !self.subscriptions.values().any(|known| known.is_doubted)
+    }
+
     /// Passes the outcome of an early request to those that wait for it. After a failure, they ask for themselves.
     fn finish_ahead(&mut self, operation: Operation, topic: &str, answer: Option<Answer>) {
         self.ahead.retain(|(asked, about)| *asked != operation || **about != *topic);
@@ -159,14 +183,24 @@ impl ServiceClient {
         loop {
             let generation = rules.decision_generation();
             let outcome = self.ask(rules.include_mount_point, operation, topic).await;
-            self.state.lock().has_failed =
-                outcome.as_ref().ok().is_none_or(|ruling| ruling.max_age.is_zero());
-            match outcome {
+            let is_doubtful = outcome.as_ref().is_ok_and(|ruling| ruling.is_doubtful);
+            let ruling = outcome.ok().filter(|_| !is_doubtful || operation != Operation::Receive);
+            {
+                let mut state = self.state.lock();
+                state.has_failed = ruling.is_none_or(|ruling| ruling.max_age.is_zero());
+                state.is_in_doubt = is_doubtful;
+            }
+            match ruling {
                 // The cache was cleared meanwhile, so the response may predate the change.
-                Ok(_) if generation != rules.decision_generation() => {}
-                Ok(Ruling { decision, max_age }) => {
+                Some(_) if generation != rules.decision_generation() => {}
+                Some(Ruling { decision, max_age, .. }) => {
                     let now = Instant::now();
-                    let answer = Answer { decision, expires_at: now + cache_ttl.min(max_age), generation };
+                    let answer = Answer {
+                        decision,
+                        is_doubtful,
+                        expires_at: now + cache_ttl.min(max_age),
+                        generation,
+                    };
                     if answer.expires_at > now {
                         let is_mounted = Mount::split_client_id(&self.client_id).0.is_some();
                         let limits = CacheLimits {
@@ -180,7 +214,7 @@ impl ServiceClient {
                     return Some(answer);
                 }
                 // The service's client logs the cause and raises the alarm.
-                Err(_) => {
+                None => {
                     sleep_until(deadline.min(Instant::now() + pause)).await;
                     if Instant::now() >= deadline {
                         return None;
@@ -290,7 +324,48 @@ impl ServiceClient {
 
     /// Returns whether a request is in flight for a waiter.
     pub(crate) fn is_asking(&self, waiter: Waiter) -> bool {
-        self.state.lock().background.iter().any(|asked| asked.waiter == waiter && asked.result.is_none())
+        self.state.lock().is_asking(waiter)
+    }
+
+    /// Returns whether the mailbox waits for the service, which is not the client's fault. A doubtful denial is no excuse: it may
+    /// be true and never be confirmed, and the client would then slow down its publishers forever.
+    pub(crate) fn excuses_backlog(&self) -> bool {
+        let state = self.state.lock();
+        state.is_asking(Waiter::Mailbox) && !state.is_in_doubt
+    }
+
+    /// Returns the topic for which the mailbox has waited in vain, if the reason was a doubtful denial.
+    pub(crate) fn doubted_delivery(&self) -> Option<Arc<str>> {
+        let state = self.state.lock();
+        let asked = state.background.iter().find(|asked| asked.waiter == Waiter::Mailbox)?;
+        (state.is_in_doubt && matches!(asked.result, Some((_, None)))).then(|| Arc::clone(&asked.topic))
+    }
+
+    /// Returns whether deliveries wait for a service that gives no certain answers.
+    pub(crate) fn blocks_deliveries(&self) -> bool {
+        let state = self.state.lock();
+        state.is_held
+            || (state.has_failed
+                && (state.is_asking(Waiter::Mailbox) || state.is_asking(Waiter::PersistentQueue)))
+    }
+
+    /// Returns whether the client must not take deliveries, because its ACL may allow a subscription that is in doubt.
+    pub(crate) fn is_held(&self) -> bool {
+        self.state.lock().is_held
+    }
+
+    /// Returns whether the client is held although no subscription is in doubt any more.
+    pub(crate) fn can_release(&self) -> bool {
+        self.state.lock().can_release()
+    }
+
+    /// Lets the client take deliveries again, unless a subscription is in doubt. Change the version of the rules first, so that the
+    /// messages that have waited are checked against the certain answers.
+    pub(crate) fn release(&self) {
+        let mut state = self.state.lock();
+        if state.can_release() {
+            state.is_held = false;
+        }
     }
 
     /// Records the decision about a subscription, and returns false if its filter is not valid in a rule. `None` stands for
@@ -301,6 +376,21 @@ impl ServiceClient {
         qos: QoS,
         decision: Option<Decision>,
     ) -> bool {
+        self.record_subscription(filter, qos, decision, false)
+    }
+
+    /// Like [`set_subscription`](Self::set_subscription), for an existing one whose denial is doubtful. It holds the client.
+    pub(crate) fn doubt_subscription(&self, filter: &TopicFilter, qos: QoS) -> bool {
+        self.record_subscription(filter, qos, Some(Decision::Allow), true)
+    }
+
+    fn record_subscription(
+        &self,
+        filter: &TopicFilter,
+        qos: QoS,
+        decision: Option<Decision>,
+        is_doubted: bool,
+    ) -> bool {
         let effect = if decision == Some(Decision::Allow) { Effect::Allow } else { Effect::Deny };
         let literal = filter.parts().filter.replace('%', "%%");
         let mut rule = Rule::new(effect, Action::Subscribe, [literal.as_str()]);
@@ -309,14 +399,16 @@ impl ServiceClient {
         }
         let Ok(rule) = rule else { return false };
         let rule = (decision != Some(Decision::Ignore)).then(|| Arc::new(rule));
-        self.state.lock().subscriptions.insert(filter.detached(), Subscription { qos, decision, rule });
+        let mut state = self.state.lock();
+        state.is_held |= is_doubted;
+        state.subscriptions.insert(filter.detached(), Subscription { qos, decision, rule, is_doubted });
         true
     }
 
-    /// Forgets a subscription that has ended. A denial stays, because its messages may still be queued.
+    /// Forgets a subscription that has ended. A denial or a doubt stays, because its messages may still be queued.
     pub(crate) fn remove_subscription(&self, filter: &TopicFilter) {
         let subscriptions = &mut self.state.lock().subscriptions;
-        if subscriptions.get(filter).is_some_and(|known| known.decision != Some(Decision::Deny)) {
+        if subscriptions.get(filter).is_some_and(|known| !known.needs_review()) {
             subscriptions.remove(filter);
         }
     }
@@ -330,9 +422,10 @@ impl ServiceClient {
             .is_some_and(|known| known.decision == Some(Decision::Deny))
     }
 
+    /// Returns the subscriptions that are denied, with or without doubt.
     pub(crate) fn denied_subscriptions(&self) -> Vec<(TopicFilter, QoS)> {
         let state = self.state.lock();
-        let denied = state.subscriptions.iter().filter(|(_, known)| known.decision == Some(Decision::Deny));
+        let denied = state.subscriptions.iter().filter(|(_, known)| known.needs_review());
         denied.map(|(filter, known)| (filter.clone(), known.qos)).collect()
     }
 

@@ -28,7 +28,7 @@ use self::streams::Streams;
 use super::ack_timer::AckTimer;
 use super::permission::{PublishAuthorizer, PublishDecision};
 use super::teardown::{Detach, Ownership};
-use crate::access::{ClientPermissions, Decision, Identity};
+use crate::access::{ClientPermissions, Decision, Identity, ServiceClient};
 use crate::delivery::{ConnectionMonitor, Delivery, ReassignRequest, Scope};
 use crate::durable::{Durable, Stage};
 use crate::error::AttachError;
@@ -369,7 +369,9 @@ impl Attachment {
     /// Reports whether the connection is unable to take more messages, because its in-flight window or its write buffer is full.
     /// Shared subscriptions then prefer other members. Call it at the end of each turn of the connection.
     pub fn set_saturated(&self, is_saturated: bool) {
-        self.ownership.mailbox.set_saturated(is_saturated);
+        // A member whose deliveries wait for the authorization service cannot take more either.
+        let is_blocked = self.permissions().service().is_some_and(ServiceClient::blocks_deliveries);
+        self.ownership.mailbox.set_saturated(is_saturated || is_blocked);
     }
 
     /// Starts moving unsent messages of a shared subscription from this persistent session to other members, if that

@@ -29,6 +29,11 @@ impl<'a> DeliveryCheck<'a> {
         Some(Self { context, mailbox, service })
     }
 
+    /// Returns how many of `max` deliveries the client may take now.
+    pub(super) fn limit(self, max: usize) -> usize {
+        if self.service.is_held() { 0 } else { max }
+    }
+
     /// Returns whether the client may receive a topic that its ACL allows, or `None` if the message has to wait. The
     /// service is then also asked about the `later` topics.
     pub(super) fn may_receive<'t>(
@@ -72,6 +77,13 @@ impl<'a> DeliveryCheck<'a> {
 
     /// Takes up to `max` allowed deliveries from the mailbox.
     pub(super) fn take(self, max: usize, due: impl FnOnce(&Waiting<'_>) -> usize, into: &mut Vec<Delivery>) {
+        // Ask again without taking the message, which would count as progress and keep a stuck client connected forever.
+        if let Some(topic) = self.service.doubted_delivery() {
+            let question = (Operation::Receive, &*topic);
+            let poll =
+                || self.service.poll(self.context, self.mailbox, Waiter::Mailbox, question, Instant::now());
+            while matches!(poll(), Poll::Ready(None)) {}
+        }
         if self.service.is_asking(Waiter::Mailbox) {
             return;
         }

@@ -61,7 +61,8 @@ async fn expire_decisions(context: &ClientContext) {
     }
 }
 
-/// Asks again about the subscriptions whose denial has expired, because an outage may have caused it.
+/// Asks again about the subscriptions whose denial has expired, because an outage may have caused it, and releases the clients
+/// that were held for a doubtful one.
 async fn review_denials(context: &ClientContext) {
     let rules = &context.local.rules;
     if !rules.has_denied_subscriptions.swap(false, Ordering::AcqRel) {
@@ -70,8 +71,9 @@ async fn review_denials(context: &ClientContext) {
     let denied = |mailbox: &Mailbox| {
         mailbox.permissions().service().map(ServiceClient::denied_subscriptions).unwrap_or_default()
     };
-    let clients = context.clients.matching(|mailbox| !denied(mailbox).is_empty());
-    let reviews = stream::iter(clients).map(|mailbox: Arc<Mailbox>| async move {
+    let is_held = |mailbox: &Mailbox| mailbox.permissions().service().is_some_and(ServiceClient::is_held);
+    let mut clients = context.clients.matching(|mailbox| is_held(mailbox) || !denied(mailbox).is_empty());
+    let reviews = stream::iter(clients.clone()).map(|mailbox: Arc<Mailbox>| async move {
         let before = denied(&mailbox);
         let outcome =
             reauthorize(mailbox.permissions(), rules, context.cluster.now_ms(), before.clone()).await;
@@ -79,8 +81,13 @@ async fn review_denials(context: &ClientContext) {
         denied(&mailbox) != before
     });
     let changes: Vec<_> = reviews.buffer_unordered(CONCURRENT_CLIENTS).collect().await;
-    if changes.contains(&true) {
+    clients.retain(|mailbox| mailbox.permissions().service().is_some_and(ServiceClient::can_release));
+    if changes.contains(&true) || !clients.is_empty() {
         rules.review_logins();
+    }
+    for mailbox in clients {
+        mailbox.permissions().service().into_iter().for_each(ServiceClient::release);
+        mailbox.notifier().notify();
     }
 }
 

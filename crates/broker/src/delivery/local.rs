@@ -25,7 +25,7 @@ use super::redispatch::{Redispatch, RedispatchQueue};
 use super::shared::Picker;
 use super::subscriptions::Subscriptions;
 use super::targets::{LocalTarget, Resolver, Targets};
-use crate::access::{AclDenial, Rules, Waiter};
+use crate::access::{AclDenial, Rules, ServiceClient};
 use crate::config::{Config, Overlapping, SharedStrategy};
 use crate::connector_drops::ConnectorDrops;
 use crate::counters::Counters;
@@ -383,8 +383,7 @@ impl LocalSessions {
     /// how much of the time since an instant does not count against a client.
     pub(crate) fn kick_slow(&self, now: Instant, lost_time: impl Fn(Instant) -> Duration) {
         self.congested.lock().retain(|mailbox| {
-            // Waiting for the authorization service is not the client's fault.
-            if mailbox.permissions().service().is_some_and(|service| service.is_asking(Waiter::Mailbox)) {
+            if mailbox.permissions().service().is_some_and(ServiceClient::excuses_backlog) {
                 mailbox.restart_timer();
             }
             let Some(since) = mailbox.idle_since() else { return false };

@@ -9,7 +9,7 @@ use zwerm_access::RuleSource;
 use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, TopicFilter};
 
 use super::subscribing::Subscribing;
-use crate::access::{ClientPermissions, Decision, DeniedOperation, Operation, Rules, SERVICE_DENIES};
+use crate::access::{Answer, ClientPermissions, Decision, DeniedOperation, Operation, Rules, SERVICE_DENIES};
 use crate::error::AttachError;
 
 /// The number of concurrent requests about the existing subscriptions of one client.
@@ -18,18 +18,18 @@ const CONCURRENT_REQUESTS: usize = 4;
 const INVALID_IN_RULE: &str =
     "with an authorization service, a filter must not exceed 1024 bytes or contain control characters";
 
-/// Returns the decision about a filter, or `None` if the client's own rules make it.
+/// Returns the answer about a filter, or `None` if the client's own rules decide.
 async fn decide(
     client: &ClientPermissions,
     rules: &Rules,
     filter: &TopicFilter,
     qos: QoS,
     deadline: Instant,
-) -> Result<Option<Decision>, AttachError> {
+) -> Result<Option<Answer>, AttachError> {
     let is_open = client.query(rules, |acl| acl.at(qos).decides_subscription(filter)) == Some(false);
     let Some(service) = client.service().filter(|_| is_open) else { return Ok(None) };
     let answer = service.decide(rules, Operation::Subscribe(qos), service.subject_of(filter), deadline).await;
-    Ok(Some(answer.ok_or(AttachError::Undecided)?.decision))
+    Ok(Some(answer.ok_or(AttachError::Undecided)?))
 }
 
 fn record_denial(client: &ClientPermissions, rules: &Rules, now_ms: u64, filter: &TopicFilter, reason: &str) {
@@ -39,7 +39,7 @@ fn record_denial(client: &ClientPermissions, rules: &Rules, now_ms: u64, filter:
 }
 
 /// Asks once about existing subscriptions, and stops at the first failure. A denied one stays, and delivers nothing until
-/// the service allows it again.
+/// the service allows it again. If the denial is new and doubtful, the client is held instead.
 pub(crate) async fn reauthorize(
     client: &ClientPermissions,
     rules: &Rules,
@@ -48,12 +48,19 @@ pub(crate) async fn reauthorize(
 ) -> Result<(), AttachError> {
     let Some(service) = client.service() else { return Ok(()) };
     let requests = stream::iter(subscriptions).map(|(filter, qos)| async move {
-        let decision = decide(client, rules, &filter, qos, Instant::now()).await?;
+        let answer = decide(client, rules, &filter, qos, Instant::now()).await?;
+        let decision = answer.map(|answer| answer.decision);
         let is_denied = decision == Some(Decision::Deny);
-        if is_denied && !service.denies(&filter) {
-            record_denial(client, rules, now_ms, &filter, SERVICE_DENIES);
-        }
-        if service.set_subscription(&filter, qos, decision) {
+        let is_new_denial = is_denied && !service.denies(&filter);
+        let is_valid = if is_new_denial && answer.is_some_and(|answer| answer.is_doubtful) {
+            service.doubt_subscription(&filter, qos)
+        } else {
+            if is_new_denial {
+                record_denial(client, rules, now_ms, &filter, SERVICE_DENIES);
+            }
+            service.set_subscription(&filter, qos, decision)
+        };
+        if is_valid {
             rules.has_denied_subscriptions.fetch_or(is_denied, Ordering::AcqRel);
             return Ok(());
         }
@@ -81,9 +88,10 @@ impl Subscribing {
         let deadline = since + service.settings.wait;
         let mut rejections = Vec::with_capacity(filters.len());
         for SubscribeFilter { filter, options } in filters {
-            let Ok(decision) = decide(client, &self.local.rules, filter, options.qos, deadline).await else {
+            let Ok(answer) = decide(client, &self.local.rules, filter, options.qos, deadline).await else {
                 break;
             };
+            let decision = answer.map(|answer| answer.decision);
             let denial = match decision {
                 Some(Decision::Deny) => Some(SERVICE_DENIES),
                 _ => (!service.set_subscription(filter, options.qos, decision)).then_some(INVALID_IN_RULE),

@@ -36,6 +36,8 @@ pub struct FailingBackend {
     pub name: &'static str,
     /// The last error.
     pub cause: String,
+    /// Whether it only denies everything, which may also be correct.
+    pub is_only_denying: bool,
 }
 
 /// A file of revocation lists. The times are those of the list that expires first, in seconds since the Unix epoch.
@@ -82,11 +84,13 @@ impl Authentication {
     }
 
     fn backends(&self, node: &str) -> Option<(Kind, String)> {
-        let describe = |FailingBackend { name, cause }: &FailingBackend| {
+        let describe = |FailingBackend { name, cause, .. }: &FailingBackend| {
             format!("The backend {name} is failing on {node}: {}.", cause.trim_end_matches('.'))
         };
         let sentences: Vec<String> = self.failing_backends.iter().map(describe).collect();
-        (!sentences.is_empty()).then(|| (AUTH_BACKEND_FAILING, sentences.join(" ")))
+        let kind = AUTH_BACKEND_FAILING
+            .critical_if(self.failing_backends.iter().any(|backend| !backend.is_only_denying));
+        (!sentences.is_empty()).then(|| (kind, sentences.join(" ")))
     }
 
     fn blocked(&self, node: &str) -> Option<(Kind, String)> {

@@ -215,7 +215,7 @@ pub(crate) const CONNECTOR_REMOTE_QUEUE_FULL: Kind = Kind {
 };
 pub(crate) const AUTH_BACKEND_FAILING: Kind = Kind {
     name: "auth_backend_failing",
-    severity: Critical,
+    severity: Warning,
     remedy: "Repair the database or the service, or correct auth.postgres or auth.http. New clients that depend on it \
              are rejected until then.",
 };

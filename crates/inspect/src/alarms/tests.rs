@@ -315,11 +315,18 @@ const RAISING: &[(Change, &str)] = &[
     ),
     (
         |node| {
-            let failing = |name| FailingBackend { name, cause: "timed out".into() };
+            let failing = |name| FailingBackend { name, cause: "timed out".into(), is_only_denying: false };
             node.authentication.failing_backends = vec![failing("postgres"), failing("http_acl")];
         },
         "Critical auth_backend_failing node-1: The backend postgres is failing on node-1: timed out. The backend \
          http_acl is failing on node-1: timed out.",
+    ),
+    (
+        |node| {
+            let denying = FailingBackend { name: "http", cause: "status 401".into(), is_only_denying: true };
+            node.authentication.failing_backends = vec![denying];
+        },
+        "Warning auth_backend_failing node-1: The backend http is failing on node-1: status 401.",
     ),
     (
         |node| _ = crl(node, 720, 72),

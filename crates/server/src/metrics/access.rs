@@ -15,8 +15,13 @@ pub(super) fn condition(
     lists: &RevocationLists,
 ) -> Authentication {
     let backends = backends.status().into_iter();
-    let failing =
-        backends.filter_map(|backend| Some(FailingBackend { name: backend.name, cause: backend.problem? }));
+    let failing = backends.filter_map(|backend| {
+        Some(FailingBackend {
+            name: backend.name,
+            cause: backend.problem?,
+            is_only_denying: backend.is_only_denying,
+        })
+    });
     let crls = lists.status().into_iter().map(|file| CrlFile {
         path: file.path.display().to_string(),
         this_update_s: file.this_update_s,

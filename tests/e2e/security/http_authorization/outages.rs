@@ -55,10 +55,10 @@ async fn a_message_outlasts_a_status_that_is_no_decision() -> Result<()> {
     assert_eq!(reader.subscribe("#").await?, OK);
     for status in [400, 401, 404, 413] {
         let topic = format!("plant/{status}");
-        service.answer(&topic, Answer::Raw(status, ""));
+        service.answer("", Answer::Raw(status, ""));
         writer.send(&topic, 1).await?;
         service.wait_for(&topic, 2).await?;
-        service.answer(&topic, Answer::Allow);
+        service.answer("", Answer::Allow);
         assert_eq!((writer.puback().await?, reader.receive().await?), (OK, topic));
     }
     service.answer("forbidden", Answer::Raw(403, ""));

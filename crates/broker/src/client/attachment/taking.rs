@@ -25,6 +25,7 @@ impl Attachment {
         }
         let Ownership { context, mailbox, .. } = &self.ownership;
         let check = DeliveryCheck::of(context, mailbox);
+        let max = check.map_or(max, |check| check.limit(max));
         let take_all = |max, into: &mut Vec<Delivery>| match check {
             None => context.local.take(mailbox, max, Waiting::all, into),
             Some(check) => check.take(max, Waiting::all, into),
