@@ -46,6 +46,8 @@ pub struct HttpAuthConfig {
     pub acl_cache_size: usize,
     /// How long an undecided packet waits, in seconds.
     pub acl_wait: u64,
+    /// The only 4xx statuses that deny an operation. An empty list means that any may.
+    pub acl_deny_statuses: Vec<u16>,
 }
 
 /// The keys that describe one request.
@@ -78,6 +80,7 @@ impl Default for HttpAuthConfig {
             acl_cache: 60,
             acl_cache_size: 200_000,
             acl_wait: 10,
+            acl_deny_statuses: Vec::new(),
         }
     }
 }

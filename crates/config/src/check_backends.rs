@@ -90,7 +90,9 @@ fn missing_for_http(http: &HttpAuthConfig, name: &str) -> Option<&'static str> {
         }
         "method" | "encoding" | "headers" => (has_login || has_superuser, "auth.http.url"),
         "body" => (has_login, "auth.http.url"),
-        "acl_cache" | "acl_cache_size" | "acl_wait" => (has_acl || has_superuser, "auth.http.acl_url"),
+        "acl_cache" | "acl_cache_size" | "acl_wait" | "acl_deny_statuses" => {
+            (has_acl || has_superuser, "auth.http.acl_url")
+        }
         _ => (has_acl || !name.starts_with("acl_"), "auth.http.acl_url"),
     };
     (!is_present).then_some(prerequisite)

@@ -221,6 +221,7 @@ acl_body = ["d=${topic}"]
 acl_cache = 4
 acl_cache_size = 5
 acl_wait = 6
+acl_deny_statuses = [401, 403]
 token_file = "/etc/zwerm/id.token"
 ca = "/etc/zwerm/id.pem"
 [socketio]
@@ -363,6 +364,7 @@ fn every_key_of_auth() -> AuthConfig {
             acl_cache: 4,
             acl_cache_size: 5,
             acl_wait: 6,
+            acl_deny_statuses: vec![401, 403],
             timeout: 3,
             cache: 0,
             token_file: Some("/etc/zwerm/id.token".into()),

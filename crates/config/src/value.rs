@@ -311,6 +311,33 @@ impl Setting for Vec<String> {
     }
 }
 
+impl Setting for Vec<u16> {
+    fn assign(&mut self, value: &Value, limits: Limits) -> Result<(), String> {
+        let items = match value {
+            Value::List(items) => items.clone(),
+            Value::Untyped(text) => {
+                let items = text.trim_matches(['[', ']']).split(',').filter(|item| !item.trim().is_empty());
+                items.map(|item| Value::Untyped(item.to_owned())).collect()
+            }
+            _ => return Err(value.wanted("a list of integers")),
+        };
+        let parse = |item: &Value| {
+            let mut number = 0_u16;
+            number.assign(item, limits).map(|()| number)
+        };
+        *self = items.iter().map(parse).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    fn to_toml(&self) -> Option<toml::Value> {
+        Some(self.iter().copied().map(i64::from).collect::<Vec<_>>().into())
+    }
+
+    fn accepts(&self, limits: Limits) -> String {
+        format!("a list of integers, each {}; comma-separated in the environment", limits.in_numbers())
+    }
+}
+
 impl Setting for Vec<TrustedProxy> {
     fn assign(&mut self, value: &Value, limits: Limits) -> Result<(), String> {
         let mut texts = Vec::<String>::new();

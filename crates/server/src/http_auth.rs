@@ -68,6 +68,7 @@ pub(crate) fn backend(config: &HttpAuthConfig) -> anyhow::Result<Option<Arc<Auth
         acl_cache_ttl: Duration::from_secs(config.acl_cache),
         acl_cache_size: config.acl_cache_size,
         acl_wait: Duration::from_secs(config.acl_wait),
+        acl_deny_statuses: config.acl_deny_statuses.clone(),
     };
     // All requests share one client, which needs the CAs if any of them uses TLS.
     let Some(url) = config.urls().max_by_key(Url::has_tls) else { return Ok(None) };

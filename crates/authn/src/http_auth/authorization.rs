@@ -190,7 +190,9 @@ impl ClientService {
     async fn send(&self, request: Request) -> Result<TopicReply, BackendError> {
         let AuthBackend { transport, settings, .. } = &*self.backend;
         let response = transport.send(request).await.map_err(BackendError::Unavailable)?;
-        response.topic_reply(settings.response).map_err(BackendError::InvalidResponse)
+        response
+            .topic_reply(settings.response, &settings.acl_deny_statuses)
+            .map_err(BackendError::InvalidResponse)
     }
 
     /// Sends a request to `acl_url`, and keeps it for later confirmations if it is allowed.

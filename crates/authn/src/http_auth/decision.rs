@@ -118,8 +118,21 @@ impl ServiceResponse {
         Ok(if is_allowed { Decision::Allow } else { Decision::Deny })
     }
 
-    /// Interprets a response of `acl_url` or `superuser_url`.
-    pub(super) fn topic_reply(&self, mode: ResponseMode) -> Result<TopicReply, String> {
+    /// Interprets a response of `acl_url` or `superuser_url`. Unless `deny_statuses` is empty, no other 4xx status denies.
+    pub(super) fn topic_reply(
+        &self,
+        mode: ResponseMode,
+        deny_statuses: &[u16],
+    ) -> Result<TopicReply, String> {
+        if deny_statuses.contains(&self.status) {
+            return Ok(TopicReply::Forbidden(self.status));
+        }
+        if !deny_statuses.is_empty() && (400..500).contains(&self.status) {
+            return Err(format!(
+                "the service returned status {}, which is not in acl_deny_statuses",
+                self.status
+            ));
+        }
         let decision = self.decision(mode)?;
         // With `text`, every body other than `ok` denies, so only the status can cast doubt on it.
         let may_be_bare = self.status >= 400 || mode == ResponseMode::Json;
@@ -261,7 +274,7 @@ mod tests {
             (Json, 404, r#"{"message":"no route"}"#, Some(Doubtful(404))),
         ] {
             let response = ServiceResponse { status, content_type: None, body: body.into() };
-            assert_eq!(response.topic_reply(mode).ok(), expected, "{mode:?} {status} {body}");
+            assert_eq!(response.topic_reply(mode, &[]).ok(), expected, "{mode:?} {status} {body}");
         }
     }
 

@@ -61,6 +61,8 @@ pub struct HttpSettings {
     pub acl_cache_size: usize,
     /// How long a packet waits while the service fails.
     pub acl_wait: Duration,
+    /// The only 4xx statuses that deny an operation. An empty list means that any may.
+    pub acl_deny_statuses: Vec<u16>,
 }
 
 /// The backend's client, with its login cache.

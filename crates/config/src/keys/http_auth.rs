@@ -126,4 +126,15 @@ pub(super) const KEYS: &[Key<Config>] = &[
              publisher is disconnected without an acknowledgment.",
         ),
     ),
+    within(
+        400,
+        499,
+        &key(
+            "acl_deny_statuses",
+            |c| &mut c.auth.http.acl_deny_statuses,
+            "The 4xx statuses with which `acl_url` and `superuser_url` deny, such as `[403]`. All others are then \
+             failures. With an empty list, a status other than 403 [has to be \
+             confirmed](../guides/http-authorization.md#a-4xx-status-without-a-decision).",
+        ),
+    ),
 ];

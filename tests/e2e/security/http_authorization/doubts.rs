@@ -6,7 +6,7 @@ use zwerm_harness::raw::DISCONNECT;
 use zwerm_harness::{Cluster, DEADLINE, until_ok};
 
 use super::service::{Answer, Service};
-use crate::security::backends::{DENIED, Device, OK, expect_ctl, expect_recovery, login, start};
+use crate::security::backends::{DENIED, Device, OK, UNDECIDED, expect_ctl, expect_recovery, login, start};
 
 const SETTINGS: &str = "acl_url = 'URL/acl'\ntimeout = 10\nacl_cache = 3600";
 const OUTAGE: Answer = Answer::Raw(404, "404 page not found");
@@ -181,4 +181,27 @@ async fn a_denial_that_cannot_be_confirmed_does_not_stop_publishers_forever() ->
     }
     assert_eq!(reader.connection.expect(DISCONNECT).await?.reason_code()?, 0x97);
     cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_list_of_statuses_leaves_no_doubt() -> Result<()> {
+    for mode in ["emqx", "status"] {
+        let service = Service::start(mode).await?;
+        let settings = format!("{SETTINGS}\nacl_wait = 1\nacl_deny_statuses = [401]");
+        let cluster = start(1, &service.config(&settings)).await?;
+        let mut device = Device::connect(cluster.mqtt(1), &login("pump")).await?;
+        service.answer("listed", BARE_DENIAL);
+        assert_eq!(
+            [device.publish("listed").await?, device.publish("allowed").await?],
+            [DENIED, OK],
+            "{mode}"
+        );
+        // Without the list, the allowed request would confirm these.
+        for status in [403, 404] {
+            service.answer("other", Answer::Raw(status, r#"{"result": "deny"}"#));
+            assert_eq!(device.publish("other").await?, UNDECIDED, "{mode} {status}");
+        }
+        cluster.finish().await?;
+    }
+    Ok(())
 }
