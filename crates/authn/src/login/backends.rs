@@ -176,6 +176,13 @@ impl LoginChain {
         roles.iter().find(|name| !access.policy.roles.contains_key(name.as_str()))
     }
 
+    /// Returns whether a backend admits clients without checking their user names.
+    #[must_use]
+    pub fn may_ignore_user_name(&self) -> bool {
+        self.postgres().is_some_and(|postgres| postgres.has_login() && !postgres.verifies_user_name())
+            || self.http().is_some_and(|service| service.has_login() && !service.verifies_user_name())
+    }
+
     /// Returns the login of a client that moves here from another node, or `None` if it must log in again to get its ACL rows.
     #[must_use]
     pub fn transferred(

@@ -53,7 +53,7 @@ impl Socket {
         MovedSocket {
             namespace: self.namespace.as_str().to_owned(),
             id: self.id.to_string(),
-            user: self.user.as_deref().unwrap_or_default().to_owned(),
+            user: identity.user.as_deref().unwrap_or_default().to_owned(),
             authenticated: identity.proof != Proof::None,
             credentials: if let Proof::Password(Fingerprint(number)) = identity.proof { number } else { 0 },
             by_service: matches!(identity.proof, Proof::Service | Proof::NameIgnored),
@@ -85,6 +85,10 @@ fn proof_of(moved: &MovedSocket, logins: &LoginChain, peer: &Peer) -> Option<Pro
     Some(match moved {
         MovedSocket { authenticated: false, .. } => Proof::None,
         MovedSocket { credentials: 1.., .. } => Proof::Password(Fingerprint(moved.credentials)),
+        // The record does not say whether the backend has checked the name.
+        MovedSocket { by_service: true, .. } if !moved.user.is_empty() && logins.may_ignore_user_name() => {
+            return None;
+        }
         MovedSocket { by_service: true, .. } => Proof::Service,
         MovedSocket { token: Some(_), .. } => Proof::Token,
         _ if peer.username().is_some_and(|name| **name == *moved.user) => Proof::Certificate,
