@@ -117,6 +117,9 @@ impl Bridge<'_> {
         if subscriptions.awaited() == Some(Awaited::Unsubscription) {
             self.lost_unsubscribes += 1;
             reports.push(Event::Counted("unsubscribe_failed"));
+        } else if started.elapsed() >= STABLE_AFTER {
+            // The link itself may have been at fault, so the next connection tries once more.
+            self.lost_unsubscribes = self.lost_unsubscribes.min(MAX_LOST_UNSUBSCRIBES - 1);
         }
         inbox.end_connection();
         let has_delivered = outbox.end_connection(end.as_ref().err(), reports);

@@ -37,7 +37,7 @@ pub(crate) use self::comparison::Repair;
 pub(crate) use self::crossings::Crossings;
 use self::crossings::Verdict;
 use self::retries::Retries;
-use self::rules::{Case, Direction, Occasion, Sighting, Value};
+use self::rules::{Case, Direction, Occasion, Value};
 use self::schedule::Run;
 use self::sightings::Sightings;
 use self::upkeep::Upkeep;
@@ -96,8 +96,6 @@ pub(crate) struct RetainedSync<'a> {
     refusal: Option<String>,
     /// Whether the connection's own SUBSCRIBE brings the values of new filters.
     subscribes_with_replay: bool,
-    /// Whether the cluster may lack remote values without a known reason, until the next replay has ended.
-    may_lack_values: bool,
     /// The keys of the edited filters that bring no new topic, and that this connection can request without a replay.
     narrowed: BTreeSet<u32>,
     /// The filters that a comparison has the broker replay at the moment.
@@ -150,7 +148,6 @@ impl<'a> RetainedSync<'a> {
             retries: Retries::new(),
             refusal: None,
             subscribes_with_replay: false,
-            may_lack_values: is_checkpoint_assumed,
             narrowed: BTreeSet::new(),
             late_replay: Vec::new(),
             sightings: Sightings::default(),
@@ -198,9 +195,9 @@ impl<'a> RetainedSync<'a> {
         // Without Retain As Published, live messages never update the local values, so all of them would seem to be missed.
         self.qos0.inbound_qos0 = !settings.routes.inbound.is_empty() && connection.version.prevents_echo();
         self.subscribes_with_replay = protocol != Protocol::V5 || !self.can_read();
-        self.may_lack_values |= protocol == Protocol::V31
-            || connection.may_hide_new_session
-            || !connection.version.prevents_echo();
+        // A late replay is rarely more than live messages. One that was stored but not routed comes again now, and must not be
+        // discarded for being equal.
+        self.checkpoint.is_replaying &= self.subscribes_with_replay;
         self.narrowed = self.find_narrowed(protocol);
         self.late_replay.clear();
         self.track_acknowledgments(connection);
@@ -350,7 +347,6 @@ impl<'a> RetainedSync<'a> {
                 }
             }
             self.checkpoint.extend_coverage(&self.settings.routes);
-            self.may_lack_values = false;
             self.upkeep.save_soon();
         }
     }
@@ -440,9 +436,10 @@ impl<'a> RetainedSync<'a> {
             |filter: &TopicFilter| self.late_replay.is_empty() || self.late_replay.contains(filter);
         self.new_filters().find(|new| new.filter.matches(&remote) && is_replayed(&new.filter))?;
         Some(match Occasion::of_inbound(*reasons, coverage.inbound(route, topic)) {
-            Occasion::Other if is_two_way || self.may_lack_values => Occasion::Gap,
-            // The message may be a live one, so it must not be discarded silently.
-            Occasion::Other => Occasion::Unconfirmed(Sighting::Unknown),
+            // The message may be a live command, so `Other` must not keep it out, even if that brings back a cleared one. After an
+            // empty listing it is most likely live, and replaces any value.
+            Occasion::Other if is_two_way || self.subscribes_with_replay => Occasion::Gap,
+            Occasion::Other => Occasion::NewTopic,
             occasion => occasion,
         })
     }

@@ -232,7 +232,8 @@ impl Comparison<'_> {
         let observed_at = Instant::now();
         let (values, is_complete) = self.reader.list(&filter.filter).await?;
         self.reader.close().await;
-        if is_complete {
+        // An empty listing proves nothing, because an ACL may hide the values.
+        if is_complete && !values.is_empty() {
             self.outcome.listings.record_listed(filter.key);
         }
         for page in values.chunks(MAX_PAGE_VALUES) {

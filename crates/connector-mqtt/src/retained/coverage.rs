@@ -69,6 +69,8 @@ impl Areas {
 #[serde(default)]
 pub(super) struct Coverage {
     is_known: bool,
+    /// Whether some of the other topics have been exchanged, so that none of them is certainly new.
+    pub(super) is_partly_exchanged: bool,
     outbound: Areas,
     inbound: Areas,
 }
@@ -108,12 +110,12 @@ impl Coverage {
     }
 
     fn novelty(&self, areas: &Areas, route: &Route, topic: &TopicName) -> Novelty {
-        if !self.is_known {
-            Novelty::Unknown
-        } else if areas.filters(route.mapping).any(|filter| filter.matches(topic)) {
+        if areas.filters(route.mapping).any(|filter| filter.matches(topic)) && self.is_known {
             Novelty::Covered
-        } else {
+        } else if self.is_known && !self.is_partly_exchanged {
             Novelty::New
+        } else {
+            Novelty::Unknown
         }
     }
 

@@ -18,7 +18,7 @@
 //! difference is reported. A copy is not replaced by a broker that may have gone back to older data.
 //!
 //! Nothing resends a visibly equal value or copies a deletion. The last three rows never bring back a command that its device
-//! has cleared.
+//! has cleared. They do not apply to a replay, whose messages cannot be told from live commands.
 //!
 //! # A conflict
 //!

@@ -148,6 +148,7 @@ impl RetainedSync<'_> {
                     Some(filter) => {
                         self.checkpoint.reasons.has_missed_inbound = has_missed_inbound || is_history_unknown;
                         self.qos0.inbound_qos0 = inbound_qos0;
+                        self.checkpoint.coverage.is_partly_exchanged |= self.has_new_filters();
                         self.retries.record_omission(format!(
                             "the broker did not send all values of {:?}; raise its queue limit \
                              (max_queued_messages in Mosquitto), or split the filter",

@@ -417,10 +417,10 @@ async fn edits_and_outages_repeat_no_command() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edits_repeat_no_command_over_mqtt_311() -> Result<()> {
-    // The replay of the cleared command looks like a live message, so it is reported.
-    let reported = format!("{}; alarm: in/site/gate", CLEARED_COMMANDS.result);
-    for (scenario, result) in [(EDITED_FILTER, EDITED_FILTER.result), (CLEARED_COMMANDS, &reported)] {
+async fn edits_lose_no_command_over_mqtt_311() -> Result<()> {
+    // The replay of the cleared command looks like a live message, so it is delivered.
+    let delivered = "here: in/site/gate=open out/gate=open; there: in/site/gate=open";
+    for (scenario, result) in [(EDITED_FILTER, EDITED_FILTER.result), (CLEARED_COMMANDS, delivered)] {
         let trial = Trial::with_zwerm(scenario, &Binary::current()?, "3.1.1", &[]).await?;
         trial.expect(result).await.context(scenario.name)?;
         trial.finish().await?;
