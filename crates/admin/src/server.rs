@@ -49,6 +49,8 @@ pub struct Settings {
     pub certificates: Option<Arc<Certificates>>,
     /// The directory with the files of the dashboard, or `None` for the files in the binary.
     pub ui_dir: Option<PathBuf>,
+    /// The size of the largest MQTT packet in bytes. A request to publish has room for such a message.
+    pub max_packet_size: u32,
 }
 
 /// A running HTTP server. Await [`Server::stopped`] at shutdown: it owns every task of the port.
@@ -90,10 +92,11 @@ impl Server {
 }
 
 async fn serve(socket: TcpListener, node: Node, settings: Settings, shutdown: CancellationToken) {
-    let Settings { token_file, denies_sidecars, certificates, ui_dir } = settings;
+    let Settings { token_file, denies_sidecars, certificates, ui_dir, max_packet_size } = settings;
     let guard = Guard::new(token_file, denies_sidecars, Arc::clone(&node.credentials));
     let shared = Arc::new(Shared {
         bodies: BodyBudget::new(node.view.figures().memory_limit_bytes),
+        max_packet_size,
         node,
         guard,
         rates: Mutex::default(),

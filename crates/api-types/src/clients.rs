@@ -34,7 +34,7 @@ pub struct ClientsQuery {
     pub node: Option<String>,
     /// Whether the client is connected.
     pub connected: Option<bool>,
-    /// The minimum time for which the client has been offline, in seconds.
+    /// The minimum time for which the client has been offline, in seconds. Connectors and streams match only with `protocol`.
     pub min_offline_s: Option<u64>,
     /// Whether the client has a persistent session.
     pub persistent: Option<bool>,

@@ -141,6 +141,11 @@ fn selected_row(
     if query.connected.is_some_and(|wanted| wanted != client.connected) {
         return None;
     }
+    // A stream never connects, so it would be taken for an abandoned session.
+    let is_connector = protocol_of(&client.id) == ClientProtocol::Connector;
+    if is_connector && query.min_offline_s.is_some() && query.protocol.is_none() {
+        return None;
+    }
     let live_user = live.as_ref().and_then(|live| live.connection.user.as_ref());
     if query.user.is_some() && !client.has_user && live_user != query.user.as_ref() {
         return None;

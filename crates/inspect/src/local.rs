@@ -21,6 +21,8 @@ pub struct PacketRules {
     pub max_packet_size: u32,
     /// Whether strings with control characters are rejected.
     pub strict_utf8: bool,
+    /// Whether a payload that is marked as UTF-8 must be valid.
+    pub validate_payload_format: bool,
 }
 
 /// The components of this node that queries read.

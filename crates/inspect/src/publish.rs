@@ -90,7 +90,7 @@ fn validate(message: NewMessage, rules: PacketRules) -> Result<Publish, String> 
     let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].get(usize::from(qos)).copied();
     let qos = qos.ok_or("invalid qos: expected 0, 1 or 2")?;
     let properties = convert(properties.unwrap_or_default(), expiry_s)?;
-    if properties.violates_payload_format(&payload) {
+    if rules.validate_payload_format && properties.violates_payload_format(&payload) {
         return Err("payload_is_utf8 is set, but the payload is not valid UTF-8".to_owned());
     }
     // A message that was retained before `strict_utf8` was set must remain deletable.
@@ -155,7 +155,12 @@ mod tests {
     fn validated(message: serde_json::Value) -> Result<Publish, String> {
         validate(
             serde_json::from_value(message).unwrap(),
-            PacketRules { max_items: u32::MAX, max_packet_size: 100, strict_utf8: true },
+            PacketRules {
+                max_items: u32::MAX,
+                max_packet_size: 100,
+                strict_utf8: true,
+                validate_payload_format: true,
+            },
         )
     }
 

@@ -75,8 +75,9 @@ impl AdminServer {
             actions: actions.clone(),
             packet_rules: PacketRules {
                 max_items,
-                max_packet_size: crate::settings::max_packet_size(&config.mqtt),
+                max_packet_size: settings.max_packet_size,
                 strict_utf8: config.mqtt.strict_utf8,
+                validate_payload_format: config.mqtt.validate_payload_format,
             },
         });
         let node = Node {

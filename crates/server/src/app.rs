@@ -121,7 +121,7 @@ impl App {
         startup_files::read("[[listener]]", || Gateway::check(&gateway))?;
         startup_files::read("[telemetry]", || span_export::collector(&config))?;
         let socketio = startup_files::read("[socketio]", || settings::socketio(&config.socketio))?;
-        let http = startup_files::read("[http]", || settings::http(&config.http))?;
+        let http = startup_files::read("[http]", || settings::http(&config))?;
         let security = startup_files::read("[cluster]", || PeerSecurity::open(&config.cluster, &identity))?;
         let peers = listen(config.cluster.listen, "cluster.listen").await?;
         let memory = memory::limit(config.limits.memory.0);

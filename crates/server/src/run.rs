@@ -22,7 +22,7 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let listener_warnings = zwerm_gateway::Gateway::check(&settings::gateway(config)?)?;
     span_export::collector(config)?;
     settings::socketio(&config.socketio)?;
-    settings::http(&config.http)?;
+    settings::http(config)?;
     let (policy, policy_warnings) = policy_file::check(config)?;
     let mut warnings: Vec<_> = policy_warnings
         .iter()

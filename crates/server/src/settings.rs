@@ -332,7 +332,8 @@ pub(crate) fn max_packet_size(mqtt: &zwerm_config::MqttConfig) -> u32 {
 ///
 /// # Errors
 /// Fails if the token file, the certificate or the key is unreadable or invalid, or `http.ui_dir` is not a directory.
-pub(crate) fn http(http: &zwerm_config::HttpConfig) -> anyhow::Result<zwerm_admin::Settings> {
+pub(crate) fn http(config: &Config) -> anyhow::Result<zwerm_admin::Settings> {
+    let http = &config.http;
     if let Some(file) = &http.token_file {
         zwerm_admin::read_token(file).context("http.token_file")?;
     }
@@ -346,6 +347,7 @@ pub(crate) fn http(http: &zwerm_config::HttpConfig) -> anyhow::Result<zwerm_admi
         denies_sidecars: std::env::var_os("ZWERM_POD_DENY_SIDECARS").is_some_and(|value| value == "true"),
         certificates,
         ui_dir: http.ui_dir.clone(),
+        max_packet_size: max_packet_size(&config.mqtt),
     })
 }
 

@@ -8,6 +8,7 @@ mod completions;
 mod ctl;
 mod exit;
 mod manual;
+mod new_file;
 mod passwd;
 mod recover;
 mod replace_file;

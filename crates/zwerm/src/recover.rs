@@ -19,9 +19,9 @@ use zwerm_cluster::recover::{RecoverError, Report, Source, recover};
 use zwerm_terminal::{print, print_json};
 
 use self::directory::StoppedNode;
-use self::output::Output;
 use self::progress::ProgressLog;
 use crate::archive;
+use crate::new_file::NewFile;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,7 +59,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let nodes = directories.iter().map(|directory| StoppedNode::lock(directory));
     let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
     let sources: Vec<Source> = nodes.iter().map(|node| node.source.clone()).collect();
-    let output = Output::create(out, directories)?;
+    let output = output::create(out, directories)?;
     let mut progress = ProgressLog::new();
     let report = write(&sources, &output, out, &mut progress)?;
     let written = progress.while_reading(archive::open(output.path())?);
@@ -76,7 +76,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
 fn write(
     sources: &[Source],
-    output: &Output,
+    output: &NewFile,
     out: &Path,
     progress: &mut ProgressLog,
 ) -> anyhow::Result<Report> {

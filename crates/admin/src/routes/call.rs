@@ -30,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) guard: Guard,
     pub(crate) bodies: BodyBudget,
+    pub(crate) max_packet_size: u32,
     pub(crate) rates: Mutex<RateWindow>,
     /// Limits the calls to other nodes for callers without a credential. The connection limit bounds those that wait.
     pub(crate) public_calls: Semaphore,

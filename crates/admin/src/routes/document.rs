@@ -64,8 +64,10 @@ fn add_security(operation: &mut Value, access: Access) {
 fn add_errors(operation: &mut Value, route: &Route) {
     let is_protected = route.access != Access::Public;
     let is_probe = matches!(route.path, "/healthz" | "/readyz");
-    let max_bytes = route.max_body_bytes();
-    let too_large = format!("The request body exceeds {} bytes.", max_bytes.unwrap_or_default());
+    let max_bytes = route.max_body_bytes(0);
+    let also =
+        if route.publishes() { ", and the size that a message of `mqtt.max_packet_size` needs" } else { "" };
+    let too_large = format!("The request body exceeds {} bytes{also}.", max_bytes.unwrap_or_default());
     let common = [
         ("400", is_protected || max_bytes.is_some(), "A parameter or the request body is invalid."),
         ("401", is_protected, "The token or the session is missing, invalid, expired or revoked."),

@@ -125,7 +125,7 @@ async fn authorize(route: &Route, call: &mut Call) -> Result<(), Denied> {
 async fn handle(route: &Route, call: &mut Call, body: Body) -> Result<Response, ApiError> {
     let shared = Arc::clone(&call.shared);
     let mut _permit = None;
-    if let Some(max_bytes) = route.max_body_bytes() {
+    if let Some(max_bytes) = route.max_body_bytes(shared.max_packet_size) {
         let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(max_bytes as u64);
         _permit = shared.bodies.admit(bytes).await?;
         call.body = read_body(body, max_bytes).await?;

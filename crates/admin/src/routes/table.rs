@@ -57,10 +57,21 @@ pub(super) struct Route {
 
 impl Route {
     /// Returns the maximum size of the request body in bytes, or `None` if the body is not read.
-    pub(super) fn max_body_bytes(&self) -> Option<usize> {
-        // 8 MiB fits a policy of 4 MiB that is encoded as JSON.
-        let is_large = self.path.starts_with("/api/v1/access/") || self.path == "/api/v1/publish";
-        matches!(self.method, "POST" | "PUT").then_some(if is_large { 8 << 20 } else { 64 << 10 })
+    pub(super) fn max_body_bytes(&self, max_packet_size: u32) -> Option<usize> {
+        // This fits a policy of 4 MiB that is encoded as JSON.
+        const LARGE: usize = 8 << 20;
+        matches!(self.method, "POST" | "PUT").then_some(if self.publishes() {
+            // The largest payload in Base64, and its topic and properties with JSON's escapes.
+            LARGE.max((max_packet_size as usize).div_ceil(3) * 4 + (1 << 20))
+        } else if self.path.starts_with("/api/v1/access/") {
+            LARGE
+        } else {
+            64 << 10
+        })
+    }
+
+    pub(super) fn publishes(&self) -> bool {
+        self.path == "/api/v1/publish"
     }
 
     /// Returns whether a local caller must address the node as `localhost` or by an IP address. Only GET requests

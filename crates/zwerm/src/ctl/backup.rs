@@ -1,10 +1,9 @@
 //! `zwerm ctl backup`: downloads a backup of the cluster from a node, or verifies an existing backup file.
 //!
-//! The download is written to `FILE.partial`, and is renamed only after it is synced and verified. Start at [`run`].
+//! The download is written to `FILE.partial`, and gets its name only after it is synced and verified. Start at [`run`].
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -16,6 +15,7 @@ use zwerm_terminal::{print, print_json};
 
 use super::target::{NodeClient, Target};
 use crate::archive::{check, to_json, to_text};
+use crate::new_file::{NewFile, ensure_absent};
 
 const BACKUP: &str = "\
 Examples:
@@ -91,89 +91,33 @@ fn show(file: &Path, summary: &Summary, json: bool) -> anyhow::Result<()> {
 }
 
 async fn take_backup(target: &Target, file: &Path) -> anyhow::Result<()> {
-    if file.exists() {
-        bail!("{} already exists; choose another name, or move the file", file.display());
-    }
+    ensure_absent(file)?;
     let (node, _) = target.any().await?;
-    let partial = PartialFile::create(file)?;
-    partial.download(&node, target.json).await?;
-    let summary = check(&partial.path).context("the downloaded backup failed verification")?;
-    partial.finish(file)?;
+    let backup = NewFile::create(file)?;
+    download(&node, backup.file(), target.json).await?;
+    let summary = check(backup.path()).context("the downloaded backup failed verification")?;
+    backup.finish()?;
     show(file, &summary, target.json)
 }
 
-/// A backup file that is being written. It is deleted if it is dropped unfinished.
-struct PartialFile {
-    path: PathBuf,
-    file: File,
-}
-
-impl PartialFile {
-    /// Creates `FILE.partial` with access for its owner only, because a backup contains every stored message.
-    fn create(file: &Path) -> anyhow::Result<Self> {
-        let mut name = file.as_os_str().to_owned();
-        name.push(".partial");
-        let path = PathBuf::from(name);
-        // A leftover file may be readable by others, or be a link, so it is replaced. If that fails, so does the next step.
-        let _ = fs::remove_file(&path);
-        let created = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path);
-        let file = created.with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { path, file })
-    }
-
-    /// Downloads the backup from a node and syncs it to disk.
-    async fn download(&self, node: &NodeClient, quiet: bool) -> anyhow::Result<()> {
-        let mut bytes = 0_u64;
-        let started = Instant::now();
-        let mut last_report = started;
-        let mut file = &self.file;
-        let write = |chunk: bytes::Bytes| {
-            file.write_all(&chunk)?;
-            bytes += chunk.len() as u64;
-            if last_report.elapsed() >= PROGRESS_INTERVAL && !quiet {
-                last_report = Instant::now();
-                // A failure to show progress must not fail the backup.
-                let _ = writeln!(io::stderr(), "{} MiB after {} s", bytes >> 20, started.elapsed().as_secs());
-            }
-            Ok(())
-        };
-        let path = "/api/v1/cluster/backup";
-        match node.address.download(path, node.token.as_deref(), STALL_TIMEOUT, write).await? {
-            Download::Complete => Ok(self.file.sync_all()?),
-            Download::Rejected(code, answer) => Err(node.response_error(code, &answer)),
+/// Downloads the backup from a node.
+async fn download(node: &NodeClient, mut file: &File, quiet: bool) -> anyhow::Result<()> {
+    let mut bytes = 0_u64;
+    let started = Instant::now();
+    let mut last_report = started;
+    let write = |chunk: bytes::Bytes| {
+        file.write_all(&chunk)?;
+        bytes += chunk.len() as u64;
+        if last_report.elapsed() >= PROGRESS_INTERVAL && !quiet {
+            last_report = Instant::now();
+            // A failure to show progress must not fail the backup.
+            let _ = writeln!(io::stderr(), "{} MiB after {} s", bytes >> 20, started.elapsed().as_secs());
         }
-    }
-
-    /// Renames the file to `name` and syncs the directory.
-    fn finish(self, name: &Path) -> anyhow::Result<()> {
-        let action = || format!("cannot rename {} to {}", self.path.display(), name.display());
-        fs::rename(&self.path, name).with_context(action)?;
-        let dir = name.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir).and_then(|dir| dir.sync_all()).with_context(action)
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        // After `finish` the file no longer exists under this path, so the error is ignored.
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    #[test]
-    fn a_leftover_partial_file_does_not_pass_on_its_permissions() {
-        let dir = tempfile::tempdir().unwrap();
-        let leftover = dir.path().join("backup.partial");
-        fs::write(&leftover, "old").unwrap();
-        fs::set_permissions(&leftover, fs::Permissions::from_mode(0o644)).unwrap();
-        let _partial = PartialFile::create(&dir.path().join("backup")).unwrap();
-        let metadata = fs::metadata(&leftover).unwrap();
-        assert_eq!((metadata.permissions().mode() & 0o777, metadata.len()), (0o600, 0));
+        Ok(())
+    };
+    let path = "/api/v1/cluster/backup";
+    match node.address.download(path, node.token.as_deref(), STALL_TIMEOUT, write).await? {
+        Download::Complete => Ok(file.sync_all()?),
+        Download::Rejected(code, answer) => Err(node.response_error(code, &answer)),
     }
 }

@@ -8,7 +8,8 @@ use zwerm_terminal::{one_line, print, print_json, print_part, size};
 
 use super::bulk::{Bulk, Confirmation, Verb};
 use super::listing::{Limit, Listing};
-use super::retained_file::{self, ExportArguments, ImportArguments, read_whole};
+use super::retained_export::{self, ExportArguments, read_whole};
+use super::retained_import::{self, ImportArguments};
 use super::target::{Target, with_query};
 use super::values::{
     age, between, cell, fields, now_ms, or_dash, payload_bytes, payload_line, remaining, time,
@@ -58,10 +59,10 @@ pub(super) enum Command {
     #[command(after_help = DELETE)]
     Delete(DeleteArguments),
     /// Save retained messages to a file, with their payloads and properties
-    #[command(after_help = retained_file::EXPORT)]
+    #[command(after_help = retained_export::EXPORT)]
     Export(ExportArguments),
     /// Publish the retained messages of an exported file
-    #[command(after_help = retained_file::IMPORT)]
+    #[command(after_help = retained_import::IMPORT)]
     Import(ImportArguments),
 }
 
@@ -119,8 +120,8 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
             let message = if message.payload.truncated { read_whole(&node, &topic).await? } else { message };
             print_part(payload_bytes(&message.payload)?)
         }
-        Command::Export(arguments) => retained_file::export(arguments).await,
-        Command::Import(arguments) => retained_file::import(arguments).await,
+        Command::Export(arguments) => retained_export::export(arguments).await,
+        Command::Import(arguments) => retained_import::import(arguments).await,
         Command::Delete(DeleteArguments { topic, confirmation, target }) => {
             if topic.contains(['+', '#']) || confirmation.dry_run {
                 let path = with_query("/api/v1/bulk/retained/delete", &[("filter", topic)])?;

@@ -73,7 +73,14 @@ pub(super) struct UnknownRoute(String);
 /// The node has found a mistake in a request, which therefore had no effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Rejected(String);
+pub(super) struct Rejected(String, StatusCode);
+
+impl Rejected {
+    /// Returns whether the body is at fault, so that a request with another one may succeed.
+    pub(super) fn is_about_body(&self) -> bool {
+        matches!(self.1, StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE)
+    }
+}
 
 /// Appends the fields of `query` that are set to a path, which may already have parameters.
 pub(super) fn with_query(path: &str, query: &impl Serialize) -> anyhow::Result<String> {
@@ -172,12 +179,12 @@ impl NodeClient {
         let node = format!("the node at {}", self.address);
         match reason.map(one_line) {
             Some(_) if is_unknown_route => UnknownRoute(node).into(),
-            Some(reason) if code == StatusCode::NOT_FOUND => Rejected(reason).into(),
+            Some(reason) if code == StatusCode::NOT_FOUND => Rejected(reason, code).into(),
             Some(_) if code == StatusCode::UNAUTHORIZED && self.token.is_none() => {
                 anyhow!("{node} requires a token; pass a file that contains one with --token-file")
             }
             Some(reason) if code.is_client_error() => {
-                Rejected(format!("{node} rejected the request: {reason}")).into()
+                Rejected(format!("{node} rejected the request: {reason}"), code).into()
             }
             Some(reason) => anyhow!("{node} rejected the request: {reason}"),
             None => anyhow!("{node} responded with {code}"),

@@ -44,6 +44,15 @@ async fn costly_definitions_get_a_warning_and_destructive_ones_an_error() -> Res
     run(&nodes, "connector skip orders", 1, &["no message to skip"]).await?;
     run(&nodes, "connector purge copy --yes", 1, &["is not a stream"]).await?;
     run(&nodes, "client delete $connector/orders", 1, &["connector"]).await?;
+    let abandoned = ["client", "list", "--offline-for", "1s", "--prefix", "$connector/orders"];
+    until_ok("the stream has been offline for a second", DEADLINE, async || {
+        let list =
+            ctl_json(&nodes.cluster, 1, &[&abandoned[..], &["--protocol", "connector"]].concat()).await?;
+        ensure!(list[0]["id"] == "$connector/orders", "{list}");
+        Ok(())
+    })
+    .await?;
+    assert_eq!(ctl_json(&nodes.cluster, 1, &abandoned).await?, json!([]));
     expect_listed(&nodes, "orders", "", 1..=3).await?;
 
     let file = nodes.secrets_dir().join("connectors.toml");
