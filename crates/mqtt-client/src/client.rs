@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use bytestring::ByteString;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use zwerm_wire::{
     ConnAck, Connect, DecodeError, Decoder, Disconnect, EncodeError, MAX_REMAINING_LENGTH, Packet, Protocol,
     ReasonCode, Role, encode, encoded_len,
@@ -209,8 +209,10 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
 
     /// Returns a buffered packet, or otherwise performs one read, write or ping. It is cancel-safe.
     pub(super) async fn step(&mut self) -> Result<Option<Packet>, ClientError> {
+        let ping_responses = self.ping_responses;
         let packet = self.buffered_packet()?;
-        if packet.is_none() {
+        // The caller may be waiting for that PINGRESP.
+        if packet.is_none() && self.ping_responses == ping_responses {
             self.transfer(true).await?;
         }
         Ok(packet)
@@ -330,6 +332,13 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
     pub async fn close(mut self) -> Result<(), ClientError> {
         self.disconnect().await?;
         tokio::io::copy(&mut self.reader, &mut tokio::io::sink()).await?;
+        Ok(())
+    }
+
+    /// Works like [`close`](Self::close), but waits only for `limit`, and ignores how the broker ends the connection.
+    pub(super) async fn close_within(mut self, limit: Duration) -> Result<(), ClientError> {
+        self.disconnect().await?;
+        let _ = timeout(limit, tokio::io::copy(&mut self.reader, &mut tokio::io::sink())).await;
         Ok(())
     }
 

@@ -8,6 +8,7 @@
 mod arguments;
 mod ciphers;
 mod client;
+mod forced_exit;
 mod format;
 mod pretty;
 mod properties;
@@ -20,10 +21,12 @@ mod socket;
 mod socks;
 mod source;
 mod subscribe;
+mod subscriber;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod tracer;
+mod unconfirmed;
 mod unsupported;
 mod url;
 mod verifier;

@@ -13,16 +13,21 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Stdin, stdin};
 use zwerm_terminal::UsageError;
-use zwerm_wire::{Ack, ConnAck, MessageProperties, Packet, PacketId, Publish, QoS, ReasonCode, TopicName};
+use zwerm_wire::{
+    Ack, ConnAck, MessageProperties, Packet, PacketId, Protocol, Publish, QoS, ReasonCode, TopicName,
+};
 
 use super::arguments::{ConnectArguments, qos};
 use super::client::{Client, ClientError, describe_reason};
 use super::reconnect::Dialer;
 use super::source::Source;
+use super::unconfirmed::Unconfirmed;
 use super::unsupported;
 
 /// The maximum number of QoS 1 and 2 messages in flight, unless the broker's Receive Maximum is lower.
 const MAX_INFLIGHT: u16 = 1_000;
+/// The default for QoS 2 with MQTT 3.x, which cannot announce a limit. Mosquitto acknowledges any further message, and drops it.
+const V3_QOS2_INFLIGHT: u16 = 20;
 /// The size of the output buffer, in bytes, at which no further message is encoded.
 pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 10;
 /// How often a message is sent again. An MQTT 3.x broker can reject it only by closing the connection.
@@ -60,7 +65,7 @@ pub struct Arguments {
     /// Seconds between repetitions
     #[arg(long, default_value_t = 0.0, value_name = "SECONDS", value_parser = seconds)]
     repeat_delay: f64,
-    /// Maximum number of QoS 1 and 2 messages in flight; 0 for as many as the broker allows, up to 1000
+    /// Maximum number of QoS 1 and 2 messages in flight; 0 for as many as the broker allows, up to 1000, or 20 for QoS 2 with MQTT 3.x
     #[arg(short = 'M', default_value_t = 0, value_name = "COUNT")]
     max_inflight: u16,
     #[command(flatten)]
@@ -124,7 +129,7 @@ impl Arguments {
 /// Runs `zwerm pub`.
 ///
 /// # Errors
-/// Fails unless every message was sent and, with QoS 1 or 2, acknowledged.
+/// Fails unless every message was sent and, with QoS 1 or 2, acknowledged. With `-l`, it also fails if a QoS 0 line may be lost.
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let topic = arguments.topic.as_deref().or(arguments.connect.topic()).unwrap_or_default();
     let topic =
@@ -190,7 +195,7 @@ impl Template {
 }
 
 /// Sends every payload of `source`, waits for all acknowledgments and disconnects. After a failure, it continues on the
-/// connection that `reopen` returns.
+/// connection that `reopen` returns, unless nothing is left to send.
 pub(super) async fn send<S, R>(
     (mut client, mut connack): (Client<S>, ConnAck),
     mut reopen: impl AsyncFnMut(anyhow::Error) -> anyhow::Result<(Client<S>, ConnAck)>,
@@ -201,18 +206,31 @@ where
     S: AsyncRead + AsyncWrite,
     R: AsyncRead + Unpin,
 {
-    let mut publisher =
-        Publisher { template, outgoing: Outgoing::new(&connack), sent: VecDeque::new(), retries: 0 };
+    let mut publisher = Publisher {
+        template,
+        outgoing: Outgoing::new(&connack),
+        sent: VecDeque::new(),
+        retries: 0,
+        unconfirmed: Unconfirmed::default(),
+    };
     loop {
         publisher.resume(&mut client, &connack)?;
-        match publisher.send_all(&mut client, source).await {
-            Ok(()) => return Ok(client.finish().await?),
+        let error = match publisher.send_all(&mut client, source).await {
+            Ok(()) => break client.finish().await?,
             Err(error) if publisher.retries >= MAX_RETRIES => {
                 return Err(error.context(format!("a message was not acknowledged in {MAX_RETRIES} retries")));
             }
-            Err(error) => (client, connack) = reopen(error).await?,
+            Err(error) => error,
+        };
+        publisher.unconfirmed.abandon(&client);
+        tokio::select! {
+            // An error that another connection would not cure is reported in any case.
+            biased;
+            opened = reopen(error) => (client, connack) = opened?,
+            read = source.exhausted(), if publisher.sent.is_empty() => break read.context("cannot read standard input")?,
         }
     }
+    publisher.unconfirmed.into_result()
 }
 
 /// The state of a run that outlives its connections.
@@ -223,6 +241,7 @@ struct Publisher<'a> {
     sent: VecDeque<(PacketId, Bytes)>,
     /// How often they were sent again since the last acknowledgment.
     retries: u32,
+    unconfirmed: Unconfirmed,
 }
 
 impl Publisher<'_> {
@@ -233,8 +252,10 @@ impl Publisher<'_> {
         connack: &ConnAck,
     ) -> anyhow::Result<()> {
         self.template.check_supported(connack)?;
+        let has_hidden_limit = client.protocol() != Protocol::V5 && self.template.qos == QoS::ExactlyOnce;
+        let default = if has_hidden_limit { V3_QOS2_INFLIGHT } else { u16::MAX };
         self.outgoing.window =
-            send_window(connack).min(self.template.max_inflight.map_or(u16::MAX, NonZeroU16::get));
+            send_window(connack).min(self.template.max_inflight.map_or(default, NonZeroU16::get));
         ensure!(
             self.sent.is_empty() || connack.session_present || self.template.qos != QoS::ExactlyOnce,
             "the session has ended with {} QoS 2 messages in flight, which may not have arrived; keep it with -c and -i",
@@ -256,9 +277,11 @@ impl Publisher<'_> {
         S: AsyncRead + AsyncWrite,
         R: AsyncRead + Unpin,
     {
-        let Self { template, outgoing, sent, retries } = self;
+        let Self { template, outgoing, sent, retries, unconfirmed } = self;
+        // A single message takes the same packets as with mosquitto_pub.
+        let needs_pings = template.qos == QoS::AtMostOnce && matches!(source, Source::Lines { .. });
         let mut exhausted = false;
-        while !exhausted || !outgoing.is_done() {
+        while !unconfirmed.confirm(client)? || !exhausted || !outgoing.is_done() {
             let can_send = !exhausted && outgoing.has_capacity() && client.queued() < MAX_OUTPUT_BYTES;
             tokio::select! {
                 packet = client.step() => if let Some(packet) = packet? {
@@ -275,6 +298,9 @@ impl Publisher<'_> {
                         let id = (template.qos != QoS::AtMostOnce).then(|| outgoing.begin(template.qos));
                         sent.extend(id.map(|id| (id, payload.clone())));
                         client.queue(&template.message(payload, id, false))?;
+                        if needs_pings {
+                            unconfirmed.add();
+                        }
                     }
                     None => exhausted = true,
                 },

@@ -47,6 +47,19 @@ impl<R: AsyncRead + Unpin> Source<R> {
         Self::Lines { reader, buffer: BytesMut::new(), ended: false }
     }
 
+    /// Returns once a stream has ended and all its lines were taken, and never if another payload follows. It is cancel-safe.
+    pub(super) async fn exhausted(&mut self) -> std::io::Result<()> {
+        if let Self::Lines { reader, buffer, ended } = self
+            && buffer.is_empty()
+        {
+            *ended = *ended || reader.read_buf(buffer).await? == 0;
+            if *ended {
+                return Ok(());
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Returns the next payload, or `None` at the end. It is cancel-safe, because partial input stays in the buffer.
     pub(super) async fn next(&mut self) -> std::io::Result<Option<Bytes>> {
         match self {

@@ -10,7 +10,7 @@ use super::client::Client;
 use super::publish::{Template, send};
 use super::retained::copy;
 use super::source::Source;
-use super::subscribe::{Printer, Subscriber, SubscriberOptions};
+use super::subscriber::{Printer, Subscriber, SubscriberOptions};
 
 /// The broker's end of a connection.
 struct Broker {
@@ -123,11 +123,49 @@ async fn qos_0_is_sent_in_full_before_the_connection_ends() {
         let script = async {
             assert_eq!(broker.accept(ConnAckProperties::default()).await.protocol, protocol);
             broker.expect(publish(QoS::AtMostOnce, 0, "one")).await;
+            broker.expect(Packet::PingReq).await;
             broker.expect(publish(QoS::AtMostOnce, 0, "two")).await;
+            broker.send_packet(Packet::PingResp).await;
+            broker.expect(Packet::PingReq).await;
+            broker.send_packet(Packet::PingResp).await;
             broker.expect_end().await;
         };
         let (done, ()) = tokio::join!(publish_lines(stream, protocol, QoS::AtMostOnce, "one\ntwo\n"), script);
         done.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn after_a_lost_connection_the_end_of_the_input_ends_the_run_and_reports_unconfirmed_lines() {
+    for (is_confirmed, expected) in [(true, None), (false, Some("1 line with QoS 0 may have been lost"))] {
+        let (stream, mut broker) = connection();
+        let (mut input, lines) = duplex(64);
+        let (has_failed, reconnecting) = tokio::sync::oneshot::channel();
+        let script = async move {
+            broker.accept(ConnAckProperties::default()).await;
+            input.write_all(b"one\n").await.unwrap();
+            broker.expect(publish(QoS::AtMostOnce, 0, "one")).await;
+            broker.expect(Packet::PingReq).await;
+            if is_confirmed {
+                broker.send_packet(Packet::PingResp).await;
+            }
+            broker
+                .send_packet(Packet::Disconnect(Disconnect::with_reason(ReasonCode::ServerShuttingDown)))
+                .await;
+            reconnecting.await.unwrap();
+        };
+        let mut has_failed = Some(has_failed);
+        let reopen = async |_| {
+            has_failed.take().unwrap().send(()).unwrap();
+            std::future::pending().await
+        };
+        let work = async {
+            let opened = Client::connect(stream, connect(Protocol::V5), None).await.unwrap();
+            send(opened, reopen, &template(QoS::AtMostOnce), &mut Source::lines(lines)).await
+        };
+        let (done, ()) = tokio::join!(work, script);
+        let error = done.err().map(|error| error.to_string());
+        assert_eq!(error.as_deref().and_then(|error| error.split(" with a connection").next()), expected);
     }
 }
 
@@ -372,8 +410,8 @@ fn suback(reason: ReasonCode) -> Packet {
     Packet::SubAck(SubAck { packet_id: PacketId::MIN, reasons: vec![reason], properties: None })
 }
 
-#[tokio::test]
-async fn a_subscriber_acknowledges_every_qos_and_prints_qos_2_once_at_its_release() {
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_acknowledges_every_qos_and_prints_qos_2_once() {
     for protocol in ALL {
         let (stream, mut broker) = connection();
         let script = async {
@@ -393,7 +431,55 @@ async fn a_subscriber_acknowledges_every_qos_and_prints_qos_2_once_at_its_releas
             broker.expect_end().await;
         };
         let (out, ()) = tokio::join!(printed(stream, protocol, subscriber_options(3)), script);
-        assert_eq!(out.unwrap(), "a/b zero\na/b one\na/b two\n");
+        assert_eq!(out.unwrap(), "a/b zero\na/b two\na/b one\n");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_count_acknowledges_only_what_it_prints() {
+    let (stream, mut broker) = connection();
+    let script = async {
+        broker.accept(ConnAckProperties::default()).await;
+        broker.recv().await;
+        broker.send_packet(publish_with_retain(QoS::ExactlyOnce, 1, "a/old", true)).await;
+        for (qos, id, payload) in
+            [(QoS::ExactlyOnce, 2, "two"), (QoS::AtLeastOnce, 3, "three"), (QoS::ExactlyOnce, 4, "four")]
+        {
+            broker.send_packet(publish(qos, id, payload)).await;
+        }
+        for id in [1, 2] {
+            broker.expect(Packet::PubRec(ack(id))).await;
+        }
+        for id in [1, 2] {
+            broker.send_packet(Packet::PubRel(ack(id))).await;
+            broker.expect(Packet::PubComp(ack(id))).await;
+        }
+        broker.expect_end().await;
+    };
+    let options = SubscriberOptions { no_retained: true, ..subscriber_options(1) };
+    let (out, ()) = tokio::join!(printed(stream, Protocol::V5, options), script);
+    assert_eq!(out.unwrap(), "a/b two\n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_end_prints_what_it_has_acknowledged_and_nothing_else() {
+    for (end_when_subscribed, last) in
+        [(true, suback(ReasonCode::GrantedQoS2)), (false, publish(QoS::AtLeastOnce, 8, "live"))]
+    {
+        let (stream, mut broker) = connection();
+        let script = async {
+            broker.accept(ConnAckProperties::default()).await;
+            broker.recv().await;
+            broker.send_packet(publish_with_retain(QoS::ExactlyOnce, 7, "a/old", true)).await;
+            broker.send_packet(last).await;
+            broker.expect(Packet::PubRec(ack(7))).await;
+            broker.send_packet(Packet::PubRel(ack(7))).await;
+            broker.expect(Packet::PubComp(ack(7))).await;
+            broker.expect_end().await;
+        };
+        let options = SubscriberOptions { end_when_subscribed, retained_only: true, ..subscriber_options(9) };
+        let (out, ()) = tokio::join!(printed(stream, Protocol::V5, options), script);
+        assert_eq!(out.unwrap(), "a/old x\n");
     }
 }
 
@@ -536,6 +622,22 @@ async fn returning_deletions_neither_end_nor_block_the_removal() {
         let (out, ()) = tokio::join!(printed(stream, Protocol::V5, options), script);
         assert_eq!(out.unwrap(), "a/1 x\na/2 x\n");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn qos_2_over_mqtt_3_stays_within_the_limit_of_mosquitto() {
+    let (stream, mut broker) = connection();
+    let script = async {
+        broker.accept(ConnAckProperties::default()).await;
+        for id in 1..=20 {
+            broker.expect(publish(QoS::ExactlyOnce, id, "")).await;
+        }
+        assert!(tokio::time::timeout(Duration::from_secs(1), broker.recv()).await.is_err());
+        drop(broker);
+    };
+    let lines = "\n".repeat(21).leak();
+    let (done, ()) = tokio::join!(publish_lines(stream, Protocol::V311, QoS::ExactlyOnce, lines), script);
+    assert!(done.is_err());
 }
 
 #[tokio::test(start_paused = true)]
