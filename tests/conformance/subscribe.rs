@@ -43,7 +43,8 @@ async fn suback_answers_with_the_identifier_and_a_code_for_each_filter(env: Env)
         ensure!(codes == [2, 0], "codes {codes:02x?}");
         let mut publisher = env.client("p").await?;
         publisher.publish(Publish::new(&topics[0], "x"), 2).await?;
-        publisher.publish(Publish::new(&topics[8], "fence"), 2).await?;
+        // Only one topic has an order, because a lowered subscription of a persistent session still uses its queue.
+        publisher.publish(Publish::new(&topics[0], "fence"), 2).await?;
         let message = client.expect_payload("x").await?;
         ensure!(message.qos == 0, "{message:?}");
         client.expect_payload("fence").await?;
