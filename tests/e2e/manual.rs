@@ -3,5 +3,6 @@
 mod metrics_reference;
 mod pub_sub;
 mod recipes;
+mod releases;
 mod tutorial;
 mod up;
