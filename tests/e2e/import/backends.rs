@@ -142,7 +142,7 @@ const EMQX_CONF: &str = r#"
     authentication = [
       { mechanism = password_based, backend = postgresql, @DATABASE, password_hash_algorithm { name = sha256, salt_position = suffix }
         query = "SELECT password_hash, salt, is_superuser FROM mqtt_user WHERE username = ${username} LIMIT 1" }
-      { mechanism = password_based, backend = http, method = post, url = "@SERVICE/login", body.secret = "${password}"
+      { mechanism = password_based, backend = http, method = post, url = "@SERVICE/login/${username}", body.secret = "${password}"
         headers { "Content-Type" = "application/json", "X-Key" = k } }
     ]
     authorization.no_match = deny
@@ -158,7 +158,7 @@ async fn emqx_with_postgres_http_and_a_mount_point() -> Result<()> {
     postgres.sql(EMQX_TABLES).await?;
     let service = HttpServer::start(0, None, |request| {
         let result = match (request.header("x-key"), request.target.as_str()) {
-            ("k", "/login") if request.body == r#"{"secret":"correct horse"}"# => "allow",
+            ("k", "/login/guest") if request.body == r#"{"secret":"correct horse"}"# => "allow",
             ("k", "/publish?t=service%2Frow") => "allow",
             ("k", "/publish?t=file%2Fservice") => "deny",
             _ => "ignore",
