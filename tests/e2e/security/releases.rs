@@ -165,6 +165,7 @@ async fn check_replies(binary: &Binary, mode: &'static str) -> Result<()> {
 }
 
 #[tokio::test]
+// It needs the binaries of the releases. In CI, `http_authorization` checks the current one.
 #[ignore = "slow: ./tests/run --full"]
 async fn each_reply_keeps_its_meaning() -> Result<()> {
     for binary in Binary::all()? {
@@ -222,6 +223,7 @@ async fn queue_survives_outage(
 }
 
 #[tokio::test]
+// It needs the binaries of the releases. In CI, `http_authorization::doubts` checks the current one.
 #[ignore = "slow: ./tests/run --full"]
 async fn an_outage_with_status_404_no_longer_loses_messages() -> Result<()> {
     let for_emqx = "a 4xx status from `acl_url` is an outage, except 403";
@@ -256,6 +258,7 @@ async fn an_outage_with_status_404_no_longer_loses_messages() -> Result<()> {
 }
 
 #[tokio::test]
+// It needs the binaries of the releases. In CI, `unverified_names` checks the current one.
 #[ignore = "slow: ./tests/run --full"]
 async fn a_name_selects_a_mount_point_only_if_the_login_sees_it() -> Result<()> {
     let documented_as = "A login query or request without `${username}` no longer makes the user name count";

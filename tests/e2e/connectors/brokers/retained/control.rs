@@ -55,6 +55,7 @@ async fn one_way_topics_end_as_with_the_bridge_of_mosquitto_over_mqtt_5() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+// In CI, the same scenarios run over MQTT 5.
 #[ignore = "slow: ./tests/run --full"]
 async fn one_way_topics_end_as_with_the_bridge_of_mosquitto_over_mqtt_311() -> Result<()> {
     compare_all("3.1.1").await

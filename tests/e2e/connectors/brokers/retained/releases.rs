@@ -81,6 +81,7 @@ async fn run(Row(scenario, expected): &Row, binary: &Binary) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+// It needs the binaries of the releases. In CI, `control.rs` and `scenarios.rs` check the current one.
 #[ignore = "slow: ./tests/run --full"]
 async fn bridges_behave_as_in_the_releases_or_the_manual_lists_the_change() -> Result<()> {
     let binaries = Binary::all()?;
@@ -91,6 +92,7 @@ async fn bridges_behave_as_in_the_releases_or_the_manual_lists_the_change() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+// It needs the binary of the previous release, which only the full run builds.
 #[ignore = "slow: ./tests/run --full"]
 async fn the_previous_release_reads_the_checkpoint_after_a_rollback() -> Result<()> {
     let [_, previous, _] = Binary::all()?;
