@@ -14,7 +14,7 @@ use toml_writer::{ToTomlValue, TomlStringBuilder};
 use zwerm_wire::TopicFilter;
 
 use crate::filter::{Level, covers};
-use crate::pattern::{MAX_NAME, NamePattern, Pattern, PatternError, Values, is_name};
+use crate::pattern::{MAX_NAME, NamePattern, Pattern, PatternError, Placeholder, Values, is_name};
 use crate::scope::{Scope, Sharing};
 
 /// The maximum number of topics in a rule.
@@ -200,6 +200,18 @@ impl Rule {
             Action::Subscribe => operation == Operation::Receive,
             Action::Retain => operation == Operation::Retain,
         }
+    }
+
+    /// Returns whether the rule has a condition on the user name, or the placeholder for it.
+    #[must_use]
+    pub fn uses_user_name(&self) -> bool {
+        let patterns = match &self.subject {
+            Patterns::Topics(topics) => &**topics,
+            Patterns::Filter(filter) => std::slice::from_ref(filter),
+        };
+        let group = if let Sharing::Group(group) = &self.sharing { Some(&**group) } else { None };
+        let mut placeholders = patterns.iter().chain(group).flat_map(Pattern::placeholders);
+        !self.conditions.user.is_empty() || placeholders.any(|used| *used == Placeholder::User)
     }
 
     /// Returns the patterns that apply to a client. An allow rule omits those that the client's values cannot fill

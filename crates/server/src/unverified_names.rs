@@ -118,8 +118,7 @@ fn dependent_part(role: &Role) -> Option<String> {
     if role.mount_point.as_ref().is_some_and(|mount_point| has_user_placeholder(mount_point.as_str())) {
         return Some("mount_point".to_owned());
     }
-    let mut rules = role.rules.iter().map(|rule| rule.to_toml());
-    let index = rules.position(|rule| has_user_placeholder(&rule) || rule.contains(", user = "))?;
+    let index = role.rules.iter().position(|rule| rule.uses_user_name())?;
     Some(format!("rule {}", index + 1))
 }
 
