@@ -191,9 +191,9 @@ impl<'a, 'q> Exchange<'a, 'q> {
                 }
                 Repair::Copy(value) => outbox.push_copy(value),
                 Repair::Conflict(topic) => outbox.retained.add_conflict(&topic, 0, reports),
-                Repair::Replay(filter) => {
-                    self.subscriptions.replay(&filter);
-                    outbox.retained.start_late_replay(filter);
+                Repair::Replay(replay) => {
+                    self.subscriptions.replay(&replay.filter);
+                    outbox.retained.start_late_replay(replay);
                 }
             }
         }

@@ -127,10 +127,10 @@ impl<'a> Inbox<'a> {
         let bytes = topic.len()
             + publish.payload.len()
             + user.map(|(name, value)| name.len() + value.len()).sum::<usize>();
-        let is_retained = publish.retain;
+        let Publish { retain: is_retained, dup: is_redelivered, .. } = publish;
         match self.translator.inbound(self.routes, &topic, publish) {
             Ok(Some(mut message)) => {
-                if !message.retain || outbox.admit_retained(&mut message, reports) {
+                if !message.retain || outbox.admit_retained(&mut message, is_redelivered, reports) {
                     self.unsent.push_back(message);
                     self.forwarded += 1;
                 }

@@ -178,9 +178,14 @@ impl<'a> Outbox<'a> {
     }
 
     /// See [`RetainedSync::admit`].
-    pub(crate) fn admit_retained(&mut self, inbound: &mut Inbound, reports: &mut Reports) -> bool {
+    pub(crate) fn admit_retained(
+        &mut self,
+        inbound: &mut Inbound,
+        is_redelivered: bool,
+        reports: &mut Reports,
+    ) -> bool {
         if !self.routes.is_two_way(&inbound.topic) {
-            return self.retained.admit(inbound, false, None, reports);
+            return self.retained.admit(inbound, is_redelivered, false, None, reports);
         }
         let is_change = |entry: &&Entry| {
             entry.message.topic == inbound.topic
@@ -192,8 +197,13 @@ impl<'a> Outbox<'a> {
         let unsent = self.waiting.iter().chain(&self.passed).filter(is_change);
         let unsent_ms = unsent.map(|entry| entry.message.received_ms).max();
         let in_flight = self.window.unanswered().filter(is_change).last().map(|entry| entry.purpose);
-        let is_admitted =
-            self.retained.admit(inbound, in_flight == Some(Purpose::Delivery), unsent_ms, reports);
+        let is_admitted = self.retained.admit(
+            inbound,
+            is_redelivered,
+            in_flight == Some(Purpose::Delivery),
+            unsent_ms,
+            reports,
+        );
         // It is too late to keep the older copy from the remote broker.
         if in_flight == Some(Purpose::Copy) {
             self.retained.add_conflict(&inbound.topic, 0, reports);

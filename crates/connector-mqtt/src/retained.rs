@@ -32,8 +32,8 @@ use zwerm_connector::{Context, Event, Inbound, Message, RetainedSource};
 use zwerm_wire::{Protocol, RetainHandling, TopicFilter, TopicName};
 
 use self::checkpoint::Checkpoint;
-use self::comparison::Plan;
 pub(crate) use self::comparison::Repair;
+use self::comparison::{Plan, Replay};
 pub(crate) use self::crossings::Crossings;
 use self::crossings::Verdict;
 use self::retries::Retries;
@@ -99,7 +99,9 @@ pub(crate) struct RetainedSync<'a> {
     /// The keys of the edited filters that bring no new topic, and that this connection can request without a replay.
     narrowed: BTreeSet<u32>,
     /// The filters that a comparison has the broker replay at the moment.
-    late_replay: Vec<TopicFilter>,
+    late_replay: Vec<Replay>,
+    /// Whether the bridge's previous worker has ended during a replay. It may have stored a message without routing it.
+    is_replay_inherited: bool,
     sightings: Sightings,
     /// While local values await their copies, the hash of the last payload that the remote session has acknowledged on each topic.
     /// It keeps them from being sent twice, or reported, if the reader cannot see them.
@@ -136,6 +138,7 @@ impl<'a> RetainedSync<'a> {
             context,
             source,
             upkeep: Upkeep::new(saved, checkpoint.delivered_ms),
+            is_replay_inherited: checkpoint.is_replaying,
             checkpoint,
             is_checkpoint_assumed,
             phase: Phase::Live,
@@ -195,9 +198,9 @@ impl<'a> RetainedSync<'a> {
         // Without Retain As Published, live messages never update the local values, so all of them would seem to be missed.
         self.qos0.inbound_qos0 = !settings.routes.inbound.is_empty() && connection.version.prevents_echo();
         self.subscribes_with_replay = protocol != Protocol::V5 || !self.can_read();
-        // A late replay is rarely more than live messages. One that was stored but not routed comes again now, and must not be
-        // discarded for being equal.
-        self.checkpoint.is_replaying &= self.subscribes_with_replay;
+        // After an empty listing, a late replay rarely has values, so the backlog that it leaves counts as live.
+        self.checkpoint.is_replaying &=
+            self.subscribes_with_replay || self.late_replay.iter().any(|replay| replay.repeats_values);
         self.narrowed = self.find_narrowed(protocol);
         self.late_replay.clear();
         self.track_acknowledgments(connection);
@@ -306,22 +309,24 @@ impl<'a> RetainedSync<'a> {
     pub(crate) fn start_replay(&mut self) {
         self.phase = Phase::Replay;
         self.checkpoint.is_replaying = self.expects_replay();
+        self.is_replay_inherited = false;
         self.crossings.start_replay();
         self.upkeep.save_soon();
     }
 
     /// Enters the phase `Replay` again, just before the bridge repeats its subscription to a filter for a comparison.
-    pub(crate) fn start_late_replay(&mut self, filter: TopicFilter) {
-        debug_assert!(self.new_filters().any(|new| new.filter == filter), "{filter} has nothing to replay");
+    pub(crate) fn start_late_replay(&mut self, replay: Replay) {
+        debug_assert!(self.new_filters().any(|new| new.filter == replay.filter), "the filter is not new");
         self.start_replay();
         self.checkpoint.is_replaying = true;
-        self.late_replay.push(filter);
+        self.late_replay.push(replay);
     }
 
     /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
     pub(crate) fn go_live(&mut self, is_subscribed: bool) {
         self.record_replay(is_subscribed);
         (self.phase, self.backlog, self.checkpoint.is_replaying) = (Phase::Live, 0, false);
+        self.is_replay_inherited = false;
         self.late_replay.clear();
         self.release_snapshot();
     }
@@ -375,11 +380,12 @@ impl<'a> RetainedSync<'a> {
                     && self.settings.routes.is_two_way(&message.topic)))
     }
 
-    /// Returns whether to publish an inbound message that has the RETAIN flag, which it may clear. The other arguments
+    /// Returns whether to publish an inbound message that has the RETAIN flag, which it may clear. The last arguments
     /// describe the local changes of its topic in the outbox.
     pub(crate) fn admit(
         &mut self,
         inbound: &mut Inbound,
+        is_redelivered: bool,
         is_in_flight: bool,
         unsent_ms: Option<u64>,
         reports: &mut Reports,
@@ -388,7 +394,8 @@ impl<'a> RetainedSync<'a> {
         let replayed = self.replay_occasion(&inbound.topic, is_two_way).and_then(|occasion| {
             let may_remote_be_older = self.checkpoint.reasons.may_remote_be_older(is_two_way);
             let (direction, remote) = (Direction::In, Value::Original);
-            self.crossings.classify_replay(inbound, |local| {
+            let may_be_unrouted = is_redelivered && self.is_replay_inherited;
+            self.crossings.classify_replay(inbound, may_be_unrouted, |local| {
                 rules::decide(Case { direction, is_two_way, occasion, local, remote, may_remote_be_older })
             })
         });
@@ -432,12 +439,13 @@ impl<'a> RetainedSync<'a> {
     fn replay_occasion(&self, topic: &TopicName, is_two_way: bool) -> Option<Occasion> {
         let Checkpoint { is_replaying: true, reasons, coverage, .. } = &self.checkpoint else { return None };
         let (route, remote) = self.settings.routes.source_of(topic)?;
-        let is_replayed =
-            |filter: &TopicFilter| self.late_replay.is_empty() || self.late_replay.contains(filter);
+        let is_replayed = |filter: &TopicFilter| {
+            self.late_replay.is_empty() || self.late_replay.iter().any(|replay| replay.filter == *filter)
+        };
         self.new_filters().find(|new| new.filter.matches(&remote) && is_replayed(&new.filter))?;
         Some(match Occasion::of_inbound(*reasons, coverage.inbound(route, topic)) {
-            // The message may be a live command, so `Other` must not keep it out, even if that brings back a cleared one. After an
-            // empty listing it is most likely live, and replaces any value.
+            // The message may be a live command, so `Other` must not keep it out, even if that brings back a cleared one. After a
+            // listing without it, it is most likely live, and replaces any value.
             Occasion::Other if is_two_way || self.subscribes_with_replay => Occasion::Gap,
             Occasion::Other => Occasion::NewTopic,
             occasion => occasion,

@@ -31,6 +31,8 @@ const MAX_PAGE_VALUES: usize = 512;
 const MIN_PAGE_BYTES: usize = 4 << 10;
 const MAX_PAGE_BYTES: usize = 256 << 10;
 const PAGE_TIME: Duration = Duration::from_secs(1);
+/// The most bytes of visible values that a replay may repeat to find hidden ones. Live messages wait behind them.
+const MAX_REPEATED_BYTES: usize = 64 << 10;
 /// How much earlier than its copy in the queue a retained value may have been stored, because their shards differ.
 const STORE_SKEW_MS: u64 = 10_000;
 
@@ -43,7 +45,14 @@ pub(crate) enum Repair {
     /// Change neither value, and report the topic.
     Conflict(TopicName),
     /// Have the bridge's own subscription to this filter replay its values.
-    Replay(TopicFilter),
+    Replay(Replay),
+}
+
+/// A filter whose listing may lack values, because an ACL can hide them from the reader's client ID and not from the bridge's.
+pub(crate) struct Replay {
+    pub(crate) filter: TopicFilter,
+    /// Whether the listing had values, which the replay repeats.
+    pub(crate) repeats_values: bool,
 }
 
 /// Repairs that are valid unless their topic has changed since `observed_at`.
@@ -78,8 +87,11 @@ struct Candidate {
 /// What the listing of a remote filter has brought.
 #[derive(Clone, Copy)]
 struct Listing {
-    is_empty: bool,
+    values: usize,
+    bytes: usize,
     is_complete: bool,
+    /// Whether one of the values must not be copied, because the cluster may have cleared it.
+    has_known_topic: bool,
 }
 
 /// What to compare.
@@ -90,7 +102,7 @@ pub(super) struct Plan {
     pub(super) new_outbound: BTreeSet<u32>,
     /// Those of the entries whose remote topics could not be read before.
     pub(super) withheld: BTreeSet<u32>,
-    /// The keys of the remote filters to list, and of those among them that may be replayed instead.
+    /// The keys of the remote filters to list, and of those among them that may be replayed too.
     pub(super) listed: BTreeSet<u32>,
     pub(super) replayable: BTreeSet<u32>,
     /// Whether to list the filters that have a value with QoS 0, and from which time on to look up such outbound values.
@@ -136,25 +148,32 @@ impl Comparison<'_> {
         let crossed = self.find_crossed().await?;
         propose(&self.pages, Vec::new(), crossed, Instant::now()).await;
         let with_qos0 = self.find_qos0_filters().await;
-        let (mut settled, mut unproven) = (HashSet::new(), Vec::new());
+        let shares_topics =
+            |route: &Route, filter: &TopicFilter| pattern::overlap(&route.remote.pattern, filter);
+        let (mut settled, mut one_way, mut two_way) = (HashSet::new(), Vec::new(), Vec::new());
+        // The repeated values leave most of the remote session's queue to live messages.
+        let (mut spare_values, mut spare_bytes) =
+            (self.reader.settings.max_retained_fetch / 4, MAX_REPEATED_BYTES);
         for filter in routes.remote_filters() {
             let has_qos0 = with_qos0.contains(&filter.key);
             if !(has_qos0 || plan.listed.contains(&filter.key)) {
                 continue;
             }
             let listing = self.compare_tree(filter, has_qos0, &mut settled).await?;
-            // An ACL may hide the values from the reader's client ID, and not from that of the bridge.
-            if listing.is_empty && plan.replayable.contains(&filter.key) {
-                unproven.push(&filter.filter);
+            let is_two_way = routes.outbound.iter().any(|route| shares_topics(route, &filter.filter));
+            let may_repeat = listing.is_complete
+                && !(is_two_way || listing.has_known_topic)
+                && listing.values <= spare_values
+                && listing.bytes <= spare_bytes;
+            if plan.replayable.contains(&filter.key) && (listing.values == 0 || may_repeat) {
+                spare_values -= listing.values;
+                spare_bytes -= listing.bytes;
+                let replay = Replay { filter: filter.filter.clone(), repeats_values: listing.values > 0 };
+                if is_two_way { &mut two_way } else { &mut one_way }.push(replay);
             } else if !listing.is_complete {
                 self.outcome.omitted.insert(filter.key, filter.filter.clone());
             }
         }
-        let shares_topics =
-            |route: &Route, filter: &TopicFilter| pattern::overlap(&route.remote.pattern, filter);
-        let (mut two_way, one_way): (Vec<_>, Vec<_>) = unproven
-            .into_iter()
-            .partition(|filter| routes.outbound.iter().any(|route| shares_topics(route, filter)));
         request_replay(&self.pages, one_way).await;
         if plan.inbound_qos0 || !plan.listed.is_empty() {
             self.compare_copies(&plan, &settled).await?;
@@ -167,7 +186,7 @@ impl Comparison<'_> {
         self.reader.close().await;
         // A live change of a two-way topic could be mistaken for a replay, so none is requested where the reader has proved itself.
         for route in routes.outbound.iter().filter(|route| self.readable.contains(&route.key)) {
-            two_way.retain(|filter| !shares_topics(route, filter));
+            two_way.retain(|replay| !shares_topics(route, &replay.filter));
         }
         request_replay(&self.pages, two_way).await;
         Ok(self.outcome)
@@ -236,6 +255,7 @@ impl Comparison<'_> {
         if is_complete && !values.is_empty() {
             self.outcome.listings.record_listed(filter.key);
         }
+        let mut has_known_topic = false;
         for page in values.chunks(MAX_PAGE_VALUES) {
             let mut page: Vec<_> = page
                 .iter()
@@ -257,6 +277,7 @@ impl Comparison<'_> {
                     occasion = Occasion::of_inbound(self.plan.reasons, self.coverage.inbound(route, &topic));
                 }
                 if occasion == Occasion::Other {
+                    has_known_topic = true;
                     if !has_qos0 {
                         continue;
                     }
@@ -273,7 +294,13 @@ impl Comparison<'_> {
             }
             propose(&self.pages, repairs, Vec::new(), observed_at).await;
         }
-        Ok(Listing { is_empty: values.is_empty(), is_complete })
+        let size = |value: &Publish| value.payload.len() + value.topic.as_deref().map_or(0, str::len);
+        Ok(Listing {
+            values: values.len(),
+            bytes: values.iter().map(size).sum(),
+            is_complete,
+            has_known_topic,
+        })
     }
 
     fn compare_listed(
@@ -535,9 +562,9 @@ fn may_have_qos0(value: &Message, route: &Route) -> bool {
 }
 
 /// Waits until the bridge's own subscriptions have replayed the values of these filters.
-async fn request_replay(pages: &mpsc::Sender<Page>, filters: Vec<&TopicFilter>) {
+async fn request_replay(pages: &mpsc::Sender<Page>, filters: Vec<Replay>) {
     if !filters.is_empty() {
-        let repairs = filters.into_iter().cloned().map(Repair::Replay).collect();
+        let repairs = filters.into_iter().map(Repair::Replay).collect();
         propose(pages, repairs, Vec::new(), Instant::now()).await;
     }
 }

@@ -114,10 +114,12 @@ impl Crossings {
     /// Returns the verdict on a message that may be replayed, unless it must be treated like a live one.
     ///
     /// A replay looks like a live message, and comes once for each topic. One that is taken for a live message is safe to store.
-    /// `decide` applies the rules to a local value that is not equal.
+    /// `decide` applies the rules to a local value that is not equal. With `may_be_unrouted`, an equal one may be this very
+    /// message, which the subscribers have yet to receive.
     pub(super) fn classify_replay(
         &mut self,
         inbound: &Inbound,
+        may_be_unrouted: bool,
         decide: impl FnOnce(Value) -> Decision,
     ) -> Option<Verdict> {
         let topic = key(&inbound.topic);
@@ -125,9 +127,11 @@ impl Crossings {
             .values
             .as_ref()
             .filter(|_| !inbound.payload.is_empty() && !self.replayed.contains(&topic))?;
+        let is_equal = |local: &LocalValue| local.payload_hash == xxh3_64(&inbound.payload);
         let verdict = match values.get(&topic) {
             _ if self.queued.contains_key(&topic) => Verdict::Discard,
-            Some(local) if local.payload_hash == xxh3_64(&inbound.payload) => Verdict::Discard,
+            Some(local) if is_equal(local) && may_be_unrouted => return None,
+            Some(local) if is_equal(local) => Verdict::Discard,
             local => match decide(Value::new(local.map(|local| local.is_own))) {
                 Decision::Adopt => return None,
                 _ => Verdict::Conflict,

@@ -86,13 +86,12 @@ impl RetainedSync<'_> {
         let new: BTreeSet<_> = self.new_filters().map(|filter| filter.key).filter(|_| can_list).collect();
         let lists_all = can_list && (reasons.has_missed_inbound || reasons.is_history_unknown);
         let filters = self.settings.routes.remote_filters().iter().map(|filter| filter.key);
-        let may_replay = !(self.subscribes_with_replay || reasons.is_history_unknown || reasons.has_moved);
         Plan {
             reasons,
             new_outbound: self.new_entries().collect(),
             withheld: self.checkpoint.withheld.clone(),
             listed: filters.filter(|key| lists_all || new.contains(key)).collect(),
-            replayable: if may_replay { new } else { BTreeSet::new() },
+            replayable: if self.subscribes_with_replay { BTreeSet::new() } else { new },
             ..if self.can_read() && self.settings.repair_qos0 { self.qos0.clone() } else { Plan::default() }
         }
     }
@@ -151,7 +150,7 @@ impl RetainedSync<'_> {
                         self.checkpoint.coverage.is_partly_exchanged |= self.has_new_filters();
                         self.retries.record_omission(format!(
                             "the broker did not send all values of {:?}; raise its queue limit \
-                             (max_queued_messages in Mosquitto), or split the filter",
+                             (max_queued_messages in Mosquitto), split the filter, or let a second client ID read it",
                             filter.as_str()
                         ));
                     }

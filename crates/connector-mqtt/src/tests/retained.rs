@@ -251,6 +251,24 @@ async fn the_rest_of_an_interrupted_replay_is_not_taken_for_live_messages() {
     assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "2");
 }
 
+#[tokio::test]
+async fn a_command_that_the_previous_worker_has_stored_during_a_replay_is_still_delivered() {
+    for protocol in ["3.1.1", "5"] {
+        let settings = json!({ "in": [{ "filter": "#" }], "protocol": protocol, "sync_retained": true });
+        let values = Values::new(vec![retained(1, "gate")], "");
+        let mut bridge = Fixture::start_with(settings, Some(values.clone())).await;
+        let address = format!("mqtt://{}", bridge.listener.local_addr().unwrap());
+        // The bridge has not run yet, because this test has not yielded.
+        *values.checkpoint.lock().unwrap() =
+            json!({ "cluster": "here", "address": address, "is_replaying": true }).to_string();
+        let mut remote = bridge.accept(true).await;
+        let command = Publish { retain: true, dup: true, ..numbered(1, "gate", QoS::AtLeastOnce) };
+        remote.send(Packet::Publish(command)).await;
+        remote.send(change(2, "fence", QoS::AtLeastOnce)).await;
+        assert_eq!(soon(bridge.runtime.inbound.recv()).await.unwrap().payload, "1", "MQTT {protocol}");
+    }
+}
+
 /// Returns a cluster in which a bridge has been subscribed to these filters.
 async fn after_a_run_with(filters: Value) -> Arc<Values> {
     let values = Values::new(Vec::new(), "");

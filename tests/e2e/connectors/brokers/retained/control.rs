@@ -6,18 +6,19 @@ use anyhow::{Context as _, Result, ensure};
 use zwerm_harness::releases::Binary;
 
 use super::scenarios::{
-    ACL_BY_CLIENT_ID, CHANGE_AT_DESTINATION, EMPTY_RESTART, FIRST_QOS0_VALUE, MIGRATION, OUTAGE, Scenario,
-    Trial, WRITE_ONLY_ACCOUNT,
+    ACL_BY_CLIENT_ID, CHANGE_AT_DESTINATION, EMPTY_RESTART, FIRST_QOS0_VALUE, MIGRATION, OUTAGE,
+    PARTLY_HIDDEN, Scenario, Trial, WRITE_ONLY_ACCOUNT,
 };
 use super::values;
 
 /// Each scenario, and the result with mosquitto, which has no other way to show that it has finished.
-const TABLE: [(Scenario, &str); 7] = [
+const TABLE: [(Scenario, &str); 8] = [
     (OUTAGE, "both: in/a=2 out/a=2"),
     (MIGRATION, "both: in/a=new out/a=new"),
     (WRITE_ONLY_ACCOUNT, "both: out/a=1 out/b=1 out/c=1"),
     (EMPTY_RESTART, "both: out/a=1 out/b=1"),
     (ACL_BY_CLIENT_ID, "both: in/site/a=1"),
+    (PARTLY_HIDDEN, "both: in/all/a=2 in/site/a=2 in/site/b=1"),
     (FIRST_QOS0_VALUE, "both: in/a=2 in/b=1"),
     (CHANGE_AT_DESTINATION, "both: out/a=open"),
 ];

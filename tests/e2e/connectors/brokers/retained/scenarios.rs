@@ -18,6 +18,8 @@ use crate::connectors::harness::{ConnectorCluster, Relay};
 
 const FILTERS: &str = "client_id = 'site'\nout = [{ filter = 'out/#' }]\nin = [{ filter = 'in/#' }]";
 const RENAMED: &str = "client_id = 'other'\nout = [{ filter = 'out/#' }]\nin = [{ filter = 'in/#' }]";
+const SHORT_SESSION: &str =
+    "client_id = 'site'\nsession_expiry_s = 1\nout = [{ filter = 'out/#' }]\nin = [{ filter = 'in/#' }]";
 const NARROWER: &str = "client_id = 'site'\nout = [{ filter = 'out/+' }]\nin = [{ filter = 'in/site/#' }]";
 const WIDER: &str = "client_id = 'site'\nout = [{ filter = '+/door' }]\nin = [{ filter = '+/gate' }]";
 
@@ -25,6 +27,7 @@ const WIDER: &str = "client_id = 'site'\nout = [{ filter = '+/door' }]\nin = [{ 
 const OPEN: &str = "topic readwrite #";
 const WRITE_ONLY: &str = "topic write out/#\ntopic read in/#";
 const OWN_CLIENT_ID: &str = "topic readwrite out/#\npattern read in/%c/#";
+const PARTLY_OWN_CLIENT_ID: &str = "topic readwrite out/#\ntopic read in/all/#\npattern read in/%c/#";
 
 /// One event of a history. Values are in the notation of [`store`].
 #[derive(Debug, Clone, Copy)]
@@ -92,6 +95,26 @@ pub(super) const ACL_BY_CLIENT_ID: Scenario = Scenario {
     name: "values that only the bridge's client ID may read",
     acl: OWN_CLIENT_ID,
     steps: &[There("in/site/a=1"), Connect],
+    result: "both: in/site/a=1",
+};
+pub(super) const PARTLY_HIDDEN: Scenario = Scenario {
+    name: "some values that only the bridge's client ID may read",
+    acl: PARTLY_OWN_CLIENT_ID,
+    steps: &[
+        There("in/all/a=1 in/site/a=1"),
+        Connect,
+        Agree("in/all/a=1 in/site/a=1"),
+        Cut,
+        LoseRemoteData,
+        There("in/all/a=2 in/site/a=2 in/site/b=1"),
+        Connect,
+    ],
+    result: "both: in/all/a=2 in/site/a=2 in/site/b=1",
+};
+const HIDDEN_AFTER_EXPIRY: Scenario = Scenario {
+    name: "hidden values, and a session that may have expired",
+    acl: OWN_CLIENT_ID,
+    steps: &[Connect, Edit(SHORT_SESSION), Cut, LoseRemoteData, There("in/site/a=1"), Connect],
     result: "both: in/site/a=1",
 };
 pub(super) const FIRST_QOS0_VALUE: Scenario = Scenario {
@@ -414,6 +437,13 @@ async fn edits_and_outages_repeat_no_command() -> Result<()> {
         trial.finish().await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_that_only_the_bridge_may_read_are_copied_after_its_session_has_expired() -> Result<()> {
+    let trial = Trial::with_zwerm(HIDDEN_AFTER_EXPIRY, &Binary::current()?, "5", &[]).await?;
+    trial.expect(HIDDEN_AFTER_EXPIRY.result).await?;
+    trial.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
