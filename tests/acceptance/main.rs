@@ -4,6 +4,7 @@
 mod failover;
 mod routing;
 mod scaling;
+mod single_sign_on;
 mod transports;
 
 use anyhow::{Result, ensure};

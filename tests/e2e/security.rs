@@ -17,6 +17,7 @@ mod releases;
 mod revocation;
 mod revocation_lists;
 mod shared_addresses;
+mod single_sign_on;
 mod tenants;
 pub(crate) mod tokens;
 mod unverified_names;

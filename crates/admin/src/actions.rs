@@ -125,7 +125,8 @@ mod tests {
         Action {
             at_ms,
             node: "n".repeat(64),
-            by: "b".repeat(64),
+            // The longest name of a person, with its prefix.
+            by: "b".repeat(110),
             role: Some(ApiRole::Operate),
             address: "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff".into(),
             method: "DELETE".into(),

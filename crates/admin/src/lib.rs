@@ -27,7 +27,9 @@ mod view;
 
 pub use access::NodeAccess;
 pub use actions::ActionLog;
-pub use auth::{Credential, LoginCodes, TokenError, read_token};
+pub use auth::{
+    Credential, IdTokenError, IdTokens, LoginCodes, Person, SingleSignOn, TokenError, read_token,
+};
 pub use cluster_view::{ClusterView, Trace};
 pub use connectors::ClusterConnectors;
 pub use control::{Archive, ControlError, ControlFuture, NodeControl, NodeOperation};

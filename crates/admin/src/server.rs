@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use zwerm_transport::Certificates;
 
 use crate::Node;
-use crate::auth::Guard;
+use crate::auth::{Guard, SingleSignOn};
 use crate::body_budget::BodyBudget;
 use crate::listener::Listener;
 use crate::routes::{Shared, health, router};
@@ -45,6 +45,8 @@ pub struct Settings {
     pub token_file: Option<PathBuf>,
     /// Whether the other containers of a Kubernetes pod need a token, unlike other local programs. It requires Linux.
     pub denies_sidecars: bool,
+    /// Single sign-on, or `None` if ID tokens are ignored.
+    pub sso: Option<SingleSignOn>,
     /// The certificates for HTTPS, or `None` for plain HTTP. The caller reloads them.
     pub certificates: Option<Arc<Certificates>>,
     /// The directory with the files of the dashboard, or `None` for the files in the binary.
@@ -92,8 +94,8 @@ impl Server {
 }
 
 async fn serve(socket: TcpListener, node: Node, settings: Settings, shutdown: CancellationToken) {
-    let Settings { token_file, denies_sidecars, certificates, ui_dir, max_packet_size } = settings;
-    let guard = Guard::new(token_file, denies_sidecars, Arc::clone(&node.credentials));
+    let Settings { token_file, denies_sidecars, sso, certificates, ui_dir, max_packet_size } = settings;
+    let guard = Guard::new(token_file, denies_sidecars, sso, Arc::clone(&node.credentials));
     let shared = Arc::new(Shared {
         bodies: BodyBudget::new(node.view.figures().memory_limit_bytes),
         max_packet_size,

@@ -79,7 +79,7 @@ pub struct LoginRequest {
 /// The response of `GET /whoami` and `POST /login`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Caller {
-    /// The name of the API token, `token` for the one in `http.token_file`, or `local`.
+    /// The name of the API token, `token` for the one in `http.token_file`, `local`, or the name of a person.
     pub name: String,
     /// The role.
     pub role: ApiRole,
@@ -90,6 +90,9 @@ pub struct Caller {
     pub expires_ms: Option<u64>,
     /// The name of the responding node.
     pub node: String,
+    /// Whether the caller is a person who uses single sign-on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sso: bool,
 }
 
 /// A login, or a request that changes state.
@@ -99,7 +102,7 @@ pub struct Action {
     pub at_ms: u64,
     /// The name of the node that served it.
     pub node: String,
-    /// The name of the caller, or `unknown` if it was not authenticated.
+    /// The name of the caller, or `unknown` if it was not authenticated. The name of a person starts with `sso:`.
     pub by: String,
     /// The role of the caller.
     pub role: Option<ApiRole>,

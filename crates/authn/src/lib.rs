@@ -28,7 +28,8 @@ pub use password_checker::HasLeft;
 pub use postgres::{Database, PostgresBackend, PostgresSettings, Row};
 pub use revocation::revoke;
 pub use tokens::{
-    FetchedKeys, KeyFile, KeyFileError, KeySource, TokenDenial, Tokens, disconnect_on_withdrawal,
+    FetchedKeys, IdTokenClaims, IdTokenDenial, IdTokenSettings, IdTokenVerifier, KeyFile, KeyFileError,
+    KeySource, TokenDenial, Tokens, disconnect_on_withdrawal,
 };
 pub use user_file::{UserFile, UserFileError, UserFileProblem};
 pub use wait_queue::WaitQueue;

@@ -31,6 +31,7 @@ pub(super) fn check(config: &Config, origins: &Origins) -> Result<(), ConfigErro
     crate::check_backends::check(config)
         .or_else(|invalid| validator.reject(&invalid.key, invalid.problem))?;
     validator.http()?;
+    crate::sso::check(config).or_else(|invalid| validator.reject(&invalid.key, invalid.problem))?;
     validator.telemetry()?;
     validator.listeners()?;
     validator.socketio()?;

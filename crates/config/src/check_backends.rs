@@ -27,7 +27,7 @@ pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
     Ok(())
 }
 
-fn reject(key: &str, problem: &str) -> Result<(), InvalidKey> {
+pub(super) fn reject(key: &str, problem: &str) -> Result<(), InvalidKey> {
     Err(InvalidKey { key: key.to_owned(), problem: problem.to_owned() })
 }
 
@@ -61,7 +61,7 @@ fn postgres(postgres: &PostgresAuthConfig) -> Result<(), InvalidKey> {
 }
 
 /// Rejects a key for which `missing` names a prerequisite. Defaults pass, because a printed configuration must load again.
-fn dependencies(
+pub(super) fn dependencies(
     config: &Config,
     section: &str,
     missing: impl Fn(&str) -> Option<&'static str>,

@@ -17,6 +17,7 @@ mod log_filter;
 mod misspelled;
 mod one_or_more;
 mod show;
+mod sso;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -41,6 +42,7 @@ pub use log_filter::{log_filter, log_level_warning};
 pub use misspelled::misspelled_variables;
 pub use one_or_more::OneOrMore;
 pub use show::reference;
+pub use sso::SsoConfig;
 pub use value::{ByteSize, FileMode, PeerPlaintext, Seconds, SpaceAmount};
 
 /// The validated configuration of a node.
@@ -270,6 +272,8 @@ pub struct HttpConfig {
     pub key: Option<PathBuf>,
     /// The directory with the files of the dashboard. `None` means the files in the binary.
     pub ui_dir: Option<PathBuf>,
+    /// Single sign-on.
+    pub sso: SsoConfig,
 }
 
 /// The `[connectors]` section.
@@ -732,7 +736,14 @@ impl Default for Config {
                 quorum_grace: 30,
             },
             listeners: vec![ListenerConfig::default()],
-            http: HttpConfig { bind: loopback(8080), token_file: None, cert: None, key: None, ui_dir: None },
+            http: HttpConfig {
+                bind: loopback(8080),
+                token_file: None,
+                cert: None,
+                key: None,
+                ui_dir: None,
+                sso: SsoConfig::default(),
+            },
             mqtt: MqttConfig::default(),
             limits: LimitsConfig::default(),
             auth: AuthConfig::default(),

@@ -120,6 +120,17 @@ token_file = "/etc/zwerm/token"
 cert = "/etc/zwerm/http.pem"
 key = "/etc/zwerm/http.key"
 ui_dir = "/src/dashboard"
+[http.sso]
+keys = "https://staff.example/certs"
+ca = "/etc/zwerm/staff.pem"
+issuer = "https://staff.example"
+audience = "dashboard"
+user = "upn"
+groups = "roles"
+read_groups = ["staff", "CN=guests,O=plant"]
+operate_groups = "on-call"
+admin_groups = "platform"
+logout_url = "/sign_out"
 [mqtt]
 allow_anonymous = true
 max_packet_size = "256KiB"
@@ -265,6 +276,18 @@ fn every_key_of_http() -> HttpConfig {
         cert: Some("/etc/zwerm/http.pem".into()),
         key: Some("/etc/zwerm/http.key".into()),
         ui_dir: Some("/src/dashboard".into()),
+        sso: SsoConfig {
+            keys: Some("https://staff.example/certs".into()),
+            ca: Some("/etc/zwerm/staff.pem".into()),
+            issuer: Some("https://staff.example".into()),
+            audience: "dashboard".into(),
+            user: "upn".into(),
+            groups: "roles".into(),
+            read_groups: OneOrMore(vec!["staff".into(), "CN=guests,O=plant".into()]),
+            operate_groups: "on-call".into(),
+            admin_groups: "platform".into(),
+            logout_url: "/sign_out".into(),
+        },
     }
 }
 

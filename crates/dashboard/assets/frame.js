@@ -85,7 +85,7 @@ function nodeStatus({ cluster, unreachable }) {
 function account(logOut) {
   const caller = currentCaller();
   const who = caller?.logged_in
-    ? [h("strong", {}, caller.name), h("span", {}, `Role: ${caller.role}`)]
+    ? [h("strong", { title: caller.name }, caller.name), h("span", {}, `Role: ${caller.role}`)]
     : [h("a", { href: href("login") }, "Log in"), h("span", {}, "Read-only")];
   const tool = (
     /** @type {"theme" | "logout"} */ name,
@@ -106,6 +106,8 @@ function staleNotice({ cluster, updatedMs }) {
   const others = cluster?.nodes.filter((node) => node.name !== cluster.served_by && node.status) ?? [];
   return notice("bad", `${servingNode() ?? "This address"} is not responding.`, [
     updatedMs !== null && `This page shows the data from ${time(updatedMs)}, and keeps retrying. `,
+    // A proxy may answer with a redirect to the identity provider, which a script sees as a failed connection.
+    currentCaller()?.sso && "If your sign-in has expired, reload the page. ",
     others.length > 0 &&
       `The dashboard is also served by ${others
         .slice(0, 3)

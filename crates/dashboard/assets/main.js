@@ -20,7 +20,7 @@ const REFRESH_INTERVAL_MS = 5000;
 const state = { section: "", cluster: null, updatedMs: null, unreachable: false, error: "" };
 const frame = createFrame(() =>
   logOut().then(
-    () => show(),
+    (staysHere) => staysHere && show(),
     (error) => toast(messageOf(error), "bad"),
   ),
 );

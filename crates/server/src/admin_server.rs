@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use zwerm_admin::{ActionLog, LoginCodes, Node, NodeAccess, NodeControl, NodeView, Server, Settings};
+use zwerm_authn::KeySource;
 use zwerm_broker::Broker;
 use zwerm_cluster::Cluster;
 use zwerm_config::Config;
@@ -18,10 +19,19 @@ use zwerm_transport::{ReloadHandle, watch};
 
 use crate::access::Access;
 use crate::credentials::StoredCredentials;
+use crate::single_sign_on::refresh_keys;
 use crate::socketio_api::SocketIoApi;
 
 /// The polling interval for the certificate and the key.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The settings of the HTTP server, after its files have been read.
+#[derive(Debug)]
+pub(crate) struct HttpSettings {
+    pub(crate) server: Settings,
+    /// The keys that verify the ID tokens of single sign-on.
+    pub(crate) sso_keys: Option<KeySource>,
+}
 
 /// The components of the node that the HTTP API uses.
 pub(crate) struct Components {
@@ -48,13 +58,14 @@ impl AdminServer {
     /// [`stop`](Self::stop) is called, so that probes can see that it is shutting down.
     pub(crate) fn start(
         listener: TcpListener,
-        settings: Settings,
+        settings: HttpSettings,
         components: Components,
         config: &Config,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         let Components { broker, cluster, view, control, connectors, sockets, files, logins, revocation } =
             components;
+        let HttpSettings { server: settings, sso_keys } = settings;
         let serving = Tasks::new(cluster.watchdog.clone());
         let actions = ActionLog::new(&config.node.name);
         let access: Arc<dyn NodeAccess> = Arc::new(Access::new(broker.clone(), logins, config));
@@ -91,6 +102,8 @@ impl AdminServer {
             connectors: Arc::new(inspector.clone()),
             actions,
         };
+        let ca = config.http.sso.ca.as_deref();
+        let refreshing = sso_keys.map(|keys| refresh_keys(keys, ca, files.clone(), tasks.stopping()));
         let certificates = settings.certificates.clone();
         let reloading =
             certificates.map(|own| watch(own, CERTIFICATE_POLL_INTERVAL, files, tasks.stopping()));
@@ -102,7 +115,7 @@ impl AdminServer {
             }
         });
         tasks.spawn_service("inspection server", async move {
-            tokio::join!(answering, OptionFuture::from(reloading));
+            tokio::join!(answering, OptionFuture::from(reloading), OptionFuture::from(refreshing));
         });
         Ok(Self { serving })
     }

@@ -23,7 +23,7 @@ use zwerm_terminal::Hangups;
 use zwerm_transport::ReloadHandle;
 use zwerm_transport::watch;
 
-use crate::admin_server::{AdminServer, Components};
+use crate::admin_server::{AdminServer, Components, HttpSettings};
 use crate::damage::Damage;
 use crate::drain::Drainer;
 use crate::http_port::{HttpPort, listen};
@@ -58,7 +58,7 @@ struct App {
     socketio: Option<SocketIoConfig>,
     peers: PeerSecurity,
     identity: Identity,
-    http: zwerm_admin::Settings,
+    http: HttpSettings,
     cluster: Cluster,
     broker: Broker,
     stores: Stores,

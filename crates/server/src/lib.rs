@@ -33,6 +33,7 @@ mod run;
 mod sampler;
 mod settings;
 mod shutdown_deadline;
+mod single_sign_on;
 mod socketio_api;
 mod space;
 mod span_export;

@@ -16,8 +16,9 @@ use zwerm_gateway::ClientRate;
 use zwerm_transport::Certificates;
 use zwerm_wire::QoS;
 
+use crate::admin_server::HttpSettings;
 use crate::token_keys::tokens;
-use crate::{auth_backends, process};
+use crate::{auth_backends, process, single_sign_on};
 
 /// The number of message bytes that a shard may hold only in its Raft log and in memory. With 16 shards, that is about
 /// 8 MiB per node.
@@ -331,8 +332,8 @@ pub(crate) fn max_packet_size(mqtt: &zwerm_config::MqttConfig) -> u32 {
 /// Returns the settings of the HTTP server, and checks that its files are usable.
 ///
 /// # Errors
-/// Fails if the token file, the certificate or the key is unreadable or invalid, or `http.ui_dir` is not a directory.
-pub(crate) fn http(config: &Config) -> anyhow::Result<zwerm_admin::Settings> {
+/// Fails if the token file, the certificate or a key is unreadable or invalid, or `http.ui_dir` is not a directory.
+pub(crate) fn http(config: &Config) -> anyhow::Result<HttpSettings> {
     let http = &config.http;
     if let Some(file) = &http.token_file {
         zwerm_admin::read_token(file).context("http.token_file")?;
@@ -341,14 +342,17 @@ pub(crate) fn http(config: &Config) -> anyhow::Result<zwerm_admin::Settings> {
         anyhow::bail!("http.ui_dir: {} is not a directory", dir.display());
     }
     let certificates = http_certificates(http)?;
-    Ok(zwerm_admin::Settings {
+    let (sso, sso_keys) = single_sign_on::load(config)?.unzip();
+    let server = zwerm_admin::Settings {
         token_file: http.token_file.clone(),
         // This is not a configuration key, because older images, which the chart must still run, reject unknown keys.
         denies_sidecars: std::env::var_os("ZWERM_POD_DENY_SIDECARS").is_some_and(|value| value == "true"),
+        sso,
         certificates,
         ui_dir: http.ui_dir.clone(),
         max_packet_size: max_packet_size(&config.mqtt),
-    })
+    };
+    Ok(HttpSettings { server, sso_keys })
 }
 
 /// Loads the certificate and key for HTTPS, if they are configured.

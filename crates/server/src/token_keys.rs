@@ -27,12 +27,21 @@ use zwerm_transport::ReloadHandle;
 /// The time limit for one download.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The names of the configuration keys of a key source, for messages.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeySettings {
+    pub(crate) keys: &'static str,
+    pub(crate) ca: &'static str,
+}
+
+const JWT: KeySettings = KeySettings { keys: "auth.jwt.keys", ca: "auth.jwt.ca" };
+
 /// Creates the verifier for a checked configuration, and reads the key files. Returns `None` if tokens are not configured.
 ///
 /// # Errors
 /// Fails if a file cannot be used.
 pub(crate) fn tokens(config: &JwtConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
-    let public = config.keys.0.iter().map(|keys| public_keys(keys).context("auth.jwt.keys"));
+    let public = config.keys.0.iter().map(|keys| public_keys(JWT, keys).context(JWT.keys));
     let secret = config.secret_file.iter().map(|file| key_file(file, true).context("auth.jwt.secret_file"));
     let sources = public.chain(secret).collect::<anyhow::Result<Vec<_>>>()?;
     // Each of several sources is trusted only for the issuer at the same position.
@@ -50,9 +59,9 @@ pub(crate) fn tokens(config: &JwtConfig) -> anyhow::Result<Option<Arc<Tokens>>> 
     Ok(Some(Arc::new(tokens)))
 }
 
-fn public_keys(keys: &str) -> anyhow::Result<KeySource> {
+pub(crate) fn public_keys(settings: KeySettings, keys: &str) -> anyhow::Result<KeySource> {
     match jwks_url(keys).map_err(anyhow::Error::msg)? {
-        Some(_) => Ok(KeySource::Fetched(Arc::new(FetchedKeys::new(keys.to_owned())))),
+        Some(_) => Ok(KeySource::Fetched(Arc::new(FetchedKeys::for_setting(settings.keys, keys.to_owned())))),
         None => key_file(Path::new(keys), false),
     }
 }
@@ -61,7 +70,7 @@ fn key_file(file: &Path, is_secret: bool) -> anyhow::Result<KeySource> {
     Ok(KeySource::File(Arc::new(KeyFile::load(file, is_secret)?)))
 }
 
-fn validation(config: &JwtConfig, issuers: &[String]) -> JwtValidation {
+pub(crate) fn validation(config: &JwtConfig, issuers: &[String]) -> JwtValidation {
     let audience = if config.audience.0 == [ANY_AUDIENCE] {
         Audience::Any
     } else {
@@ -81,6 +90,7 @@ fn validation(config: &JwtConfig, issuers: &[String]) -> JwtValidation {
 /// Keeps the keys that come from URLs up to date.
 #[derive(Debug)]
 pub(crate) struct KeyFetcher {
+    settings: KeySettings,
     sources: Vec<(Arc<FetchedKeys>, Url)>,
     ca: Option<PathBuf>,
 }
@@ -88,17 +98,27 @@ pub(crate) struct KeyFetcher {
 impl KeyFetcher {
     /// Returns `None` if there is nothing to fetch.
     pub(crate) fn new(config: &JwtConfig, tokens: Option<&Arc<Tokens>>) -> Option<Self> {
-        let fetched = tokens?.key_sources().filter_map(|source| match source {
+        Self::for_sources(JWT, tokens?.key_sources(), config.ca.as_deref())
+    }
+
+    /// Returns `None` if none of the sources is a URL.
+    pub(crate) fn for_sources<'a>(
+        settings: KeySettings,
+        sources: impl IntoIterator<Item = &'a KeySource>,
+        ca: Option<&Path>,
+    ) -> Option<Self> {
+        let fetched = sources.into_iter().filter_map(|source| match source {
             KeySource::Fetched(keys) => Some((Arc::clone(keys), Url::parse(keys.url()).ok()?)),
             KeySource::File(_) => None,
         });
         let sources: Vec<_> = fetched.collect();
         if sources.iter().any(|(_, url)| !url.has_tls()) {
             warn!(
-                "auth.jwt.keys is fetched without TLS, so anyone on the network path can forge logins; use https://"
+                "{} is fetched without TLS, so anyone on the network path can forge logins; use https://",
+                settings.keys
             );
         }
-        (!sources.is_empty()).then(|| Self { sources, ca: config.ca.clone() })
+        (!sources.is_empty()).then(|| Self { settings, sources, ca: ca.map(Path::to_owned) })
     }
 
     /// Runs until `stop` is cancelled.
@@ -108,9 +128,9 @@ impl KeyFetcher {
 
     /// Creates a client each time, because downloads are rare and the CA file may have changed.
     async fn fetch(&self, url: &Url) -> Result<Vec<u8>, String> {
-        let (url, ca) = (url.clone(), self.ca.clone());
-        let create = move || Endpoint::new(url, "auth.jwt.ca", ca.as_deref(), TIMEOUT);
-        let endpoint = external::read("the CA certificates for auth.jwt.keys", create).await;
+        let (url, ca, settings) = (url.clone(), self.ca.clone(), self.settings);
+        let create = move || Endpoint::new(url, settings.ca, ca.as_deref(), TIMEOUT);
+        let endpoint = external::read(format!("the CA certificates for {}", settings.keys), create).await;
         let endpoint = endpoint.map_err(|error| format!("failed to read the CA certificates: {error}"))?;
         let endpoint = endpoint.map_err(|error| format!("{error:#}"))?;
         endpoint.fetch(endpoint.request(Method::GET)).await

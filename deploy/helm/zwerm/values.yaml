@@ -159,6 +159,15 @@ config:
   authJwt: {}            # [auth.jwt]
   authHttp: {}           # [auth.http]
   authPostgres: {}       # [auth.postgres]
+  # Single sign-on for the dashboard and the admin API, through a proxy such as oauth2-proxy, which is installed
+  # separately. See docs/guides/single-sign-on.md. For example:
+  #   httpSso:
+  #     keys: https://id.example.org/realms/staff/protocol/openid-connect/certs
+  #     issuer: https://id.example.org/realms/staff
+  #     audience: zwerm-dashboard
+  #     read_groups: [engineering]
+  #     admin_groups: [platform]
+  httpSso: {}            # [http.sso]
   socketio: {}
   storage: {}
   log:

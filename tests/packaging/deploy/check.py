@@ -211,6 +211,7 @@ class Checks:
         said = yaml.safe_load(path.read_text()).get("config", {})
         parsed = tomllib.loads(rendered.config)
         parsed |= {f"auth{name.title()}": parsed.get("auth", {}).get(name) for name in ("jwt", "http", "postgres")}
+        parsed["httpSso"] = parsed["http"].get("sso")
         for section, keys in said.items():
             for key, value in keys.items():
                 if parsed[section][key] != value:
@@ -550,6 +551,8 @@ WRONG = [
     ("--set auth.postgres.passwordSecret.name=x", "set config.authPostgres"),
     ("--set auth.http.caSecret.name=x,config.authHttp.ca=x", "config.authHttp.ca are mutually exclusive"),
     ("--set config.authPostgres.url=x --set-json networkPolicy.egress=[]", "no entry for the authentication backend"),
+    ("--set config.httpSso.keys=https://x --set-json networkPolicy.egress=[]", "no entry for config.httpSso.keys"),
+    ("--set config.httpSso.admin_group=x", "admin_group"),
     ("--set tls.clients.crl.configMap=x", "tls.clients.crl requires client certificates"),
     ("--set tls.clients.crl.configMap=x,tls.clients.crl.secretName=x", "mutually exclusive"),
     ("--set tls.clients.crl.rejectExpired=true", "has no effect without a list"),

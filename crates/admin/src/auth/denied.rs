@@ -4,10 +4,11 @@ use axum::http::StatusCode;
 use zwerm_api_types::ApiRole;
 
 use super::identity::role_name;
+use super::single_sign_on::IdTokenError;
 use crate::error::ApiError;
 
 /// The reason a request is denied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     #[error(
         "missing or invalid token: send an API token or the token from http.token_file as Authorization: Bearer \
@@ -59,14 +60,46 @@ pub(crate) enum Denied {
     PlaintextPassword,
     #[error("failed to read the token from http.token_file; see the server log for the cause")]
     Unreadable,
+    #[error(
+        "missing token: let the single sign-on proxy pass the ID token as Authorization: Bearer <token>, or send an \
+         API token in that header"
+    )]
+    NoIdToken,
+    // The dashboard recognizes the next three messages by their first words.
+    #[error("single sign-on failed: {0}")]
+    IdToken(IdTokenError),
+    #[error(
+        "single sign-on failed: the ID token of {name} lists no groups in the claim that http.sso.groups selects; \
+         let the provider include them"
+    )]
+    NoGroups { name: String },
+    #[error(
+        "single sign-on failed: {name} is in none of the groups in http.sso.read_groups, operate_groups and \
+         admin_groups"
+    )]
+    NoRole { name: String },
+}
+
+impl Denied {
+    /// Returns the name of a person who has a valid ID token, but no role.
+    pub(crate) fn person(&self) -> Option<&str> {
+        match self {
+            Self::NoGroups { name } | Self::NoRole { name } => Some(name),
+            _ => None,
+        }
+    }
 }
 
 impl From<Denied> for ApiError {
     fn from(denied: Denied) -> Self {
         let status = match denied {
-            Denied::Token | Denied::UnknownToken | Denied::Code | Denied::SessionEnded => {
-                StatusCode::UNAUTHORIZED
-            }
+            Denied::Token
+            | Denied::UnknownToken
+            | Denied::Code
+            | Denied::SessionEnded
+            | Denied::NoIdToken
+            | Denied::IdToken(IdTokenError::Invalid(_)) => StatusCode::UNAUTHORIZED,
+            Denied::IdToken(IdTokenError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
             Denied::Unreadable => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::FORBIDDEN,
         };

@@ -15,6 +15,7 @@ use super::head::Head;
 use super::identity::{Credential, Identity, LOCAL, Proof, TOKEN};
 use super::secret::{TOKEN_PREFIX, bind, hash, is_same, new_secret};
 use super::sidecars;
+use super::single_sign_on::SingleSignOn;
 use super::token_file::{TokenError, read_token};
 use crate::log_limit::LogLimit;
 use crate::{ControlError, Credentials, LoginSession, SecretHash, SessionOrigin};
@@ -25,6 +26,7 @@ pub(crate) const SESSION_LIFETIME_MS: u64 = 8 * 60 * 60 * 1000;
 pub(crate) struct Guard {
     token_file: Option<PathBuf>,
     denies_sidecars: bool,
+    sso: Option<SingleSignOn>,
     credentials: Arc<dyn Credentials>,
     /// The sessions that the cluster could not store.
     local_sessions: Grants,
@@ -35,13 +37,23 @@ impl Guard {
     pub(crate) fn new(
         token_file: Option<PathBuf>,
         denies_sidecars: bool,
+        sso: Option<SingleSignOn>,
         credentials: Arc<dyn Credentials>,
     ) -> Self {
         let local_sessions = Grants::default();
-        Self { token_file, denies_sidecars, credentials, local_sessions, file_errors: LogLimit::default() }
+        Self {
+            token_file,
+            denies_sidecars,
+            sso,
+            credentials,
+            local_sessions,
+            file_errors: LogLimit::default(),
+        }
     }
 
-    /// Identifies the sender of a request by its token, or else by its cookie, or else by where it comes from.
+    /// Identifies the sender of a request by its API token, its cookie, its ID token or where it comes from, in that order.
+    ///
+    /// The cookie precedes the ID token, so that an API token still opens the dashboard when single sign-on fails.
     pub(crate) async fn authenticate(&self, head: &Head) -> Result<Identity, Denied> {
         if let Some(token) = head.bearer() {
             if let Some(identity) = self.check_token(token).await? {
@@ -58,9 +70,21 @@ impl Guard {
                 return if head.is_cross_origin() { Err(Denied::CrossOrigin) } else { Ok(identity) };
             }
         }
+        // An ID token that is rejected must not make its sender a local program.
+        if let (Some(sso), Some(token)) = (&self.sso, head.bearer()) {
+            if head.is_cross_origin() {
+                return Err(Denied::CrossOrigin);
+            }
+            return sso.identify(token, self.credentials.now_ms()).await;
+        }
         match self.without_credential(head).await {
             // The holder of a session that has ended must not gain rights by that.
             Ok(identity) if secrets.is_empty() || identity.proof == Proof::LocalPage => Ok(identity),
+            Err(Denied::Token | Denied::Remote | Denied::Proxied)
+                if secrets.is_empty() && self.sso.is_some() =>
+            {
+                Err(Denied::NoIdToken)
+            }
             Err(denied) if secrets.is_empty() => Err(denied),
             _ => Err(Denied::SessionEnded),
         }
@@ -190,6 +214,12 @@ impl Guard {
         // learns the secret in that case.
         self.resolve(credential).await?.ok_or(Denied::UnknownToken)?;
         Ok((secret, Identity { expires_ms: Some(expires_ms), proof: Proof::Session, ..holder }))
+    }
+
+    /// Returns the page that ends the sender's session with the single sign-on proxy, if it seems to have one.
+    pub(crate) fn logout_url(&self, head: &Head) -> Option<String> {
+        let has_id_token = head.bearer().is_some_and(|token| !token.starts_with(TOKEN_PREFIX.as_bytes()));
+        self.sso.as_ref().filter(|_| has_id_token).map(|sso| sso.logout_url.clone())
     }
 
     /// Ends the sessions whose cookies a request carries.

@@ -31,6 +31,8 @@ pub(crate) enum Proof {
     Credential(Credential),
     /// With a session cookie.
     Session,
+    /// With the ID token of a person. Like a cookie, it is added to every request of a browser.
+    IdToken,
     /// By coming from a page of the dashboard on the node's machine, which has not logged in.
     LocalPage,
 }
@@ -50,15 +52,26 @@ impl Identity {
         self.proof == Proof::Credential(Credential::Local)
     }
 
-    /// Describes the caller for the audit log of the access policy: `local`, `token from 10.0.0.7` or
-    /// `token ci from 10.0.0.7`.
+    /// Returns the name for the audit log of requests.
+    pub(crate) fn audit_name(&self) -> String {
+        if self.proof == Proof::IdToken { person_name(&self.name) } else { self.name.clone() }
+    }
+
+    /// Describes the caller for the audit log of the access policy: `local`, `token from 10.0.0.7`,
+    /// `token ci from 10.0.0.7` or `sso:anna@example.org from 10.0.0.7`.
     pub(crate) fn author(&self, address: std::net::IpAddr) -> String {
         match self.name.as_str() {
+            name if self.proof == Proof::IdToken => format!("{} from {address}", person_name(name)),
             LOCAL if address.to_canonical().is_loopback() => LOCAL.to_owned(),
             LOCAL | TOKEN => format!("{} from {address}", self.name),
             name => format!("{TOKEN} {name} from {address}"),
         }
     }
+}
+
+/// Marks the name of a person, so that nobody can appear as `local` or as an API token, whose names have no colon.
+pub(crate) fn person_name(name: &str) -> String {
+    format!("sso:{name}")
 }
 
 pub(crate) fn role_name(role: ApiRole) -> &'static str {

@@ -1,7 +1,8 @@
 //! Authentication and authorization for the admin API. Start at [`Guard::authenticate`].
 //!
-//! A caller proves its identity with a named token, the token in `http.token_file` or a session cookie. If there is no
-//! token file, a program on the same machine needs none of these, and a page of the dashboard there may read.
+//! A caller proves its identity with a named token, the token in `http.token_file`, a session cookie or the ID token of
+//! single sign-on. If there is no token file, a program on the same machine needs none of these, and a page of the dashboard
+//! there may read.
 
 mod denied;
 mod grants;
@@ -11,13 +12,15 @@ mod identity;
 mod login_codes;
 mod secret;
 mod sidecars;
+mod single_sign_on;
 mod token_file;
 
 pub(crate) use denied::Denied;
 pub(crate) use guard::{Guard, SESSION_LIFETIME_MS};
 pub(crate) use head::{COOKIE_PREFIX, Head};
 pub use identity::Credential;
-pub(crate) use identity::{Identity, Proof, UNKNOWN, role_name};
+pub(crate) use identity::{Identity, Proof, UNKNOWN, person_name, role_name};
 pub use login_codes::LoginCodes;
 pub(crate) use secret::{hash, new_token};
+pub use single_sign_on::{IdTokenError, IdTokens, Person, SingleSignOn};
 pub use token_file::{TokenError, read_token};

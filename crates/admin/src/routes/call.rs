@@ -49,6 +49,8 @@ pub(super) struct Call {
     pub(super) head: Head,
     pub(super) body: Bytes,
     pub(super) identity: Option<Identity>,
+    /// The name in the audit log of a person who has signed in, but has no role.
+    pub(super) denied_person: Option<String>,
     /// The class of the entry in the audit log, or `None` if the request gets none.
     pub(super) audit: Option<Class>,
     /// What the request concerns, for the audit log. It is never a payload or a secret.
@@ -115,10 +117,11 @@ impl Drop for Call {
         let Some(class) = self.audit else { return };
         let is_denied = self.identity.is_none() || self.status == Some(StatusCode::FORBIDDEN);
         let node = &self.shared.node;
+        let name = self.identity.as_ref().map(Identity::audit_name).or(self.denied_person.take());
         let action = Action {
             at_ms: node.credentials.now_ms(),
             node: node.actions.node().to_owned(),
-            by: self.identity.as_ref().map_or(UNKNOWN, |caller| &caller.name).to_owned(),
+            by: name.unwrap_or_else(|| UNKNOWN.to_owned()),
             role: self.identity.as_ref().map(|caller| caller.role),
             address: self.head.peer.address.ip().to_canonical().to_string(),
             method: self.method.to_owned(),

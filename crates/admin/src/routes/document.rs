@@ -22,8 +22,10 @@ const DESCRIPTION: &str = "The admin API of zwerm. Within version 1, routes, fie
 pub fn generate_openapi() -> serde_json::Result<Value> {
     let mut document = serde_json::to_value(Handlers::openapi())?;
     document["info"] = json!({ "title": "zwerm", "description": DESCRIPTION, "license": { "name": "Apache-2.0" }, "version": "1" });
+    let bearer = "An API token, the token in `http.token_file`, or an ID token that `[http.sso]` accepts. With an ID \
+        token, requests other than GET must also have the header `X-Zwerm: 1`.";
     document["components"]["securitySchemes"] = json!({
-        "token": { "type": "http", "scheme": "bearer", "description": "An API token, or the token in `http.token_file`." },
+        "token": { "type": "http", "scheme": "bearer", "description": bearer },
         "session": {
             "type": "apiKey",
             "in": "cookie",

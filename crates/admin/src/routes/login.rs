@@ -17,6 +17,9 @@ use crate::input::invalid_body;
 struct LoggedOut {
     /// Whether the request had a valid session.
     was_logged_in: bool,
+    /// With single sign-on: the page that the browser must open to end its session with the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    logout_url: Option<String>,
 }
 
 /// Returns the name and role of the caller.
@@ -34,12 +37,14 @@ fn describe_caller(call: &Call) -> Reply<Caller> {
         logged_in: caller.proof != Proof::LocalPage,
         expires_ms: caller.expires_ms,
         node: call.node().actions.node().to_owned(),
+        sso: caller.proof == Proof::IdToken,
     }))
 }
 
 /// Issues a code with which a browser can log in once, within 5 minutes, on any node.
 ///
-/// The session has the role of the caller, and ends with the caller's token. A session cannot issue codes.
+/// The session has the role of the caller, and ends with the caller's token. A session or an ID token cannot issue
+/// codes.
 #[utoipa::path(post, path = "/api/v1/login/code", responses((status = 200, description = "The code.", body = LoginCode)))]
 pub(super) async fn issue_code(call: &Call) -> Reply<LoginCode> {
     call.no_query()?;
@@ -104,7 +109,8 @@ pub(super) async fn logout(call: &mut Call) -> Result<Response, ApiError> {
         call.audit = None;
     }
     let ended = call.shared.guard.end_sessions(&call.head).await;
-    let reply = ended.map(|()| Json(LoggedOut { was_logged_in })).map_err(ApiError::from);
+    let logout_url = call.shared.guard.logout_url(&call.head);
+    let reply = ended.map(|()| Json(LoggedOut { was_logged_in, logout_url })).map_err(ApiError::from);
     Ok((set_cookie(call, "", 0), reply).into_response())
 }
 

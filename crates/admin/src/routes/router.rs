@@ -18,7 +18,7 @@ use serde_json::json;
 use super::call::{Call, Shared};
 use super::dashboard;
 use super::table::{Access, ROUTES, Route};
-use crate::auth::{Denied, Head, Proof};
+use crate::auth::{Denied, Head, Proof, person_name};
 use crate::error::{ApiError, ErrorCode};
 use crate::input::read_body;
 use crate::listener::Peer;
@@ -87,6 +87,7 @@ async fn dispatch(
         head: Head { peer, headers: request.headers },
         body: Bytes::new(),
         identity: None,
+        denied_person: None,
         audit: route.audit,
         object: None,
         status: None,
@@ -99,6 +100,7 @@ async fn dispatch(
                 let suppressed = (suppressed > 0).then_some(suppressed);
                 tracing::warn!(peer = %call.head.peer.address, path = route.path, reason = %denied, suppressed, "HTTP request denied");
             }
+            call.denied_person = denied.person().map(person_name);
             ApiError::from(denied).into_response()
         }
     };
@@ -112,7 +114,7 @@ async fn authorize(route: &Route, call: &mut Call) -> Result<(), Denied> {
     let identity = call.shared.guard.authenticate(&call.head).await?;
     match identity.proof {
         Proof::LocalPage if route.access != Access::View => return Err(Denied::Browser),
-        Proof::Session if route.method != "GET" => call.head.check_csrf_header()?,
+        Proof::Session | Proof::IdToken if route.method != "GET" => call.head.check_csrf_header()?,
         _ if identity.is_local_program() && route.checks_host(&call.head) && call.head.may_be_rebound() => {
             return Err(Denied::HostName);
         }

@@ -22,4 +22,5 @@ mod routes;
 mod schema;
 mod server;
 mod sessions;
+mod single_sign_on;
 mod trace;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
-use zwerm_admin::{ActionLog, Node, Server, Settings};
+use zwerm_admin::{ActionLog, Node, Server, Settings, SingleSignOn};
 use zwerm_api_types::ApiRole;
 
 use crate::fake_cluster::FakeCluster;
@@ -77,6 +77,19 @@ pub(crate) async fn start_with_token_file() -> TestServer {
 
 /// Starts a server that shares its tokens and sessions with others.
 pub(crate) async fn start_in_cluster(credentials: Arc<FakeCredentials>, has_token_file: bool) -> TestServer {
+    launch(credentials, has_token_file, None).await
+}
+
+/// Starts a server with single sign-on, and without a token file.
+pub(crate) async fn start_with_sso(sso: SingleSignOn) -> TestServer {
+    launch(Arc::default(), false, Some(sso)).await
+}
+
+async fn launch(
+    credentials: Arc<FakeCredentials>,
+    has_token_file: bool,
+    sso: Option<SingleSignOn>,
+) -> TestServer {
     for (name, role) in [("reader", ApiRole::Read), ("operator", ApiRole::Operate), ("admin", ApiRole::Admin)]
     {
         credentials.grant(name, role);
@@ -84,7 +97,7 @@ pub(crate) async fn start_in_cluster(credentials: Arc<FakeCredentials>, has_toke
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("token"), format!("{FILE_TOKEN}\n")).unwrap();
     let settings =
-        Settings { token_file: has_token_file.then(|| dir.path().join("token")), ..Settings::default() };
+        Settings { token_file: has_token_file.then(|| dir.path().join("token")), sso, ..Settings::default() };
     let view = Arc::new(FakeNode::new());
     let actions = ActionLog::new("node-1");
     let cluster = Arc::new(FakeCluster { actions: actions.clone(), asked: String::new().into() });

@@ -40,6 +40,8 @@ struct FetchOutcome {
 /// The keys that are fetched from one URL.
 #[derive(Debug)]
 pub struct FetchedKeys {
+    /// The configuration key that has the URL, for messages.
+    setting: &'static str,
     /// The URL.
     from: String,
     current: CurrentKeys,
@@ -50,11 +52,18 @@ pub struct FetchedKeys {
 }
 
 impl FetchedKeys {
-    /// Creates an empty key set, which [`run`](Self::run) fills.
+    /// Creates an empty key set for `auth.jwt.keys`, which [`run`](Self::run) fills.
     #[must_use]
     pub fn new(from: String) -> Self {
+        Self::for_setting("auth.jwt.keys", from)
+    }
+
+    /// Creates an empty key set for the URL in the configuration key `setting`.
+    #[must_use]
+    pub fn for_setting(setting: &'static str, from: String) -> Self {
         let permits = Semaphore::new(MAX_WAITERS);
         Self {
+            setting,
             from,
             current: CurrentKeys::default(),
             last: watch::Sender::default(),
@@ -126,10 +135,12 @@ impl FetchedKeys {
         });
         let outcome = FetchOutcome { started, succeeded: changed.is_ok(), changed_keys: changed == Ok(true) };
         let problem = match changed {
-            Ok(_) => self.current.problem().map(|problem| format!("auth.jwt.keys: {} {problem}", self.from)),
+            Ok(_) => {
+                self.current.problem().map(|problem| format!("{}: {} {problem}", self.setting, self.from))
+            }
             Err(problem) => Some(format!(
-                "auth.jwt.keys: {}: {problem}; the previous keys remain active, and the download is retried every 10 s",
-                self.from
+                "{}: {}: {problem}; the previous keys remain active, and the download is retried every 10 s",
+                self.setting, self.from
             )),
         };
         if files.record(Path::new(&self.from), problem.as_ref()) {

@@ -5,6 +5,7 @@
 mod current;
 mod fetched;
 mod file;
+mod id_tokens;
 mod rules;
 mod withdrawal;
 
@@ -18,6 +19,7 @@ use zwerm_credentials::token::{JwtValidation, Login, TokenError, unverified_issu
 use self::current::CurrentKeys;
 pub use self::fetched::FetchedKeys;
 pub use self::file::{KeyFile, KeyFileError};
+pub use self::id_tokens::{IdTokenClaims, IdTokenDenial, IdTokenSettings, IdTokenVerifier};
 pub(crate) use self::rules::{parse_entry, read as rules_of};
 pub use self::withdrawal::disconnect_on_withdrawal;
 use crate::authentication::Denial;

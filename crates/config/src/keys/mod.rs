@@ -14,6 +14,7 @@ mod mqtt;
 mod node;
 mod postgres_auth;
 mod socketio;
+mod sso;
 mod storage;
 
 pub(super) use key::Key;
@@ -43,6 +44,13 @@ pub(super) const SECTIONS: &[Section] = &[
         name: "http",
         doc: "Health checks, metrics, the admin API and the dashboard.",
         keys: node::HTTP,
+    },
+    Section {
+        name: "http.sso",
+        doc: "[Single sign-on](../guides/single-sign-on.md) for the admin API and the dashboard, with the ID token that a \
+              proxy passes on. It requires `keys`, `issuer`, `audience` and at least one group. Environment variables \
+              have the form `ZWERM_HTTP__SSO__KEYS`.",
+        keys: sso::KEYS,
     },
     Section { name: "mqtt", doc: "MQTT features, and limits for clients and sessions.", keys: mqtt::KEYS },
     Section {

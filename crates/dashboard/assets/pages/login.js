@@ -1,18 +1,32 @@
 // The login form.
 
+import { messageOf } from "../api.js";
 import { h } from "../dom.js";
 import { brand } from "../frame.js";
-import { currentCaller, logIn } from "../session.js";
+import { currentCaller, logIn, logOut, signOnProblem } from "../session.js";
 import { button, field, form, input, submitButton } from "../widgets/form.js";
 import { code } from "../widgets/layout.js";
 import { notice } from "../widgets/status.js";
+import { toast } from "../widgets/toast.js";
 
 /**
  * @param {string | undefined} problem Why the form is shown.
  * @param {() => void} proceed
  */
 export function loginPage(problem, proceed) {
-  const token = input("token", { type: "password", required: true, autofocus: true, autocomplete: "current-password" });
+  const signOn = signOnProblem();
+  const reason = signOn || problem;
+  const token = input("token", {
+    type: "password",
+    required: true,
+    autofocus: !signOn,
+    autocomplete: "current-password",
+  });
+  const signInAgain = () =>
+    logOut().then(
+      (staysHere) => staysHere && location.reload(),
+      (error) => toast(messageOf(error), "bad"),
+    );
   return h(
     "main",
     { class: "login" },
@@ -21,7 +35,8 @@ export function loginPage(problem, proceed) {
       "div",
       { class: "card" },
       h("h1", {}, "Log in"),
-      problem && h("div", { role: "alert" }, notice("warn", problem)),
+      reason && h("div", { role: "alert" }, notice("warn", reason)),
+      signOn && button("Sign in again", signInAgain, { kind: "primary" }),
       !isSecureContext &&
         notice("warn", "This connection is not encrypted.", "Others on the network can read your token."),
       form(

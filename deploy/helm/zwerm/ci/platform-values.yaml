@@ -1,4 +1,4 @@
-# A chosen user ID and load balancer, and authentication settings whose files are in an extra volume.
+# A chosen user ID and load balancer, single sign-on, and authentication settings whose files are in an extra volume.
 cluster:
   secretName: zwerm-cluster
 podSecurityContext:
@@ -14,6 +14,13 @@ extraVolumes:
 extraVolumeMounts:
   - {name: login, mountPath: /etc/zwerm/login, readOnly: true}
 config:
+  httpSso:
+    keys: https://127.0.0.1:8443/keys
+    ca: /etc/zwerm/login/ca.crt
+    issuer: https://127.0.0.1:8443
+    audience: zwerm-dashboard
+    read_groups: [engineering, "CN=support,O=plant"]
+    admin_groups: platform
   authJwt:
     audience: mqtt
     secret_file: /etc/zwerm/login/secret

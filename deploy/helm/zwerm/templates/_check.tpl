@@ -41,6 +41,9 @@
 {{- if and .enabled (kindIs "slice" .egress) (empty .egress) (or $.Values.config.authPostgres ($.Values.config.authHttp).acl_url) -}}
 {{- fail "networkPolicy.egress has no entry for the authentication backend: add one, or the pods cannot reach it" -}}
 {{- end -}}
+{{- if and .enabled (kindIs "slice" .egress) (empty .egress) (contains "://" (toString ($.Values.config.httpSso).keys)) -}}
+{{- fail "networkPolicy.egress has no entry for config.httpSso.keys: add one, or the pods cannot fetch the keys" -}}
+{{- end -}}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not $listeners.ws.enabled) -}}
 {{- fail "ingress requires a WebSocket listener: enable listeners.ws" -}}

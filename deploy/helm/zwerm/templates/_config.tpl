@@ -74,6 +74,11 @@ token_file = "/etc/zwerm/token/token"
 cert = "/etc/zwerm/https/tls.crt"
 key = "/etc/zwerm/https/tls.key"
 {{- end }}
+{{- if .Values.config.httpSso }}
+
+[http.sso]
+{{- include "zwerm.keys" .Values.config.httpSso }}
+{{- end }}
 
 [mqtt]
 allow_anonymous = {{ .Values.auth.allowAnonymous }}
