@@ -17,6 +17,8 @@ export class ApiError extends Error {
   constructor(status, message) {
     super(message.charAt(0).toUpperCase() + message.slice(1));
     this.status = status;
+    /** The words of the node, which can begin with the name of a setting. */
+    this.reason = message;
   }
 }
 
@@ -64,11 +66,12 @@ export async function request(method, path, { query = {}, body, accept = "applic
 
 /**
  * @param {Response} response
+ * @param {(text: string) => any} [parse]
  * @returns {Promise<any>}
  */
-async function readJson(response) {
+async function readJson(response, parse = JSON.parse) {
   const text = await response.text().catch(unreachable);
-  const value = text ? JSON.parse(text) : null;
+  const value = text ? parse(text) : null;
   noteMissing(value?.missing ?? []);
   return value;
 }
@@ -87,9 +90,13 @@ export function get(path, query, stop) {
  * Like `get`, but returns `null` if the object does not exist.
  * @param {string} path
  * @param {Query} [query]
+ * @param {(text: string) => unknown} [parse]
  */
-export const find = (path, query) =>
-  get(path, query).catch((error) => (hasStatus(error, 404) ? null : Promise.reject(error)));
+export const find = (path, query, parse) =>
+  request("GET", path, { query, signal: AbortSignal.timeout(READ_TIMEOUT_MS) }).then(
+    (response) => readJson(response, parse),
+    (error) => (hasStatus(error, 404) ? null : Promise.reject(error)),
+  );
 
 /**
  * @param {string} path
@@ -98,6 +105,13 @@ export const find = (path, query) =>
  */
 export const post = (path, body, query) =>
   request("POST", path, { body, query, signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) }).then(readJson);
+
+/**
+ * @param {string} path
+ * @param {unknown} body
+ */
+export const put = (path, body) =>
+  request("PUT", path, { body, signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) }).then(readJson);
 
 /**
  * @param {string} path

@@ -20,6 +20,23 @@ async function findProblems(settings) {
   return problems;
 }
 
+/** Opens each dialog in a state with an error or a preview. */
+function setupDialogs(tab) {
+  const dialog = (route, opener, values, submit, result) => async () => {
+    await tab.go(route);
+    await tab.button(opener).click();
+    await tab.fill(tab.dialog, values);
+    await tab.button(submit, tab.dialog).click();
+    await tab.sees(result, tab.dialog);
+  };
+  const stream = "connector?name=hall";
+  return {
+    "create-dialog": dialog("connectors", "Create connector", { Type: "Kafka" }, "Create", "Expected 1 to 64"),
+    "edit-dialog": dialog(stream, "Edit", { "Maximum size": "1B" }, "Review", "The limit on size removes"),
+    "replay-dialog": dialog(stream, "Replay", { "Copy to": "Connector head-office" }, "Count", "no message to copy"),
+  };
+}
+
 export default async function checkAccessibility(tab) {
   await populate();
   const sensor = await connect(2, "thermometer");
@@ -34,7 +51,7 @@ export default async function checkAccessibility(tab) {
     topic: "hall/temperature",
     filter: "hall/#",
   };
-  for (const [name, open] of Object.entries(views(tab, subjects))) {
+  for (const [name, open] of Object.entries({ ...views(tab, subjects), ...setupDialogs(tab) })) {
     await scenario(`accessibility: ${name}`, async () => {
       await open();
       const problems = [];

@@ -10,6 +10,7 @@ import { confirmBulk } from "../widgets/bulk-dialog.js";
 import { confirmAction } from "../widgets/dialog.js";
 import { button } from "../widgets/form.js";
 import { addBan } from "./bans.js";
+import { connectorOf } from "./connector-state.js";
 
 /**
  * @param {string} id
@@ -17,7 +18,7 @@ import { addBan } from "./bans.js";
  * @param {() => unknown} done
  */
 export function clientActions(id, client, done) {
-  const [, name] = /^\$connector\/([^/]+)/.exec(id) ?? [];
+  const name = connectorOf(id);
   if (name) return h("a", { class: "button", href: href("connector", { name }) }, "Show connector");
   if (!can("operate")) return null;
   const disconnect = () =>

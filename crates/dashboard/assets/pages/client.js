@@ -29,6 +29,9 @@ import { latestTraceQuery, traceView } from "../widgets/trace-view.js";
 import { clientActions, removeSubscriptionButton } from "./client-actions.js";
 import { whyCard } from "./client-why.js";
 import { PROTOCOLS, connectionState } from "./clients.js";
+import { readingCard, streamsReadBy } from "./connector-readers.js";
+import { connectorOf, pathOf, stateBadge } from "./connector-state.js";
+import { streamSummary } from "./connector-stream.js";
 
 const QUEUE_PAGE_SIZE = 10;
 const MAX_SHOWN_EVENTS = 200;
@@ -66,10 +69,30 @@ export function clientPage({ params, signal, refresh }) {
   async function refreshClient() {
     /** @type {Api.ClientDetail | null} */
     const client = await find("clients/-", { id });
-    render(top, heading(id, subtitle(client), clientActions(id, client, refresh)), client && counters(client));
+    const name = client && connectorOf(id);
+    const [owner, ...read] = await Promise.all([
+      name ? find(pathOf(name)) : undefined,
+      ...(client ? streamsReadBy(client) : []).map((stream) => find(pathOf(stream))),
+    ]);
+    const tools = clientActions(id, client, refresh);
+    if (owner?.stream) {
+      const description = [stateBadge(owner), " This session holds the history of a stream, and has no client."];
+      render(top, heading(id, description, tools), streamSummary(owner, owner.stream));
+      queueCard.hidden = details.hidden = true;
+      return;
+    }
+    const streams = read.filter(Boolean);
+    render(
+      top,
+      heading(id, subtitle(client, owner), tools),
+      client && counters(client),
+      streams.length > 0 && readingCard(id, streams),
+    );
     render(details, client && columns(sessionCard(client), subscriptionCard(client, refresh)));
-    queueCard.hidden = details.hidden = !client;
-    if (client) await queue.refresh();
+    details.hidden = !client;
+    // What a reader has yet to get is in its stream, so an empty queue would wrongly say that nothing is waiting.
+    queueCard.hidden = !client || (streams.length > 0 && client.queued_messages === 0);
+    if (!queueCard.hidden) await queue.refresh();
   }
 
   async function refreshEvents() {
@@ -114,15 +137,18 @@ export function clientPage({ params, signal, refresh }) {
   };
 }
 
-/** @param {Api.ClientDetail | null} client */
-function subtitle(client) {
+/**
+ * @param {Api.ClientDetail | null} client
+ * @param {Api.ConnectorRow} [owner] The connector that the session belongs to.
+ */
+function subtitle(client, owner) {
   if (!client) return [badge("idle", "No session"), " This client is not connected and has no persistent session."];
   const parts = [
-    client.since_ms !== null && `for ${age(client.since_ms)}`,
+    !owner && client.since_ms !== null && `for ${age(client.since_ms)}`,
     client.node && `${client.connected ? "on" : "last on"} ${client.node.name}`,
-    client.connection?.version ?? PROTOCOLS[client.protocol],
+    (!owner && client.connection?.version) || PROTOCOLS[client.protocol],
   ];
-  return [connectionState(client), " ", parts.filter(Boolean).join(" · ")];
+  return [connectionState({ ...client, owner }), " ", parts.filter(Boolean).join(" · ")];
 }
 
 /** @param {Api.ClientDetail} client */
@@ -169,7 +195,9 @@ function counters({ connection, queued_messages: queued, queued_bytes: size, que
 
 /** @param {Api.ClientDetail} client */
 function sessionCard(client) {
-  const { connection, persistent } = client;
+  // A connector has no network connection, and its session lasts as long as it does.
+  const connection = client.protocol === "connector" ? null : client.connection;
+  const { persistent } = client;
   const lifetime = (/** @type {number} */ seconds) =>
     seconds === NEVER_EXPIRES ? "Never" : `${duration(seconds * 1000)} after disconnecting`;
   return card(

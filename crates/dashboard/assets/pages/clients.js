@@ -11,13 +11,56 @@ import { pagedList } from "../widgets/paged-list.js";
 import { badge, prose } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
 import { bulkActions } from "./client-actions.js";
+import { connectorOf, stateBadge } from "./connector-state.js";
 
 const PAGE_SIZE = 50;
 
 export const PROTOCOLS = { mqtt: "MQTT", socketio: "Socket.IO", connector: "Connector" };
 
-/** @param {Api.ClientRow} client */
-export const connectionState = ({ connected }) => (connected ? badge("ok", "Connected") : badge("idle", "Offline"));
+/** @typedef {Api.ClientRow & { owner?: Api.ConnectorRow }} Row `owner` is the connector that a session belongs to. */
+
+/**
+ * Streams, dead letters and connectors that are not running are stored as sessions, but no client is missing.
+ * @param {Api.ClientRow} client
+ */
+const isStorage = ({ protocol, connected }) => protocol === "connector" && !connected;
+
+/** Counts the sessions of connectors that the cluster's totals include among the offline ones. */
+export async function offlineConnectorSessions() {
+  let total = 0;
+  for (let after; after !== null;) {
+    /** @type {Api.PageClientRow} */
+    const page = await get("clients", { prefix: "$connector/", connected: false, limit: 1000, after });
+    total += page.items.length;
+    after = page.next ?? null;
+  }
+  return total;
+}
+
+/**
+ * Shows the state of a session. That of a connector is the one on the Connectors page.
+ * @param {Pick<Row, "id" | "connected" | "owner">} client
+ */
+export function connectionState({ id, connected, owner }) {
+  if (owner) return id === `$connector/${owner.name}/dead-letters` ? badge("idle", "Dead letters") : stateBadge(owner);
+  return connected ? badge("ok", "Connected") : badge("idle", "Offline");
+}
+
+/**
+ * Adds the connectors to their sessions. Those that only store messages are listed on request.
+ * @param {Api.ClientRow[]} clients
+ * @param {Record<string, string>} query
+ * @returns {Promise<Row[]>}
+ */
+async function withConnectors(clients, query) {
+  const listed = clients.filter((client) => query.protocol === "connector" || !isStorage(client));
+  if (!listed.some(({ protocol }) => protocol === "connector")) return listed;
+  /** @type {Api.PageConnectorRow} */
+  const { items } = await get("connectors");
+  return listed
+    .map((client) => ({ ...client, owner: items.find(({ name }) => name === connectorOf(client.id)) }))
+    .filter(({ owner }) => !(owner?.stream && (query.min_queued || query.connected)));
+}
 
 /**
  * @param {import("../widgets/layout.js").Context} context
@@ -77,7 +120,9 @@ export function clientsPage({ params, signal }) {
   async function read(after) {
     invalid = "";
     try {
-      return await get("clients", { ...conditions(), detail: true, limit: PAGE_SIZE, after });
+      const query = conditions();
+      const page = await get("clients", { ...query, detail: true, limit: PAGE_SIZE, after });
+      return { ...page, items: await withConnectors(page.items, query) };
     } catch (error) {
       if (!hasStatus(error, 400)) throw error;
       invalid = messageOf(error);
@@ -91,15 +136,26 @@ export function clientsPage({ params, signal }) {
     whenEmpty: () => (invalid ? empty("search", "A filter is not valid", prose(invalid)) : noClients(conditions())),
   });
   const totals = h("span", {}, "MQTT and Socket.IO clients on all nodes");
+  /** @type {{ cluster?: Api.ClusterReport, storage?: number }} */
+  const known = {};
+  function showTotals() {
+    if (!known.cluster || known.storage === undefined) return;
+    const { connected, offline_sessions: sessions } = known.cluster.totals;
+    const offline = Math.max(0, sessions - known.storage);
+    render(totals, `${count(connected)} connected, and ${plural(offline, "persistent session")} offline`);
+  }
   return {
     element: stack(
       heading("Clients", totals, bulkActions({ ...filters, query: conditions }, list.reload)),
       card({}, filters.element, list.element),
     ),
-    refresh: list.refresh,
+    async refresh() {
+      [known.storage] = await Promise.all([offlineConnectorSessions(), list.refresh()]);
+      showTotals();
+    },
     showCluster(cluster) {
-      const { connected, offline_sessions: offline } = cluster.totals;
-      render(totals, `${count(connected)} connected, and ${plural(offline, "persistent session")} offline`);
+      known.cluster = cluster;
+      showTotals();
       const listed = [...nodes.options].map((option) => option.value);
       for (const { name } of cluster.nodes)
         if (!listed.includes(name)) nodes.append(h("option", { value: name }, name));
@@ -122,8 +178,15 @@ function noClients(query) {
   );
 }
 
-/** @param {Api.ClientRow[]} clients */
+/** @param {Row[]} clients */
 function clientTable(clients) {
+  /** @param {Row} client */
+  const since = ({ owner, since_ms: ms }) => !owner && ms !== null && muted(` ${age(ms)}`);
+  /** @param {Row} client */
+  function queued({ owner, queued_messages: messages }) {
+    if (owner?.stream) return muted(UNKNOWN);
+    return messages > 0 ? h("strong", {}, count(messages)) : muted("0");
+  }
   return table(
     "Clients",
     clients,
@@ -134,8 +197,8 @@ function clientTable(clients) {
         (client) => (client.mount_point ? code(client.mount_point) : muted(UNKNOWN)),
         "literal",
       ],
-      ["State", (client) => [connectionState(client), client.since_ms !== null && muted(` ${age(client.since_ms)}`)]],
-      ["Protocol", (client) => PROTOCOLS[client.protocol]],
+      ["State", (client) => [connectionState(client), since(client)]],
+      ["Protocol", (client) => (client.owner?.stream ? "Stream" : PROTOCOLS[client.protocol])],
       ["User", (client) => (client.connection?.user ? code(client.connection.user) : muted(UNKNOWN)), "literal"],
       [
         "Address",
@@ -145,7 +208,7 @@ function clientTable(clients) {
       ["Node", (client) => client.node?.name ?? UNKNOWN],
       ["Session", (client) => (client.persistent ? "Persistent" : "Clean")],
       ["Subscriptions", (client) => count(client.subscription_count), "number"],
-      ["Queued", ({ queued_messages: queued }) => (queued > 0 ? h("strong", {}, count(queued)) : muted("0")), "number"],
+      ["Queued", queued, "number"],
     ],
     (client) => client.id,
   );

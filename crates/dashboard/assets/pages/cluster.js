@@ -44,8 +44,26 @@ export function clusterPage({ refresh }) {
   };
 }
 
+/**
+ * Counts the copies that exist. A small cluster has fewer than its replication factor.
+ * @param {Api.ClusterReport} cluster
+ */
+function copies({ nodes, shards, replicas }) {
+  const counts = shards
+    .filter(({ group }) => group.startsWith("shard-"))
+    .map((shard) => shard.replicas.filter(({ voter }) => voter).length);
+  const [fewest, most] = [Math.min(...counts), Math.max(...counts)];
+  const lacking = replicas - nodes.length;
+  return {
+    label: "Copies of each shard",
+    value: counts.length === 0 ? UNKNOWN : fewest === most ? `${most}` : `${fewest} to ${most}`,
+    note: `The replication factor ${lacking > 0 ? `of ${replicas} needs ${plural(lacking, "more node")}` : `is ${replicas}`}`,
+  };
+}
+
 /** @param {Api.ClusterReport} cluster */
-function summary({ nodes, quorum, replicas, levels }) {
+function summary(cluster) {
+  const { nodes, quorum, levels } = cluster;
   const up = nodes.filter((node) => node.state === "up" && !node.suspended && node.status).length;
   const suspended = nodes.filter((node) => node.suspended).length;
   const silent = nodes.length - up - suspended;
@@ -71,7 +89,7 @@ function summary({ nodes, quorum, replicas, levels }) {
             : "All have a quorum",
       alert: quorum.unavailable > 0 || (quorum.one_failure_away > 0 && up < nodes.length),
     },
-    { label: "Replication factor", value: `${replicas}`, note: "Copies of each shard" },
+    copies(cluster),
     {
       label: "Feature level",
       value: `${levels.cluster}`,

@@ -1,4 +1,4 @@
-// The buttons that pause, resume, test and delete a connector, and purge a stream.
+// The buttons that edit, pause, resume, test and delete a connector, and replay and purge a stream.
 
 import { messageOf, post, remove } from "../api.js";
 import { h, render } from "../dom.js";
@@ -7,21 +7,24 @@ import { href } from "../route.js";
 import { can } from "../session.js";
 import { confirmBulk } from "../widgets/bulk-dialog.js";
 import { confirmAction, openDialog } from "../widgets/dialog.js";
-import { button, checkbox, field, input, textarea } from "../widgets/form.js";
+import { button, checkbox, field, input, textarea, toFieldError } from "../widgets/form.js";
 import { notice } from "../widgets/status.js";
 import { toast } from "../widgets/toast.js";
+import { editConnector } from "./connector-editor.js";
+import { replayStream } from "./connector-replay.js";
+import { pathOf } from "./connector-state.js";
 
-/** @param {string} name */
-export const pathOf = (name) => `connectors/${encodeURIComponent(name)}`;
+/** @param {unknown} error */
+const report = (error) => toast(messageOf(error), "bad");
 
 /**
  * @param {Api.ConnectorRow} connector
  * @param {() => unknown} done
- * @param {() => unknown} purged
+ * @param {() => unknown} trimmed Called instead of `done` after an action that can remove messages of a stream.
  */
-export function connectorActions(connector, done, purged) {
+export function connectorActions(connector, done, trimmed) {
   if (!can("operate")) return null;
-  const { name, lag_messages: lag, stream } = connector;
+  const { name, lag_messages: lag, dead_letters: deadLetters = 0, stream } = connector;
   const noun = stream ? "stream" : "connector";
   const pause = () =>
     confirmAction({
@@ -35,10 +38,7 @@ export function connectorActions(connector, done, purged) {
     });
   const resume = () =>
     post(`${pathOf(name)}/resume`)
-      .then(
-        () => toast("The connector was resumed."),
-        (error) => toast(messageOf(error), "bad"),
-      )
+      .then(() => toast("The connector was resumed."), report)
       .then(done);
   const deleteConnector = () =>
     confirmAction({
@@ -46,7 +46,7 @@ export function connectorActions(connector, done, purged) {
       target: name,
       consequence: stream
         ? `This permanently deletes its definition and its history of ${plural(stream.usage.messages, "message")}, and disconnects its MQTT readers.`
-        : `This permanently deletes its definition, its dead letters and ${plural(lag, "queued message")}.`,
+        : `This permanently deletes its definition, ${plural(deadLetters, "dead letter")} and ${plural(lag, "queued message")}.`,
       run: () => remove(pathOf(name)).then(() => `The ${noun} was deleted.`),
       done: () => location.replace(href("connectors")),
     });
@@ -56,7 +56,7 @@ export function connectorActions(connector, done, purged) {
       target: name,
       consequence: `This permanently deletes the messages that are older than ${duration(stream?.max_age_ms ?? 0)}.`,
       run: () => post(`${pathOf(name)}/resume`).then(() => "The stream was resumed."),
-      done,
+      done: trimmed,
     });
   const purge = () =>
     confirmBulk({
@@ -67,10 +67,11 @@ export function connectorActions(connector, done, purged) {
       consequence: "The history is permanently deleted. The stream is kept, and stores new messages.",
       path: "clients/-/queue/purge",
       query: { id: `$connector/${name}` },
-      done: purged,
+      done: trimmed,
     });
   return [
-    !stream && button("Test", () => testConnector(connector)),
+    can("admin") && button("Edit", () => editConnector(name, stream ? trimmed : done).catch(report)),
+    stream ? button("Replay", () => replayStream(name).catch(report)) : button("Test", () => testConnector(connector)),
     connector.state === "paused"
       ? button("Resume", stream ? resumeStream : resume, { kind: "primary" })
       : button("Pause", pause),
@@ -96,7 +97,8 @@ function testConnector({ name, type }) {
     async submit({ topic, payload, create_table: createTable }) {
       render(result);
       const request = { topic: topic || null, payload, create_table: Boolean(createTable) };
-      render(result, testResult(await post(`${pathOf(name)}/test`, request)));
+      const test = await post(`${pathOf(name)}/test`, request).catch((error) => Promise.reject(toFieldError(error)));
+      render(result, testResult(test));
       return false;
     },
   });

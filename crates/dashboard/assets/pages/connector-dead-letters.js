@@ -7,7 +7,7 @@ import { confirmAction } from "../widgets/dialog.js";
 import { button } from "../widgets/form.js";
 import { card, code, muted } from "../widgets/layout.js";
 import { table } from "../widgets/table.js";
-import { pathOf } from "./connector-actions.js";
+import { pathOf } from "./connector-state.js";
 
 const MAX_SHOWN = 50;
 
@@ -36,7 +36,8 @@ export async function deadLetterCard({ name, dead_letters: total = 0 }, done) {
       }),
     ),
   );
-  const hint = total > MAX_SHOWN ? `The oldest ${MAX_SHOWN} of ${count(total)}` : "Kept until they are retried or dropped";
+  const hint =
+    total > MAX_SHOWN ? `The oldest ${MAX_SHOWN} of ${count(total)}` : "Kept until they are retried or dropped";
   return card(
     { key: "dead-letters", bounded: true, title: "Dead letters", hint, tools: can("operate") && buttons },
     table("Dead letters", page?.items ?? [], [

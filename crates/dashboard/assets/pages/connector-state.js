@@ -9,6 +9,15 @@ const TONES = { running: "ok", starting: "info", retrying: "warn", failing: "bad
 /** A rate over a shorter time, as after a click that refreshes the page, would be erratic. */
 const MIN_RATE_INTERVAL_MS = 2000;
 
+/** @param {string} name */
+export const pathOf = (name) => `connectors/${encodeURIComponent(name)}`;
+
+/**
+ * Returns the name of the connector that a client ID belongs to, if there is one.
+ * @param {string} id
+ */
+export const connectorOf = (id) => /^\$connector\/([^/]+)/.exec(id)?.[1];
+
 /** @param {{ state: string }} subject A connector or a worker. */
 export const stateBadge = ({ state }) => badge(TONES[state] ?? "idle", words(state));
 

@@ -6,18 +6,24 @@ import { age, bytes, count, dateTime, duration, expiry, now, preciseDateTime, su
 import { href, rememberParams } from "../route.js";
 import { PERIODS, fromStream, readPage, readPayload, startOf } from "../stream-history.js";
 import { openDialog } from "../widgets/dialog.js";
-import { field, form, input, row, segments, select } from "../widgets/form.js";
+import { button, field, form, input, row, segments, select } from "../widgets/form.js";
 import { actions, card, chips, clientLink, code, empty, facts, figures, muted, padded } from "../widgets/layout.js";
 import { pagedList } from "../widgets/paged-list.js";
 import { formatsOf, payloadPreview, payloadView } from "../widgets/payload.js";
 import { notice } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
 import { toast } from "../widgets/toast.js";
+import { exportMessages } from "./connector-export.js";
 import { filtersOf, limitOf, readersOf } from "./connector-state.js";
 import { payloadActions, propertyFacts } from "./topic-message.js";
 
 const LISTED_PAYLOAD_BYTES = 256;
 const OPENED_PAYLOAD_BYTES = 256 * 1024;
+/** @type {[string, string][]} */
+const ORDERS = [
+  ["", "Oldest first"],
+  ["newest", "Newest first"],
+];
 
 /**
  * @param {Api.ConnectorRow} connector
@@ -31,9 +37,11 @@ export function streamSummary(connector, stream) {
     { label: "Dropped", value: count(dropped), note: "Too large, or removed from a full disk", alert: dropped > 0 },
     { label: "Not stored", value: count(notQueued), note: "With QoS 0, under overload", alert: notQueued > 0 },
   ];
+  // Older versions have stored a reason that asks for secret files, which a stream does not have.
+  const cause = reason?.replace(/^(restored from a backup); provide its secret files.*/, "$1");
   return [
     state === "paused" &&
-      notice("info", "It still stores messages, and removes none because of their age.", [`Reason: ${reason}`]),
+      notice("info", "It still stores messages, and removes none because of their age.", [`Reason: ${cause}`]),
     ["unplaced", "failing", "retrying"].includes(state) &&
       notice("warn", "It cannot remove old messages at the moment.", [workers[0]?.recent_errors[0]?.message]),
     figures([
@@ -48,7 +56,7 @@ export function streamSummary(connector, stream) {
         facts([
           ["Topics", chips(filtersOf(connector))],
           ["Limited by", limitOf(stream)],
-          ["MQTT readers", readersOf(connector)],
+          ["Reader roles", readersOf(connector)],
         ]),
       ),
     ),
@@ -119,14 +127,24 @@ export function messageCard(name, { params, signal }) {
     return h("button", { type: "button", class: "link", onclick: open }, preciseDateTime(message.received_ms));
   }
 
+  function selection() {
+    const seconds = periods.find(([label]) => label === start.value)?.[1];
+    return { from: seconds ? startOf(seconds) : new Date(moment.value).toISOString(), topic: topic.value || null };
+  }
+
+  function exportSelection() {
+    if (!controls.reportValidity()) return;
+    const since = start.value === "time" ? dateTime(Date.parse(moment.value)) : start.selectedOptions[0].text;
+    exportMessages(name, selection(), `${name} · ${topic.value || "All topics"} · From: ${since}`);
+  }
+
   /** @param {import("../widgets/form.js").Values} values */
-  function search({ topic, from, time }) {
-    rememberParams({ topic, from, time });
+  function search({ topic, from, time, order }) {
+    rememberParams({ topic, from, time, order });
     leaveSearch.abort();
     leaveSearch = new AbortController();
     const stop = AbortSignal.any([signal, leaveSearch.signal]);
-    const seconds = periods.find(([label]) => label === from)?.[1];
-    const query = { from: seconds ? startOf(seconds) : new Date(time).toISOString(), topic: topic || null };
+    const query = { ...selection(), newest_first: order === "newest" || null };
     const gaps = h("div", { class: "padded", hidden: true });
     const list = pagedList({
       noun: "message",
@@ -158,11 +176,21 @@ export function messageCard(name, { params, signal }) {
   }
 
   const topic = input("topic", { placeholder: "All topics", value: params.get("topic") });
+  const order = select("order", ORDERS, params.get("order"));
   const controls = form(
     search,
-    row(field("Topic filter", topic), field("From", start), momentField, h("button", { class: "button" }, "Show")),
+    row(
+      field("Topic filter", topic),
+      field("From", start),
+      momentField,
+      field("Order", order),
+      h("button", { class: "button" }, "Show"),
+    ),
   );
-  const element = card({ title: "Messages", hint: "Oldest first", bounded: true }, padded(controls), results);
+  order.addEventListener("change", () => controls.requestSubmit());
+  const tools = button("Export", exportSelection, { symbol: "download" });
+  const hint = "Updated on request";
+  const element = card({ title: "Messages", hint, tools, bounded: true }, padded(controls), results);
   element.classList.add("stored");
   return { element, reload: () => controls.requestSubmit() };
 }

@@ -8,13 +8,18 @@ import { card, clientLink, code, empty, figures, heading, muted, padded, stack }
 import { payloadView } from "../widgets/payload.js";
 import { notice } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
-import { connectorActions, pathOf } from "./connector-actions.js";
+import { connectorActions } from "./connector-actions.js";
 import { deadLetterCard } from "./connector-dead-letters.js";
-import { rateMeter, skippedTotal, stateBadge } from "./connector-state.js";
+import { formatSettings, parseConnector } from "./connector-fields.js";
+import { readerCard } from "./connector-readers.js";
+import { hideSecrets } from "./connector-secrets.js";
+import { pathOf, rateMeter, skippedTotal, stateBadge } from "./connector-state.js";
 import { messageCard, streamSummary } from "./connector-stream.js";
 
 /** The share of its limit from which a queue raises an alarm. */
 const NEAR_LIMIT = 0.8;
+/** An older browser shows a large number in a definition rounded, and refuses to edit it. */
+const parse = "rawJSON" in JSON ? parseConnector : JSON.parse;
 
 /**
  * @param {import("../widgets/layout.js").Context} context
@@ -29,13 +34,13 @@ export function connectorPage(context) {
   messages.element.hidden = below.hidden = true;
   /** @type {boolean | undefined} Whether the stream was empty at the last refresh. */
   let wasEmpty;
-  const purged = () => refresh().then(messages.reload);
+  const trimmed = () => refresh().then(messages.reload);
   const back = h("a", { class: "back", href: href("connectors") }, "← All connectors");
   return {
     element: stack(back, content, messages.element, below),
     async refresh() {
       /** @type {Api.ConnectorRow | null} */
-      const connector = /^[\w-]+$/.test(name) ? await find(pathOf(name)) : null;
+      const connector = /^[\w-]+$/.test(name) ? await find(pathOf(name), {}, parse) : null;
       if (context.signal.aborted) return;
       messages.element.hidden = below.hidden = !connector?.stream;
       if (!connector) {
@@ -43,9 +48,9 @@ export function connectorPage(context) {
         return;
       }
       const subtitle = [stateBadge(connector), ` ${connector.type} · changed ${ago(connector.changed_ms)}`];
-      const title = heading(name, subtitle, connectorActions(connector, refresh, purged));
+      const title = heading(name, subtitle, connectorActions(connector, refresh, trimmed));
       if (connector.stream) {
-        render(content, title, streamSummary(connector, connector.stream));
+        render(content, title, streamSummary(connector, connector.stream), readerCard(connector));
         render(below, errorCard(connector), definitionCard(connector));
         const isEmpty = connector.stream.usage.messages === 0;
         if (isEmpty !== wasEmpty) messages.reload();
@@ -185,10 +190,9 @@ function skippedCard({ workers }) {
 
 /** @param {Api.ConnectorRow} connector */
 function definitionCard({ name, type, definition }) {
-  const settings = Object.entries({ name, type, ...definition });
-  const text = `{\n${settings.map(([key, value]) => `  ${JSON.stringify(key)}: ${JSON.stringify(value)}`).join(",\n")}\n}`;
+  const text = formatSettings(Object.entries(hideSecrets({ name, type, ...definition })));
   return card(
-    { key: "definition", title: "Definition", hint: ["Change it with ", code("zwerm ctl connector apply")] },
+    { key: "definition", title: "Definition" },
     padded(payloadView({ text, base64: null, truncated: false }, "Text", "Settings")),
   );
 }

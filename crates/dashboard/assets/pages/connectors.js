@@ -4,9 +4,12 @@ import { get } from "../api.js";
 import { h, render } from "../dom.js";
 import { UNKNOWN, age, bytes, count, decimal } from "../format.js";
 import { href } from "../route.js";
+import { can } from "../session.js";
+import { button } from "../widgets/form.js";
 import { card, chips, code, empty, heading, muted, region, stack } from "../widgets/layout.js";
 import { payloadView } from "../widgets/payload.js";
 import { table } from "../widgets/table.js";
+import { createConnector } from "./connector-editor.js";
 import { filtersOf, limitOf, rateMeter, readersOf, skippedTotal, stateBadge } from "./connector-state.js";
 
 const EXAMPLE = `[[connector]]
@@ -18,8 +21,14 @@ url = "https://hooks.example/zwerm"`;
 /** @returns {import("../widgets/layout.js").Page} */
 export function connectorsPage() {
   const [content, measure] = [stack(card({}, region())), rateMeter()];
+  const open = (/** @type {string} */ name) => location.assign(href("connector", { name }));
+  const tools = can("admin") && [
+    button("Create stream", () => createConnector({ type: "stream" }, open)),
+    button("Create connector", () => createConnector({}, open), { kind: "primary", symbol: "add" }),
+  ];
+  const description = "Bridges, webhooks and databases, and streams that keep messages";
   return {
-    element: stack(heading("Connectors", "Bridges, webhooks and databases, and streams that keep messages"), content),
+    element: stack(heading("Connectors", description, tools), content),
     async refresh() {
       /** @type {Api.PageConnectorRow} */
       const { items } = await get("connectors");
@@ -37,7 +46,8 @@ export function connectorsPage() {
 
 function noConnectors() {
   const text = [
-    "A connector sends messages to another broker, a webhook, PostgreSQL or Kafka, or keeps them as a stream. Describe one in a file, and run ",
+    "A connector sends messages to another broker, a webhook, PostgreSQL or Kafka, or keeps them as a stream. ",
+    "An administrator can create one here, or describe it in a file and run ",
     code("zwerm ctl connector apply FILE"),
     ".",
   ];
@@ -61,7 +71,7 @@ const streamTable = (streams) =>
       ["Oldest", ({ stream }) => age(stream.usage.oldest_ms), "number"],
       ["Limited by", ({ stream }) => limitOf(stream)],
       ["Topics", (connector) => chips(filtersOf(connector))],
-      ["MQTT readers", readersOf],
+      ["Reader roles", readersOf],
     ],
     ({ name }) => name,
   );
@@ -81,6 +91,12 @@ function connectorTable(connectors) {
       ["Delivered/s", ({ rates }) => decimal(rates.delivered), "number"],
       ["Received/s", ({ rates }) => decimal(rates.received), "number"],
       ["Skipped", (connector) => emphasized(skippedTotal(connector)), "number"],
+      // Unlike the number of skipped messages, this one survives a restart.
+      connectors.some((connector) => connector.dead_letters) && [
+        "Dead letters",
+        (connector) => emphasized(connector.dead_letters ?? 0),
+        "number",
+      ],
     ],
     ({ name }) => name,
   );

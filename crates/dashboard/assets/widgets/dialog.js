@@ -20,6 +20,8 @@ import { toast } from "./toast.js";
  */
 export function openDialog({ title, body, confirm, danger, cancelable = true, submit }) {
   const confirmButton = h("button", { class: danger ? "button primary danger" : "button primary" }, confirm);
+  // The same button often shows a preview and then confirms it, which a double click or a held key must not skip.
+  confirmButton.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
   const cancelButton = button("Cancel", () => dialog.close());
   cancelButton.autofocus = Boolean(danger);
   const element = form(
@@ -29,11 +31,12 @@ export function openDialog({ title, body, confirm, danger, cancelable = true, su
     body,
     actions(cancelable && cancelButton, confirmButton),
   );
+  element.addEventListener("keydown", (event) => event.key === "Enter" && event.repeat && event.preventDefault());
   /** @type {HTMLDialogElement} */
   const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, h("h2", {}, title), element);
   document.body.append(dialog);
   dialog.showModal();
-  return { form: element, confirmButton };
+  return { dialog, form: element, confirmButton, cancelButton };
 }
 
 /**

@@ -1,15 +1,66 @@
 // Buttons, labeled fields, and forms that show their own progress and errors.
 
-import { messageOf } from "../api.js";
+import { ApiError, messageOf } from "../api.js";
 import { h, render } from "../dom.js";
 import { icon } from "./icons.js";
-import { notice } from "./status.js";
+import { notice, prose } from "./status.js";
 
 /** @import { Attributes, Child, Children } from "../dom.js" */
 /** @import { IconName } from "./icons.js" */
 /** @typedef {Record<string, string>} Values The values of a form by field name. A checkbox that is off is absent. */
 
 let lastId = 0;
+
+/** An error that a form shows beside the field that causes it. */
+export class FieldError extends Error {
+  /**
+   * @param {string} field The name of the control.
+   * @param {string} message
+   */
+  constructor(field, message) {
+    super(message);
+    this.field = field;
+  }
+}
+
+/**
+ * Turns an error of the node that begins with the path of a setting, such as `out[0].filter: …`, into a `FieldError`.
+ * Other errors are returned as they are.
+ * @param {unknown} error
+ * @param {(key: string) => string} [fieldOf] Returns the name of the control that has a setting.
+ */
+export function toFieldError(error, fieldOf = (key) => key) {
+  const reason = error instanceof ApiError && error.status === 400 ? error.reason : "";
+  const [, key, rest, problem] = /^([\w-]+)(\S*): (.+)$/s.exec(reason) ?? [];
+  if (!key) return error;
+  const name = fieldOf(key);
+  // The label names a setting that has its own field.
+  const isNamed = name === key && !/[a-z]/.test(rest);
+  const place = isNamed && rest ? `Entry ${parseInt(rest.slice(1)) + 1}` : `\`${key}${rest}\``;
+  return new FieldError(name, isNamed && !rest ? problem[0].toUpperCase() + problem.slice(1) : `${place}: ${problem}`);
+}
+
+/**
+ * Shows an error below its field, and moves the focus there.
+ * @param {HTMLFormElement} element
+ * @param {unknown} error
+ * @returns {(() => void) | null} A function that removes the error, or `null` if it belongs to no field.
+ */
+function markField(element, error) {
+  const control = error instanceof FieldError && element.querySelector(`.field > [name="${error.field}"]:enabled`);
+  if (!(control instanceof HTMLElement)) return null;
+  const note = h("p", { class: "field-error", id: `${control.id}-error`, role: "alert" }, prose(messageOf(error)));
+  control.after(note);
+  control.setAttribute("aria-invalid", "true");
+  control.setAttribute("aria-errormessage", note.id);
+  control.focus();
+  note.scrollIntoView({ block: "nearest" });
+  return () => {
+    note.remove();
+    control.removeAttribute("aria-invalid");
+    control.removeAttribute("aria-errormessage");
+  };
+}
 
 /**
  * @param {string} label
@@ -147,16 +198,23 @@ export const valuesOf = (element) =>
 export function form(submit, fields, footer) {
   const problem = h("div", { role: "alert" });
   const element = h("form", { onsubmit }, fields, problem, footer);
+  /** @type {ReturnType<typeof markField>} */
+  let unmark = null;
   /** @param {SubmitEvent} event */
   async function onsubmit(event) {
     event.preventDefault();
     if (element.ariaBusy === "true") return;
     element.ariaBusy = "true";
     render(problem);
+    unmark?.();
     try {
       await submit(valuesOf(element));
     } catch (error) {
-      render(problem, notice("bad", messageOf(error)));
+      unmark = markField(element, error);
+      if (!unmark) {
+        render(problem, notice("bad", messageOf(error)));
+        problem.scrollIntoView({ block: "nearest" });
+      }
     }
     element.ariaBusy = "false";
   }
