@@ -4,7 +4,7 @@ import globals from "globals";
 const DASHBOARD = "crates/dashboard/assets/**";
 
 export default [
-  js.configs.recommended,
+  { ...js.configs.recommended, ignores: ["crates/dashboard/assets/vendor/**"] },
   { ignores: [DASHBOARD], languageOptions: { globals: globals.node } },
   // The tests of the dashboard pass functions to the browser.
   { files: [DASHBOARD, "tests/external/dashboard/**"], languageOptions: { globals: globals.browser } },

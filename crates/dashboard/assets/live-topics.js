@@ -1,6 +1,7 @@
 // The recent messages of each topic, within fixed limits.
 
-/** @typedef {{ node: string, atMs: number, key: number | string, stream?: string }} Origin A trace, or a stream. */
+/** @typedef {{ stream?: string, expiresMs?: number | null }} Stored */
+/** @typedef {{ node: string, atMs: number, key: number | string } & Stored} Origin A trace, or a stream. */
 /** @typedef {Api.TracedMessage & { payload: Api.Payload } & Origin} LiveMessage */
 /** @typedef {{ count: number, messages: LiveMessage[] }} LiveTopic The messages are in time order, and never empty. */
 
@@ -118,4 +119,22 @@ export function supersedes(retained, live) {
   const mayBeSame = live.retain && live.size === retained.size && live.publisher === retained.publisher;
   const margin = live.payload.truncated ? -SAME_MESSAGE_MS : SAME_MESSAGE_MS;
   return (retained.received_ms ?? 0) > live.atMs + (mayBeSame ? margin : 0);
+}
+
+/**
+ * Returns the later of the last messages from the trace and from a stream. If they can be the same, it is the stored
+ * one, which can be read whole.
+ * @param {LiveMessage | undefined} live
+ * @param {LiveMessage | null | undefined} stored
+ */
+export function later(live, stored) {
+  if (!live || !stored) return live ?? stored ?? undefined;
+  const mayBeSame = live.size === stored.size && live.publisher === stored.publisher && haveSameStart(live, stored);
+  return live.atMs > stored.atMs + (mayBeSame ? SAME_MESSAGE_MS : 0) ? live : stored;
+}
+
+/** @param {LiveMessage[]} messages */
+function haveSameStart(...messages) {
+  const [one, other] = messages.map(({ payload }) => payload.text ?? "");
+  return one.startsWith(other) || other.startsWith(one);
 }

@@ -1,20 +1,19 @@
-// Reads the messages of one topic from a stream, within fixed limits, and then follows it. New messages also come from
-// the stream, because a trace has no message IDs by which the two could be joined exactly.
+// Reads the messages of one topic from a stream in one pass, within fixed limits, and then follows it. New messages
+// also come from the stream, because a trace has no message IDs by which the two could be joined exactly.
 
 import { get, hasStatus, messageOf } from "./api.js";
-import { now } from "./format.js";
+import { Readings } from "./readings.js";
 
 /** @import { LiveMessage } from "./live-topics.js" */
+/** @import { Span } from "./readings.js" */
 /** @import { Query } from "./route.js" */
 
-const MAX_MESSAGES = 2000;
-const MAX_BYTES = 8 * 1024 * 1024;
-const PAYLOAD_BYTES = 16 * 1024;
+/** How many of the newest messages are kept whole. */
+export const MAX_NEWEST = 100;
+/** As much as a trace includes, so that the same messages are plotted with and without a stream. */
+export const PAYLOAD_BYTES = 64 * 1024;
 const PAGE_SIZE = 1000;
-/** How many of the newest messages a sample should leave complete. */
-const NEWEST = 100;
-/** How often a read samples a shorter and shorter end of the period to find those. */
-const MAX_ROUNDS = 5;
+const MAX_OMISSIONS = 3;
 /** A message can appear in a stream this long after the time that it carries. */
 const COMMIT_MS = 15_000;
 
@@ -24,13 +23,17 @@ export const PERIODS = { "15 min": 900, "1 h": 3600, "24 h": 86_400, "7 d": 604_
 /** @param {number} seconds */
 export const startOf = (seconds) => (seconds < Infinity ? `-${Math.ceil(seconds)}s` : "earliest");
 
+/** @param {number} ms */
+export const isoTime = (ms) => new Date(ms).toISOString();
+
 /**
  * @param {string} stream
  * @param {Api.StreamMessage} message
  * @returns {LiveMessage}
  */
-export function fromStream(stream, { id, topic, publisher, qos, retain, size, payload, received_ms: atMs }) {
-  return { id, topic, publisher, qos, retain, size, payload, atMs, stream, node: "", key: id };
+export function fromStream(stream, message) {
+  const { id, topic, publisher, qos, retain, size, payload, received_ms: atMs, expires_ms: expiresMs } = message;
+  return { id, topic, publisher, qos, retain, size, payload, atMs, expiresMs, stream, node: "", key: id };
 }
 
 /**
@@ -42,12 +45,32 @@ export function fromStream(stream, { id, topic, publisher, qos, retain, size, pa
 export const readPage = (stream, query, signal) => get(`connectors/${stream}/messages`, query, signal);
 
 /**
+ * Yields all pages of a query. The node works on the next page while the caller processes one.
+ * @param {string} stream
+ * @param {Query} query
+ * @param {AbortSignal} signal
+ */
+export async function* readPages(stream, query, signal) {
+  const selection = { limit: PAGE_SIZE, ...query };
+  /** @type {Promise<Api.PageStreamMessage> | null} */
+  let pending = readPage(stream, selection, signal);
+  while (pending) {
+    /** @type {Api.PageStreamMessage} */
+    const { items, next, missing } = await pending;
+    pending = next ? readPage(stream, { ...selection, after: next }, signal) : null;
+    // A caller that stops early never awaits it.
+    pending?.catch(() => {});
+    yield { messages: items.map((item) => fromStream(stream, item)), next, missing };
+  }
+}
+
+/**
  * Reads a stored message again, with more of its payload.
  * @param {LiveMessage} message
  * @param {number} bytes
  */
 export async function readPayload({ stream, id, topic, atMs }, bytes) {
-  const query = { from: new Date(atMs).toISOString(), until: id, topic, payload_bytes: bytes };
+  const query = { from: isoTime(atMs), until: id, topic, payload_bytes: bytes };
   for (let after; after !== null; ) {
     const page = await readPage(stream, { ...query, after });
     const found = page.items.find((item) => item.id === id);
@@ -57,157 +80,181 @@ export async function readPayload({ stream, id, topic, atMs }, bytes) {
   throw new Error("The message is no longer in the stream.");
 }
 
-/**
- * Keeps the first message of each interval, as `sample_ms` does.
- * @param {LiveMessage[]} messages
- * @param {number} intervalMs
- */
-function thin(messages, intervalMs) {
-  const intervals = messages.map(({ atMs }) => Math.floor(atMs / intervalMs));
-  return messages.filter((_, index) => intervals[index] !== intervals[index - 1]);
+/** The moment at which a read began, so that a later one can start there without knowing the time of the cluster. */
+export class Checkpoint {
+  #wallMs = Date.now();
+  #monotonicMs = performance.now();
+
+  /** One clock can be set back, and the other stops while the computer sleeps. */
+  get ageMs() {
+    return Math.max(Date.now() - this.#wallMs, performance.now() - this.#monotonicMs);
+  }
+
+  /** A start position that covers everything that the read can have missed. */
+  get start() {
+    return startOf((this.ageMs + COMMIT_MS) / 1000);
+  }
 }
 
-/** @param {LiveMessage[]} messages */
-const lastMs = (messages) => messages.at(-1)?.atMs ?? 0;
+/** What the pages of a read lacked, in the words of the node. */
+export class Omissions {
+  /** @type {Api.Missing[]} */
+  #first = [];
+  #hasMore = false;
 
-/** @typedef {{ sample: LiveMessage[], newest: LiveMessage[] }} Messages Some of the older ones, and all after them. */
+  /** @param {Api.Missing[]} missing */
+  add(missing) {
+    for (const report of missing) {
+      if (this.#first.some(({ name, message }) => name === report.name && message === report.message)) continue;
+      if (this.#first.length < MAX_OMISSIONS) this.#first.push(report);
+      else this.#hasMore = true;
+    }
+  }
 
-export class StreamHistory {
-  /** @type {Messages | null} It is `null` until the whole period has been searched. */
-  messages = null;
-  /** The time of the last message that the search has found so far. */
-  reachedMs = 0;
-  /** What the limits of the stream have removed, in the words of the node. */
-  gap = "";
+  /** It is empty if nothing is missing. */
+  get text() {
+    const sentences = [...new Set(this.#first.map(({ message }) => message))];
+    const hasMore = this.#hasMore || sentences.length < this.#first.length;
+    return [...sentences, ...(hasMore ? ["More were removed later."] : [])].join(" ");
+  }
+}
+
+/** @typedef {{ stream: string, topic: string, signal: AbortSignal, changed: () => void }} Source */
+
+/** Finds the newest message of a topic, however old it is. */
+export class NewestMessage {
+  /** @type {LiveMessage | null | undefined} It is undefined until the search has ended. */
+  message;
   error = "";
-  /** Whether the last read was long, so that the next one should wait. */
-  isBusy = false;
   #isReading = false;
-  #capacity = MAX_MESSAGES;
-  /** When the last complete read began, and when one last found a message, by the browser's clock. */
-  #readAt = 0;
-  #foundAt = 0;
+  /** @type {Checkpoint | null} */
+  #searched = null;
 
-  /** @param {{ stream: string, topic: string, seconds: number, signal: AbortSignal, changed: () => void }} source */
+  /** @param {Source} source */
   constructor(source) {
     this.source = source;
   }
 
-  /** Reads the period, or the messages that were stored since the last call. */
   async update() {
-    const { seconds, signal, changed } = this.source;
+    const { stream, topic, signal, changed } = this.source;
     if (this.#isReading) return;
     this.#isReading = true;
-    const startedAt = Date.now();
-    const { sample = [], newest = [] } = this.messages ?? {};
-    const [last, messages] = [newest.at(-1), { sample: [...sample], newest: [...newest] }];
-    // After the last ID of a quiet topic, each read would search more of the other topics' messages.
-    const isQuiet = this.#readAt - this.#foundAt > 2 * COMMIT_MS;
-    const recent = startOf(Math.min(seconds, (startedAt - this.#readAt + COMMIT_MS) / 1000));
+    const started = new Checkpoint();
+    const query = { topic, from: this.#searched?.start, newest_first: true, limit: 1, payload_bytes: PAYLOAD_BYTES };
     try {
-      await this.#read(messages, !this.messages ? startOf(seconds) : last && !isQuiet ? last.id : recent);
-      if (messages.newest.at(-1) !== last) this.#foundAt = Date.now();
-      this.#readAt = startedAt;
-      this.messages = messages;
+      /** @type {Api.PageStreamMessage | undefined} */
+      let page;
+      do page = await readPage(stream, { ...query, after: page?.next }, signal);
+      while (page.next && page.items.length === 0);
+      const [item] = page.items;
+      if (item && item.id !== this.message?.id) this.message = fromStream(stream, item);
+      this.message ??= null;
+      this.#searched = started;
       this.error = "";
     } catch (error) {
       this.error = messageOf(error);
-      // A stream that was recreated rejects the old IDs.
-      if (hasStatus(error, 400)) this.messages = null;
     }
     this.#isReading = false;
     if (!signal.aborted) changed();
   }
+}
+
+export class StreamHistory {
+  readings = new Readings();
+  /** @type {LiveMessage[]} The last messages that were read, in time order. */
+  newest = [];
+  /** Whether the whole period has been read. */
+  isComplete = false;
+  missing = new Omissions();
+  error = "";
+  /** Whether the last read was long, so that the next one should wait. */
+  isBusy = false;
+  #isReading = false;
+  /** @type {{ query: Query, started: Checkpoint, knownMs: number } | null} A read that an error has interrupted. */
+  #unfinished = null;
+  /** @type {Checkpoint | null} The last complete read. */
+  #read = null;
+  /** When a read last found a message. */
+  #found = new Checkpoint();
 
   /**
-   * Appends messages. A stream can only be read forward, so the newest of too many are found by sampling to the end,
-   * and then reading again from one of the last samples.
-   * @param {Messages} messages
-   * @param {string} from
+   * @param {Source} source
+   * @param {number | Span} period The seconds before now, or fixed times.
    */
-  async #read(messages, from) {
-    let [endMs, mayStepBack] = [Infinity, true];
-    this.isBusy = false;
-    for (let round = 0; ; round += 1) {
-      /** @type {LiveMessage[]} */
-      let found = [];
-      const isComplete = await this.#scan({ from }, (page) => {
-        found.push(...page);
-        if (round === MAX_ROUNDS) this.#append(messages, found.splice(0));
-        return found.length < this.#capacity;
-      });
-      if (isComplete) {
-        const count = messages.newest.length + found.length;
-        const isShort = round > 0 && round < MAX_ROUNDS - 1 && count < NEWEST && messages.sample.length > 0;
-        if (!isShort || !mayStepBack) return this.#append(messages, found);
-        // Two intervals had too few messages, and their number shows how many more are needed.
-        mayStepBack = false;
-        messages.newest = messages.sample.splice(-Math.min(NEWEST, Math.ceil((4 * NEWEST) / count))).slice(0, 1);
-        from = messages.newest[0].id;
-        continue;
-      }
+  constructor(source, period) {
+    this.source = source;
+    this.period = period;
+  }
 
-      this.isBusy = true;
-      const firstMs = found[0].atMs;
-      const spanMs = Math.max(Math.min(now(), endMs), lastMs(found)) - firstMs;
-      const intervalMs = this.#interval(spanMs);
-      const query = { from: found.at(-1)?.id, sample_ms: intervalMs };
-      found = thin(found, intervalMs);
-      await this.#scan(query, (page) => {
-        found = thin([...found, ...page], intervalMs);
-        if (found.length > this.#capacity) found = thin(found, this.#interval(lastMs(found) - firstMs));
-        return true;
-      });
-      endMs = lastMs(found) + intervalMs;
-      // If the topic fell silent long ago, the intervals were too long, and all of it is sampled again.
-      const [start] = found.splice(endMs - firstMs < spanMs / 4 ? 0 : -2);
-      if (found.length > 0) messages.sample.push(...messages.newest.splice(0), ...found);
-      messages.newest.push(start);
-      from = start.id;
-    }
+  /** Selects the whole period. The cluster's clock decides what "an hour ago" is. */
+  get bounds() {
+    const { period } = this;
+    if (typeof period === "number") return { from: startOf(period) };
+    return { from: isoTime(period.fromMs), until: isoTime(period.untilMs) };
   }
 
   /**
-   * Reads pages while `take` returns true, and returns whether it has reached the end.
-   * @param {Query} query
-   * @param {(page: LiveMessage[]) => boolean} take
+   * Reads the period, or the messages that were stored since the last call.
+   * @param {number} nowMs The time of the cluster.
    */
-  async #scan(query, take) {
+  async update(nowMs) {
+    const { period, source } = this;
+    const isOver = this.#read && typeof period !== "number" && period.untilMs < nowMs - this.#read.ageMs - COMMIT_MS;
+    if (this.#isReading || isOver) return;
+    this.#isReading = true;
+    try {
+      await this.#continue();
+      this.error = "";
+    } catch (error) {
+      this.error = messageOf(error);
+      // A stream that was recreated rejects the old IDs.
+      if (hasStatus(error, 400)) this.#forget();
+    }
+    this.#isReading = false;
+    if (!source.signal.aborted) source.changed();
+  }
+
+  #forget() {
+    this.readings = new Readings();
+    this.newest = [];
+    this.missing = new Omissions();
+    this.isComplete = false;
+    this.#read = this.#unfinished = null;
+  }
+
+  #plan() {
+    const [last, started] = [this.newest.at(-1), new Checkpoint()];
+    if (!this.#read) return { query: this.bounds, started, knownMs: 0 };
+    // After the last ID of a quiet topic, each read would search more of the other topics' messages.
+    const isQuiet = this.#found.ageMs - this.#read.ageMs > 2 * COMMIT_MS;
+    if (typeof this.period !== "number" || (last && !isQuiet))
+      return { query: { ...this.bounds, ...(last && { from: last.id }) }, started, knownMs: 0 };
+    return { query: { from: this.#read.start }, started, knownMs: last?.atMs ?? 0 };
+  }
+
+  async #continue() {
     const { stream, topic, signal, changed } = this.source;
-    const selection = { ...query, topic, payload_bytes: PAYLOAD_BYTES, limit: PAGE_SIZE };
-    for (let after; ; ) {
-      const { items, next, missing } = await readPage(stream, { ...selection, after }, signal);
-      const page = items.map((item) => fromStream(stream, { ...item, topic }));
-      const largest = Math.min(PAYLOAD_BYTES, Math.max(1, ...page.map(({ size }) => size)));
-      this.#capacity = Math.min(this.#capacity, Math.floor(MAX_BYTES / largest));
-      this.reachedMs = Math.max(this.reachedMs, lastMs(page));
-      this.gap = missing.find(({ reason }) => reason === "retention")?.message ?? this.gap;
-      if (!take(page) || !next) return !next;
-      after = next;
+    const { query, started, knownMs } = this.#unfinished ?? this.#plan();
+    this.isBusy = false;
+    for await (const page of readPages(stream, { ...query, topic, payload_bytes: PAYLOAD_BYTES }, signal)) {
+      this.#append(page.messages.filter(({ atMs }) => atMs > knownMs));
+      this.missing.add(page.missing);
+      this.#unfinished = page.next ? { query: { ...query, after: page.next }, started, knownMs } : null;
+      if (!page.next) break;
+      this.isBusy = true;
       changed();
     }
+    this.#read = started;
+    this.isComplete = true;
   }
 
-  /**
-   * Returns the interval with which a sample of this span takes half of the capacity.
-   * @param {number} spanMs
-   */
-  #interval(spanMs) {
-    return Math.ceil((2 * spanMs + 1) / this.#capacity);
-  }
-
-  /**
-   * Appends messages, drops those that have left the period, and samples the older ones if too many remain.
-   * @param {Messages} messages
-   * @param {LiveMessage[]} found
-   */
-  #append(messages, found) {
-    const endMs = lastMs(found) || lastMs(messages.newest);
-    const isInPeriod = (/** @type {LiveMessage} */ { atMs }) => atMs >= endMs - this.source.seconds * 1000;
-    messages.sample = messages.sample.filter(isInPeriod);
-    messages.newest = [...messages.newest, ...found].filter(isInPeriod);
-    if (messages.sample.length + messages.newest.length <= this.#capacity) return;
-    const older = [...messages.sample, ...messages.newest.splice(0, messages.newest.length - NEWEST)];
-    messages.sample = thin(older, this.#interval(endMs - older[0].atMs));
+  /** @param {LiveMessage[]} messages */
+  #append(messages) {
+    const last = messages.at(-1);
+    if (!last) return;
+    for (const message of messages) this.readings.add(message);
+    this.newest = [...this.newest, ...messages].slice(-MAX_NEWEST);
+    this.#found = new Checkpoint();
+    if (typeof this.period === "number") this.readings.intervals = this.readings.since(last.atMs - 1000 * this.period);
   }
 }

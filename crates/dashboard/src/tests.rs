@@ -18,21 +18,23 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 #[test]
 fn every_file_is_embedded() {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).join("assets");
-    for path in files_below(&assets) {
+    // A vendored library also has its types and its manifest, which only tools read.
+    let is_served = |path: &PathBuf| !path.extension().is_some_and(|it| it == "ts" || it == "json");
+    for path in files_below(&assets).into_iter().filter(is_served) {
         let name = path.strip_prefix(&assets).unwrap();
         assert!(FILES.iter().any(|(listed, _)| Path::new(listed) == name), "add {name:?} to src/files.rs");
     }
 }
 
 #[test]
-fn the_files_take_less_than_120_kb_when_each_is_compressed() {
+fn the_files_take_less_than_200_kb_when_each_is_compressed() {
     let compressed_size = |(_, content): &(&str, &[u8])| {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(content).unwrap();
         encoder.finish().unwrap().len()
     };
     let total: usize = FILES.iter().map(compressed_size).sum();
-    assert!(total < 120_000, "the files take {total} bytes");
+    assert!(total < 200_000, "the files take {total} bytes");
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Runs the browser tests of the dashboard, which are in `tests/external/dashboard`, against three nodes behind nginx.
 //!
-//! Start at the list in `browser_tests!`.
+//! Start at the list in `browser_tests!`. Only [`a_day_of_history`] has another cluster.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, node_js, repository, skip};
@@ -26,14 +28,18 @@ macro_rules! browser_tests {
 // Each test has its own cluster and browser. Its files run in order, and see what the earlier ones leave behind.
 browser_tests! {
     clients_and_traces: ["clients.js", "messages.js", "untrusted-text.js"],
-    // In CI, the other two tests drive the dashboard, and the API of these pages has its own tests.
+    // In CI, the other tests drive the dashboard, and the API of these pages has its own tests.
     #[ignore = "slow: ./tests/run --full"]
     topics_and_streams: ["topics.js", "streams.js"],
     administration_and_an_outage: ["access.js", "nodes.js", "login.js", "outage.js"],
-    // In CI, the other two tests drive the dashboard, and the API of these pages has its own tests.
+    // In CI, the other tests drive the dashboard, and the API of these pages has its own tests.
     #[ignore = "slow: ./tests/run --full"]
     connectors_and_accessibility: ["connectors.js", "accessibility.js"],
+    setup_in_the_browser: ["setup.js"],
 }
+
+/// It sets the clock of its node, and so has a test of its own.
+const HISTORY_FILE: &str = "history.js";
 
 const DIRECTORY: &str = "tests/external/dashboard";
 
@@ -57,11 +63,38 @@ fn every_file_belongs_to_a_test() -> Result<()> {
         let file_name = entry?.file_name();
         let name = &*file_name.to_string_lossy();
         ensure!(
-            name.starts_with('.') || TEST_FILES.iter().chain(SUPPORT_FILES).any(|file| *file == name),
+            name.starts_with('.')
+                || name == HISTORY_FILE
+                || TEST_FILES.iter().chain(SUPPORT_FILES).any(|file| *file == name),
             "no test runs {DIRECTORY}/{name}: add it to `browser_tests!` or to `SUPPORT_FILES`"
         );
     }
     Ok(())
+}
+
+/// Runs one node whose wall clock stands at the time in a file, so that the script can store a day of messages.
+#[tokio::test]
+async fn a_day_of_history() -> Result<()> {
+    let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
+    let Ok(faketime) = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output()
+    else {
+        return skip("faketime is not installed");
+    };
+    let mut cluster = Cluster::configure(1, &[])?;
+    let directory = cluster.node(1).data_dir().with_file_name("faketime");
+    fs::create_dir(&directory)?;
+    fs::write(directory.join("clock"), "2026-05-01 00:00:00")?;
+    cluster.node_mut(1).set_launcher(&[
+        "env",
+        &format!("LD_PRELOAD={}", String::from_utf8(faketime.stdout)?.trim()),
+        &format!("FAKETIME_TIMESTAMP_FILE={}", directory.join("clock").display()),
+        "FAKETIME_NO_CACHE=1",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "TZ=UTC",
+    ]);
+    cluster.run().await?;
+    let directory = directory.display().to_string();
+    run_files(cluster, &chromium, &[HISTORY_FILE], &["--out", &directory]).await
 }
 
 /// Starts three nodes with WebSocket listeners. Node 3 has a token file, so its dashboard requires a login.
@@ -81,14 +114,18 @@ async fn start_cluster() -> Result<Cluster> {
 
 async fn run_in_browser(files: &[&str]) -> Result<()> {
     let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
+    let mut cluster = start_cluster().await?;
+    let proxy = cluster.start_balancer().await?.url();
+    run_files(cluster, &chromium, files, &["--proxy", &proxy]).await
+}
+
+async fn run_files(mut cluster: Cluster, chromium: &Path, files: &[&str], options: &[&str]) -> Result<()> {
     let scripts = repository().join(DIRECTORY);
     ensure!(
         scripts.join("node_modules").is_dir(),
         "the browser driver is missing: run ./tests/tools/prepare"
     );
 
-    let mut cluster = start_cluster().await?;
-    let proxy = cluster.start_balancer().await?.url();
     let list = |address: fn(&Node) -> SocketAddr| {
         cluster.nodes().iter().map(|node| address(node).to_string()).collect::<Vec<_>>().join(",")
     };
@@ -97,8 +134,8 @@ async fn run_in_browser(files: &[&str]) -> Result<()> {
     let endpoints: Vec<SocketAddr> = cluster.nodes().iter().map(Node::mqtt).collect();
     let files = files.join(",");
     let chromium = chromium.display().to_string();
-    let arguments =
-        ["--files", &files, "--http", &http, "--ws", &ws, "--proxy", &proxy, "--chromium", &chromium];
+    let mut arguments = vec!["--files", &files, "--http", &http, "--ws", &ws, "--chromium", &chromium];
+    arguments.extend_from_slice(options);
     let mut program = Program::start(&node_js()?, &scripts.join("main.js"), &endpoints, &arguments)?;
     while let Some(line) = program.next().await? {
         if let OutputLine::Event { node: Some(number), .. } = line {

@@ -81,7 +81,7 @@ async function traffic(tab, publisher) {
     await tab.page.locator(".figure", { hasText: /^Messages in[1-9]/ }).waitFor();
     const chart = tab.card("Messages per second");
     await tab.sees(/^In[1-9]/, chart);
-    await chart.locator(".plot svg").hover();
+    await chart.locator(".plot .u-over").hover();
     await tab.sees(/^\d\d:\d\d:\d\d$/, chart);
     assert.equal(await tab.rows("Nodes", "Up").count(), 3);
   } finally {

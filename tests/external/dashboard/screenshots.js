@@ -33,7 +33,7 @@ await tab.page.mouse.move(0, 0);
 await tab.page.screenshot({ path: join(options.out, "topics.png") });
 
 await tab.go("overview");
-await tab.page.locator(".plot svg").first().waitFor();
+await tab.page.locator(".plot canvas").first().waitFor();
 await tab.page.setViewportSize({ width: 1280, height: 682 });
 await tab.page.screenshot({ path: join(options.out, "dashboard.png") });
 

@@ -5,8 +5,6 @@ import { Tab, scenario } from "./browser.js";
 import { api, connect, createToken } from "./cluster.js";
 import { NAME, SHOWN, assertOnlyText } from "./untrusted-text.js";
 
-const HOUR_MS = 3_600_000;
-
 const define = (name, from, limits) => api("PUT", `connectors/${name}`, { type: "stream", from, ...limits });
 const range = (first, end) => Array.from({ length: end - first }, (_, index) => `${first + index}`);
 
@@ -28,8 +26,7 @@ export default async function checkStreams(tab) {
   for (const [name, body] of [
     ["a topic starts filled, and continues without duplicates or holes", filled],
     ["only a stream that covers a topic is used", coverage],
-    ["many messages are sampled, and the newest are complete", sampling],
-    ["a week is labeled with dates, within a bounded number of messages", week],
+    ["many messages are counted, and the newest are listed", many],
     ["a search shows its progress and errors, and ends with its topic", searching],
     ["both pages report what the limits have removed", retention],
     ["messages are listed by topic and time, and lead to their topic", listing],
@@ -82,55 +79,24 @@ async function coverage(tab) {
   }
   for (const topic of ["$vendor/door", "hall/door/lock"]) {
     await openTopic(tab, topic);
-    await tab.sees("zwerm ctl connector add-stream", source(tab));
+    await tab.sees("No stream keeps new messages of this topic.", source(tab));
   }
+  await tab.button("Keep history").click();
+  await tab.button("Create", tab.dialog).click();
+  await tab.sees("No message in this period in the stream hall-door-lock", source(tab));
+  assert.equal(await tab.button("Keep history").count(), 0);
+  await api("DELETE", "connectors/hall-door-lock");
   await api("DELETE", "connectors/doors");
 }
 
-async function sampling(tab, publish) {
+async function many(tab, publish) {
   await publish("tank/busy", range(0, 2500));
   await openTopic(tab, "tank/busy");
-  await tab.sees("A sample", source(tab));
+  await tab.sees("2,500 messages since", source(tab));
   await publish("tank/busy", ["2500"]);
   await tab.sees(/^Value2500$/, tab.card("Plot"));
   const shown = (await payloadsIn(tab, "History")).reverse();
   assert.deepEqual(shown, range(2501 - shown.length, 2501));
-}
-
-/** Answers for a stream with one message every 10 seconds, because a test cannot wait for a week. */
-async function simulateWeek(tab, endMs) {
-  const total = 7 * 8640;
-  const timeOf = (index) => endMs - (total - 1 - index) * 10_000;
-  const served = { messages: 0 };
-  await tab.page.route(/tanks\/messages.*tank%2Fweek/, (route) => {
-    const { from, after, sample_ms: sampleMs = 1 } = Object.fromEntries(new URL(route.request().url()).searchParams);
-    const start = after ?? from;
-    const firstSince = (seconds) => Math.max(0, Math.ceil((Date.now() + seconds * 1000 - timeOf(0)) / 10_000));
-    let index = start.startsWith("-") ? firstSince(parseInt(start)) : Number(start) + 1;
-    const items = [];
-    for (; index < total && items.length < 1000; index += 1) {
-      if (Math.floor(timeOf(index) / sampleMs) === Math.floor(timeOf(index - 1) / sampleMs)) continue;
-      const text = JSON.stringify({ level: Math.round(500 + 300 * Math.sin(index / 1375)) / 10, index });
-      items.push({ id: `${index}`, received_ms: timeOf(index), qos: 1, size: text.length, payload: { text } });
-    }
-    served.messages += items.length;
-    return route.fulfill({ json: { items, missing: [], next: index < total ? `${index - 1}` : null } });
-  });
-  return served;
-}
-
-async function week() {
-  // Its offset is not a whole number of hours.
-  const tab = await Tab.asAdmin({ timezoneId: "Asia/Kolkata" });
-  const served = await simulateWeek(tab, Date.now() - 48 * HOUR_MS);
-  await openTopic(tab, "tank/week", { period: "7 d" });
-  await tab.sees(/^A sample since \w{3} \d+ /, source(tab));
-  await tab.sees(/^\w{3} \d+$/, tab.card("Plot").locator(".plot"));
-  await tab.sees(/^\w{3} \d+ \d\d:\d\d:\d\d\.\d{3}$/, tab.rows("History"));
-  const indexes = (await payloadsIn(tab, "History")).map((text) => `${JSON.parse(text).index}`);
-  assert.deepEqual(indexes.reverse(), range(60_380, 60_480));
-  assert.ok(served.messages < 4000, `${served.messages} messages were read`);
-  await tab.close();
 }
 
 /** The pages are simulated, because a node returns an empty one only after a second of searching. */
@@ -154,6 +120,7 @@ async function searching(tab, publish) {
   await tab.button("All").click();
   const request = await continued;
   await tab.sees("Searching the stream tanks…", source(tab));
+  await source(tab).getByRole("progressbar").waitFor();
   const cancelled = tab.page.waitForEvent("requestfailed", (failed) => failed === request);
   await tab.page.locator('.tree li[data-key="tank/other"] .level').click();
   await cancelled;
@@ -229,7 +196,7 @@ async function operating(tab, publish) {
   await reader.logIn(await createToken("streams-read", "read"));
   await reader.go("connector?name=brief");
   await reader.rows("Messages").nth(2).waitFor();
-  assert.equal(await reader.page.locator(".heading button").count(), 0);
+  assert.equal(await reader.page.locator(".heading button").filter({ hasNotText: "Export" }).count(), 0);
   await reader.close();
 
   await tab.go("connector?name=brief");

@@ -10,6 +10,7 @@ const RETAIN = { qos: 1, retain: true };
 
 const branch = (tab, topic) => tab.page.locator(`.tree li[data-key="${topic}"] > .branch > .level`);
 const payloadOf = (tab) => tab.page.getByRole("group", { name: "Payload" });
+const fieldsOf = (tab) => tab.page.getByRole("group", { name: "Plotted fields" }).getByRole("button");
 
 const download = (tab) => tab.download(() => tab.button("Download").click());
 
@@ -103,10 +104,11 @@ async function liveTopic(tab, publisher) {
   await branch(tab, "cell").click();
   await branch(tab, "cell/freezer").getByText("-19.125").click();
   const plot = tab.card("Plot");
-  assert.deepEqual(await plot.getByRole("button").allTextContents(), ["rpm", "air.celsius"]);
+  assert.deepEqual(await fieldsOf(tab).allTextContents(), ["rpm", "air.celsius"]);
   await tab.button("air.celsius").click();
-  await tab.sees(/^Value-19.125$/, plot);
-  await tab.sees(/^-21$/, plot.locator(".plot"));
+  await tab.sees(/^rpm900$/, plot);
+  await tab.sees(/^air.celsius \(right axis\)-19.125$/, plot);
+  await tab.sees("air.celsius: lowest -21 at", plot);
   await tab.sees(/^-21$/, tab.rows("History"));
   await tab.button("Changes").click();
   const changes = await tab.page.locator(".payload :is(del, ins)").allTextContents();
@@ -130,7 +132,7 @@ async function liveTopic(tab, publisher) {
   await tab.sees(/^Live$/);
   await publisher.publishAsync("cell/freezer", "+04.5", { qos: 1 });
   await tab.button("Payload", plot).click();
-  await tab.sees(/^Value4.5$/, plot);
+  await tab.sees(/^Value \(right axis\)4.5$/, plot);
   assert.equal(await tab.rows("History").count(), 6);
 }
 
@@ -197,11 +199,10 @@ async function switches(tab) {
     await tab.rows("History").nth(index).waitFor();
     await tab.sees(index % 2 ? /^Value0$/ : /^Value1$/, plot);
   }
-  assert.match(await plot.locator(".plot .line").getAttribute("d"), /^M[\d.,]+(H[\d.]+V[\d.]+){5}$/);
   await mosquittoPub("lamp", '{"state":"ON","mode":"online"}');
   await tab.button("state", plot).click();
-  await tab.sees(/^Value1$/, plot);
-  assert.deepEqual(await plot.getByRole("button").allTextContents(), ["Payload", "state"]);
+  await tab.sees(/^state1$/, plot);
+  assert.deepEqual(await fieldsOf(tab).allTextContents(), ["Payload", "state"]);
 }
 
 async function willsAndDelays(tab) {

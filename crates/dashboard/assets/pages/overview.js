@@ -7,29 +7,47 @@ import { lineChart } from "../widgets/chart.js";
 import { card, columns, figures, muted, region, stack } from "../widgets/layout.js";
 import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
+import { offlineConnectorSessions } from "./clients.js";
 import { nodeState } from "./node-state.js";
 import { healthCard, recentAlarmsCard } from "./overview-alarms.js";
 import { busiestCard, slowCard } from "./overview-rankings.js";
 
-/** @returns {import("../widgets/layout.js").Page} */
-export function overviewPage() {
+const MIN_SPAN_MS = 60_000;
+const MAX_SPAN_MS = 15 * 60_000;
+
+/**
+ * @param {import("../widgets/layout.js").Context} context
+ * @returns {import("../widgets/layout.js").Page}
+ */
+export function overviewPage({ signal }) {
   const [summary, nodes, slow, alarms] = [region(), region(), slowCard(), recentAlarmsCard()];
   const charts = [
-    chartOf("Messages per second", [
+    chartOf("Messages per second", signal, [
       { label: "In", style: "series-1", value: (sample) => sample.messages_in_per_s },
       { label: "Out", style: "series-2", value: (sample) => sample.messages_out_per_s },
     ]),
-    chartOf("Connected clients", [{ label: "Clients", style: "series-1", value: (sample) => sample.connected }]),
-    chartOf("Messages queued on disk", [
+    chartOf("Connected clients", signal, [
+      { label: "Clients", style: "series-1", value: (sample) => sample.connected },
+    ]),
+    chartOf("Messages queued on disk", signal, [
       { label: "Queued", style: "series-1", value: (sample) => sample.queued_messages },
     ]),
-    chartOf("Dropped messages per second", [
+    chartOf("Dropped messages per second", signal, [
       { label: "Dropped", style: "series-3", value: (sample) => sum(Object.values(sample.drops_per_s)) },
     ]),
   ];
   async function refreshCharts() {
     const moments = byMoment(await get("history"));
     for (const chart of charts) chart.show(moments);
+  }
+  /** @type {Api.ClusterReport | null} */
+  let report = null;
+  /** The Clients page does not list these sessions. */
+  let connectorSessions = 0;
+  const drawSummary = () => report && render(summary, stack(healthCard(report), keyFigures(report, connectorSessions)));
+  async function refreshSessions() {
+    connectorSessions = await offlineConnectorSessions();
+    drawSummary();
   }
   return {
     element: stack(
@@ -41,9 +59,10 @@ export function overviewPage() {
       columns(charts.slice(2).map((chart) => chart.element)),
       alarms.element,
     ),
-    refresh: () => Promise.all([refreshCharts(), slow.refresh(), alarms.refresh()]),
+    refresh: () => Promise.all([refreshCharts(), refreshSessions(), slow.refresh(), alarms.refresh()]),
     showCluster(cluster) {
-      render(summary, stack(healthCard(cluster), keyFigures(cluster)));
+      report = cluster;
+      drawSummary();
       render(nodes, nodeTable(cluster));
     },
   };
@@ -68,27 +87,38 @@ function byMoment({ nodes }) {
 /**
  * Creates a chart of sums over all nodes.
  * @param {string} title
+ * @param {AbortSignal} signal
  * @param {{ label: string, style: string, value: (sample: Api.Sample) => number }[]} lines
  */
-function chartOf(title, lines) {
-  const chart = lineChart(title, lines);
+function chartOf(title, signal, lines) {
+  const chart = lineChart(title, signal, { amounts: true });
   return {
     element: chart.element,
     /** @param {[number, Api.Sample[]][]} moments */
-    show: (moments) =>
-      chart.update(
-        moments.map(([atMs, samples]) => ({ atMs, values: lines.map(({ value }) => sum(samples.map(value))) })),
-      ),
+    show(moments) {
+      const untilMs = moments.at(-1)?.[0] ?? 0;
+      const points = moments
+        .filter(([atMs]) => atMs >= untilMs - MAX_SPAN_MS)
+        .map(([atMs, samples]) => ({ atMs, values: lines.map(({ value }) => sum(samples.map(value))) }));
+      // A cluster that has just started fills the chart with the history that it has.
+      const fromMs = Math.min(points[0]?.atMs ?? 0, untilMs - MIN_SPAN_MS);
+      const placeholder = points.length < 2 ? "Collecting the first samples…" : "";
+      chart.update({ lines, points, period: { fromMs, untilMs }, placeholder });
+    },
   };
 }
 
-/** @param {Api.ClusterReport} cluster */
-function keyFigures({ totals, rates }) {
+/**
+ * @param {Api.ClusterReport} cluster
+ * @param {number} connectorSessions
+ */
+function keyFigures({ totals, rates }, connectorSessions) {
+  const offline = Math.max(0, totals.offline_sessions - connectorSessions);
   const drops = Object.entries(totals.drops_per_s).sort(([, a], [, b]) => b - a);
   const large = (/** @type {number} */ value) => (value < 1e6 ? decimal(value) : compact(value));
   const p99 = totals.publish_ack_p99_ms;
   return figures([
-    { label: "Clients", value: large(totals.connected), note: `${plural(totals.offline_sessions, "session")} offline` },
+    { label: "Clients", value: large(totals.connected), note: `${plural(offline, "session")} offline` },
     { label: "Messages in", value: large(rates.messages_in), unit: "/s", note: `${bytes(rates.bytes_in)}/s` },
     { label: "Messages out", value: large(rates.messages_out), unit: "/s", note: `${bytes(rates.bytes_out)}/s` },
     {

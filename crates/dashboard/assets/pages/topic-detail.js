@@ -2,15 +2,19 @@
 
 import { get } from "../api.js";
 import { h, render } from "../dom.js";
-import { ago, bytes, count, dayPrefix, plural, preciseTime } from "../format.js";
-import { supersedes } from "../live-topics.js";
+import { ago, bytes, count, dayPrefix, now, plural, preciseTime } from "../format.js";
+import { later, supersedes } from "../live-topics.js";
 import { href } from "../route.js";
+import { MAX_NEWEST } from "../stream-history.js";
 import { button, segments } from "../widgets/form.js";
 import { actions, card, clientLink, code, empty, muted, padded, publisherLink, stack } from "../widgets/layout.js";
 import { pagedList } from "../widgets/paged-list.js";
 import { changesView, formatsOf, payloadPreview, payloadView } from "../widgets/payload.js";
+import { badge } from "../widgets/status.js";
 import { table } from "../widgets/table.js";
+import { numbersOf } from "./topic-history.js";
 import { payloadActions, readRetained, retainedCard } from "./topic-message.js";
+import { topicPeriod } from "./topic-period.js";
 import { topicPlot } from "./topic-plot.js";
 import { topicStream } from "./topic-stream.js";
 import { watch } from "./topic-watch.js";
@@ -19,40 +23,43 @@ import { watch } from "./topic-watch.js";
 /** @import { Format } from "../widgets/payload.js" */
 /** @import { Message } from "./topic-message.js" */
 
-const MAX_HISTORY_ROWS = 100;
+/** @param {LiveMessage} message */
+const expiryBadge = ({ expiresMs }) => expiresMs != null && expiresMs <= now() && badge("idle", "Expired");
 
 /**
  * @param {string} topic
  * @param {AbortSignal} signal Aborted when the topic is no longer shown.
  * @param {object} handlers
  * @param {(filter: string) => void} handlers.watchOnly
- * @param {() => unknown} handlers.deleted
+ * @param {() => unknown} handlers.reload Refreshes the page after a change.
+ * @param {(message: LiveMessage | undefined) => void} handlers.foundStored Receives the newest message in a stream.
  */
-export function topicDetail(topic, signal, { watchOnly, deleted }) {
+export function topicDetail(topic, signal, { watchOnly, reload, foundStored }) {
   const [choices, content, origin] = [actions(), h("div"), h("div", { class: "origin" })];
   const [value, records] = [padded(choices, content, origin), stack()];
-  const plot = topicPlot(draw);
-  const stored = topicStream(topic, signal, draw, () => {
+  const period = topicPeriod(() => {
     pinned = null;
+    stored.readPeriod();
     draw();
   });
+  const plot = topicPlot(period, signal, draw);
+  const stored = topicStream(topic, period, signal, { changed: draw, reload });
   const subscribers = subscriberList(topic);
   /** @type {Api.RetainedMessage | null | undefined} It is undefined until it is read. */
   let retained;
-  /** @type {{ message: Message, history: LiveMessage[], sample: LiveMessage[] } | null} Held while the user reads. */
+  /** @type {{ message: Message, history: LiveMessage[] } | null} Held while the user reads. */
   let pinned = null;
   /** @type {Format | "Changes" | null} */
   let preferred = null;
   /** @type {{ message: Message, format: string } | null} A long payload is too expensive to draw again. */
   let drawn = null;
 
-  const history = () => pinned?.history ?? stored.messages()?.newest ?? watch.live.topics.get(topic)?.messages ?? [];
-  /** The older messages that only the plot shows. */
-  const sample = () => pinned?.sample ?? stored.messages()?.sample ?? [];
+  let view = stored.view();
+  const history = () => pinned?.history ?? view.messages;
 
   /** @param {Message | null} message */
   function pin(message) {
-    pinned = message && { message, history: [...history()], sample: sample() };
+    pinned = message && { message, history: [...history()] };
     draw();
     value.scrollIntoView({ block: "nearest" });
   }
@@ -61,7 +68,7 @@ export function topicDetail(topic, signal, { watchOnly, deleted }) {
   function drawValue(message) {
     const { payload, publisher, qos, size } = message;
     const isLive = "atMs" in message;
-    const previous = isLive ? history()[history().indexOf(message) - 1] : undefined;
+    const previous = isLive ? history()[history().findIndex(({ key }) => key === message.key) - 1] : undefined;
     /** @type {(Format | "Changes")[]} */
     const formats = previous ? [...formatsOf(payload), "Changes"] : formatsOf(payload);
     const format = formats.find((candidate) => candidate === preferred) ?? formats[0];
@@ -77,7 +84,7 @@ export function topicDetail(topic, signal, { watchOnly, deleted }) {
       payloadActions(message),
     );
     const source = isLive ? publisherLink(publisher, message.node) : clientLink(publisher);
-    render(origin, muted(`${when} · QoS ${qos} · ${bytes(size)} ·`), source);
+    render(origin, muted(`${when} · QoS ${qos} · ${bytes(size)} ·`), source, isLive && expiryBadge(message));
     if (drawn?.message === message && drawn.format === format) return;
     drawn = { message, format };
     render(
@@ -86,13 +93,12 @@ export function topicDetail(topic, signal, { watchOnly, deleted }) {
     );
   }
 
-  /** @param {import("../widgets/table.js").Column<LiveMessage> | false} plotted */
+  /** @param {string[]} plotted */
   function historyCard(plotted) {
-    const rows = history().slice(-MAX_HISTORY_ROWS).reverse();
-    const seen = stored.messages()?.newest.length ?? watch.live.topics.get(topic)?.count ?? 0;
-    const amount = sample().length
-      ? `The latest ${plural(rows.length, "message")}`
-      : [seen > rows.length && `The latest ${count(rows.length)} of `, plural(seen, "message")];
+    const rows = history().slice(-MAX_NEWEST).reverse();
+    const amount = [view.total > rows.length && `The latest ${count(rows.length)} of `, plural(view.total, "message")];
+    /** @type {(path: string) => import("../widgets/table.js").Column<LiveMessage>} */
+    const fieldColumn = (path) => [path, (message) => `${numbersOf(message).get(path) ?? ""}`, "number"];
     const hint = pinned ? "Held while you read a message" : [amount, ", newest first"];
     /** @param {LiveMessage} message */
     const opener = (message) =>
@@ -112,8 +118,8 @@ export function topicDetail(topic, signal, { watchOnly, deleted }) {
         "History",
         rows,
         [
-          ["Time", opener],
-          plotted,
+          ["Time", (message) => [opener(message), " ", expiryBadge(message)]],
+          ...plotted.filter(Boolean).map(fieldColumn),
           ["Payload", (message) => payloadPreview(message.payload), "fill"],
           ["Size", (message) => bytes(message.size), "number"],
         ],
@@ -123,21 +129,26 @@ export function topicDetail(topic, signal, { watchOnly, deleted }) {
   }
 
   function draw() {
-    const latest = history().at(-1);
+    if (signal.aborted) return;
+    view = stored.view();
+    // The value is the newest that any source knows, whatever the period is.
+    const latest = later(watch.live.latest(topic), stored.latest());
+    foundStored(stored.latest());
     const shown = pinned?.message ?? (retained && supersedes(retained, latest) ? retained : latest);
     const isLoading = retained === undefined || stored.isSearching();
-    const absent = isLoading ? "Loading…" : "No message was seen or retained on this exact topic.";
+    const absent = isLoading ? "Loading…" : "No message was seen, retained or stored on this exact topic.";
     choices.hidden = content.hidden = !shown;
     if (shown) drawValue(shown);
     else render(origin, muted(absent));
-    stored.draw();
-    const plotted = plot.show([...sample(), ...history()]);
+    stored.draw(view);
+    const plotted = plot.show(view);
+    const hasHistory = history().length > 0;
     render(
       records,
-      latest && historyCard(plotted),
-      retained && retainedCard(retained, () => pin(retained ?? null), deleted),
+      hasHistory && historyCard(plotted),
+      retained && retainedCard(retained, () => pin(retained ?? null), reload),
     );
-    records.hidden = !latest && !retained;
+    records.hidden = !hasHistory && !retained;
   }
 
   async function refreshRetained() {

@@ -1,9 +1,9 @@
-// The tree of live and retained topics with their last values. Only the branches that are open are built.
+// The tree of live, retained and stored topics with their last values. Only the branches that are open are built.
 
 import { messageOf } from "../api.js";
 import { h, render } from "../dom.js";
-import { bytes, count } from "../format.js";
-import { supersedes } from "../live-topics.js";
+import { ago, bytes, count } from "../format.js";
+import { later, supersedes } from "../live-topics.js";
 import { throttle } from "../throttle.js";
 import { button } from "../widgets/form.js";
 import { icon } from "../widgets/icons.js";
@@ -12,13 +12,17 @@ import { payloadPreview } from "../widgets/payload.js";
 import { notice } from "../widgets/status.js";
 import { toast } from "../widgets/toast.js";
 import { retainedLevels, retainedValues } from "./topic-retained.js";
-import { MAX_MATCHES, TopicSearch } from "./topic-search.js";
+import { MAX_MATCHES, StreamSearch, TopicSearch } from "./topic-search.js";
 import { watch } from "./topic-watch.js";
 
 /** @import { Child } from "../dom.js" */
+/** @import { LiveMessage } from "../live-topics.js" */
 /** @import { Parent } from "./topic-retained.js" */
-/** @typedef {{ topic: string, retained?: Api.RetainedRow }} Leaf A live topic, or a retained one from a search. */
-/** @typedef {Api.TopicLevel & { leaves: Leaf[], live: number }} Branch With the leaves and live topics below it. */
+/**
+ * A live topic, a retained one from a search, or one that only a stream has.
+ * @typedef {{ topic: string, retained?: Api.RetainedRow, isStored?: boolean }} Leaf
+ */
+/** @typedef {Api.TopicLevel & { leaves: Leaf[], live: number, stored: number }} Branch With what is below it. */
 
 const ROWS_PER_PAGE = 100;
 const MAX_ROWS = 1000;
@@ -38,14 +42,14 @@ function ancestorsOf(topic) {
 /**
  * Merges a level of retained messages with the leaves below the same parent.
  * @param {Parent} under
- * @param {Api.TopicLevel[]} stored
+ * @param {Api.TopicLevel[]} levels
  * @param {Leaf[]} leaves
  */
-function branchesOf(under, stored, leaves) {
+function branchesOf(under, levels, leaves) {
   const prefix = under === null ? "" : `${under}/`;
   /** @type {Map<string, Branch>} */
-  const branches = new Map(stored.map((level) => [level.name, { ...level, leaves: [], live: 0 }]));
-  const blank = { message: null, descendants: 0, descendants_exact: true, live: 0 };
+  const branches = new Map(levels.map((level) => [level.name, { ...level, leaves: [], live: 0, stored: 0 }]));
+  const blank = { message: null, descendants: 0, descendants_exact: true, live: 0, stored: 0 };
   for (const leaf of leaves) {
     const [name] = leaf.topic.slice(prefix.length).split("/", 1);
     /** @type {Branch} */
@@ -55,27 +59,32 @@ function branchesOf(under, stored, leaves) {
       branch.message ??= leaf.retained ?? null;
     } else {
       branch.leaves.push(leaf);
-      branch[leaf.retained ? "descendants" : "live"] += 1;
+      branch[leaf.retained ? "descendants" : leaf.isStored ? "stored" : "live"] += 1;
     }
   }
   return [...branches.values()].sort((a, b) => collator.compare(a.name, b.name) || (a.name < b.name ? -1 : 1));
 }
 
 /** @param {Branch} branch */
-const totals = ({ live, descendants, descendants_exact: isExact }) =>
-  [live > 0 && `${count(live)} live`, descendants > 0 && `${count(descendants)}${isExact ? "" : "+"} retained`]
+const totals = ({ live, stored, descendants, descendants_exact: isExact }) =>
+  [
+    live > 0 && `${count(live)} live`,
+    descendants > 0 && `${count(descendants)}${isExact ? "" : "+"} retained`,
+    stored > 0 && `${count(stored)} stored`,
+  ]
     .filter(Boolean)
     .join(" · ");
 
 /**
- * @param {(topic: string) => Promise<unknown>} onSelect
+ * @param {(topic: string, stream?: string) => Promise<unknown>} onSelect
  * @param {AbortSignal} signal
  */
 export function topicTree(onSelect, signal) {
   const element = region();
   element.classList.add("tree");
   const retained = retainedLevels(draw, (under) => revealed.get(under));
-  const values = retainedValues(throttle(draw, signal), signal);
+  const drawSoon = throttle(draw, signal);
+  const values = retainedValues(drawSoon, signal);
   /** @type {Set<string>} */
   const open = new Set();
   /** @type {Map<Parent, string>} Each step of the path to a linked topic. Its rows are exempt from the limits. */
@@ -88,13 +97,20 @@ export function topicTree(onSelect, signal) {
   const rowLimits = new Map();
   /** @type {TopicSearch | null} */
   let search = null;
+  /** @type {StreamSearch | null} */
+  let streamSearch = null;
+  let leaveSearch = new AbortController();
+  /** @type {LiveMessage | undefined} The newest message of the selected topic in its stream. */
+  let selectedStored;
   /** @type {Branch[]} The rows of the current drawing. */
   let drawn = [];
 
   const isOpen = (/** @type {string} */ topic) =>
     search ? (openInSearch.get(topic) ?? topic.split("/").length < MAX_OPENED_DEPTH) : open.has(topic);
-  const showsRetained = (/** @type {Api.RetainedRow} */ message) =>
-    supersedes(message, watch.live.latest(message.topic));
+  const storedOf = (/** @type {string} */ topic) =>
+    selectedStored?.topic === topic ? selectedStored : streamSearch?.found.get(topic);
+  const latestOf = (/** @type {string} */ topic) => later(watch.live.latest(topic), storedOf(topic));
+  const showsRetained = (/** @type {Api.RetainedRow} */ message) => supersedes(message, latestOf(message.topic));
 
   /** Opens the branches above the selected topic. */
   function reveal() {
@@ -131,7 +147,7 @@ export function topicTree(onSelect, signal) {
 
   /** @param {Branch} branch */
   function lastValue({ topic, message }) {
-    if (!message || !showsRetained(message)) return payloadPreview(watch.live.latest(topic)?.payload);
+    if (!message || !showsRetained(message)) return payloadPreview(latestOf(topic)?.payload);
     return payloadPreview(values.get(topic)) ?? h("small", {}, `(${bytes(message.size)})`);
   }
 
@@ -140,10 +156,12 @@ export function topicTree(onSelect, signal) {
     drawn.push(branch);
     const { name, topic, message } = branch;
     const below = totals(branch);
+    const storedMs = !watch.live.topics.has(topic) && storedOf(topic)?.atMs;
+    const source = message && showsRetained(message) ? "retained" : storedMs ? `stored ${ago(storedMs)}` : "";
     const isSelected = topic === watch.live.selected;
     function choose() {
       mustScroll = false;
-      onSelect(topic).catch(report);
+      onSelect(topic, streamSearch?.formerStream(topic)).catch(report);
       if (below && (isSelected || !isOpen(topic))) toggle(topic);
       else draw();
     }
@@ -166,7 +184,7 @@ export function topicTree(onSelect, signal) {
           },
           h("span", { class: "name" }, name || muted("(empty level)")),
           lastValue(branch),
-          h("span", { class: "count" }, below || (message && "retained")),
+          h("span", { class: "count" }, below || source || (message && "retained")),
         ),
       ),
       below && isOpen(topic) && list(topic, branch.leaves),
@@ -202,10 +220,16 @@ export function topicTree(onSelect, signal) {
   function draw() {
     const live = [...watch.live.topics.keys()].filter((topic) => search?.matches(topic) ?? true);
     const found = search?.retained.map((message) => ({ topic: message.topic, retained: message })) ?? [];
+    const isRetained = new Set(found.map(({ topic }) => topic));
+    const inStreams = new Set(streamSearch?.found.keys());
+    if (selectedStored) inStreams.add(selectedStored.topic);
+    const stored = [...inStreams]
+      .filter((topic) => !watch.live.topics.has(topic) && !isRetained.has(topic) && (search?.matches(topic) ?? true))
+      .map((topic) => ({ topic, isStored: true }));
     drawn = [];
-    const rows = list(null, [...live.map((topic) => ({ topic })), ...found]);
-    const isLoaded = search ? search.state !== "searching" : retained.levels.has(null);
-    const hint = "A topic appears here when a message is published or retained. The page of a stream has earlier ones.";
+    const rows = list(null, [...live.map((topic) => ({ topic })), ...found, ...stored]);
+    const isLoaded = search ? ![search.state, streamSearch?.state].includes("searching") : retained.levels.has(null);
+    const hint = "A topic appears here when a message is published or retained. Search also finds those in streams.";
     const nothing = search
       ? empty("search", "No topic matches")
       : empty("topics", "No topics yet", hint);
@@ -213,6 +237,11 @@ export function topicTree(onSelect, signal) {
       element,
       search?.state === "limited" &&
         notice("info", `The search stopped at ${count(MAX_MATCHES)} retained topics.`, "Narrow it to see others."),
+      streamSearch?.state === "limited" &&
+        notice("info", `The search stopped at ${count(MAX_MATCHES)} stored topics.`, "Narrow it to see others."),
+      [...(streamSearch?.errors ?? [])].map(([name, error]) =>
+        notice("warn", `The stream ${name} was not searched.`, [error]),
+      ),
       drawn.length === 0 && isLoaded ? nothing : h("div", { "data-key": "rows" }, rows),
       search && !isLoaded && muted("Loading…"),
       drawn.length >= MAX_ROWS &&
@@ -225,7 +254,8 @@ export function topicTree(onSelect, signal) {
   async function refresh() {
     values.renewAllowance();
     const current = search;
-    await (current ? current.refresh(() => search === current && !signal.aborted, draw) : retained.refresh(open));
+    const isWanted = () => search === current && !signal.aborted;
+    await Promise.all([current ? current.refresh(isWanted, draw) : retained.refresh(open), streamSearch?.refresh()]);
     draw();
   }
 
@@ -234,10 +264,18 @@ export function topicTree(onSelect, signal) {
     element,
     draw,
     refresh,
+    /** @param {LiveMessage | undefined} message The newest stored message of the selected topic. */
+    showStored(message) {
+      if (message !== selectedStored) drawSoon();
+      selectedStored = message;
+    },
     /** @param {string} text The new search, which the next refresh performs. An empty one shows all topics. */
     setSearch(text) {
       if (search && !text) reveal();
       search = text ? new TopicSearch(text) : null;
+      leaveSearch.abort();
+      leaveSearch = new AbortController();
+      streamSearch = text ? new StreamSearch(text, AbortSignal.any([signal, leaveSearch.signal]), drawSoon) : null;
       openInSearch.clear();
     },
   };

@@ -2,7 +2,7 @@
 // messages outlive the page, so that the user can open a client and come back.
 
 import { h } from "../dom.js";
-import { count, now, plural, time } from "../format.js";
+import { count, plural, time } from "../format.js";
 import { LiveTopics } from "../live-topics.js";
 import { isReportedMissing } from "../missing.js";
 import { onCallerChange, servingNode } from "../session.js";
@@ -25,7 +25,6 @@ class Watch {
   paused = false;
   /** @type {TraceStream | null} */
   #trace = null;
-  #sinceMs = 0;
   /** The messages that earlier traces of this filter have skipped. */
   #skipped = 0;
   #timer = 0;
@@ -67,7 +66,6 @@ class Watch {
     const { live, filter: topic } = this;
     this.#trace?.stop();
     this.#skipped += this.#trace?.skipped ?? 0;
-    this.#sinceMs = now();
     this.#trace = new TraceStream((record) => this.#isShown(record) && live.add(record));
     const limits = { long_payloads: true, max_rate: MESSAGES_PER_SECOND, seconds: TRACE_SECONDS };
     this.#trace.run({ topic, published_only: true, with_rejected: true, ...limits }, () => this.changed());
@@ -93,6 +91,7 @@ class Watch {
   view() {
     const { topics, received, rejected, evicted } = this.live;
     const skipped = this.#skipped + (this.#trace?.skipped ?? 0);
+    const sinceMs = (this.#trace?.endsMs ?? 0) - 1000 * TRACE_SECONDS;
     const isRunning = this.#trace?.state === "running";
     const state = isRunning
       ? badge(skipped > 0 ? "warn" : "ok", skipped > 0 ? "Sampled" : "Live")
@@ -112,7 +111,7 @@ class Watch {
     const figures = muted([
       `${plural(received, "message")} on ${plural(topics.size, "topic")}`,
       rejected > 0 && ` · ${count(rejected)} rejected`,
-      isRunning && [h("br"), "Watching ", code(this.filter), ` since ${time(this.#sinceMs)}`],
+      isRunning && [h("br"), "Watching ", code(this.filter), ` since ${time(sinceMs)}`],
     ]);
     return [
       h(

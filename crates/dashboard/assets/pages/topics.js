@@ -43,7 +43,8 @@ export function topicsPage({ params, signal, refresh }) {
     leaveTopic.abort();
     leaveTopic = new AbortController();
     const stop = AbortSignal.any([signal, leaveTopic.signal]);
-    detail = topic ? topicDetail(topic, stop, { watchOnly, deleted: reload }) : null;
+    tree.showStored(undefined);
+    detail = topic ? topicDetail(topic, stop, { watchOnly, reload, foundStored: tree.showStored }) : null;
     const hint = "Select one to see its value, history and subscribers.";
     pane.replaceChildren(detail?.element ?? card({}, empty("message", "No topic is selected", hint)));
     detail?.draw();
@@ -71,12 +72,13 @@ export function topicsPage({ params, signal, refresh }) {
 
   if (filter.value !== watch.filter) watch.reset(filter.value);
   watch.changed = throttle(draw, signal);
-  show(params.get("topic"));
-  const tree = topicTree(async (topic) => {
-    rememberParams({ topic });
+  watch.live.selected = params.get("topic");
+  const tree = topicTree(async (topic, stream = "") => {
+    rememberParams({ topic, stream });
     show(topic);
     await detail?.refresh();
   }, signal);
+  show(params.get("topic"));
   tree.setSearch(search.value);
   draw();
 

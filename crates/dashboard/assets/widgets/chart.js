@@ -1,187 +1,263 @@
-// A line chart over time, drawn as SVG. The legend shows the latest values, or those under the pointer.
+// A line chart over time, which uPlot draws on a canvas. The legend shows the latest values, or those at the cursor.
 
 import { h, render, svg } from "../dom.js";
-import { compact, day, dayPrefix, decimal, recentTime, time } from "../format.js";
+import { UNKNOWN, compact, day, dayPrefix, decimal, preciseTime, recentTime, time } from "../format.js";
+import uPlot from "../vendor/uplot/uPlot.esm.js";
 
-/** @typedef {{ atMs: number, values: number[] }} Point One value per line. */
+/** @import { Point, Span } from "../readings.js" */
+/**
+ * @typedef {object} Line
+ * @property {string} label
+ * @property {string} style A CSS class that sets the color and the dash pattern.
+ * @property {boolean} [isRight] Whether it uses a second axis.
+ * @property {boolean} [isSwitch] Whether it is 0 or 1, and keeps its value until the next point.
+ * @property {Span[]} [gaps] Where it is interrupted.
+ */
+/**
+ * @typedef {object} Content
+ * @property {Line[]} lines
+ * @property {Point[]} points In time order, with one value for each line.
+ * @property {Span} period
+ * @property {string} [placeholder] A text to show instead.
+ */
 
 const HEIGHT = 168;
-const MARGIN = { top: 10, right: 10, bottom: 24, left: 42 };
-const MINUTE_MS = 60_000;
-const HOUR_MS = 60 * MINUTE_MS;
-const MAX_SPAN_MS = 15 * MINUTE_MS;
-const MIN_LABEL_DISTANCE = 64;
 const CHARACTER_WIDTH = 7;
-const TIME_STEPS_S = [2, 5, 10, 15, 30, 60, 120, 180, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200];
+/** A shorter drag is a click. */
+const MIN_DRAG_PIXELS = 5;
+/** The share of the points that Page Up and Page Down skip. */
+const PAGE_SHARE = 0.05;
 
 /**
- * Returns round values that enclose a range.
- * @param {number} min
- * @param {number} max
- * @param {number} minStep
+ * Labels times on a 24-hour clock. Midnight is labeled with its date.
+ * @param {number[]} times
+ * @param {number} stepMs
  */
-function valueTicks(min, max, minStep) {
-  const rough = Math.max((max - min) / 4, minStep);
-  const magnitude = 10 ** Math.floor(Math.log10(rough));
-  const step = magnitude * ([1, 2, 5].find((factor) => factor * magnitude >= rough) ?? 10);
-  const first = Math.floor(min / step);
-  const length = Math.max(Math.ceil(max / step) - first, 1) + 1;
-  return Array.from({ length }, (_, index) => Number(((first + index) * step).toPrecision(15)));
-}
-
-/** @param {number[]} values */
-function readingTicks(values) {
-  const [min, max] = [Math.min(...values), Math.max(...values)];
-  const margin = min === max ? 1 : 0;
-  // Finer steps would be lost in the precision of the numbers.
-  return valueTicks(min - margin, max + margin, Math.max(Math.abs(max) * 1e-12, 1e-100));
-}
-
-/**
- * Returns round local times with labels that do not overlap. Midnight is labeled with its date.
- * @param {number} startMs
- * @param {number} endMs
- * @param {number} width
- */
-function timeTicks(startMs, endMs, width) {
-  const needed = ((endMs - startMs) / 1000 / Math.max(width, 1)) * (MIN_LABEL_DISTANCE + (dayPrefix(endMs) ? 16 : 0));
-  const step = 1000 * (TIME_STEPS_S.find((seconds) => seconds >= needed) ?? 86_400 * Math.ceil(needed / 86_400));
-  const zoneMs = (/** @type {number} */ atMs) => new Date(atMs).getTimezoneOffset() * MINUTE_MS;
-  const first = Math.ceil((startMs - zoneMs(startMs)) / step) * step + zoneMs(startMs);
-  const times = Array.from({ length: Math.floor((endMs - first) / step) + 1 }, (_, index) => first + index * step)
-    // Long steps stay round when daylight saving time begins or ends.
-    .map((atMs) => (step > HOUR_MS ? atMs + zoneMs(atMs) - zoneMs(startMs) : atMs));
-  const isMidnight = (/** @type {number} */ atMs) => time(atMs) === "00:00:00";
+function timeLabels(times, stepMs) {
+  const isMidnight = (/** @type {number} */ atMs) => preciseTime(atMs * 1000) === "00:00:00.000";
+  const clock = (/** @type {number} */ atMs) =>
+    stepMs < 1000 ? preciseTime(Math.round(atMs) * 1000) : time(atMs).slice(0, stepMs < 60_000 ? 8 : 5);
   const hasDate = times.some(isMidnight);
-  return times.map((atMs, index) => {
-    const date = index === 0 && !hasDate ? dayPrefix(atMs) : "";
-    return { atMs, label: isMidnight(atMs) ? day(atMs) : date + time(atMs).slice(0, step < MINUTE_MS ? 8 : 5) };
+  return times.map((atMs, index) =>
+    isMidnight(atMs) ? day(atMs) : (index === 0 && !hasDate ? dayPrefix(atMs) : "") + clock(atMs),
+  );
+}
+
+/**
+ * Connects the points of a line, except across its gaps. uPlot's own paths clip gaps away, and with them a peak that
+ * is in the same column of pixels.
+ * @param {uPlot} chart
+ * @param {number} series
+ * @param {Line} line
+ */
+function pathOf({ data, series: all, valToPos }, series, { gaps = [], isSwitch }) {
+  const stroke = new Path2D();
+  const resumptions = new Set(gaps.map(({ untilMs }) => untilMs));
+  /** @type {number | null} */
+  let lastY = null;
+  data[0].forEach((atMs, index) => {
+    const value = data[series][index];
+    if (value == null) return;
+    const [x, y] = [valToPos(atMs, "x", true), valToPos(value, all[series].scale ?? "y", true)];
+    // The short first stroke makes a lone point visible.
+    if (lastY === null || resumptions.has(atMs)) stroke.moveTo(x - devicePixelRatio, y);
+    else if (isSwitch) stroke.lineTo(x, lastY);
+    stroke.lineTo(x, y);
+    lastY = y;
   });
+  return { stroke, flags: 0 };
 }
 
 /**
  * @param {string} title
- * @param {{ label: string, style: string }[]} lines `style` is a CSS class that sets the color and the dash pattern.
- * @param {{ readings?: boolean }} [options] Readings are not rounded, and both axes fit them. Otherwise, the chart
- *   shows 15 minutes of amounts from zero.
+ * @param {AbortSignal} signal Aborted when the chart is no longer shown.
+ * @param {object} options
+ * @param {boolean} [options.amounts] Amounts are rounded, and their axis starts at zero.
+ * @param {(period: Span) => void} [options.zoom] Receives the period that the user has selected.
  */
-export function lineChart(title, lines, { readings } = {}) {
-  const [minSpanMs, maxSpanMs] = readings ? [MINUTE_MS / 6, Infinity] : [MINUTE_MS, MAX_SPAN_MS];
-  const tickLabel = readings ? String : compact;
-  let left = MARGIN.left;
+export function lineChart(title, signal, { amounts, zoom }) {
   const legend = h("div", { class: "legend" });
-  /** @type {HTMLDivElement} */
-  const plot = h("div", {
-    class: "plot",
-    tabindex: 0,
-    role: "img",
-    "aria-label": `${title}. Use the arrow keys to read earlier values in the legend.`,
-    onpointermove: (/** @type {PointerEvent} */ event) => pointAt(event.clientX - plot.getBoundingClientRect().left),
-    onpointerleave: () => setCursor(null),
-    onblur: () => setCursor(null),
-    onkeydown: moveCursor,
-  });
-  /** @type {Point[]} */
-  let points = [];
+  const placeholder = h("p", { class: "loading", hidden: true });
+  const zoomKeys = zoom ? ", and plus or minus to zoom" : "";
+  const plot = h(
+    "div",
+    {
+      class: zoom ? "plot zoomable" : "plot",
+      tabindex: 0,
+      role: "img",
+      "aria-label": `${title}. Use the arrow keys to read earlier values in the legend${zoomKeys}.`,
+      onkeydown: handleKey,
+      onblur() {
+        legend.ariaLive = null;
+        chart?.setCursor({ left: -10, top: -10 });
+      },
+    },
+    placeholder,
+  );
+  /** @type {Content} */
+  let content = { lines: [], points: [], period: { fromMs: 0, untilMs: 0 } };
+  /** @type {uPlot | null} */
+  let chart = null;
+  /** Describes what `chart` was built for. */
+  let layout = "";
   /** @type {number | null} The time of the point that the user is reading. */
   let cursorMs = null;
 
-  const right = () => plot.clientWidth - MARGIN.right;
-  const endMs = () => points.at(-1)?.atMs ?? 0;
-  // A cluster that has just started fills the chart with the history that it has.
-  const spanMs = () => Math.min(maxSpanMs, Math.max(minSpanMs, endMs() - (points[0]?.atMs ?? 0)));
-  const x = (/** @type {number} */ atMs) => right() - ((endMs() - atMs) / spanMs()) * (right() - left);
-
-  /** @param {number | null} atMs */
-  function setCursor(atMs) {
-    if (atMs === cursorMs) return;
-    cursorMs = atMs;
-    draw();
-  }
-
-  /** @param {number} offset */
-  function pointAt(offset) {
-    const distances = points.map((point) => Math.abs(x(point.atMs) - offset));
-    setCursor(points[distances.indexOf(Math.min(...distances))]?.atMs ?? null);
-  }
-
   /** @param {KeyboardEvent} event */
-  function moveCursor(event) {
-    const direction = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-    if (!direction) return;
+  function handleKey(event) {
+    const { points, period } = content;
+    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    const factor = { "+": 0.25, "=": 0.25, "-": 4 }[event.key];
+    if (factor && zoom) {
+      const middleMs = cursorMs ?? (period.fromMs + period.untilMs) / 2;
+      const halfMs = (factor * (period.untilMs - period.fromMs)) / 2;
+      return zoom({ fromMs: middleMs - halfMs, untilMs: middleMs + halfMs });
+    }
+    const [all, page] = [points.length, Math.ceil(PAGE_SHARE * points.length)];
+    const step = { ArrowLeft: -1, ArrowRight: 1, PageUp: -page, PageDown: page, Home: -all, End: all }[event.key];
+    if (!step || !chart) return;
     event.preventDefault();
-    const index = points.findIndex((point) => point.atMs === (cursorMs ?? endMs()));
-    setCursor(points[index + direction]?.atMs ?? cursorMs);
+    const index = points.findLastIndex(({ atMs }) => atMs <= (cursorMs ?? Infinity));
+    const { atMs } = points[Math.max(0, Math.min(all - 1, index + step))];
+    legend.ariaLive = "polite";
+    chart.setCursor({ left: chart.valToPos(atMs, "x"), top: 0 }, false);
+    cursorMs = atMs;
+    drawLegend();
+  }
+
+  function drawLegend() {
+    const cursor = content.points.find(({ atMs }) => atMs === cursorMs);
+    const entries = content.lines.map(({ label, style, isRight }, index) => {
+      const value = (cursor ?? content.points.findLast(({ values }) => values[index] !== undefined))?.values[index];
+      return h(
+        "span",
+        {},
+        svg("svg", { class: style, width: 20, height: 8, "aria-hidden": "true" }, svg("path", { d: "M1 4h18" })),
+        label,
+        isRight && " (right axis)",
+        h("strong", {}, amounts ? decimal(value) : `${value ?? UNKNOWN}`),
+      );
+    });
+    render(legend, entries, h("span", { class: "moment" }, cursor && recentTime(cursor.atMs)));
+  }
+
+  /** @param {uPlot} target */
+  function shadeGaps({ ctx, bbox, valToPos }) {
+    ctx.save();
+    ctx.fillStyle = getComputedStyle(plot).textDecorationColor;
+    for (const { fromMs, untilMs } of content.lines.flatMap(({ gaps = [] }) => gaps)) {
+      const left = Math.max(bbox.left, valToPos(fromMs, "x", true));
+      ctx.fillRect(left, bbox.top, valToPos(untilMs, "x", true) - left, bbox.height);
+    }
+    ctx.restore();
+  }
+
+  /** @param {uPlot} target */
+  function zoomToSelection(target) {
+    const { left, width } = target.select;
+    target.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
+    if (width < MIN_DRAG_PIXELS) return;
+    zoom?.({ fromMs: target.posToVal(left, "x"), untilMs: target.posToVal(left + width, "x") });
+  }
+
+  /** @returns {uPlot.Options} */
+  function options() {
+    const { color, borderTopColor: gridColor, fontFamily } = getComputedStyle(plot);
+    const styles = [...legend.querySelectorAll("svg")].map((sample) => getComputedStyle(sample));
+    const axis = { stroke: color, font: `11px ${fontFamily}`, ticks: { show: false }, gap: 6 };
+    const onlySwitches = (/** @type {string} */ scale) =>
+      content.lines.every(({ isRight, isSwitch }) => isSwitch || Boolean(isRight) !== (scale === "right"));
+    /** @type {(scale: string) => uPlot.Axis} */
+    const valueAxis = (scale) => ({
+      ...axis,
+      scale,
+      side: scale === "right" ? 1 : 3,
+      grid: { show: scale === "y", stroke: gridColor, width: 1 },
+      space: 26,
+      filter: (_, ticks) => ticks.map((tick) => ((amounts || onlySwitches(scale)) && tick % 1 ? null : tick)),
+      values: (_, ticks) => ticks.map((tick) => (tick == null ? "" : amounts ? compact(tick) : `${tick}`)),
+      size: (_, labels) => CHARACTER_WIDTH * (2 + Math.max(3, ...(labels ?? []).map(({ length }) => length))),
+    });
+    /** @type {uPlot.Scale} */
+    const valueScale = {
+      range(_, min, max, scale) {
+        if (onlySwitches(scale)) return [-0.1, 1.1];
+        return amounts ? [0, uPlot.rangeNum(0, Math.max(max, 1), 0.1, true)[1]] : uPlot.rangeNum(min, max, 0.1, true);
+      },
+    };
+    const hasRight = content.lines.some(({ isRight }) => isRight);
+    return {
+      width: plot.clientWidth,
+      height: HEIGHT,
+      ms: 1,
+      padding: [10, hasRight ? 0 : 22, 0, 0],
+      legend: { show: false },
+      cursor: { y: false, drag: { x: Boolean(zoom), setScale: false }, bind: { dblclick: () => null } },
+      scales: { x: { range: () => [content.period.fromMs, content.period.untilMs] }, y: valueScale, right: valueScale },
+      axes: [
+        {
+          ...axis,
+          size: 24,
+          space: (_, __, fromMs, untilMs) => (untilMs - fromMs < 10_000 ? 90 : 64) + (dayPrefix(fromMs) ? 16 : 0),
+          grid: { show: false },
+          values: (_, times, __, ___, stepMs) => timeLabels(times, stepMs),
+        },
+        valueAxis("y"),
+        ...(hasRight ? [valueAxis("right")] : []),
+      ],
+      series: [
+        {},
+        ...content.lines.map(({ isRight }, index) => ({
+          scale: isRight ? "right" : "y",
+          stroke: styles[index].color,
+          dash: styles[index].strokeDasharray.match(/\d+/g)?.map((length) => devicePixelRatio * Number(length)),
+          width: 2,
+          cap: /** @type {const} */ ("round"),
+          points: { show: false },
+          paths: (/** @type {uPlot} */ target) => pathOf(target, index + 1, content.lines[index]),
+        })),
+      ],
+      hooks: {
+        drawClear: [shadeGaps],
+        setSelect: [zoomToSelection],
+        setCursor: [
+          ({ cursor: { idx } }) => {
+            cursorMs = content.points[idx ?? -1]?.atMs ?? null;
+            drawLegend();
+          },
+        ],
+      },
+    };
   }
 
   function draw() {
-    const cursor = points.find((point) => point.atMs === cursorMs);
-    const shown = cursor ?? points.at(-1);
-    render(
-      legend,
-      lines.map(({ label, style }, index) =>
-        h(
-          "span",
-          {},
-          svg(
-            "svg",
-            { class: style, width: 20, height: 8, "aria-hidden": "true" },
-            svg("path", { class: "line", d: "M1 4h18" }),
-          ),
-          label,
-          h("strong", {}, readings && shown ? `${shown.values[index]}` : decimal(shown?.values[index])),
-        ),
-      ),
-      h("span", { class: "moment" }, cursor && recentTime(cursor.atMs)),
-    );
-    if (plot.clientWidth === 0) return;
-    render(plot, points.length < 2 ? h("p", { class: "loading" }, "Collecting the first samples…") : picture(cursor));
+    const { lines, points } = content;
+    drawLegend();
+    placeholder.hidden = !content.placeholder;
+    render(placeholder, content.placeholder);
+    const isVisible = plot.clientWidth > 0 && points.length > 0 && !content.placeholder && !signal.aborted;
+    const looks = lines.map(({ style, isRight }) => [style, isRight]);
+    const wanted = isVisible ? JSON.stringify([looks, plot.clientWidth, getComputedStyle(plot).color]) : "";
+    const columns = lines.map((_, index) => points.map(({ values }) => values[index]));
+    /** @type {uPlot.AlignedData} */
+    const data = [points.map(({ atMs }) => atMs), ...columns];
+    if (wanted === layout) return chart?.setData(data);
+    layout = wanted;
+    chart?.destroy();
+    chart = isVisible ? new uPlot(options(), data, plot) : null;
   }
 
-  /** @param {Point | undefined} cursor */
-  function picture(cursor) {
-    const all = points.flatMap((point) => point.values);
-    // A switch keeps its state until the next reading.
-    const isSwitch = readings && all.every((value) => value === 0 || value === 1);
-    const ticks = readings && !isSwitch ? readingTicks(all) : valueTicks(0, Math.max(...all), 1);
-    const range = Math.max(...ticks) - ticks[0];
-    left = Math.max(MARGIN.left, ...ticks.map((value) => (tickLabel(value).length + 2) * CHARACTER_WIDTH));
-    const bottom = HEIGHT - MARGIN.bottom;
-    const y = (/** @type {number} */ value) => bottom - ((value - ticks[0]) / range) * (bottom - MARGIN.top);
-    const times = timeTicks(endMs() - spanMs(), endMs(), right() - left).filter(({ atMs }) => x(atMs) < right() - 16);
-    const series = lines.map(({ style }, index) => {
-      const [first, ...rest] = points.map(({ atMs, values }) => [x(atMs).toFixed(1), y(values[index]).toFixed(1)]);
-      const path = `M${first}${rest.map((to) => (isSwitch ? `H${to[0]}V${to[1]}` : `L${to}`)).join("")}`;
-      return svg(
-        "g",
-        { class: style },
-        svg("path", { class: "area", d: `${path}V${bottom}H${x(points[0].atMs)}z` }),
-        svg("path", { class: "line", d: path }),
-        cursor && svg("circle", { cx: x(cursor.atMs), cy: y(cursor.values[index]), r: 3.5 }),
-      );
-    });
-    return svg(
-      "svg",
-      { width: plot.clientWidth, height: HEIGHT },
-      svg(
-        "g",
-        {},
-        ticks.map((value) => [
-          svg("path", { class: "grid", d: `M${left} ${Math.round(y(value)) + 0.5}H${right()}` }),
-          svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, tickLabel(value)),
-        ]),
-      ),
-      svg(
-        "g",
-        {},
-        times.map(({ atMs, label }) => svg("text", { x: x(atMs), y: HEIGHT - 5, "text-anchor": "middle" }, label)),
-      ),
-      series,
-      cursor && svg("path", { class: "cursor", d: `M${x(cursor.atMs)} ${MARGIN.top}V${bottom}` }),
-    );
-  }
-
-  new ResizeObserver(draw).observe(plot);
+  // A canvas follows neither the width nor the theme by itself.
+  const [resizing, theming] = [new ResizeObserver(draw), new MutationObserver(draw)];
+  resizing.observe(plot);
+  theming.observe(document.documentElement, { attributeFilter: ["data-theme"] });
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw, { signal });
+  signal.addEventListener("abort", () => {
+    resizing.disconnect();
+    theming.disconnect();
+    chart?.destroy();
+    chart = null;
+  });
   return {
     element: h(
       "section",
@@ -189,9 +265,9 @@ export function lineChart(title, lines, { readings } = {}) {
       h("div", { class: "card-header" }, h("h2", {}, title), legend),
       plot,
     ),
-    /** @param {Point[]} latest In time order. */
+    /** @param {Content} latest */
     update(latest) {
-      points = latest.filter((point) => point.atMs >= (latest.at(-1)?.atMs ?? 0) - maxSpanMs);
+      content = latest;
       draw();
     },
   };
