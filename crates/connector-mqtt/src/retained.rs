@@ -99,7 +99,7 @@ pub(crate) struct RetainedSync<'a> {
     /// The keys of the edited filters that bring no new topic, and that this connection can request without a replay.
     narrowed: BTreeSet<u32>,
     /// The filters that a comparison has the broker replay at the moment.
-    late_replay: Vec<Replay>,
+    late_replay: Vec<TopicFilter>,
     /// Whether the bridge's previous worker has ended during a replay. It may have stored a message without routing it.
     is_replay_inherited: bool,
     sightings: Sightings,
@@ -199,8 +199,7 @@ impl<'a> RetainedSync<'a> {
         self.qos0.inbound_qos0 = !settings.routes.inbound.is_empty() && connection.version.prevents_echo();
         self.subscribes_with_replay = protocol != Protocol::V5 || !self.can_read();
         // After an empty listing, a late replay rarely has values, so the backlog that it leaves counts as live.
-        self.checkpoint.is_replaying &=
-            self.subscribes_with_replay || self.late_replay.iter().any(|replay| replay.repeats_values);
+        self.checkpoint.is_replaying &= self.subscribes_with_replay || self.checkpoint.repeats_values;
         self.narrowed = self.find_narrowed(protocol);
         self.late_replay.clear();
         self.track_acknowledgments(connection);
@@ -319,14 +318,15 @@ impl<'a> RetainedSync<'a> {
         debug_assert!(self.new_filters().any(|new| new.filter == replay.filter), "the filter is not new");
         self.start_replay();
         self.checkpoint.is_replaying = true;
-        self.late_replay.push(replay);
+        self.checkpoint.repeats_values |= replay.repeats_values;
+        self.late_replay.push(replay.filter);
     }
 
     /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
     pub(crate) fn go_live(&mut self, is_subscribed: bool) {
         self.record_replay(is_subscribed);
         (self.phase, self.backlog, self.checkpoint.is_replaying) = (Phase::Live, 0, false);
-        self.is_replay_inherited = false;
+        (self.is_replay_inherited, self.checkpoint.repeats_values) = (false, false);
         self.late_replay.clear();
         self.release_snapshot();
     }
@@ -439,9 +439,8 @@ impl<'a> RetainedSync<'a> {
     fn replay_occasion(&self, topic: &TopicName, is_two_way: bool) -> Option<Occasion> {
         let Checkpoint { is_replaying: true, reasons, coverage, .. } = &self.checkpoint else { return None };
         let (route, remote) = self.settings.routes.source_of(topic)?;
-        let is_replayed = |filter: &TopicFilter| {
-            self.late_replay.is_empty() || self.late_replay.iter().any(|replay| replay.filter == *filter)
-        };
+        let is_replayed =
+            |filter: &TopicFilter| self.late_replay.is_empty() || self.late_replay.contains(filter);
         self.new_filters().find(|new| new.filter.matches(&remote) && is_replayed(&new.filter))?;
         Some(match Occasion::of_inbound(*reasons, coverage.inbound(route, topic)) {
             // The message may be a live command, so `Other` must not keep it out, even if that brings back a cleared one. After a

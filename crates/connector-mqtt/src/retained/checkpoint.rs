@@ -87,6 +87,8 @@ pub(super) struct Checkpoint {
     pub(super) unsaved_conflicts_ms: Option<u64>,
     /// Whether a replay has not ended, so that the remote session may still hold a part of it.
     pub(super) is_replaying: bool,
+    /// Whether that replay repeats the values of a listing.
+    pub(super) repeats_values: bool,
 }
 
 impl Checkpoint {

@@ -562,10 +562,15 @@ fn may_have_qos0(value: &Message, route: &Route) -> bool {
 }
 
 /// Waits until the bridge's own subscriptions have replayed the values of these filters.
-async fn request_replay(pages: &mpsc::Sender<Page>, filters: Vec<Replay>) {
-    if !filters.is_empty() {
-        let repairs = filters.into_iter().map(Repair::Replay).collect();
-        propose(pages, repairs, Vec::new(), Instant::now()).await;
+async fn request_replay(pages: &mpsc::Sender<Page>, mut filters: Vec<Replay>) {
+    // The second message on a topic counts as live, so overlapping filters take turns.
+    while !filters.is_empty() {
+        let mut turn: Vec<Replay> = Vec::new();
+        for replay in std::mem::take(&mut filters) {
+            let overlaps = turn.iter().any(|other| pattern::overlap(&other.filter, &replay.filter));
+            if overlaps { &mut filters } else { &mut turn }.push(replay);
+        }
+        propose(pages, turn.into_iter().map(Repair::Replay).collect(), Vec::new(), Instant::now()).await;
     }
 }
 

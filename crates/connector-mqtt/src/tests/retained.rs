@@ -260,7 +260,8 @@ async fn a_command_that_the_previous_worker_has_stored_during_a_replay_is_still_
         let address = format!("mqtt://{}", bridge.listener.local_addr().unwrap());
         // The bridge has not run yet, because this test has not yielded.
         *values.checkpoint.lock().unwrap() =
-            json!({ "cluster": "here", "address": address, "is_replaying": true }).to_string();
+            json!({ "cluster": "here", "address": address, "is_replaying": true, "repeats_values": true })
+                .to_string();
         let mut remote = bridge.accept(true).await;
         let command = Publish { retain: true, dup: true, ..numbered(1, "gate", QoS::AtLeastOnce) };
         remote.send(Packet::Publish(command)).await;

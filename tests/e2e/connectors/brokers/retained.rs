@@ -169,6 +169,23 @@ async fn a_new_bridge_copies_what_is_missing_and_an_alarm_lasts_until_each_confl
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_value_under_two_overlapping_filters_is_delivered_once() -> Result<()> {
+    let site = Site::start(Speed::UNLIMITED, &[]).await?;
+    let [here, there] = site.brokers();
+    store(there, QoS::One, "in/gate/set=open").await?;
+    let mut device = connect(here, "device").await?;
+    device.subscribe("in/#", QoS::One).await?;
+    site.apply("in = [{ filter = 'in/+/set' }, { filter = 'in/gate/#' }]").await?;
+    site.wait_for_comparison(0).await?;
+    connect(there, "operator").await?.publish("in/fence/set", b"fence", QoS::One, false).await?;
+    assert_eq!(
+        device.until_fence("fence").await?.iter().filter(|message| message.text() == "open").count(),
+        1
+    );
+    site.cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn messages_that_a_full_queue_or_a_dying_connection_loses_are_repaired_without_repeating_a_command()
 -> Result<()> {
     let site = Site::start(Speed::UNLIMITED, &["mqtt.session_queue_messages=20"]).await?;
