@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::Value;
 use thiserror::Error;
-use zwerm_credentials::token::{Audience, JwtValidation, Login, MAX_TOKEN, TokenError};
+use zwerm_credentials::token::{Audience, JwtValidation, Login, MAX_TOKEN, TokenError, unverified_claims};
 
 use super::{KeySource, Provider, TokenCheck, TokenDenial};
 use crate::authentication::Denial;
@@ -53,6 +53,11 @@ pub enum IdTokenDenial {
     /// The token is also valid as the password of an MQTT client.
     #[error("the token is meant for an MQTT client, because it also has an audience from auth.jwt.audience")]
     OfClient,
+    /// The token names this audience too, but another application has obtained it.
+    #[error(
+        "the token was issued to another application: its azp, or without one each aud, must be in http.sso.audience"
+    )]
+    OfOtherParty,
     /// No known key verifies the token, and newer keys are unavailable. A retry may succeed.
     #[error("failed to fetch the signing keys; see the server log for http.sso.keys")]
     NoKeys,
@@ -85,6 +90,7 @@ fn describe(error: TokenError) -> String {
 #[derive(Debug)]
 pub struct IdTokenVerifier {
     people: Provider,
+    audiences: Vec<String>,
     /// The same provider with the audience of MQTT clients.
     clients: Option<Provider>,
     queue: WaitQueue,
@@ -108,6 +114,7 @@ impl IdTokenVerifier {
             Provider { validation: Arc::new(validation), keys: keys.clone() }
         };
         Self {
+            audiences: audiences.clone(),
             people: provider(Audience::OneOf { claim: "aud".into(), values: audiences }),
             clients: client_audience.map(provider),
             queue: WaitQueue::new(MAX_CHECKS, MAX_WAITING, WAIT_TIMEOUT),
@@ -122,11 +129,14 @@ impl IdTokenVerifier {
         let token = Bytes::copy_from_slice(token);
         let Login { user, rules, until_s, .. } = self.check(&self.people, token.clone(), now_s).await?;
         if let Some(clients) = &self.clients {
-            match self.check(clients, token, now_s).await {
+            match self.check(clients, token.clone(), now_s).await {
                 Err(IdTokenDenial::Invalid(TokenError::Audience)) => {}
                 Err(denial) => return Err(denial),
                 Ok(_) => return Err(IdTokenDenial::OfClient),
             }
+        }
+        if !unverified_claims(&token).is_some_and(|claims| self.is_own(&claims)) {
+            return Err(IdTokenDenial::OfOtherParty);
         }
         let groups = match rules {
             Some(Value::Array(groups)) => groups,
@@ -134,6 +144,15 @@ impl IdTokenVerifier {
         };
         let groups = groups.iter().filter_map(Value::as_str).map(str::to_owned).collect();
         Ok(IdTokenClaims { user, groups, until_s })
+    }
+
+    /// Returns whether the proxy is the party to which a token was issued (OpenID Connect Core, section 3.1.3.7).
+    fn is_own(&self, claims: &Value) -> bool {
+        let is_accepted = |party: &Value| self.audiences.iter().any(|audience| party == audience);
+        match claims.get("azp").unwrap_or(&claims["aud"]) {
+            Value::Array(parties) => parties.iter().all(is_accepted),
+            party => is_accepted(party),
+        }
     }
 
     async fn check(&self, provider: &Provider, token: Bytes, now_s: u64) -> Result<Login, IdTokenDenial> {

@@ -15,5 +15,6 @@ mod validation;
 pub use claims::Claims;
 pub use keys::{Keys, KeysError, MAX_KEYS, MIN_SECRET};
 pub use validation::{
-    Audience, JwtValidation, LEEWAY, Login, MAX_TOKEN, TokenError, is_token, unverified_issuer,
+    Audience, JwtValidation, LEEWAY, Login, MAX_TOKEN, TokenError, is_token, unverified_claims,
+    unverified_issuer,
 };

@@ -141,8 +141,14 @@ pub fn is_token(password: &[u8]) -> bool {
 /// Returns `iss` without verifying the token. Use it only to choose the keys for [`JwtValidation::check`].
 #[must_use]
 pub fn unverified_issuer(token: &[u8]) -> Option<String> {
+    Some(unverified_claims(token)?.get("iss")?.as_str()?.to_owned())
+}
+
+/// Returns the claims without verifying the token. They count only if [`JwtValidation::check`] accepts it.
+#[must_use]
+pub fn unverified_claims(token: &[u8]) -> Option<Value> {
     let [_, body, _] = parts(token).filter(|_| token.len() <= MAX_TOKEN)?;
-    Some(json::<Value>(body)?.get("iss")?.as_str()?.to_owned())
+    json(body)
 }
 
 fn parts(token: &[u8]) -> Option<[&[u8]; 3]> {
