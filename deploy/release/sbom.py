@@ -4,6 +4,7 @@ import hashlib
 import json
 import re
 import uuid
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -42,6 +43,14 @@ def describe_mimalloc(crate: Crate, features: set[str]) -> Json:
             "licenses": [{"expression": "MIT"}], "purl": f"pkg:github/microsoft/mimalloc@v{version}"}
 
 
+def describe_vendored(manifest: Path) -> Json:
+    """Describes an npm package that one of zwerm's own crates embeds from a `vendor` directory."""
+    package = json.loads(manifest.read_text(encoding="utf-8"))
+    name, version = package["name"], package["version"]
+    return {"type": "library", "bom-ref": f"npm:{name}", "name": name, "version": version,
+            "licenses": [{"expression": package["license"]}], "purl": f"pkg:npm/{name}@{version}"}
+
+
 def render(release: Project, binary: Binary, graph: Graph) -> str:
     crates = ordered(set(graph.dependencies))
     components = [describe_crate(crate) for crate in crates if crate != graph.root]
@@ -58,6 +67,9 @@ def render(release: Project, binary: Binary, graph: Graph) -> str:
     for crate in crates:
         if crate.name == "libmimalloc-sys":
             add(describe_mimalloc(crate, graph.features[crate]), crate)
+        if not crate.is_third_party:
+            for manifest in sorted(crate.directory.glob("**/vendor/*/package.json")):
+                add(describe_vendored(manifest), crate)
 
     checksum = hashlib.sha256(binary.path.read_bytes()).hexdigest()
     properties = {"target": binary.architecture.rust_target, "revision": release.revision,

@@ -96,7 +96,7 @@ def sbom(dist: Distribution, work: Path) -> None:
 
         names = {component["name"] for component in components}
         references = {component["bom-ref"] for component in components}
-        expect_equal("missing code that is not a crate", {"c:mimalloc", "rust:std"} - references, set())
+        expect_equal("missing code that is not a crate", {"c:mimalloc", "npm:uplot", "rust:std"} - references, set())
         expect_equal("crates that are not linked", names & {"proptest", "serde_derive", "cc", "windows-sys"}, set())
         listed = {f"{component['name']}-{component['version']}" for component in components}
         expect_equal("crates in the binary that the SBOM lacks", crates_in(binary) - listed, set())
