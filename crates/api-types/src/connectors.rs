@@ -8,7 +8,7 @@ use utoipa::{IntoParams, ToSchema};
 use zwerm_access::CONNECTOR_PREFIX;
 
 use crate::page::{Missing, NodeRef};
-use crate::streams::{StreamStatus, StreamUsage};
+use crate::streams::{StreamReader, StreamStatus, StreamUsage};
 
 /// Returns the client ID of the session whose queue holds the dead letters of a connector.
 #[must_use]
@@ -64,6 +64,9 @@ pub struct ConnectorRow {
     /// Present only for a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamStatus>,
+    /// The readers of a stream with the most lag, at most 100. It is absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stream_readers: Vec<StreamReader>,
     /// The number of messages that could not be delivered, and are kept until an operator retries or drops them.
     #[serde(default)]
     pub dead_letters: u64,

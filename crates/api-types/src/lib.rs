@@ -67,7 +67,8 @@ pub use status::{
 };
 pub use storage::{QueueRow, Rebuilt, Scrub, Space, SpaceState, StorageDamage};
 pub use streams::{
-    ReplayRequest, ReplayStep, StreamLimit, StreamMessage, StreamQuery, StreamStatus, StreamUsage,
+    ReplayRequest, ReplayStep, StreamLimit, StreamMessage, StreamQuery, StreamReader, StreamStatus,
+    StreamUsage,
 };
 pub use suspension::{Suspension, Symptom};
 pub use trace::{

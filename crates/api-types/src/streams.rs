@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::messages::{Payload, Properties};
+use crate::page::NodeRef;
 
 /// What a stream holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -29,6 +30,23 @@ pub struct StreamStatus {
     pub max_bytes: u64,
     /// The limit that determines how far back it reaches, or `null` while it is below 90% of each.
     pub limited_by: Option<StreamLimit>,
+}
+
+/// A subscription that reads a stream over MQTT.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StreamReader {
+    /// The client.
+    pub client_id: String,
+    /// The node that holds its connection.
+    pub node: NodeRef,
+    /// The name of the stream.
+    pub stream: String,
+    /// The whole filter, with its start.
+    pub filter: String,
+    /// The number of the stream's messages, of any topic, that it has yet to pass, as of about a second ago.
+    pub lag_messages: u64,
+    /// The age of the message that it has reached, or 0 if it has no lag.
+    pub lag_ms: u64,
 }
 
 /// A limit of a stream, by the name of its setting.
@@ -70,6 +88,10 @@ pub struct StreamQuery {
     pub until: Option<String>,
     /// Only the messages whose topic matches this filter.
     pub topic: Option<String>,
+    /// Only the topics that contain this text, ignoring case, and only one message of each on a page.
+    pub search: Option<String>,
+    /// Whether to list the period from its end.
+    pub newest_first: Option<bool>,
     /// Only the first matching message in each interval of this length, for plotting a long period.
     #[param(minimum = 1)]
     pub sample_ms: Option<u32>,
@@ -136,6 +158,9 @@ pub struct ReplayStep {
     pub messages: u64,
     /// The number of the stream's messages that were removed before the replay reached them.
     pub skipped: u64,
+    /// The number of matching messages that were omitted because they have expired.
+    #[serde(default)]
+    pub expired: u64,
     /// The number of messages after `last` that may have been copied too, so that the next step can repeat them.
     pub in_doubt: u64,
     /// Whether `from` is a time to which the stream may no longer reach back.
@@ -150,4 +175,12 @@ pub struct ReplayStep {
     pub remaining: u64,
     /// Why the target takes no more messages at the moment, or `null`. Wait a little before continuing.
     pub waiting: Option<String>,
+    /// Why other messages were omitted, or why the copies may not arrive although they are queued.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+impl ReplayStep {
+    /// The most messages that one step copies, and so the most that are repeated if its response is lost.
+    pub const MAX_COPIES: u64 = 4_096;
 }

@@ -189,9 +189,9 @@ pub struct SlowClient {
     pub client_id: String,
     /// The name of the node that holds its connection, or `null` if it is offline.
     pub node: Option<String>,
-    /// The messages that wait for it, on disk and in memory.
+    /// The messages that wait for it, on disk and in memory, and its lag in streams.
     pub queued_messages: u64,
-    /// The size of their topics, payloads and properties.
+    /// The size of their topics, payloads and properties, without the lag in streams.
     pub queued_bytes: u64,
     /// When the oldest of them was received, or `null` if that was not recorded.
     pub oldest_ms: Option<u64>,

@@ -1,6 +1,5 @@
 //! Read-only views of this node's connections, for operators. Start at [`Broker::connection`].
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,6 +18,7 @@ use crate::delivery::{
 };
 use crate::history::{ClientEvent, ClientEventKind, EventCause, QueueLoss};
 use crate::rejections::RejectedPublish;
+use crate::stream::LiveReader;
 use crate::trace::{Observation, Step, Tracer};
 
 /// The number of subscriptions that are read while the table is locked.
@@ -254,10 +254,10 @@ impl Broker {
         self.context.local.subscriptions.control_topics.all()
     }
 
-    /// Returns the number of this node's readers of each stream that has any.
+    /// Returns this node's subscriptions that read streams.
     #[must_use]
-    pub fn stream_readers(&self) -> BTreeMap<String, usize> {
-        self.context.local.stream_readers.counts()
+    pub fn stream_readers(&self) -> Vec<LiveReader> {
+        self.context.local.stream_readers.list(self.node().now_ms())
     }
 
     /// Returns the tracer of this node.

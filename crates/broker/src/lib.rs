@@ -52,7 +52,9 @@ pub use message::{Expiry, Message, recoverable_socket, reserved, transient_socke
 pub use presence::kick_reason;
 pub use publish::BarrierGuard;
 pub use rejections::RejectedPublish;
-pub use stream::{ID_PROPERTY, STREAM_PREFIX, StreamFilter, TIME_PROPERTY, is_stream_filter};
+pub use stream::{
+    ID_PROPERTY, Lag, LiveReader, STREAM_PREFIX, StreamFilter, TIME_PROPERTY, is_stream_filter,
+};
 pub use sys::{SysPublisher, SysScope};
 pub use trace::{Excess, Record, Selection, Step, Trace, TraceParent, Tracer};
 pub use zwerm_access::{AclRows, CONNECTOR_PREFIX};

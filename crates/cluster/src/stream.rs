@@ -4,16 +4,19 @@
 //! position linearizably, and then reads from any replica. The session's number fences it, so it never continues in a later
 //! stream with the same name. Start at [`ClusterData::open_stream`].
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::time::timeout;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
 use zwerm_lanes::ack::Notifier;
 use zwerm_sabotage::inject_bug;
 use zwerm_shards::{Fence, QueueReader, QueuedMessage, ShardError};
-use zwerm_state_machine::level::STREAMS;
+use zwerm_state_machine::level::{ORDERED_STREAMS, STREAMS};
 use zwerm_state_machine::limits::MAX_TRIMMED;
+use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::{
@@ -27,6 +30,8 @@ use crate::data::ClusterData;
 const MAX_READ: u64 = 256;
 /// The same for a cursor without an end. There are many of those, and publishers wait behind their turns.
 const MAX_FOLLOWED: u64 = 64;
+/// The approximate size of the messages that one step backward returns.
+const MAX_BACKWARD_BYTES: usize = 1 << 20;
 /// How long a shard may take to answer. It covers an election.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for messages that should exist, before asking whether they were removed.
@@ -88,6 +93,8 @@ pub struct StreamCursor {
     position: u64,
     /// Whether it wants the oldest message, whichever that is by its first read.
     wants_oldest: bool,
+    /// A start time that was still ahead when it was opened, or 0 once a message has reached it.
+    not_before_ms: u64,
     /// The last position to read, or `None` to wait for new messages.
     end: Option<u64>,
     reader: QueueReader,
@@ -149,6 +156,7 @@ impl ClusterData {
             newest: last_position,
             position: removed,
             wants_oldest: true,
+            not_before_ms: 0,
             end: None,
             reader: self.queues.open(&client_id, Fence::Stream(session), notifier.clone()),
             notifier,
@@ -176,6 +184,37 @@ impl StreamCursor {
         self.ids.at(self.position, None)
     }
 
+    /// Returns the number of the stream's session, which identifies it among those that have had its name.
+    #[must_use]
+    pub fn session(&self) -> u64 {
+        self.session
+    }
+
+    /// Returns the last position that was read or passed. The positions of a stream are consecutive.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the last position when the stream was opened.
+    #[must_use]
+    pub fn newest(&self) -> u64 {
+        self.newest
+    }
+
+    /// Returns the ID that precedes one of this stream.
+    #[must_use]
+    pub fn id_before(&self, id: MessageId) -> MessageId {
+        self.ids.at(self.ids.position_of(id).unwrap_or_default().saturating_sub(1), None)
+    }
+
+    /// Returns the number of positions after an ID of this stream, up to another.
+    #[must_use]
+    pub fn count_between(&self, after: MessageId, last: MessageId) -> u64 {
+        let position = |id| self.ids.position_of(id).unwrap_or_default();
+        position(last).saturating_sub(position(after))
+    }
+
     /// Returns the ID of the last message to read, or of the newest one when the stream was opened.
     #[must_use]
     pub fn end_id(&self) -> MessageId {
@@ -185,7 +224,7 @@ impl StreamCursor {
     /// Returns the number of positions after an ID of this stream, up to [`end_id`](Self::end_id).
     #[must_use]
     pub fn remaining_after(&self, id: MessageId) -> u64 {
-        self.end.unwrap_or(self.newest).saturating_sub(self.ids.position_of(id).unwrap_or_default())
+        self.count_between(id, self.end_id())
     }
 
     /// Checks a start without reading anything.
@@ -198,7 +237,7 @@ impl StreamCursor {
             StreamStart::Time(at_ms) if at_ms > self.cluster.now_ms() + MAX_CLOCK_SKEW_MS => {
                 Err(StreamError::FutureStart)
             }
-            StreamStart::Earliest | StreamStart::Time(_) => Ok(()),
+            StreamStart::Earliest | StreamStart::Latest | StreamStart::Time(_) => Ok(()),
         }
     }
 
@@ -214,12 +253,35 @@ impl StreamCursor {
     pub async fn seek(&mut self, start: StreamStart) -> Result<bool, StreamError> {
         self.check(start)?;
         self.position = self.locate(start).await?;
-        // Ages are whole seconds, so anything less stands for `-0s`, which asks for no history.
-        let wants_history = matches!(start, StreamStart::Time(at_ms) if at_ms + 1_000 <= self.opened_ms);
-        let is_truncated = wants_history && (1..=self.removed).contains(&self.position);
+        let at_ms = if let StreamStart::Time(at_ms) = start { Some(at_ms) } else { None };
+        self.not_before_ms = at_ms.filter(|at_ms| *at_ms >= self.opened_ms).unwrap_or_default();
+        let is_truncated =
+            at_ms.is_some_and(|at_ms| self.may_have_removed(at_ms)) && self.position <= self.removed;
         self.wants_oldest = is_truncated || start == StreamStart::Earliest;
         inject_bug!(ResumeStreamExactly, self.position += u64::from(!self.wants_oldest));
         Ok(is_truncated)
+    }
+
+    /// Returns whether a message that the stream has removed may have been stored at or after a time.
+    fn may_have_removed(&self, at_ms: u64) -> bool {
+        // Rolling over records no time.
+        let times = self.details.stream_times.filter(|times| times.trimmed_upto >= self.removed);
+        self.removed > 0 && at_ms < times.map_or(self.opened_ms, |times| times.trimmed_before_ms)
+    }
+
+    /// Returns what a start is known to lack, without moving there: the number of removed messages after an ID, and whether a
+    /// time is truncated as for [`seek`](Self::seek).
+    ///
+    /// # Errors
+    /// See [`StreamError`].
+    pub async fn gap_at(&mut self, start: StreamStart) -> Result<(u64, bool), StreamError> {
+        Ok(match start {
+            StreamStart::After(id) => (self.removed.saturating_sub(self.position_of(id)?), false),
+            StreamStart::Time(at_ms) if self.may_have_removed(at_ms) => {
+                (0, self.oldest_ms().await?.is_none_or(|oldest_ms| at_ms <= oldest_ms))
+            }
+            _ => (0, false),
+        })
     }
 
     /// Makes reading end before a time or with an ID, and otherwise with the newest message when the stream was opened.
@@ -238,6 +300,7 @@ impl StreamCursor {
     async fn locate(&mut self, start: StreamStart) -> Result<u64, StreamError> {
         let at_ms = match start {
             StreamStart::Earliest => return Ok(self.removed),
+            StreamStart::Latest => return Ok(self.newest),
             StreamStart::After(id) => return self.position_of(id),
             StreamStart::Time(at_ms) => at_ms,
         };
@@ -271,7 +334,7 @@ impl StreamCursor {
     pub async fn next(&mut self) -> Result<Vec<StreamEntry>, StreamError> {
         let found = match self.end {
             Some(end) => self.read_range(self.position, end, MAX_READ).await?,
-            None => self.read(self.position.max(self.removed), MAX_FOLLOWED).await?,
+            None => self.follow().await?,
         };
         let entry = |QueuedMessage { position, message, .. }| {
             if std::mem::take(&mut self.wants_oldest) {
@@ -281,6 +344,77 @@ impl StreamCursor {
             StreamEntry { id: self.ids.at(position, None), message, skipped }
         };
         Ok(found.into_iter().map(entry).collect())
+    }
+
+    /// Waits for the next messages, and passes those that were stored before the start time had come.
+    async fn follow(&mut self) -> Result<Vec<QueuedMessage>, StreamError> {
+        loop {
+            let mut found = self.read(self.position.max(self.removed), MAX_FOLLOWED).await?;
+            let early = found.iter().take_while(|it| it.message.received_ms < self.not_before_ms).count();
+            if let Some(passed) = found.drain(..early).next_back() {
+                self.position = passed.position;
+            }
+            if !found.is_empty() {
+                self.not_before_ms = 0;
+                return Ok(found);
+            }
+            yield_now().await;
+        }
+    }
+
+    /// Reads the last messages before the end, newest first, and moves the end before them. An empty result means that any
+    /// remaining ones were removed.
+    ///
+    /// # Errors
+    /// See [`StreamError`].
+    pub async fn previous(&mut self) -> Result<Vec<StreamEntry>, StreamError> {
+        let end = self.end.unwrap_or(self.newest);
+        // A queue is read forward only, so large messages would otherwise be read many times.
+        let fitting = (MAX_BACKWARD_BYTES as u64 * self.details.messages).checked_div(self.details.bytes);
+        let mut after = end.saturating_sub(fitting.unwrap_or(1).clamp(1, MAX_READ)).max(self.position);
+        let (mut entries, mut bytes) = (VecDeque::new(), 0);
+        loop {
+            let found = self.read_range(after, end, MAX_READ).await?;
+            let Some(last) = found.last() else { break };
+            after = last.position;
+            for queued in found {
+                while bytes > MAX_BACKWARD_BYTES
+                    && let Some(QueuedMessage { message, .. }) = entries.pop_back()
+                {
+                    bytes -= content_size(&message);
+                }
+                bytes += content_size(&queued.message);
+                entries.push_front(queued);
+            }
+        }
+        if let Some(oldest) = entries.back() {
+            self.end = Some(oldest.position - 1);
+        }
+        let entry = |QueuedMessage { position, message, .. }| StreamEntry {
+            id: self.ids.at(position, None),
+            message,
+            skipped: 0,
+        };
+        Ok(entries.into_iter().map(entry).collect())
+    }
+
+    /// Moves past the oldest messages as long as each was stored before a time. It also stops at the deadline.
+    ///
+    /// Unlike [`seek`](Self::seek), it does not rely on the order of the times, which a stream from before feature level 7 may lack.
+    ///
+    /// # Errors
+    /// See [`StreamError`].
+    pub async fn pass_older(&mut self, at_ms: u64, deadline: Instant) -> Result<(), StreamError> {
+        while Instant::now() < deadline {
+            let found = self.read_range(self.position, self.newest, MAX_READ).await?;
+            let older = found.iter().take_while(|queued| queued.message.received_ms < at_ms);
+            self.position = older.last().map_or(self.position, |passed| passed.position);
+            if found.last().is_none_or(|last| last.position > self.position) {
+                break;
+            }
+            yield_now().await;
+        }
+        Ok(())
     }
 
     /// Waits for the first messages after a position.
@@ -326,12 +460,18 @@ impl StreamCursor {
     }
 
     /// Removes the messages before the cursor, and those that exceed the limits on size. Returns their number.
+    /// `before_ms` is a time before which the former were stored, or 0. It tells later readers that they have missed nothing.
     ///
     /// # Errors
     /// See [`StreamError`].
-    pub async fn trim(&mut self) -> Result<u64, StreamError> {
-        let trim =
-            TrimStream { client_id: self.client_id.clone(), session: self.session, upto: self.position };
+    pub async fn trim(&mut self, before_ms: u64) -> Result<u64, StreamError> {
+        let before_ms = if self.cluster.control.level() >= ORDERED_STREAMS { before_ms } else { 0 };
+        let trim = TrimStream {
+            client_id: self.client_id.clone(),
+            session: self.session,
+            upto: self.position,
+            before_ms,
+        };
         let mut total = 0;
         loop {
             let request = self.cluster.request_for_stream(&self.client_id, Command::TrimStream(trim.clone()));

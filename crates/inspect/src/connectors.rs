@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use zwerm_admin::ControlError;
 use zwerm_api_types::{
     ConnectorDefinition, ConnectorRow, ConnectorState, ConnectorWorker, DeadLetterQuery, Missing, Page,
-    QueueQuery, QueuedMessage, StreamUsage, connector_of, dead_letters_id,
+    QueueQuery, QueuedMessage, StreamReader, StreamUsage, connector_of, dead_letters_id,
 };
 use zwerm_broker::CONNECTOR_PREFIX;
 use zwerm_connector_runtime::{ConnectorsError, LetterFilter, StoredConnector, client_id};
@@ -23,6 +23,7 @@ use crate::registry::ScanClients;
 use crate::replicas::{Coverage, read_run};
 use crate::run::{Limits, MAX_PAGE_SIZE, json_len, page_size};
 use crate::stored_queue::whole_row;
+use crate::stream_readers::{self, StreamReaders};
 use crate::streams;
 
 /// Asks a node for its workers: those of one connector, or all.
@@ -135,6 +136,8 @@ struct Activity {
     queued: BTreeMap<String, QueueSize>,
     /// The replies to [`ConnectorDrops`].
     drops: Vec<BTreeMap<String, u64>>,
+    /// The readers, by the name of their stream.
+    readers: BTreeMap<String, Vec<StreamReader>>,
     missing: Vec<Missing>,
     now_ms: u64,
 }
@@ -149,9 +152,10 @@ impl Activity {
     /// Reads the activity of one connector, or of all.
     async fn read(local: &Arc<Local>, name: Option<&str>) -> Self {
         let mut coverage = Coverage::default();
-        let (Gathered { replies, missing }, drops, queued) = tokio::join!(
+        let (Gathered { replies, missing }, drops, readers, queued) = tokio::join!(
             ask_all(local, ConnectorWorkers { connector: name.map(str::to_owned) }),
             ask_all(local, ConnectorDrops {}),
+            ask_all(local, StreamReaders { stream: name.map(str::to_owned) }),
             queue_sizes(local, name.unwrap_or_default(), &mut coverage),
         );
         coverage.add_missing(missing);
@@ -160,7 +164,8 @@ impl Activity {
             workers.entry(worker.connector.clone()).or_default().push(worker);
         }
         let drops = drops.replies.into_iter().map(|(_, counts)| counts).collect();
-        Self { workers, queued, drops, missing: coverage.missing, now_ms: local.cluster.now_ms() }
+        let readers = stream_readers::by_stream(readers.replies.into_iter().flat_map(|(_, rows)| rows));
+        Self { workers, queued, drops, readers, missing: coverage.missing, now_ms: local.cluster.now_ms() }
     }
 
     fn row(&mut self, stored: StoredConnector) -> ConnectorRow {
@@ -185,6 +190,7 @@ impl Activity {
             state: state(&stored, &workers),
             lag_messages: if stream.is_some() { 0 } else { lags.values().sum() },
             stream,
+            stream_readers: self.readers.remove(&stored.name).unwrap_or_default(),
             dead_letters,
             not_queued: self.drops.iter().filter_map(|counts| counts.get(&stored.name)).sum(),
             name: stored.name,

@@ -38,6 +38,7 @@ mod run;
 mod scans;
 mod serve;
 mod stored_queue;
+mod stream_readers;
 mod streams;
 mod subscriptions;
 mod top;

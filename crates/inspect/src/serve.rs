@@ -39,6 +39,7 @@ const QUERIES: &[Handler] = &[
     query::<crate::connectors::changes::TestConnector>(),
     query::<crate::crl_versions::CrlVersions>(),
     query::<crate::events::ClientEvents>(),
+    query::<crate::stream_readers::StreamReaders>(),
     query::<crate::top::SaturatedClients>(),
     query::<crate::top::Traffic>(),
     stream_query::<crate::trace::NodeTrace>(),

@@ -1,5 +1,6 @@
 //! Lists, describes and empties streams. Start at [`messages`].
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use zwerm_admin::ControlError;
@@ -30,32 +31,45 @@ fn stream_error(error: StreamError) -> ControlError {
     control_error(&error.into())
 }
 
-/// Lists the messages of a stream, oldest first.
+/// Lists the messages of a stream.
 pub(crate) async fn messages(
     local: &Arc<Local>,
     name: String,
     query: StreamQuery,
 ) -> Result<Page<StreamMessage>, ControlError> {
-    let StreamQuery { from, until, topic, sample_ms, payload_bytes, limit, after } = query;
+    let StreamQuery { from, until, topic, search, newest_first, sample_ms, payload_bytes, limit, after } =
+        query;
     let key = Key::from_cursor(LIST, after.as_deref())?;
     let from = key.as_ref().map(|key| key.part(0)).or(from.as_deref()).unwrap_or("earliest");
     let until = key.as_ref().map(|key| key.part(1)).or(until.as_deref());
     let mut last_interval = key.as_ref().and_then(|key| key.part(2).parse::<u64>().ok());
     let opening = StreamRange::open(&local.cluster, &name, from, until, topic.as_deref());
     let mut range = opening.await.map_err(|error| control_error(&error))?;
+    range.is_reversed = newest_first == Some(true);
+    let mut search = search.map(|text| Search { text: text.to_lowercase(), found: HashSet::new() });
     let shown_bytes = payload_bytes.unwrap_or(DEFAULT_PAYLOAD_BYTES) as usize;
     let start = range.cursor.last_id();
-    let (mut items, mut bytes, mut skipped, mut last) = (Vec::new(), 0, 0, start);
+    // The messages after `passed` and up to `end` remain.
+    let (mut passed, mut end) = (start, range.cursor.end_id());
+    let (mut items, mut bytes, mut skipped) = (Vec::new(), 0, 0);
     'page: while let Some(entries) = range.next().await.map_err(stream_error)? {
         if entries.is_empty() {
-            skipped += range.cursor.remaining_after(last);
-            last = range.cursor.end_id();
+            skipped += range.cursor.count_between(passed, end);
+            passed = end;
             break;
         }
         for entry in entries {
-            (skipped, last) = (skipped + entry.skipped, entry.id);
+            skipped += entry.skipped;
+            if range.is_reversed {
+                end = range.cursor.id_before(entry.id);
+            } else {
+                passed = entry.id;
+            }
             let interval = sample_ms.and_then(|length| entry.message.received_ms.checked_div(length.into()));
-            if (interval.is_some() && interval == last_interval) || range.selects(&entry.message).is_none() {
+            if (interval.is_some() && interval == last_interval)
+                || range.selects(&entry.message).is_none()
+                || search.as_mut().is_some_and(|search| !search.finds(&entry.message.topic))
+            {
                 continue;
             }
             last_interval = interval;
@@ -67,21 +81,39 @@ pub(crate) async fn messages(
         }
     }
     let interval = last_interval.map(|interval| interval.to_string()).unwrap_or_default();
-    let next = Key::new([&*last.to_string(), &range.cursor.end_id().to_string(), &interval]);
-    let next = (range.cursor.remaining_after(last) > 0).then(|| next.to_cursor(LIST));
+    let next = Key::new([&*passed.to_string(), &end.to_string(), &interval]);
+    let next = (range.cursor.count_between(passed, end) > 0).then(|| next.to_cursor(LIST));
     Ok(Page { next, ..Page::whole(items, Vec::from_iter(gap(start, range.is_truncated, skipped))) })
+}
+
+/// The search for topics on one page, whose size bounds it.
+struct Search {
+    /// The text in lowercase.
+    text: String,
+    found: HashSet<String>,
+}
+
+impl Search {
+    /// Returns whether a topic matches, and is new.
+    fn finds(&mut self, topic: &str) -> bool {
+        !self.found.contains(topic)
+            && topic.to_lowercase().contains(&self.text)
+            && self.found.insert(topic.to_owned())
+    }
 }
 
 /// Describes what a page lacks.
 fn gap(start: MessageId, is_truncated: bool, skipped: u64) -> Option<Missing> {
-    let message = match skipped {
-        _ if is_truncated => {
-            "The stream does not reach back to the start time. Older messages were removed, and may be missing here.".to_owned()
-        }
-        0 => return None,
-        1 => "1 message was removed from the stream before it was listed.".to_owned(),
-        _ => format!("{skipped} messages were removed from the stream before they were listed."),
+    let truncated = is_truncated.then(|| {
+        "The stream does not reach back to the start time. Older messages were removed, and may be missing here."
+            .to_owned()
+    });
+    let removed = match skipped {
+        0 => None,
+        1 => Some("1 message was removed from the stream before it was listed.".to_owned()),
+        _ => Some(format!("{skipped} messages were removed from the stream before they were listed.")),
     };
+    let message = truncated.into_iter().chain(removed).reduce(|first, second| format!("{first} {second}"))?;
     Some(Missing { name: start.to_string(), node: None, reason: MissingReason::Retention, message })
 }
 
@@ -104,8 +136,12 @@ fn row(StreamEntry { id, message, .. }: &StreamEntry, shown_bytes: usize) -> Str
 /// Removes the messages that a stream has now, and returns their number.
 pub(crate) async fn purge(local: &Local, name: &str) -> Result<u64, ControlError> {
     let mut cursor = local.cluster.open_stream(name).await.map_err(stream_error)?;
-    cursor.seek(StreamStart::After(cursor.end_id())).await.map_err(stream_error)?;
-    cursor.trim().await.map_err(stream_error)
+    cursor.seek(StreamStart::Latest).await.map_err(stream_error)?;
+    let latest_ms = cursor.details().stream_times.map_or(0, |times| times.latest_ms);
+    cursor
+        .trim(if latest_ms > 0 { latest_ms } else { local.cluster.now_ms() } + 1)
+        .await
+        .map_err(stream_error)
 }
 
 /// Relates the contents of a stream to its limits.

@@ -20,6 +20,7 @@ mod size_refusal;
 mod socket;
 mod socks;
 mod source;
+mod stream_gap;
 mod subscribe;
 mod subscriber;
 #[cfg(test)]

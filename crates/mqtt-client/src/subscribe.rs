@@ -19,13 +19,12 @@ use super::client::ClientError;
 use super::forced_exit;
 use super::format::Format;
 use super::reconnect::Dialer;
+use super::stream_gap::STREAM_PREFIX;
 use super::subscriber::{Printer, Subscriber, SubscriberOptions};
 use super::unsupported;
 
 /// A longer timeout makes no difference.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1 << 32);
-/// The beginning of the filters that read zwerm's streams.
-const STREAM_PREFIX: &str = "$SYS/stream/";
 
 const EXAMPLES: &str = "\
 Examples:

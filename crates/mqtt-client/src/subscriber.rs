@@ -21,6 +21,7 @@ use zwerm_wire::{
 use super::client::{Client, ClientError, describe_reason};
 use super::format::Format;
 use super::removal::Remover;
+use super::stream_gap::{self, STREAM_PREFIX};
 
 /// A live message ends `--remove-retained --retained-only` only after this long without progress. The deletions come back as
 /// live messages, which on some brokers, or in large numbers, overtake the rest of a retained tree.
@@ -116,6 +117,8 @@ pub(super) struct Subscriber<S, W> {
     is_output_closed: bool,
     /// The first reason why messages may be missing from the output.
     shortfall: Option<&'static str>,
+    /// The gap in a stream that SUBACK has reported, and that its first message repeats.
+    announced_gap: Option<String>,
 }
 
 impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
@@ -140,6 +143,7 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
             ended: false,
             is_output_closed: false,
             shortfall: None,
+            announced_gap: None,
         };
         subscriber.queue_requests()?;
         Ok(subscriber)
@@ -258,6 +262,8 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
                         note(&problem);
                     }
                 }
+                self.announced_gap = answer.properties.and_then(|it| stream_gap::describe(&it.user));
+                self.warn(self.announced_gap.clone());
                 self.complete_request();
             }
             (Packet::UnsubAck(answer), _) => {
@@ -280,6 +286,12 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
         Ok(())
     }
 
+    fn warn(&self, warning: Option<String>) {
+        if let Some(warning) = warning.filter(|_| !self.print.quiet) {
+            note(&warning);
+        }
+    }
+
     fn complete_request(&mut self) {
         self.pending_requests = self.pending_requests.saturating_sub(1);
         self.ended |= self.settings.end_when_subscribed && self.pending_requests == 0;
@@ -287,6 +299,10 @@ impl<S: AsyncRead + AsyncWrite, W: Write> Subscriber<S, W> {
 
     fn handle_publish(&mut self, publish: &Publish) -> anyhow::Result<()> {
         let topic = self.topic(publish)?;
+        if let Some(properties) = publish.properties.as_ref().filter(|_| topic.starts_with(STREAM_PREFIX)) {
+            let announced = self.announced_gap.take();
+            self.warn(stream_gap::describe(&properties.user).filter(|gap| Some(gap) != announced.as_ref()));
+        }
         let qos2_id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
         let is_repeated = qos2_id.is_some_and(|id| self.unreleased.contains(&id));
         let is_taken = is_repeated || (!self.ended && self.show(&topic, publish)?);

@@ -152,6 +152,7 @@ impl Batches {
             producer_incarnation: self.ctx.own.boot_incarnation,
             sequence,
             level: 0,
+            orders_streams: false,
         };
         let pace_ms = u32::try_from(pace.as_millis()).unwrap_or(u32::MAX);
         let reply = self.router.propose_batch(group_of(shard), batch, pace_ms).await;

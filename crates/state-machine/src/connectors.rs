@@ -24,6 +24,7 @@ use crate::records::{
 /// Why the connectors of a restored cluster are paused.
 const RESTORED: &str =
     "restored from a backup; provide its secret files, and resume it when it may write to the remote system";
+const RESTORED_STREAM: &str = "restored from a backup; resume it when max_age may remove its old messages";
 
 /// The connectors and the reports of the nodes. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
@@ -289,7 +290,8 @@ impl Connectors {
     /// write to production systems.
     pub(crate) fn restored(&self) -> Self {
         let pause = |connector: &Arc<Connector>| {
-            let paused_reason = connector.paused_reason.clone().or_else(|| Some(RESTORED.to_owned()));
+            let reason = if connector.stream.is_some() { RESTORED_STREAM } else { RESTORED };
+            let paused_reason = connector.paused_reason.clone().or_else(|| Some(reason.to_owned()));
             (connector.name.clone(), Arc::new(Connector { paused_reason, ..Connector::clone(connector) }))
         };
         Self { records: self.with_deleted().map(pause).collect(), version: self.version, ..Self::default() }

@@ -33,11 +33,22 @@ struct Fanout<'a> {
     in_outbox: bool,
     /// It was accepted for another member of a shared subscription before, so the limits of queues do not apply.
     is_redispatched: bool,
+    /// See [`ShardBatch::orders_streams`](crate::records::ShardBatch::orders_streams).
+    orders_streams: bool,
+    /// The streams that have a later message already.
+    ahead: Vec<Redated>,
+}
+
+/// A stream that needs its own copy of a message, because the other queues keep the time of the clock.
+struct Redated {
+    session: u64,
+    received_ms: u64,
+    options: DeliveryOptions,
 }
 
 impl Shard {
     /// Queues a message for every matching session.
-    pub(crate) fn enqueue(&mut self, enqueue: &Enqueue, now_ms: u64) -> Outcome {
+    pub(crate) fn enqueue(&mut self, enqueue: &Enqueue, now_ms: u64, orders_streams: bool) -> Outcome {
         let message = enqueue.message.as_ref().ok_or(Refusal::Invalid)?;
         let topic = message::validate_message(message)?;
         let qos = parse_qos(message.qos).map_err(|_| Refusal::Invalid)?;
@@ -55,7 +66,8 @@ impl Shard {
         if may_reject && groups.iter().any(|filter| !self.routes().contains_key(filter)) {
             return Err(Refusal::Busy);
         }
-        let mut fanout = Fanout { is_redispatched: enqueue.redispatched, ..self.fanout(message, qos) };
+        let mut fanout =
+            Fanout { is_redispatched: enqueue.redispatched, orders_streams, ..self.fanout(message, qos) };
         if !message::is_expired(message, now_ms) {
             if enqueue.plain && self.outbox_dedup.is_new(origin, Destination::Plain) {
                 self.queue_for_matching(&topic, &mut fanout);
@@ -80,7 +92,7 @@ impl Shard {
                 }
             }
         }
-        Ok(self.finish(&fanout))
+        Ok(self.finish(fanout))
     }
 
     /// Picks the member that the publisher's node has chosen, or, if `chosen` is 0, the one with the shortest queue.
@@ -111,7 +123,7 @@ impl Shard {
     }
 
     /// Queues a message for one session.
-    pub(crate) fn deliver(&mut self, deliver: &Deliver, now_ms: u64) -> Outcome {
+    pub(crate) fn deliver(&mut self, deliver: &Deliver, now_ms: u64, orders_streams: bool) -> Outcome {
         let message = deliver.message.as_ref().ok_or(Refusal::Invalid)?;
         message::validate_message(message)?;
         let qos = parse_queued_qos(deliver.qos)?;
@@ -139,7 +151,7 @@ impl Shard {
             None => Destination::Client(session.client().clone()),
             Some(filter) => Destination::Group(filter.clone()),
         };
-        let mut fanout = self.fanout(message, qos);
+        let mut fanout = Fanout { orders_streams, ..self.fanout(message, qos) };
         if !is_superseded
             && !message::is_expired(message, now_ms)
             && self.outbox_dedup.is_new(origin, destination)
@@ -156,7 +168,7 @@ impl Shard {
                 DeliveryOptions { qos, retain: deliver.retain, identifiers, group },
             );
         }
-        Ok(self.finish(&fanout))
+        Ok(self.finish(fanout))
     }
 
     /// Queues the most recently stored message for one more session, with its own delivery options. Returns false if
@@ -206,11 +218,23 @@ impl Shard {
             outcome: Enqueued::default(),
             in_outbox: false,
             is_redispatched: false,
+            orders_streams: false,
+            ahead: Vec::new(),
         }
     }
 
     fn queue_for_session(&mut self, number: u64, fanout: &mut Fanout<'_>, delivery_options: DeliveryOptions) {
         let Some(session) = self.sessions.get_mut(&number).map(Arc::make_mut) else { return };
+        if fanout.orders_streams && session.is_stream() {
+            let received_ms = session.date(fanout.message.received_ms);
+            if received_ms != fanout.message.received_ms {
+                return fanout.ahead.push(Redated {
+                    session: number,
+                    received_ms,
+                    options: delivery_options,
+                });
+            }
+        }
         let is_connected = |client: &str| self.clients.get(client).is_some_and(|entry| entry.owner.connected);
         // A replay that has lost its connection never goes on, and would record topics until the next claim.
         if let Some(topic) = &fanout.topic
@@ -249,9 +273,16 @@ impl Shard {
         offered.dropped.into_iter().for_each(|dropped| self.messages.release(dropped));
     }
 
-    fn finish(&mut self, fanout: &Fanout<'_>) -> Reply {
+    fn finish(&mut self, mut fanout: Fanout<'_>) -> Reply {
         if fanout.outcome.queued > 0 || fanout.in_outbox {
             self.messages.store(fanout.message);
+        }
+        for Redated { session, received_ms, options } in fanout.ahead {
+            let message = Message { received_ms, ..fanout.message.clone() };
+            let mut copy = self.fanout(&message, fanout.qos);
+            self.queue_for_session(session, &mut copy, options);
+            fanout.outcome.queued += copy.outcome.queued;
+            self.finish(copy);
         }
         Reply::Enqueued(fanout.outcome)
     }

@@ -88,7 +88,8 @@ pub const FEATURES: &[(Level, &str)] = &[
         7,
         "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`; \
          filters that stay queued with QoS 0: `Subscription.is_kept`, `Subscribe.only_keeps`; the order between a \
-         mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`",
+         mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`; \
+         times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`",
     ),
 ];
 
@@ -97,6 +98,9 @@ pub const MEMORY_BUDGETS: Level = 7;
 
 /// The level at which a shard can go on queuing the messages of a subscription with QoS 0.
 pub const KEPT_FILTERS: Level = 7;
+
+/// The level at which the times of a stream's messages never decrease.
+pub const ORDERED_STREAMS: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
 pub const REPLICAS: Level = 2;
@@ -387,6 +391,7 @@ impl ShardBatch {
                 Some(STREAMS)
             }
             shard_command::Command::ListQueued(list) if list.with_details => Some(STREAMS),
+            shard_command::Command::TrimStream(trim) if trim.before_ms > 0 => Some(ORDERED_STREAMS),
             shard_command::Command::TrimStream(_) => Some(STREAMS),
             shard_command::Command::Enqueue(Enqueue { incarnation: 1.., .. })
             | shard_command::Command::Delay(Delay { incarnation: 1.., .. }) => Some(FENCED_MESSAGES),
@@ -446,7 +451,8 @@ impl ShardBatch {
             shard_command::Command::LimitExpiry(_) => Some(LIMIT_EXPIRY),
             _ => Some(1),
         };
-        self.commands.iter().try_fold(1, |max, command| Some(needs(command)?.max(max)))
+        let of_batch = if self.orders_streams { ORDERED_STREAMS } else { 1 };
+        self.commands.iter().try_fold(of_batch, |max, command| Some(needs(command)?.max(max)))
     }
 }
 

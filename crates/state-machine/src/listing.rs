@@ -93,7 +93,7 @@ mod tests {
             let message = Message { topic: "t".into(), payload: vec![0; size].into(), ..Message::default() };
             let deliver = Deliver { client_id, message: Some(message), qos: 1, ..Deliver::default() };
             for _ in 0..messages {
-                shard.deliver(&deliver, 1).unwrap();
+                shard.deliver(&deliver, 1, false).unwrap();
             }
         }
         let names =

@@ -8,7 +8,7 @@ use prost::Message as _;
 use thiserror::Error;
 use zwerm_wire::{MessageProperties, QoS, TopicError, TopicName};
 
-use crate::level::{COUNTED_PROPERTIES, Level, RECEIVED_TIME};
+use crate::level::{COUNTED_PROPERTIES, Level, ORDERED_STREAMS, RECEIVED_TIME};
 use crate::limits::MAX_MESSAGE;
 use crate::records::shard_command::Command;
 use crate::records::{
@@ -97,8 +97,9 @@ impl ShardBatch {
     }
 
     /// Sets the time of every command and, if the cluster's `level` allows it, of every message to be queued or retained.
-    /// It also decides whether their properties count.
+    /// It also decides whether their properties count, and whether streams keep their times in order.
     pub fn set_time(&mut self, now_ms: u64, level: Level) {
+        self.orders_streams = level >= ORDERED_STREAMS;
         for command in &mut self.commands {
             command.at_ms = now_ms;
             if let Some(properties) = command.command.as_mut().and_then(Command::queued_properties_mut) {

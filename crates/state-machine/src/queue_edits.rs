@@ -23,6 +23,7 @@ impl Shard {
             messages: session.queued_messages(),
             bytes: session.queued_bytes(),
             limit: Some(session.limit()),
+            stream_times: session.stream_times.as_deref().copied(),
             subscriptions: session.subscriptions().map(|(filter, options)| options.record(filter)).collect(),
         });
         Ok(QueueListing {

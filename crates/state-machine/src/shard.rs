@@ -87,7 +87,7 @@ impl Shard {
                 let replies = batch
                     .commands
                     .iter()
-                    .map(|command| self.apply_from(batch.producer_node, command))
+                    .map(|command| self.apply_from(batch.producer_node, batch.orders_streams, command))
                     .collect();
                 let replies = ShardReplies { replies };
                 self.peers.record_replies(batch, &replies);
@@ -98,10 +98,10 @@ impl Shard {
 
     /// Applies one command that no node has proposed.
     pub fn apply(&mut self, command: &ShardCommand) -> ShardReply {
-        self.apply_from(0, command)
+        self.apply_from(0, false, command)
     }
 
-    fn apply_from(&mut self, node: u64, command: &ShardCommand) -> ShardReply {
+    fn apply_from(&mut self, node: u64, orders_streams: bool, command: &ShardCommand) -> ShardReply {
         let now_ms = command.at_ms;
         let outcome = match &command.command {
             None => Err(Refusal::UnknownCommand),
@@ -121,8 +121,8 @@ impl Shard {
             Some(Command::Subscribe(subscribe)) => self.subscribe(subscribe),
             Some(Command::Unsubscribe(unsubscribe)) => self.unsubscribe(unsubscribe),
             Some(Command::UnsubscribeOffline(unsubscribe)) => self.unsubscribe_offline(unsubscribe),
-            Some(Command::Enqueue(enqueue)) => self.enqueue(enqueue, now_ms),
-            Some(Command::Deliver(deliver)) => self.deliver(deliver, now_ms),
+            Some(Command::Enqueue(enqueue)) => self.enqueue(enqueue, now_ms, orders_streams),
+            Some(Command::Deliver(deliver)) => self.deliver(deliver, now_ms, orders_streams),
             Some(Command::Receive(receive)) => self.receive(receive),
             Some(Command::Complete(complete)) => self.complete(complete),
             Some(Command::Acknowledge(acknowledge)) => self.acknowledge(acknowledge),

@@ -10,13 +10,26 @@ use crate::limits::MAX_TRIMMED;
 use crate::outcome::Outcome;
 use crate::records::shard_reply::Reply;
 use crate::records::{QueueFull, QueueLimit, Refusal, StreamSettings, TrimStream, Trimmed};
-use crate::{CONNECTOR_PREFIX, QueueUsage, Shard};
+use crate::{CONNECTOR_PREFIX, QueueUsage, Session, Shard};
 
 impl StreamSettings {
     /// Returns the limits of the stream's queue.
     #[must_use]
     pub fn queue_limit(&self) -> QueueLimit {
         QueueLimit { messages: self.max_messages, bytes: self.max_bytes, full: QueueFull::RollOver.into() }
+    }
+}
+
+impl Session {
+    /// Returns the time with which a message that arrives now enters this stream.
+    ///
+    /// Readers find a time by binary search, so it must not decrease when the clock steps back. An empty stream follows the clock
+    /// again, so that a purge undoes the effect of a clock that was far ahead.
+    pub(crate) fn date(&mut self, now_ms: u64) -> u64 {
+        let is_empty = self.queued_messages() == 0;
+        let times = self.stream_times.get_or_insert_default();
+        times.latest_ms = if is_empty { now_ms } else { times.latest_ms.max(now_ms) };
+        times.latest_ms
     }
 }
 
@@ -48,6 +61,10 @@ impl Shard {
         let session = session.filter(|session| session.client_id() == trim.client_id && session.is_stream());
         let session = Arc::make_mut(session.ok_or(Refusal::NoSession)?);
         self.queued.subtract(session.queue.usage());
+        if trim.before_ms > 0 {
+            let times = session.stream_times.get_or_insert_default();
+            (times.trimmed_upto, times.trimmed_before_ms) = (trim.upto, trim.before_ms);
+        }
         let mut messages = 0;
         while messages < MAX_TRIMMED
             && let Some(oldest) = session.queue.oldest_except(0, 0)

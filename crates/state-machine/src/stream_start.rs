@@ -10,6 +10,8 @@ use crate::message_ids::MessageId;
 pub enum StreamStart {
     /// At the oldest message.
     Earliest,
+    /// After the newest message, whatever its time. Its text is the age `-0s`.
+    Latest,
     /// At the first message that was stored at or after this time, in milliseconds since the Unix epoch.
     Time(u64),
     /// After this message.
@@ -38,11 +40,14 @@ impl StreamStart {
         if text == "earliest" {
             Ok(Self::Earliest)
         } else if let Some(seconds) = text.strip_prefix('-').and_then(parse_duration) {
-            Ok(Self::Time(now_ms.saturating_sub(seconds.saturating_mul(1_000))))
+            let at_ms = now_ms.saturating_sub(seconds.saturating_mul(1_000));
+            Ok(if seconds == 0 { Self::Latest } else { Self::Time(at_ms) })
         } else if let Some(id) = MessageId::parse(text) {
             Ok(Self::After(id))
         } else if let Ok(time) = text.parse::<Timestamp>() {
-            Ok(Self::Time(u64::try_from(time.as_millisecond()).unwrap_or_default()))
+            // A message with the same whole millisecond is earlier than a time with a finer fraction.
+            let at_ms = time.as_millisecond() + i64::from(time.subsec_nanosecond() % 1_000_000 > 0);
+            Ok(Self::Time(u64::try_from(at_ms).unwrap_or_default()))
         } else if text.parse::<f64>().is_ok_and(f64::is_finite) {
             Err(InvalidStart::BareNumber)
         } else {
@@ -69,7 +74,8 @@ mod tests {
         for (text, start) in [
             ("earliest", StreamStart::Earliest),
             ("-1h30m", StreamStart::Time(NOW_MS - 5_400_000)),
-            ("-0s", StreamStart::Time(NOW_MS)),
+            ("-0s", StreamStart::Latest),
+            ("2023-11-14T22:13:20.000001Z", StreamStart::Time(NOW_MS + 1)),
             ("-99999999w", StreamStart::Time(0)),
             ("2023-11-14T23:13:20+01:00", StreamStart::Time(NOW_MS)),
             (&format_time(NOW_MS + 7), StreamStart::Time(NOW_MS + 7)),

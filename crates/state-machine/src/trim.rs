@@ -64,7 +64,7 @@ mod tests {
                 Message { topic: "t".into(), payload: vec![0; 99].into(), qos: 1, ..Message::default() };
             let deliver = Deliver { client_id, message: Some(message), qos: 1, ..Deliver::default() };
             for _ in 0..*messages {
-                shard.deliver(&deliver, 1).unwrap();
+                shard.deliver(&deliver, 1, false).unwrap();
             }
         }
         shard

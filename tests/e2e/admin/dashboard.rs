@@ -6,10 +6,11 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
-use zwerm_harness::{Cluster, Node, OutputLine, Program, Transport, chromium, node_js, repository, skip};
+use zwerm_harness::{
+    Cluster, FakeClock, Node, OutputLine, Program, Transport, chromium, node_js, repository, skip,
+};
 
 /// Defines a test for each list of files, and `TEST_FILES` with all of them.
 macro_rules! browser_tests {
@@ -76,24 +77,12 @@ fn every_file_belongs_to_a_test() -> Result<()> {
 #[tokio::test]
 async fn a_day_of_history() -> Result<()> {
     let Some(chromium) = chromium() else { return skip("Chromium is not installed") };
-    let Ok(faketime) = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output()
-    else {
+    let mut cluster = Cluster::configure(1, &[])?;
+    let Some(clock) = FakeClock::install(cluster.node_mut(1), "2026-05-01 00:00:00")? else {
         return skip("faketime is not installed");
     };
-    let mut cluster = Cluster::configure(1, &[])?;
-    let directory = cluster.node(1).data_dir().with_file_name("faketime");
-    fs::create_dir(&directory)?;
-    fs::write(directory.join("clock"), "2026-05-01 00:00:00")?;
-    cluster.node_mut(1).set_launcher(&[
-        "env",
-        &format!("LD_PRELOAD={}", String::from_utf8(faketime.stdout)?.trim()),
-        &format!("FAKETIME_TIMESTAMP_FILE={}", directory.join("clock").display()),
-        "FAKETIME_NO_CACHE=1",
-        "FAKETIME_DONT_FAKE_MONOTONIC=1",
-        "TZ=UTC",
-    ]);
     cluster.run().await?;
-    let directory = directory.display().to_string();
+    let directory = clock.directory().display().to_string();
     run_files(cluster, &chromium, &[HISTORY_FILE], &["--out", &directory]).await
 }
 

@@ -5,6 +5,7 @@
 mod access;
 mod backup;
 mod bench;
+mod clock;
 mod disk_space;
 mod footprint;
 mod guide;

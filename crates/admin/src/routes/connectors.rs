@@ -204,7 +204,7 @@ pub(super) async fn list_stream_messages(call: &Call) -> Reply<Page<StreamMessag
 /// Copies messages from a stream into the queue of a persistent session or a connector.
 ///
 /// Only the messages that match the target's subscriptions are copied, with QoS 1 at most and without the RETAIN flag. One
-/// request works for about a second. Repeat it with `last` as `from` and `end` as `until`, until `remaining` is 0.
+/// request works for about a second, and copies at most 4,096 messages. Repeat it with `last` as `from` and `end` as `until`, until `remaining` is 0.
 #[utoipa::path(post, path = "/api/v1/connectors/{name}/replay", params(NameInPath), request_body = ReplayRequest, responses(
     (status = 200, description = "What this step has copied or counted.", body = ReplayStep),
     (status = 400, description = "A parameter is invalid, or a message ID does not belong to the stream."),

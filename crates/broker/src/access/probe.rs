@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use zwerm_access::{AclCompiler, ClientAcl, Mount, MountError, Policy};
+use zwerm_state_machine::StreamStart;
 use zwerm_wire::{QoS, TopicFilter};
 
 use super::external::{Decision, Operation};
 use super::identity::Identity;
 use super::rights::ClientPermissions;
 use crate::broker::Broker;
+use crate::stream::{Rejection, check_roles, parse_subscription};
 
 /// A client that is not connected.
 #[derive(Debug)]
@@ -62,6 +64,27 @@ impl AclProbe {
     #[must_use]
     pub fn subject_of<'a>(&self, filter: &'a TopicFilter) -> &'a str {
         self.permissions.service().map_or(filter.as_str(), |service| service.subject_of(filter))
+    }
+
+    /// Applies the checks that precede the ACL to a subscription to a stream, and returns the filter that the ACL decides about.
+    ///
+    /// # Errors
+    /// The reason that SUBACK would give.
+    pub async fn open_stream(
+        &self,
+        broker: &Broker,
+        policy: &Policy,
+        subscription: &TopicFilter,
+    ) -> Result<TopicFilter, String> {
+        let cluster = &broker.context.cluster;
+        let opening = async {
+            let (parts, filter) = parse_subscription(subscription)?;
+            let start = StreamStart::parse(parts.start, cluster.now_ms())?;
+            check_roles(cluster, policy, &self.permissions.client(), parts.stream)?;
+            cluster.data.open_stream(parts.stream).await?.check(start)?;
+            Ok::<_, Rejection>(filter)
+        };
+        opening.await.map_err(|rejection| rejection.to_string())
     }
 
     /// Returns the ID under which the broker would know it.

@@ -3,6 +3,8 @@
 use zwerm_access::{Mount, MountError};
 use zwerm_wire::TopicFilter;
 
+use super::rejection::Rejection;
+
 /// The beginning of the filters that read streams, and of the topics that they deliver.
 pub const STREAM_PREFIX: &str = "$SYS/stream/";
 
@@ -36,6 +38,21 @@ impl<'a> StreamFilter<'a> {
     pub(super) fn prefix(&self) -> String {
         format!("{STREAM_PREFIX}{}/{}/", self.stream, self.start)
     }
+}
+
+/// Splits a subscription to a stream, and validates the filter for the original topics.
+pub(crate) fn parse_subscription(
+    subscription: &TopicFilter,
+) -> Result<(StreamFilter<'_>, TopicFilter), Rejection> {
+    let parts = StreamFilter::parse(subscription.parts().filter).ok_or(Rejection::Malformed)?;
+    let filter = TopicFilter::new(parts.filter).map_err(|_| Rejection::Malformed)?;
+    if subscription.is_shared() || filter.is_shared() {
+        return Err(Rejection::Shared);
+    }
+    if subscription.is_exclusive() || filter.is_exclusive() || is_stream_filter(&filter) {
+        return Err(Rejection::Malformed);
+    }
+    Ok((parts, filter))
 }
 
 /// Like [`Mount::filter`], but a subscription to a stream gets the mount point before its own filter.

@@ -19,9 +19,9 @@ use crate::delivery::{Delivery, Mailbox};
 use crate::message::Message;
 
 /// The user property with the number of the stream's messages that were removed before the reader reached them.
-const SKIPPED_PROPERTY: &str = "zwerm-skipped";
+pub(super) const SKIPPED_PROPERTY: &str = "zwerm-skipped";
 /// The user property that says that the stream no longer reaches back to the start time.
-const TRUNCATED_PROPERTY: &str = "zwerm-truncated";
+pub(super) const TRUNCATED_PROPERTY: &str = "zwerm-truncated";
 /// The most bytes that the headers, the other properties and these two add to the size of a message.
 const MAX_PACKET_OVERHEAD: usize = 96;
 
@@ -33,6 +33,8 @@ pub(super) struct Candidate {
     pub(super) message: Message,
     /// The messages that the reader has missed since the previous candidate.
     pub(super) skipped: u64,
+    /// When the stream stored it.
+    pub(super) stored_ms: u64,
 }
 
 /// The candidates from one read of a stream.
@@ -87,7 +89,7 @@ impl Inbox {
             self.current = Some(batch);
             return;
         }
-        let before = into.len();
+        let (before, mut taken, mut reached_ms) = (into.len(), 0, 0);
         while into.len() - before < max
             && !reading.stopped.is_cancelled()
             && let Some(next) = candidates.front()
@@ -95,11 +97,16 @@ impl Inbox {
             let mut later = candidates.iter().skip(1).map(|later| &*later.topic);
             let Some(is_allowed) = may_receive(&next.topic, &mut later) else { break };
             inject_bug!(AuthorizeStreamMessages, is_allowed = true);
-            let Some(Candidate { message, skipped, .. }) = candidates.pop_front() else { break };
+            let Some(Candidate { message, skipped, stored_ms, .. }) = candidates.pop_front() else { break };
+            (taken, reached_ms) = (taken + 1, stored_ms);
             reading.unreported.fetch_add(skipped, Ordering::Relaxed);
             if is_allowed {
                 into.push(self.delivery(reading, message));
             }
+        }
+        if taken > 0 {
+            let reached_ms = candidates.front().map_or(reached_ms, |next| next.stored_ms);
+            reading.progress.lock().record_taken(taken, reached_ms);
         }
         // An administrator may have removed the subscription meanwhile, and with it the service's decision about it.
         if reading.stopped.is_cancelled() {
@@ -137,7 +144,8 @@ impl Inbox {
             message.push_user_property(TRUNCATED_PROPERTY, is_truncated.to_string().into());
         }
         Delivery {
-            qos: message.qos().min(reading.options.qos),
+            // History is a new publication. With its original QoS 0, no window would keep it from flooding a slow client.
+            qos: reading.options.qos,
             message: Arc::new(message),
             retain: false,
             subscription_ids: reading.identifier.into_iter().collect(),

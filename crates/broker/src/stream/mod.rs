@@ -6,14 +6,17 @@
 
 mod filter;
 mod inbox;
+mod progress;
 mod reader;
 mod readers;
 mod rejection;
 
-pub(crate) use self::filter::mount_filter;
 pub use self::filter::{STREAM_PREFIX, StreamFilter, is_stream_filter};
+pub(crate) use self::filter::{mount_filter, parse_subscription};
 pub(crate) use self::inbox::Inbox;
+pub use self::progress::Lag;
 pub(crate) use self::reader::Reader;
 pub use self::reader::{ID_PROPERTY, TIME_PROPERTY};
+pub use self::readers::LiveReader;
 pub(crate) use self::readers::{Reading, StreamReaders};
-pub(crate) use self::rejection::{MAX_READERS_PER_CONNECTION, Rejection, check_role};
+pub(crate) use self::rejection::{MAX_READERS_PER_CONNECTION, Rejection, check_role, check_roles};

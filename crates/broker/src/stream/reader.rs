@@ -9,12 +9,13 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use zwerm_cluster::{Cluster, StreamCursor, StreamEntry, StreamError};
 use zwerm_state_machine::{StreamStart, format_time, message};
 use zwerm_wire::{QoS, ReasonCode, TopicName};
 
-use super::inbox::{Batch, Candidate};
+use super::inbox::{Batch, Candidate, SKIPPED_PROPERTY, TRUNCATED_PROPERTY};
+use super::progress::Scan;
 use super::readers::Reading;
 use super::rejection::{Rejection, check_role};
 use crate::delivery::{DropReason, LocalSessions, Mailbox};
@@ -25,7 +26,7 @@ pub const ID_PROPERTY: &str = "zwerm-id";
 /// The user property with the time at which a stream stored the message.
 pub const TIME_PROPERTY: &str = "zwerm-time";
 
-/// How often a reader that delivers nothing checks its permission, and how long it waits for an unavailable shard.
+/// How often a reader checks its permission and its lag, and how long it waits for an unavailable shard.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The age of a message from which its reader is catching up, instead of following new messages.
 const COLD_AGE_MS: u64 = 1_000;
@@ -67,6 +68,18 @@ impl Reader {
         }
     }
 
+    /// Returns the user property for SUBACK, which tells the client about its start even if no message ever matches: the ID
+    /// from which to resume after `-0s`, or a gap. The first delivery repeats the gap, so a failure to find it loses little.
+    pub(crate) async fn describe_start(&mut self) -> Option<(&'static str, String)> {
+        if self.start == StreamStart::Latest {
+            return Some((ID_PROPERTY, self.cursor.end_id().to_string()));
+        }
+        match timeout(CHECK_INTERVAL, self.cursor.gap_at(self.start)).await.ok()?.ok()? {
+            (0, is_truncated) => is_truncated.then(|| (TRUNCATED_PROPERTY, true.to_string())),
+            (skipped, _) => Some((SKIPPED_PROPERTY, skipped.to_string())),
+        }
+    }
+
     /// Reads until the subscription or its connection ends. If the stream is deleted, or the client loses its role, the
     /// client is disconnected, because MQTT has no other way to tell it.
     pub(crate) async fn run(mut self, inbox: mpsc::Sender<Batch>) {
@@ -82,11 +95,19 @@ impl Reader {
                 mailbox.notifier().notify();
             }
         };
+        let local = Arc::clone(&self.local);
+        let refreshing = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                local.stream_readers.refresh(&cluster, &reading).await;
+            }
+        };
         let rejection = tokio::select! {
             biased;
             () = reading.stopped.cancelled() => return,
             () = inbox.closed() => return,
             rejection = forbidden => rejection,
+            never = refreshing => never,
             Err(error) = self.read(&inbox) => error.into(),
         };
         let (rejection, reason) = match rejection {
@@ -106,13 +127,22 @@ impl Reader {
             }
         };
         self.reading.is_truncated.store(is_truncated, Ordering::Relaxed);
+        self.reading.progress.lock().record_start(self.cursor.position());
         loop {
             let began = Instant::now();
             let entries = self.cursor.next().await?;
             let (now_ms, now) = (self.cluster.now_ms(), Instant::now());
             let candidates: Vec<_> =
                 entries.iter().filter_map(|entry| self.select(entry, now_ms, now)).collect();
-            let is_cold = entries.last().is_some_and(|last| last.message.received_ms + COLD_AGE_MS < now_ms);
+            let last_ms = entries.last().map_or(now_ms, |last| last.message.received_ms);
+            let is_paced = self.reading.progress.lock().record_scan(Scan {
+                position: self.cursor.position(),
+                messages: entries.len() as u64,
+                matches: candidates.len() as u64,
+                at_ms: candidates.first().map_or(last_ms, |first| first.stored_ms),
+                // After a step of the clock, a message's time says nothing about how many follow it.
+                is_cold: last_ms + COLD_AGE_MS < now_ms || self.cursor.position() < self.cursor.newest(),
+            });
             drop(entries);
             let turn = began.elapsed();
             if candidates.is_empty() {
@@ -121,7 +151,7 @@ impl Reader {
             } else if inbox.send(Batch::new(Arc::clone(&self.reading), candidates)).await.is_ok() {
                 self.mailbox.notifier().notify();
             }
-            if is_cold {
+            if is_paced {
                 self.local.stream_readers.rest(&self.reading, turn).await;
             }
         }
@@ -142,6 +172,7 @@ impl Reader {
         }
         if message::is_expired(record, now_ms) {
             self.local.counters.stream_expired.add(1);
+            self.record_missed(DropReason::Expired, 1, topic);
             return None;
         }
         // The shard has validated the record.
@@ -158,7 +189,12 @@ impl Reader {
             .insert(known.unwrap_or_else(|| (record.received_ms, format_time(record.received_ms).into())));
         message.push_user_property(ID_PROPERTY, entry.id.to_string().into());
         message.push_user_property(TIME_PROPERTY, time.clone());
-        Some(Candidate { topic, message, skipped: std::mem::take(&mut self.skipped) })
+        Some(Candidate {
+            topic,
+            message,
+            skipped: std::mem::take(&mut self.skipped),
+            stored_ms: record.received_ms,
+        })
     }
 
     /// Tells the operator too, because an MQTT 3 client gets no properties.
@@ -167,9 +203,13 @@ impl Reader {
         self.local.counters.stream_overtaken.add(skipped);
         // The topics of the missed messages are unknown, so the record names the stream and the start.
         if let Ok(topic) = TopicName::new(self.reading.prefix.trim_end_matches('/')) {
-            let missed = Message::plain(ByteString::new(), topic, QoS::AtMostOnce, false, Bytes::new());
-            self.local.monitor(&self.mailbox).dropped(DropReason::StreamGap, skipped, &missed);
+            self.record_missed(DropReason::StreamGap, skipped, topic);
         }
+    }
+
+    fn record_missed(&self, reason: DropReason, count: u64, topic: TopicName) {
+        let missed = Message::plain(ByteString::new(), topic, QoS::AtMostOnce, false, Bytes::new());
+        self.local.monitor(&self.mailbox).dropped(reason, count, &missed);
     }
 }
 

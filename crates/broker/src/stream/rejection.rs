@@ -1,7 +1,7 @@
 //! Why a client may not read a stream, or no longer. Start at [`Rejection`].
 
 use thiserror::Error;
-use zwerm_access::{MountError, RuleSource};
+use zwerm_access::{Client, MountError, Policy, RuleSource};
 use zwerm_cluster::{Cluster, StreamError};
 use zwerm_state_machine::InvalidStart;
 use zwerm_wire::{ReasonCode, TopicFilter};
@@ -83,10 +83,18 @@ impl Rejection {
 /// Checks that one of the client's roles may read a stream. The ACL alone does not suffice, because the history may be
 /// older than the client's rights.
 pub(crate) fn check_role(cluster: &Cluster, mailbox: &Mailbox, stream: &str) -> Result<(), Rejection> {
+    check_roles(cluster, &cluster.control.access().policy, &mailbox.permissions().client(), stream)
+}
+
+/// Like [`check_role`], for any client and policy.
+pub(crate) fn check_roles(
+    cluster: &Cluster,
+    policy: &Policy,
+    client: &Client<'_>,
+    stream: &str,
+) -> Result<(), Rejection> {
     let control = cluster.control.state();
     let readers = &control.connectors().stream(stream).ok_or(StreamError::NotFound)?.readers;
-    let access = cluster.control.access();
-    let mut roles = access.policy.roles_of(&mailbox.permissions().client());
-    let is_reader = roles.any(|(role, _)| readers.iter().any(|reader| **reader == **role));
+    let is_reader = policy.roles_of(client).any(|(role, _)| readers.iter().any(|reader| **reader == **role));
     if is_reader { Ok(()) } else { Err(Rejection::NotReader) }
 }

@@ -13,7 +13,7 @@ use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, SubscribeOptions, TopicFilter
 
 use super::subscribing::Subscribing;
 use crate::delivery::DeliveryPath;
-use crate::stream::{Reader, Reading, Rejection, StreamFilter, check_role, is_stream_filter};
+use crate::stream::{Reader, Reading, Rejection, check_role, is_stream_filter, parse_subscription};
 
 impl Subscribing {
     /// Adds a subscription to a stream, and returns its reader, which has yet to run. The filter includes any mount point.
@@ -24,14 +24,7 @@ impl Subscribing {
         identifier: Option<NonZeroU32>,
         since: Instant,
     ) -> Result<Reader, Rejection> {
-        let request = StreamFilter::parse(entry.filter.parts().filter).ok_or(Rejection::Malformed)?;
-        let filter = TopicFilter::new(request.filter).map_err(|_| Rejection::Malformed)?;
-        if [&entry.filter, &filter].iter().any(|filter| filter.is_shared()) {
-            return Err(Rejection::Shared);
-        }
-        if [&entry.filter, &filter].iter().any(|filter| filter.is_exclusive()) || is_stream_filter(&filter) {
-            return Err(Rejection::Malformed);
-        }
+        let (request, filter) = parse_subscription(&entry.filter)?;
         if self.is_durable {
             return Err(Rejection::Persistent);
         }
@@ -42,8 +35,10 @@ impl Subscribing {
         let options = SubscribeOptions { qos: entry.options.qos.min(QoS::AtLeastOnce), ..entry.options };
         let inner = [SubscribeFilter { filter: filter.clone(), options }];
         let decision = self.ask_service(&inner, since).await.pop().flatten();
+        let subscription = SubscribeFilter { filter: entry.filter.detached(), options };
+        let client_id = self.mailbox.client_id().clone();
         let reading =
-            Reading::new(self.key, entry.filter.detached(), request, filter.clone(), options, identifier);
+            Reading::new(self.key, client_id, subscription, request, filter.clone(), identifier, &cursor);
         let added = self.add_reading(reading, decision);
         self.forget_decisions(&[filter]);
         Ok(Reader::new(&self.cluster, &self.local, &self.mailbox, added?, cursor, start))

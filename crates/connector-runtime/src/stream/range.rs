@@ -23,6 +23,8 @@ pub struct StreamRange {
     pub cursor: StreamCursor,
     /// Whether the range begins at a time to which the stream may no longer reach back.
     pub is_truncated: bool,
+    /// Whether it is read from its end.
+    pub is_reversed: bool,
     topic: Option<TopicFilter>,
     deadline: Instant,
     /// When the first messages were read.
@@ -47,9 +49,14 @@ impl StreamRange {
         };
         let from = parse("from", from)?;
         let until = until.map(|until| parse("until", until)).transpose()?;
-        match (from, until) {
+        let time_of = |start| match start {
+            StreamStart::Latest => Some(now_ms),
+            StreamStart::Time(at_ms) => Some(at_ms),
+            StreamStart::Earliest | StreamStart::After(_) => None,
+        };
+        match (time_of(from), until) {
             (_, Some(StreamStart::Earliest)) => Err(Invalid::new("until", "nothing precedes earliest")),
-            (StreamStart::Time(from), Some(StreamStart::Time(until))) if until < from => {
+            (Some(from), Some(until)) if time_of(until).is_some_and(|until| until < from) => {
                 Err(Invalid::new("until", "it is before from; swap the two"))
             }
             _ => Ok(()),
@@ -61,7 +68,7 @@ impl StreamRange {
             let mut cursor = cluster.open_stream(name).await?;
             cursor.stop_at(until).await?;
             let is_truncated = cursor.seek(from).await?;
-            Ok(Self { cursor, is_truncated, topic, deadline, searching_since: None })
+            Ok(Self { cursor, is_truncated, is_reversed: false, topic, deadline, searching_since: None })
         };
         timeout_at(deadline, opening).await.unwrap_or(Err(StreamError::Unavailable.into()))
     }
@@ -77,7 +84,9 @@ impl StreamRange {
         }
         // Messages in memory are read without waiting.
         tokio::task::yield_now().await;
-        timeout_at(self.deadline, self.cursor.next()).await.unwrap_or(Err(StreamError::Unavailable)).map(Some)
+        let cursor = &mut self.cursor;
+        let reading = async { if self.is_reversed { cursor.previous().await } else { cursor.next().await } };
+        timeout_at(self.deadline, reading).await.unwrap_or(Err(StreamError::Unavailable)).map(Some)
     }
 
     /// Returns the topic of a message, if the request selects it.

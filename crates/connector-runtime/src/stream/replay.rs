@@ -1,7 +1,7 @@
 //! Copies messages from a stream into the queue of a persistent session or a connector.
 //!
 //! One request takes one bounded step and returns where it has stopped, so the cluster stores no job. That position never
-//! passes a message whose copy is not committed, so continuing loses nothing, and may repeat a few. Start at [`replay`].
+//! passes a message whose copy is not committed, so continuing loses nothing, and repeats at most one step. Start at [`replay`].
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use zwerm_cluster::{ClusterData, StreamEntry, StreamError};
 use zwerm_state_machine::MessageId;
 use zwerm_state_machine::message::is_expired;
 use zwerm_state_machine::records::shard_command::Command;
+use zwerm_state_machine::records::shard_reply::Reply;
+use zwerm_state_machine::records::{Deliver, Enqueued};
 
 use super::range::StreamRange;
 use super::target::{Target, no_session, target_id};
@@ -24,6 +26,26 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const HALF_FULL: &str = "the queue of the target is half full, and has to be consumed first";
 const DISK_FULL: &str = "the shard of the target is out of disk space";
 const SLOW_SHARD: &str = "the shard of the target is not responding";
+const NO_LOCAL: &str = "the replay omits the target's own messages, because it subscribes with No Local";
+const REVERSED: &str = "the period is empty, because from is after until";
+
+/// What a replay does with a message of the stream.
+enum Plan {
+    Copy(Box<Deliver>),
+    Expired,
+    /// The request or the target's subscriptions do not select it.
+    Unmatched,
+}
+
+/// What has become of a [`Plan`].
+#[derive(Clone, Copy)]
+enum Done {
+    Copied,
+    /// The shard has ignored the copy, which it does only for that reason.
+    ExpiredOnTheWay,
+    Expired,
+    Unmatched,
+}
 
 /// One step of a replay in progress.
 struct Replay {
@@ -48,7 +70,8 @@ pub(crate) async fn replay(
     let mut replay =
         Replay { range, queue, is_confirmed: request.confirm, last: start, step: ReplayStep::default() };
     let outcome = replay.run().await;
-    let Replay { range, last, step, .. } = replay;
+    let Replay { range, last, mut step, .. } = replay;
+    warn(&mut step, (range.cursor.count_between(range.cursor.end_id(), start) > 0).then_some(REVERSED));
     if last == start {
         outcome?;
     }
@@ -62,6 +85,12 @@ pub(crate) async fn replay(
     })
 }
 
+fn warn(step: &mut ReplayStep, warning: Option<&str>) {
+    let is_new = |warning: &&str| !step.warnings.iter().any(|known| known == warning);
+    let warning = warning.filter(is_new).map(str::to_owned);
+    step.warnings.extend(warning);
+}
+
 impl Replay {
     async fn run(&mut self) -> Result<(), ConnectorsError> {
         let mut target = Target::read(&self.queue.cluster, &self.queue.client_id).await?;
@@ -72,8 +101,11 @@ impl Replay {
                 break;
             }
             let before = self.step.messages;
-            self.step.waiting = self.copy(&entries, &mut target).await?.map(str::to_owned);
-            if self.step.waiting.is_some() {
+            let room = if self.is_confirmed { ReplayStep::MAX_COPIES - before } else { u64::MAX };
+            let taken = entries.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+            self.step.waiting = self.copy(&entries[..taken], &mut target).await?.map(str::to_owned);
+            // The cursor has passed the messages that were not taken, so only a new step can continue.
+            if self.step.waiting.is_some() || taken as u64 == room {
                 break;
             }
             if self.is_confirmed && self.step.messages > before {
@@ -98,24 +130,39 @@ impl Replay {
         let mut stop = Ok(None);
         let mut planned = Vec::new();
         for entry in entries {
-            let topic = range.selects(&entry.message).filter(|_| !is_expired(&entry.message, now_ms));
-            let copy = topic.and_then(|topic| target.copy(entry, &topic));
-            stop = match copy.as_ref().filter(|_| *is_confirmed) {
-                Some(_) if is_disk_full => Ok(Some(DISK_FULL)),
-                Some(copy) => target.reserve(entry.id, copy).map(|has_room| (!has_room).then_some(HALF_FULL)),
-                None => Ok(None),
+            let topic = range.selects(&entry.message);
+            let Some(copy) = topic.as_ref().and_then(|topic| target.copy(entry, topic)) else {
+                warn(step, topic.is_some_and(|topic| target.excludes_own(&topic)).then_some(NO_LOCAL));
+                planned.push(Plan::Unmatched);
+                continue;
             };
+            if is_expired(&entry.message, now_ms) {
+                planned.push(Plan::Expired);
+                continue;
+            }
+            if *is_confirmed && is_disk_full {
+                stop = Ok(Some(DISK_FULL));
+            } else if *is_confirmed {
+                stop = target.reserve(entry.id, &copy).map(|has_room| (!has_room).then_some(HALF_FULL));
+            }
             if stop != Ok(None) {
                 break;
             }
-            planned.push(copy);
+            warn(step, target.warn_about(&copy));
+            planned.push(Plan::Copy(Box::new(copy)));
         }
         // Each copy is in doubt until it is done, or known to be refused.
-        step.in_doubt = if *is_confirmed { planned.iter().flatten().count() as u64 } else { 0 };
+        let copies = planned.iter().filter(|plan| matches!(plan, Plan::Copy(_))).count();
+        step.in_doubt = if *is_confirmed { copies as u64 } else { 0 };
         // Requests take effect in the order of their first poll.
-        let appends = planned.into_iter().map(async |copy| match copy {
-            Some(copy) if *is_confirmed => queue.request(Command::Deliver(copy)).await.map(|_| 1),
-            copy => Ok(u64::from(copy.is_some())),
+        let appends = planned.into_iter().map(async |plan| match plan {
+            Plan::Copy(copy) if *is_confirmed => match queue.request(Command::Deliver(*copy)).await? {
+                Reply::Enqueued(Enqueued { queued: 0, .. }) => Ok(Done::ExpiredOnTheWay),
+                _ => Ok(Done::Copied),
+            },
+            Plan::Copy(_) => Ok(Done::Copied),
+            Plan::Expired => Ok(Done::Expired),
+            Plan::Unmatched => Ok(Done::Unmatched),
         });
         let Ok(outcomes) = timeout(APPEND_TIMEOUT, join_all(appends)).await else {
             return Ok(Some(SLOW_SHARD));
@@ -123,9 +170,11 @@ impl Replay {
         step.in_doubt -= outcomes.iter().filter(|it| matches!(it, Err(QueueError::Full))).count() as u64;
         for (entry, outcome) in entries.iter().zip(outcomes) {
             match outcome {
-                Ok(copies) => {
-                    step.messages += copies;
-                    step.in_doubt = step.in_doubt.saturating_sub(copies);
+                Ok(done) => {
+                    let was_sent = matches!(done, Done::Copied | Done::ExpiredOnTheWay);
+                    step.in_doubt = step.in_doubt.saturating_sub(was_sent.into());
+                    step.messages += u64::from(matches!(done, Done::Copied));
+                    step.expired += u64::from(matches!(done, Done::Expired | Done::ExpiredOnTheWay));
                 }
                 Err(QueueError::Full) => return Ok(Some(HALF_FULL)),
                 Err(QueueError::Missing) => return Err(no_session(&queue.client_id)),

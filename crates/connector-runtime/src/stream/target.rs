@@ -1,7 +1,8 @@
 //! The session or connector that a replay copies messages to. Start at [`Target::copy`].
 
+use serde_json::Value;
 use zwerm_access::ClientKind;
-use zwerm_api_types::ReplayRequest;
+use zwerm_api_types::{ReplayRequest, connector_of};
 use zwerm_broker::{ID_PROPERTY, TIME_PROPERTY};
 use zwerm_cluster::{ClusterData, ShardError, StreamEntry, StreamError};
 use zwerm_connector::Invalid;
@@ -15,12 +16,21 @@ use crate::changes::ConnectorsError;
 use crate::message_id::to_worker;
 use crate::session::client_id;
 
+const CLIENT_QOS_0: &str = "the client subscribes with QoS 0, so it loses the copies that are on their way when it \
+                            disconnects; let it subscribe with QoS 1";
+const BRIDGE_QOS_0: &str = "some messages were published with QoS 0, and a bridge keeps that unless min_qos = 1 is set, so \
+                            they can be lost on the way";
+const REPUBLISH_QOS_0: &str = "some messages were published with QoS 0, and are republished with it unless the connector sets \
+                               qos = 1, so offline or slow subscribers can miss them";
+
 /// The target's queue and subscriptions at one moment.
 #[derive(Debug)]
 pub(super) struct Target {
     client_id: String,
     subscriptions: Vec<(TopicFilter, Subscription)>,
     limit: QueueLimit,
+    /// What a copy with QoS 0 risks. The other types of connectors deliver it like any other.
+    qos0_warning: Option<&'static str>,
     /// The size of the queue, including the copies that are about to be appended.
     messages: u64,
     bytes: u64,
@@ -70,13 +80,37 @@ impl Target {
             )));
         }
         let parse = |record: Subscription| Some((TopicFilter::new(record.filter.as_str()).ok()?, record));
+        let control = cluster.control.state();
+        let connector = connector_of(client_id).and_then(|name| control.connectors().get(name));
+        let document = connector.and_then(|it| serde_json::from_str::<Value>(&it.document).ok());
+        let qos0_warning = match document.as_ref().and_then(|document| document["type"].as_str()) {
+            None => Some(CLIENT_QOS_0),
+            Some("mqtt") => Some(BRIDGE_QOS_0),
+            Some("republish") => Some(REPUBLISH_QOS_0),
+            Some(_) => None,
+        };
         Ok(Self {
+            qos0_warning,
             client_id: client_id.to_owned(),
             subscriptions: details.subscriptions.into_iter().filter_map(parse).collect(),
             limit: details.limit.unwrap_or_default(),
             messages: details.messages,
             bytes: details.bytes,
         })
+    }
+
+    fn is_connector(&self) -> bool {
+        ClientKind::of(&self.client_id) == ClientKind::Connector
+    }
+
+    /// Returns a warning if nothing will acknowledge a copy on its way to a subscriber.
+    pub(super) fn warn_about(&self, copy: &Deliver) -> Option<&'static str> {
+        self.qos0_warning.filter(|_| copy.message.as_ref().is_some_and(|message| message.qos == 0))
+    }
+
+    /// Returns whether a subscription matches a message for which there is no copy, which only No Local causes.
+    pub(super) fn excludes_own(&self, topic: &TopicName) -> bool {
+        self.subscriptions.iter().any(|(filter, it)| it.no_local && filter.matches(topic))
     }
 
     /// Returns the command that queues one copy of a message, if a subscription matches.
@@ -90,13 +124,21 @@ impl Target {
             .subscriptions
             .iter()
             .filter(|(filter, it)| filter.matches(topic) && !(is_own && it.no_local));
-        let (mut shared, plain): (Vec<_>, Vec<_>) = matching.partition(|(filter, _)| filter.is_shared());
-        // The client gets one copy, so a group counts only if no ordinary subscription matches.
-        shared.truncate(usize::from(plain.is_empty()));
+        let (shared, mut plain): (Vec<_>, Vec<_>) = matching.partition(|(filter, _)| filter.is_shared());
+        // The client gets one copy, so a group counts only if no ordinary subscription matches, or none is acknowledged.
+        let is_acknowledged = |(_, subscription): &&(_, Subscription)| subscription.qos > 0;
+        let shared = match shared.iter().copied().find(is_acknowledged) {
+            _ if plain.iter().any(is_acknowledged) => None,
+            None => shared.first().copied().filter(|_| plain.is_empty()),
+            acknowledged => acknowledged,
+        };
+        plain.retain(|_| shared.is_none());
         let used = || plain.iter().chain(&shared).map(|(_, subscription)| subscription);
         let granted = used().map(|subscription| subscription.qos).max()?;
+        // For a client, history is a new publication. With QoS 0, it would be sent without a window, and lost with the connection.
+        let published = if self.is_connector() { message.qos } else { 1 };
         let mut copy = Message {
-            qos: message.qos.min(granted).min(1),
+            qos: published.min(granted).min(1),
             // An old value must not pass for the current one, here or at the other end of a bridge.
             retain: false,
             version: 0,
@@ -105,8 +147,8 @@ impl Target {
         };
         let mut group = String::new();
         // A connector reads the ID and the time from the record, and they would not survive a move to another worker.
-        if ClientKind::of(&self.client_id) != ClientKind::Connector {
-            group.extend(shared.first().map(|(filter, _)| filter.as_str()));
+        if !self.is_connector() {
+            group.extend(shared.map(|(filter, _)| filter.as_str()));
             let added = [(ID_PROPERTY, id.to_string()), (TIME_PROPERTY, format_time(message.received_ms))];
             let added = added.map(|(name, value)| UserProperty { name: name.to_owned(), value });
             copy.properties.get_or_insert_default().user.extend(added);

@@ -6,16 +6,14 @@ import { href } from "../route.js";
 import { card, clientLink, code, empty, muted } from "../widgets/layout.js";
 import { table } from "../widgets/table.js";
 
-/** @typedef {{ client_id: string, node: Api.NodeRef, stream: string, filter: string, lag_messages: number, lag_ms?: number | null }} Reader */
-
 /** The API lists this many readers of a stream. */
 const MAX_LISTED = 100;
 const HINT = "The lag counts the stream's messages of any topic that a reader has not passed";
 
-/** @type {(connector: Api.ConnectorRow & { stream_readers?: Reader[] }) => Reader[]} */
+/** @type {(connector: Api.ConnectorRow) => Api.StreamReader[]} */
 export const activeReaders = ({ stream_readers: readers = [] }) => readers;
 
-/** @type {import("../widgets/table.js").Column<Reader>[]} */
+/** @type {import("../widgets/table.js").Column<Api.StreamReader>[]} */
 const LAG_COLUMNS = [
   ["Lag", ({ lag_messages: lag }) => (lag > 0 ? h("strong", {}, count(lag)) : muted("0")), "number"],
   ["Behind", (reader) => (reader.lag_messages > 0 ? duration(reader.lag_ms ?? 0) : muted("Up to date")), "number"],

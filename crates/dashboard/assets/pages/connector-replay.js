@@ -79,7 +79,7 @@ class Replay {
   }
 
   async #step() {
-    /** @type {Api.ReplayStep & { expired?: number, warnings?: string[] }} */
+    /** @type {Api.ReplayStep} */
     const step = await post(`${pathOf(this.stream)}/replay`, this.request).catch((error) => {
       const isRejected = error instanceof ApiError && error.status < 500;
       if (this.request.confirm && !isRejected) this.hasLostStep = true;

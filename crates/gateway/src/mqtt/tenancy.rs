@@ -84,14 +84,15 @@ impl<L: Link, E: Extension> Driver<L, E> {
         }
     }
 
-    /// Adds a Reason String to the reply to a packet that a mount point, a limit or a stream has refused.
+    /// Adds a Reason String to the reply to a packet that a mount point, a limit or a stream has refused, and the
+    /// IDs from which readers of streams can resume.
     #[cold]
     pub(super) fn add_reason_string(&mut self, packet: &mut Packet) {
         let mut of_stream = None;
         let (packet_id, properties) = match packet {
             Packet::PubAck(ack) | Packet::PubRec(ack) => (ack.packet_id, &mut ack.properties),
             Packet::SubAck(ack) => {
-                of_stream = self.attachment.as_mut().and_then(|it| it.take_stream_rejection(ack.packet_id));
+                of_stream = self.attachment.as_mut().and_then(|it| it.take_stream_reply(ack.packet_id));
                 (ack.packet_id, &mut ack.properties)
             }
             Packet::ConnAck(connack) => {
@@ -103,12 +104,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
             _ => return,
         };
         let of_mount = self.refused().and_then(|refused| refused.remove(&packet_id));
-        if let Some(reason) = of_stream
-            .or(of_mount.map(|error| error.to_string()))
-            .filter(|_| self.session.accepts_reason_strings())
-        {
-            let reason_string = Some(reason.into());
-            *properties = Some(Box::new(ReasonProperties { reason_string, user: Vec::new() }));
+        let mut reply = of_stream.unwrap_or_default();
+        reply.reason_string = reply.reason_string.or(of_mount.map(|error| error.to_string().into()));
+        if reply != ReasonProperties::default() && self.session.accepts_reason_strings() {
+            *properties = Some(Box::new(reply));
         }
     }
 

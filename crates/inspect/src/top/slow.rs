@@ -1,4 +1,4 @@
-//! Ranks the subscribers for which messages wait, in persistent queues or in mailboxes, and says why they wait.
+//! Ranks the subscribers for which messages wait, in persistent queues, mailboxes or streams, and says why they wait.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use crate::connections::RATE_MEASUREMENT;
 use crate::leading::Leading;
 use crate::local::Local;
 use crate::query::{Query, ask_all};
+use crate::stream_readers;
 
 /// Asks a node for its connections with the largest mailboxes, and for those of some other clients.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -24,7 +25,7 @@ pub(crate) struct SaturatedClients {
 
 impl Query for SaturatedClients {
     const NAME: &'static str = "saturated_clients";
-    /// Only the messages in mailboxes are counted.
+    /// Only the messages in mailboxes and the lag in streams are counted.
     type Reply = Vec<SlowClient>;
 
     async fn answer(self, local: &Arc<Local>) -> Self::Reply {
@@ -48,7 +49,17 @@ impl Query for SaturatedClients {
                 cause: cause(connection),
             }
         });
-        Leading::take(rows, usize::MAX).items
+        let readers = stream_readers::of_node(local).into_iter().filter(|reader| reader.lag_messages > 0);
+        let now_ms = local.cluster.now_ms();
+        let readers = readers.take(self.limit).map(|reader| SlowClient {
+            cause: format!("lags in the stream {}, by messages of any topic", reader.stream),
+            client_id: reader.client_id,
+            node: Some(reader.node.name),
+            queued_messages: reader.lag_messages,
+            queued_bytes: 0,
+            oldest_ms: Some(now_ms.saturating_sub(reader.lag_ms)),
+        });
+        Leading::take(rows.chain(readers), usize::MAX).items
     }
 }
 
@@ -89,7 +100,7 @@ fn merge(stored: Vec<SlowClient>, live: impl Iterator<Item = SlowClient>, limit:
         if let Some(stored) = rows.get(&row.client_id) {
             row.queued_messages += stored.queued_messages;
             row.queued_bytes += stored.queued_bytes;
-            row.oldest_ms = stored.oldest_ms;
+            row.oldest_ms = row.oldest_ms.into_iter().chain(stored.oldest_ms).min();
         }
         rows.insert(row.client_id.clone(), row);
     }

@@ -61,6 +61,8 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
     for findings in [&mut drops, &mut queue] {
         findings.retain(|finding| reader.is_empty() || finding.weight > Weight::Fine);
     }
+    // A stream keeps the messages of an absent reader, which cannot have a persistent session.
+    let absence = detail.filter(|_| reader.is_empty()).map(|detail| absence::check(facts, detail));
     // A client that a stream has rejected often leaves, and the rejection explains more than its missing session.
     let (before_session, after_session) =
         if detail.is_none() { (reader, Vec::new()) } else { (Vec::new(), reader) };
@@ -69,7 +71,7 @@ fn client_checks(facts: &Facts) -> Vec<(&'static str, Vec<Finding>)> {
         ("mount_point", mount_point::check(facts)),
         ("topics", Vec::from_iter(control_character::check(facts))),
         ("session", session::check(facts)),
-        ("session", detail.map(|detail| absence::check(facts, detail)).unwrap_or_default()),
+        ("session", absence.unwrap_or_default()),
         ("subscription", after_session),
         ("subscription", Vec::from_iter(live.map(|detail| subscription::check(facts, detail)))),
         (

@@ -6,7 +6,10 @@ use zwerm_wire::{TopicFilter, TopicName};
 
 use super::facts::Facts;
 use super::finding::{Finding, Weight};
-use super::wording::{argument, count, list, quote};
+use super::wording::{argument, count, duration, list, quote};
+
+/// A lag up to this age is normal for a busy reader.
+const NORMAL_LAG_MS: u64 = 2_000;
 
 fn matches(filter: &str, topic: &TopicName) -> bool {
     TopicFilter::new(filter).is_ok_and(|filter| filter.matches(topic))
@@ -40,7 +43,13 @@ pub(super) fn reader(facts: &Facts) -> Vec<Finding> {
     };
     // The subscription that delivers the most decides.
     match readings.iter().filter_map(with_stream).min_by_key(|finding| finding.weight) {
-        Some(finding) => [finding].into_iter().chain(gap(facts)).collect(),
+        Some(finding) if finding.weight == Weight::Blocking => {
+            [finding].into_iter().chain(gap(facts)).collect()
+        }
+        Some(finding) => {
+            let of_streams = facts.streams.iter().flat_map(|stream| [lag(facts, stream), losses(stream)]);
+            [finding].into_iter().chain(gap(facts)).chain(of_streams.flatten()).collect()
+        }
         None => Vec::from_iter(rejected(facts).or_else(|| unmatched(facts, detail?))),
     }
 }
@@ -117,6 +126,41 @@ fn retention(facts: &Facts, stream: &ConnectorRow) -> Option<Finding> {
     )
 }
 
+/// Reports that the client has not reached the end of a stream.
+fn lag(facts: &Facts, stream: &ConnectorRow) -> Option<Finding> {
+    let reader = stream.stream_readers.iter().find(|reader| {
+        reader.client_id == facts.subscriber.id
+            && reader.lag_ms > NORMAL_LAG_MS
+            && StreamFilter::parse(&reader.filter).is_some_and(|parts| matches(parts.filter, &facts.topic))
+    })?;
+    let summary = format!(
+        "{} is {} behind in the stream {}, so it has yet to read what was stored in the last {}.",
+        facts.quoted_client(),
+        count(reader.lag_messages, "message"),
+        stream.name,
+        duration(reader.lag_ms / 1_000)
+    );
+    let remedy = "If the lag does not shrink, make the client process and acknowledge messages faster.";
+    Some(Finding::new(Weight::Delayed, Cause::Queued, summary).remedy(remedy))
+}
+
+/// Reports the messages, of any topic, that a stream has never stored, or has lost.
+fn losses(stream: &ConnectorRow) -> Option<Finding> {
+    let lost = stream.workers.iter().filter_map(|worker| worker.dropped).max().unwrap_or_default();
+    let parts = [
+        (lost, "message", "above `max_bytes` or to a full disk"),
+        (
+            stream.not_queued,
+            "QoS 0 message",
+            "because `queue_qos0` was off, or its shard was stalled or full",
+        ),
+    ];
+    let parts = parts.into_iter().filter(|(number, ..)| *number > 0);
+    let parts: Vec<_> = parts.map(|(number, noun, why)| format!("{} {why}", count(number, noun))).collect();
+    let summary = format!("The stream {} has lost {}.", stream.name, parts.join(", and "));
+    (!parts.is_empty()).then(|| Finding::new(Weight::Possible, None, summary))
+}
+
 /// Reports that retention has overtaken the client.
 fn gap(facts: &Facts) -> Option<Finding> {
     let drops = facts.subscriber.connection()?.drops.iter().find(|drops| drops.reason == "stream_gap");
@@ -129,7 +173,8 @@ fn gap(facts: &Facts) -> Option<Finding> {
         drops.map_or_else(|| "messages".to_owned(), |drops| count(drops.count, "message")),
         facts.ago(at_ms.filter(|at_ms| facts.is_recent(*at_ms))?)
     );
-    let remedy = "Make the client read faster or resume sooner, or raise the limits of the stream.";
+    let remedy = "Unless the stream was purged, or trimmed on a full disk, make the client read faster or resume sooner, or \
+        raise the limits of the stream.";
     Some(Finding::new(Weight::Likely, Cause::StreamRetention, summary).remedy(remedy))
 }
 
@@ -145,6 +190,7 @@ pub(super) fn contents(facts: &Facts, stream: &ConnectorRow) -> Vec<Finding> {
         findings
             .push(Finding::new(Weight::Likely, Cause::MessageTooLarge, summary).remedy("Raise `max_bytes`."));
     }
+    findings.extend(losses(stream));
     let search = format!("zwerm ctl connector messages {name} --topic {}", argument(&facts.topic, "TOPIC"));
     findings.push(Finding::fine(format!("`{search}` lists what the stream has kept.")));
     findings

@@ -13,7 +13,7 @@ use zwerm_access::{
 use zwerm_admin::ControlError;
 use zwerm_api_types::{AclTestAction, AclTestRequest, AclTestResponse, Verdict};
 use zwerm_authn::Backends;
-use zwerm_broker::{AclProbe, Broker, Decision, Identity, Operation, reserved};
+use zwerm_broker::{AclProbe, Broker, Decision, Identity, Operation, is_stream_filter, reserved};
 use zwerm_gateway::Logins;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
@@ -46,6 +46,9 @@ pub(super) async fn with_backends(
         Ok(test) => test,
         Err(reason) => return Ok(without_rule(Verdict::Refused, reason, Vec::new())),
     };
+    if let Err(reason) = test.open_stream(broker).await {
+        return Ok(without_rule(Verdict::Refused, reason, test.notes));
+    }
     if chain.has_backends() && test.request.client_id.is_none() {
         test.notes.push("the database or service was asked with an empty client ID".to_owned());
     }
@@ -129,6 +132,19 @@ impl Test {
             return Err(reason.to_owned());
         }
         Ok(Self { policy: Arc::new(policy), request, client, topic, notes })
+    }
+
+    /// Replaces a subscription to a stream with the filter within it, as SUBSCRIBE does, or fails with the reason for rejecting it.
+    async fn open_stream(&mut self, broker: &Broker) -> Result<(), String> {
+        if let Topic::Subscribe(subscription) = &self.topic
+            && is_stream_filter(subscription)
+        {
+            let filter = self.client.open_stream(broker, &self.policy, subscription).await?;
+            self.topic =
+                Topic::Subscribe(filter).mounted(self.client.mount()).map_err(|error| error.to_string())?;
+            self.notes.push("the client is among the stream's readers, and needs a clean session".to_owned());
+        }
+        Ok(())
     }
 
     /// Returns the verdict of the authorization service and what it did, or `None` if rules decide.
@@ -238,6 +254,8 @@ impl Topic {
         let Some(mount) = mount else { return Ok(self) };
         Ok(match self {
             Self::Publish(topic, retain) => Self::Publish(mount.topic(&topic)?, retain),
+            // Only the filter within it is mounted.
+            Self::Subscribe(filter) if is_stream_filter(&filter) => Self::Subscribe(filter),
             Self::Subscribe(filter) => Self::Subscribe(mount.filter(&filter)?),
         })
     }

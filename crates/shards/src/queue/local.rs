@@ -150,13 +150,20 @@ impl LocalReader {
     /// Returns messages through `into`, up to the first one that is not in memory.
     fn take_in_memory(&self, queued: Vec<Queued>, into: &mut Vec<QueuedMessage>) -> Option<ShortRead> {
         let recent = self.view.messages().recent(queued.iter().map(|queued| &queued.message));
+        let mut shared = Vec::new();
+        if matches!(self.fence, Fence::Stream(_)) && recent.first().is_some_and(Option::is_none) {
+            let numbers = queued.iter().map(|queued| queued.message);
+            shared = self.view.messages().shared_history(numbers, MAX_LOAD_BYTES);
+        }
+        let mut shared = shared.into_iter().map(|(_, message)| message);
         let mut loaded = self.loaded.lock();
         let mut bytes = 0;
         for (queued, recent) in queued.into_iter().zip(recent) {
             if bytes > MAX_READ_BYTES {
                 return Some(ShortRead::ByteLimit);
             }
-            let Some(message) = recent.or_else(|| loaded.messages.remove(&queued.message)) else {
+            let Some(message) = recent.or(shared.next()).or_else(|| loaded.messages.remove(&queued.message))
+            else {
                 return Some(ShortRead::Missing(queued.position));
             };
             bytes += content_size(&message);
@@ -179,7 +186,10 @@ impl LocalReader {
         self.tasks.spawn("queue reader", async move {
             let first = numbers.first().copied();
             let permit = OptionFuture::from(permits.map(Semaphore::acquire_owned)).await;
-            let found = messages.load(numbers, MAX_LOAD_BYTES).await;
+            let found = match permit {
+                Some(_) => messages.load_history(numbers, MAX_LOAD_BYTES).await,
+                None => messages.load(numbers, MAX_LOAD_BYTES).await,
+            };
             drop(permit);
             let has_first = match found {
                 Ok(found) => {

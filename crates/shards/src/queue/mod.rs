@@ -4,6 +4,7 @@
 //! A queue refers to messages by number. The state machine holds the numbers, and [`MessageStore`] holds the bytes. Any
 //! replica can serve reads, because everything it has applied is committed. Start at [`Queues::open`].
 
+mod history;
 mod local;
 mod message;
 mod reader;

@@ -18,6 +18,7 @@ use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
 use zwerm_store::{Engine, MessageLog, MessageReader, StoreError};
 
+use super::history::HistoryCache;
 use crate::shared_payloads::SharedPayloads;
 
 /// The largest size of the in-memory message cache per shard, in bytes. The oldest messages are evicted first.
@@ -70,6 +71,8 @@ pub struct MessageStore {
     disk: MessageReader,
     disk_work: DiskWork,
     recent: Mutex<MessageCache>,
+    /// It has half of `cache_bytes` in addition, and stays empty unless a stream of this shard is read from the disk.
+    history: Mutex<HistoryCache>,
     pub(crate) cache_bytes: usize,
     pub(crate) memory: MemoryBudget,
     /// The large records that readers hold, so that a fleet that downloads one message shares its buffer.
@@ -97,6 +100,7 @@ impl MessageStore {
             disk,
             disk_work,
             recent: Mutex::default(),
+            history: Mutex::default(),
             cache_bytes: CACHE_BYTES,
             memory: MemoryBudget::default(),
             large: SharedPayloads::default(),
@@ -166,6 +170,31 @@ impl MessageStore {
     pub async fn load(&self, numbers: Vec<u64>, bytes: usize) -> Result<Numbered, StoreError> {
         let found = self.load_records(numbers, bytes).await?.into_iter();
         found.map(|(number, record)| Ok((number, Arc::new(decode(record)?)))).collect()
+    }
+
+    /// Like [`load`](Self::load), for a reader of a stream, which shares what it loads with the others.
+    pub(super) async fn load_history(&self, numbers: Vec<u64>, bytes: usize) -> Result<Numbered, StoreError> {
+        let shared = self.shared_history(numbers.iter().copied(), bytes);
+        if !shared.is_empty() {
+            return Ok(shared);
+        }
+        let found = self.load(numbers, bytes).await?;
+        let max_bytes = if self.memory.is_low() { 0 } else { self.cache_bytes / 2 };
+        self.history.lock().extend(&found, max_bytes);
+        Ok(found)
+    }
+
+    /// Returns the first of these messages, up to about `bytes`, as far as a reader of a stream has recently loaded them.
+    pub(super) fn shared_history(&self, numbers: impl Iterator<Item = u64>, bytes: usize) -> Numbered {
+        let history = self.history.lock();
+        let mut read = 0;
+        let found = numbers.map_while(|number| Some((number, history.get(number)?)));
+        let fitting = found.take_while(|(_, message)| {
+            let fits = read < bytes;
+            read += cost(message);
+            fits
+        });
+        fitting.collect()
     }
 
     /// Loads messages in their encoded form. One call reads either from the disk or from the cache, depending on where

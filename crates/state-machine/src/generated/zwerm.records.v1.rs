@@ -1058,6 +1058,9 @@ pub struct ShardBatch {
     /// its replica of the group.
     #[prost(uint32, tag = "5")]
     pub level: u32,
+    /// From level 7, set by the leader: a message that enters a stream is dated no earlier than the stream's newest one.
+    #[prost(bool, tag = "6")]
+    pub orders_streams: bool,
 }
 /// The replies to a batch.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1799,6 +1802,9 @@ pub struct QueueDetails {
     /// The subscriptions of its session.
     #[prost(message, repeated, tag = "4")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
+    /// Present only for a stream. From level 7.
+    #[prost(message, optional, tag = "5")]
+    pub stream_times: ::core::option::Option<StreamTimes>,
 }
 /// Removes the oldest messages of a stream: those up to a position, and those that exceed its limits. One command removes a
 /// bounded number, so it is repeated until it removes fewer. The reply is `Trimmed`.
@@ -1813,6 +1819,9 @@ pub struct TrimStream {
     /// The last position to remove, or 0.
     #[prost(uint64, tag = "3")]
     pub upto: u64,
+    /// From level 7: a time before which all messages up to `upto` were stored, or 0.
+    #[prost(uint64, tag = "4")]
+    pub before_ms: u64,
 }
 /// Removes messages from a queue. Positions that are not pending have no effect. The reply is `Trimmed`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1995,10 +2004,7 @@ pub struct PinnedRoute {
 /// The result of a shard command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
-    #[prost(
-        oneof = "shard_reply::Reply",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
-    )]
+    #[prost(oneof = "shard_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub reply: ::core::option::Option<shard_reply::Reply>,
 }
 /// Nested message and enum types in `ShardReply`.
@@ -2277,10 +2283,7 @@ pub struct ShardRouteRecord {
 /// time, and exclusive subscriptions by filter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
-    #[prost(
-        oneof = "shard_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
-    )]
+    #[prost(oneof = "shard_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub record: ::core::option::Option<shard_record::Record>,
 }
 /// Nested message and enum types in `ShardRecord`.
@@ -2522,6 +2525,22 @@ pub struct SessionRecord {
     /// The `qos2_window` of the current claim. From level 6.
     #[prost(uint32, tag = "16")]
     pub qos2_window: u32,
+    /// Present only for a stream. From level 7.
+    #[prost(message, optional, tag = "17")]
+    pub stream_times: ::core::option::Option<StreamTimes>,
+}
+/// What a shard knows about the times of a stream's messages. From level 7.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamTimes {
+    /// The time of the newest message, or 0.
+    #[prost(uint64, tag = "1")]
+    pub latest_ms: u64,
+    /// The `upto` of the last `TrimStream` that had a time.
+    #[prost(uint64, tag = "2")]
+    pub trimmed_upto: u64,
+    /// Its `before_ms`.
+    #[prost(uint64, tag = "3")]
+    pub trimmed_before_ms: u64,
 }
 /// The IDs of consecutive positions in the queue of a connector, which an earlier cluster assigned.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -21,7 +21,7 @@ pub(crate) use queue::Queue;
 pub(crate) use replay::Replay;
 
 use crate::limits::{MAX_DROPPED, MAX_WINDOW};
-use crate::records::{Claim, QueueFull, QueueLimit, Resumed, Subscription};
+use crate::records::{Claim, QueueFull, QueueLimit, Resumed, StreamTimes, Subscription};
 
 /// A persistent session. Cloning is O(1).
 #[derive(Debug, Clone)]
@@ -44,6 +44,8 @@ pub struct Session {
     /// Inbound QoS 2 messages that await PUBREL, by packet ID.
     pub(crate) received: OrdMap<u16, Received>,
     pub(crate) replay: Replay,
+    /// Only a stream has them, from feature level 7.
+    pub(crate) stream_times: Option<Box<StreamTimes>>,
 }
 
 /// The size of a queue's contents.
@@ -126,6 +128,7 @@ impl Session {
             queue: Queue::default(),
             received: OrdMap::new(),
             replay: Replay::default(),
+            stream_times: None,
         };
         session.apply_claim(claim);
         session

@@ -42,6 +42,7 @@ impl Session {
             removed: drops.map_or(0, |drops| drops.removed),
             last_removed: drops.map_or(0, |drops| drops.last_removed),
             kept_ids,
+            stream_times: self.stream_times.as_deref().copied(),
         }
     }
 
@@ -69,6 +70,7 @@ impl Session {
             window: u16::try_from(record.window).ok()?,
             qos2_window: u16::try_from(record.qos2_window).ok()?,
             maybe_sent: record.maybe_sent,
+            stream_times: record.stream_times.map(Box::new),
             subscriptions: record.subscriptions.iter().map(Options::restore).collect::<Option<_>>()?,
             queue,
             received: received.collect::<Option<_>>()?,

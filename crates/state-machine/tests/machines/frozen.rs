@@ -214,7 +214,7 @@ fn assert_shard_command_is_frozen(name: &str, command: Shards) {
         producer_node: 1,
         producer_incarnation: 2,
         sequence: 3,
-        level: 0,
+        ..ShardBatch::default()
     };
     let bytes = batch.encode_to_vec();
     insta::assert_snapshot!(format!("shard_{name}"), hex(&bytes));
@@ -344,7 +344,7 @@ fn shard() -> Replica {
         producer_node: 2,
         producer_incarnation: 1,
         sequence: 5,
-        level: 0,
+        ..ShardBatch::default()
     };
     shard.shard.apply_batch(&batch);
     shard.take_effects();

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use zwerm_state_machine::level::STREAMS;
+use zwerm_state_machine::level::{ORDERED_STREAMS, STREAMS};
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
 use zwerm_state_machine::records::*;
@@ -43,7 +43,7 @@ fn list(shard: &Shard) -> QueueListing {
 }
 
 fn trim(session: u64, upto: u64) -> Command {
-    Command::TrimStream(TrimStream { client_id: CLIENT.into(), session, upto })
+    Command::TrimStream(TrimStream { client_id: CLIENT.into(), session, upto, before_ms: 0 })
 }
 
 #[test]
@@ -58,6 +58,64 @@ fn rolling_over_is_no_loss_but_an_oversized_message_is() {
     assert_eq!((list(&shard).positions, shard.dropped_messages(CLIENT)), (vec![4, 5], Some(1)));
     assert_eq!(shard.take_effects().overflowed, [CLIENT]);
     assert!(shard.longest_queues(9).is_empty());
+}
+
+/// Appends a message as a leader with this clock and feature level would, and returns its time.
+fn append_at(shard: &mut Shard, now_ms: u64, level: u32) -> u64 {
+    let message = Some(Message { topic: "t".into(), qos: 1, ..Message::default() });
+    let deliver = Deliver { client_id: CLIENT.into(), message, qos: 1, ..Deliver::default() };
+    let commands = vec![ShardCommand { command: Some(Command::Deliver(deliver)), at_ms: 0 }];
+    let mut batch = ShardBatch { commands, ..ShardBatch::default() };
+    batch.set_time(now_ms, level);
+    assert!(batch.required_level() <= Some(level));
+    shard.apply_batch(&batch);
+    shard.take_effects().stored.pop().unwrap().1.received_ms
+}
+
+#[test]
+fn times_never_decrease_until_the_stream_is_emptied() {
+    let mut shard = stream(9, 1_000);
+    assert_eq!([50, 20, 60].map(|now_ms| append_at(&mut shard, now_ms, ORDERED_STREAMS)), [50, 50, 60]);
+    let mut shard = Shard::decode_snapshot(&shard.encode_snapshot()).unwrap();
+    assert_eq!(append_at(&mut shard, 30, ORDERED_STREAMS), 60);
+    let session = list(&shard).session;
+    apply(&mut shard, trim(session, 4));
+    assert_eq!(append_at(&mut shard, 30, ORDERED_STREAMS), 30);
+}
+
+#[test]
+fn other_queues_keep_the_time_of_the_clock() {
+    let mut shard = stream(9, 1_000);
+    append_at(&mut shard, 50, ORDERED_STREAMS);
+    apply(&mut shard, Command::Claim(Claim { client_id: "a".into(), queue: None, ..claim(0, 0) }));
+    for client_id in [CLIENT, "a"] {
+        let epoch = shard.owner(client_id).unwrap().owner.epoch;
+        let subscriptions = vec![Subscription { filter: "t".into(), qos: 1, ..Subscription::default() }];
+        let subscribe =
+            Subscribe { client_id: client_id.into(), epoch, subscriptions, ..Subscribe::default() };
+        apply(&mut shard, Command::Subscribe(subscribe));
+    }
+    let message = Some(Message { topic: "t".into(), qos: 1, ..Message::default() });
+    let enqueue = Command::Enqueue(Enqueue { message, plain: true, ..Enqueue::default() });
+    let mut batch = ShardBatch {
+        commands: vec![ShardCommand { command: Some(enqueue), at_ms: 0 }],
+        ..ShardBatch::default()
+    };
+    batch.set_time(20, ORDERED_STREAMS);
+    shard.apply_batch(&batch);
+    let stored = shard.take_effects().stored;
+    let time_in = |client_id| {
+        let last = shard.queue(client_id, 0).last().unwrap();
+        stored.iter().find(|(number, _)| *number == last.message).unwrap().1.received_ms
+    };
+    assert_eq!([CLIENT, "a"].map(time_in), [50, 20]);
+    Shard::decode_snapshot(&shard.encode_snapshot()).unwrap();
+}
+
+#[test]
+fn an_earlier_level_stores_the_times_as_its_replicas_do() {
+    let mut shard = stream(9, 1_000);
+    assert_eq!([50, 20].map(|now_ms| append_at(&mut shard, now_ms, STREAMS)), [50, 20]);
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! ZWERM_BIN=$PWD/target/release/zwerm cargo test --profile system -p zwerm-tests --test e2e bench_streams -- --ignored --nocapture
 //! ```
 //!
-//! `ZWERM_BENCH_ROWS` sets the number of messages in a round. The node has one shard.
+//! `ZWERM_BENCH_ROWS` sets the number of messages in a round. The node has one shard. `bench_catching_up` measures how long a
+//! hundred readers take to make up for a minute.
 
 use std::env;
 use std::process::Stdio;
@@ -13,9 +14,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::time::{interval, sleep};
 use zwerm_harness::{Client, Options, QoS, Version};
 
+use super::reading::client::{self, anonymous};
 use crate::connectors::harness::ConnectorCluster;
 
 const ROUNDS: usize = 5;
@@ -69,6 +71,54 @@ async fn bench_streams() -> Result<()> {
     for (name, mut ratios) in names.into_iter().zip(ratios) {
         ratios.sort_by(f64::total_cmp);
         println!("{name}: median ratio {:.2} of {ratios:.2?}", ratios[ROUNDS / 2]);
+    }
+    nodes.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark, which needs a release build in ZWERM_BIN"]
+async fn bench_catching_up() -> Result<()> {
+    const READERS: u32 = 100;
+    const BEHIND: Duration = Duration::from_secs(60);
+    let nodes = ConnectorCluster::start_with(1, &["cluster.shards=1"]).await?;
+    nodes
+        .apply("[[connector]]\nname = 's'\ntype = 'stream'\nfrom = ['kept/#']\nreaders = ['everyone']")
+        .await?;
+    // Every 10 ms, one of a thousand devices sends 20 messages.
+    let publishing = async {
+        let (mut client, mut ticks) = (nodes.client("sensors").await?, interval(Duration::from_millis(10)));
+        for device in (0..1_000).cycle() {
+            ticks.tick().await;
+            client.publish_all(&format!("kept/{device}"), vec![vec![b'x'; 100]; 20], QoS::One).await?;
+        }
+        anyhow::Ok(())
+    };
+    let reading = try_join_all((0..READERS).map(async |device| -> Result<()> {
+        sleep(BEHIND).await;
+        let filter = format!("$SYS/stream/s/earliest/kept/{device}");
+        let mut reader = client::Client::reading(nodes.mqtt()[0], anonymous(""), &filter).await?;
+        loop {
+            reader.receive().await?;
+        }
+    }));
+    let watching = async {
+        sleep(BEHIND).await;
+        let (started, node) = (Instant::now(), nodes.cluster.node(1));
+        loop {
+            sleep(Duration::from_secs(2)).await;
+            let lag_s = node.metric("zwerm_stream_reader_lag_seconds{stream=\"s\"}").await?;
+            let stored = node.metric("zwerm_stream_messages{stream=\"s\"}").await?;
+            println!("after {:.0?}: {lag_s:.1} s behind {stored} messages", started.elapsed());
+            if lag_s < 1.0 {
+                return anyhow::Ok(());
+            }
+            ensure!(started.elapsed() < 5 * BEHIND, "the readers do not catch up");
+        }
+    };
+    tokio::select! {
+        done = watching => done?,
+        Err(error) = publishing => return Err(error),
+        Err(error) = reading => return Err(error),
     }
     nodes.finish().await
 }

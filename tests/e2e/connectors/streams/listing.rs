@@ -44,6 +44,12 @@ async fn check_ranges(nodes: &ConnectorCluster, all: &[StreamMessage]) -> Result
     expect_listed(nodes, "orders", &format!("from={}&until={}&limit=3", id(10), id(20)), 11..=20).await?;
     expect_listed(nodes, "orders", "topic=%2B/odd&limit=4", (1..=30).step_by(2)).await?;
     expect_listed(nodes, "orders", "topic=other/%23", []).await?;
+    expect_listed(nodes, "orders", "from=-0s", []).await?;
+    expect_listed(nodes, "orders", "newest_first=true&limit=7", (1..=30).rev()).await?;
+    let middle = format!("from={}&until={}&topic=%2B/odd&newest_first=true&limit=2", id(10), id(20));
+    expect_listed(nodes, "orders", &middle, [19, 17, 15, 13, 11]).await?;
+    expect_listed(nodes, "orders", "search=ORDERS/", [1, 2]).await?;
+    expect_listed(nodes, "orders", "search=od&newest_first=true", [29]).await?;
     // Several messages can have the same time.
     for at_ms in all.iter().flat_map(|message| [message.received_ms, message.received_ms + 1]) {
         let before = all.iter().filter(|message| message.received_ms < at_ms).count() as u64;

@@ -12,7 +12,9 @@ use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 use zwerm_api_types::{ConnectorState, ConnectorTest, ReplayRequest, ReplayStep, StreamMessage};
 use zwerm_harness::raw::{self, Connect, Connection};
-use zwerm_harness::{Client, DEADLINE, Options, QoS, Signal, Version, send_signal, until_ok, zwerm_binary};
+use zwerm_harness::{
+    Client, DEADLINE, Options, QoS, Signal, Version, cli, send_signal, until_ok, zwerm_binary,
+};
 use zwerm_state_machine::format_time;
 use zwerm_wire::{self as wire, Decoder, Packet, Protocol, Role};
 
@@ -98,7 +100,8 @@ async fn a_replay_follows_the_subscriptions_of_an_offline_session() -> Result<()
     run(&nodes, &format!("{replay} --until {}", stored[0].id), 1, &["would copy 1 message "]).await?;
     run(&nodes, &format!("{replay} --topic orders/unwanted"), 0, &["no message of that period"]).await?;
     assert_eq!(queued(&nodes, "loader").await?, 0);
-    run(&nodes, &format!("{replay} --yes"), 0, &["copied 5 messages to the client loader"]).await?;
+    run(&nodes, &format!("{replay} --yes"), 0, &["copied 5 messages to the client loader", "No Local"])
+        .await?;
     run(&nodes, "audit --all", 0, &["orders from earliest to loader"]).await?;
     assert_eq!(messages(&nodes, "orders", "").await?, stored);
 
@@ -310,6 +313,81 @@ async fn consume(nodes: &ConnectorCluster, sequence: &mut Sequence, last: u64) -
     };
     until_ok("the acknowledgments", DEADLINE, is_empty).await?;
     loader.close().await
+}
+
+#[tokio::test]
+async fn history_with_qos_0_survives_a_restart_of_its_consumer() -> Result<()> {
+    let nodes = start(&[], "").await?;
+    let mut sensor = nodes.client("sensor").await?;
+    for number in 1..=300 {
+        sensor.publish("orders/1", &numbered_payload(number), QoS::Zero, false).await?;
+    }
+    wait_for_stream(&nodes, "orders", "300 messages", |stream| stream.usage.messages == 300).await?;
+    leave_session(&nodes, &Connect::new(Version::V5, "loader").durable(), &[("orders/1", 1, 1)]).await?;
+    let said = run(&nodes, &format!("{REPLAY} --to-client loader --yes"), 0, &["copied 300"]).await?;
+    ensure!(!said.contains("warning"), "{said}");
+    let mut connection = Connection::resume(nodes.mqtt()[0], Version::V5, "loader").await?;
+    assert_eq!(receive(&mut connection).await?.qos as u8, 1);
+    drop(connection);
+    let mut sequence = Sequence::default();
+    consume(&nodes, &mut sequence, 300).await?;
+
+    leave_session(&nodes, &Connect::new(Version::V5, "careless").durable(), &[("orders/1", 0, 1)]).await?;
+    let line = format!("{REPLAY} --to-client careless --yes");
+    run(&nodes, &line, 0, &["copied 300", "warning: the client subscribes with QoS 0"]).await?;
+
+    let mixed = [("orders/1", 0, 1), ("$share/a/orders/1", 0, 2), ("$share/b/orders/1", 1, 3)];
+    leave_session(&nodes, &Connect::new(Version::V5, "mixed").durable(), &mixed).await?;
+    run(&nodes, &format!("{REPLAY} --to-client mixed --yes"), 0, &["copied 300"]).await?;
+    let copy = receive(&mut Connection::resume(nodes.mqtt()[0], Version::V5, "mixed").await?).await?;
+    assert_eq!((copy.qos as u8, copy.subscription_ids[0].get()), (1, 3));
+
+    nodes
+        .apply("[[connector]]\nname = 'again'\ntype = 'republish'\nfrom = ['orders/#']\ntopic = 'copy'")
+        .await?;
+    run(&nodes, &format!("{REPLAY} --to-connector again --dry-run"), 0, &["are republished with it"]).await?;
+    nodes.finish().await
+}
+
+#[tokio::test]
+async fn a_replay_says_that_it_omits_expired_messages() -> Result<()> {
+    let nodes = start(&[], "").await?;
+    go_offline(&nodes, "loader", "orders/1").await?;
+    let port = nodes.mqtt()[0].port();
+    let line = format!("pub -p {port} -V 5 -q 1 -t orders/1 -m old -D publish message-expiry-interval 1");
+    ensure!(cli::zwerm(&line.split(' ').collect::<Vec<_>>()).await?.status.success());
+    let line = format!("{REPLAY} --to-client loader --dry-run");
+    let parts = ["would copy 0 messages", "omits 1 matching message whose Message Expiry Interval"];
+    until_ok("the expiry", DEADLINE, async || run(&nodes, &line, 0, &parts).await).await?;
+    nodes.finish().await
+}
+
+/// The signal arrives at any point of a step, or after the last one.
+#[tokio::test]
+async fn steps_are_bounded_and_a_signal_repeats_nothing() -> Result<()> {
+    const COUNT: u64 = 6 * ReplayStep::MAX_COPIES;
+    let nodes = start(&["mqtt.session_queue_messages=1000000"], "").await?;
+    publish(&nodes, "orders/1", 1..=COUNT).await?;
+    for client in ["loader", "program"] {
+        go_offline(&nodes, client, "orders/1").await?;
+    }
+    let body = json!({ "from": "earliest", "to_client": "program", "confirm": true }).to_string();
+    let step: ReplayStep = nodes.call("POST", "/connectors/orders/replay", &body).await?;
+    ensure!(step.messages <= ReplayStep::MAX_COPIES && step.messages + step.remaining == COUNT, "{step:?}");
+
+    let mut replay = Replay::start(&nodes, "--from earliest")?;
+    let has_begun = async || {
+        ensure!(queued(&nodes, "loader").await? > 0, "the queue is empty");
+        Ok(())
+    };
+    until_ok("the first copies", DEADLINE, has_begun).await?;
+    send_signal(replay.child.id().context("the replay has exited")?, Signal::INT)?;
+    if let Ok(line) = replay.note("to continue it").await {
+        let range = line.split_once("to continue it, use ").with_context(|| line.clone())?.1;
+        Replay::start(&nodes, range)?.finish(0).await?;
+    }
+    assert_eq!(queued(&nodes, "loader").await?, COUNT);
+    nodes.finish().await
 }
 
 /// A replay leaves half of the target's queue to live messages. The options that it prints continue it after SIGINT, and after

@@ -1,6 +1,7 @@
 //! What a stream keeps through crashes, and how its limits remove messages.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use tokio::time::Instant;
 use zwerm_api_types::{ConnectorState, StreamLimit};
 use zwerm_harness::{DEADLINE, QoS, until_ok};
@@ -87,6 +88,28 @@ async fn a_quiet_stream_empties_after_max_age() -> Result<()> {
     let gap = page(&nodes, "orders", "from=-1h").await?.missing;
     ensure!(gap.len() == 1, "expected the report of a gap, got {gap:?}");
     expect_listed(&nodes, "archive", "", 1..=3).await?;
+    nodes.finish().await
+}
+
+#[tokio::test]
+async fn replacing_keeps_a_limit_that_the_messages_need_and_updating_keeps_all() -> Result<()> {
+    let nodes = start(&[], "max_age = '365d'\nmax_bytes = '1GiB'").await?;
+    let settings = async || anyhow::Ok(serde_json::to_value(nodes.connector("orders").await?.definition)?);
+    let mut expected = settings().await?;
+    run(&nodes, "connector add-stream orders --reader everyone --update", 0, &["changed"]).await?;
+    expected["readers"] = json!(["everyone"]);
+    assert_eq!(settings().await?, expected);
+    run(&nodes, "connector add-stream other --max-age 1d --update", 1, &["there is no stream other"]).await?;
+
+    // 257 MiB exceed the default of `max_bytes`, and none of the messages that of `max_age`.
+    let payloads = std::iter::repeat_n(vec![0; 512 << 10], 514);
+    nodes.client("camera").await?.publish_all("orders/1", payloads, QoS::One).await?;
+    let parts = ["kept max_bytes = \"1GiB\"", "reset max_age = \"365d\"", "reset readers"];
+    run(&nodes, "connector add-stream orders orders/# --replace", 0, &parts).await?;
+    assert_eq!(
+        settings().await?,
+        json!({ "name": "orders", "type": "stream", "from": ["orders/#"], "max_bytes": "1GiB" })
+    );
     nodes.finish().await
 }
 

@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use zwerm_routing::EventKind;
-use zwerm_wire::{PacketId, ReasonCode, Subscribe};
+use zwerm_wire::{PacketId, ReasonCode, ReasonProperties, Subscribe};
 
 use super::Attachment;
 use crate::publish::Change;
@@ -20,8 +20,8 @@ use crate::subscribe::merge_reasons;
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     pub(super) inbox: Inbox,
-    /// The first rejection in each SUBSCRIBE whose SUBACK has not been sent.
-    rejections: Arc<Mutex<BTreeMap<PacketId, Rejection>>>,
+    /// What the SUBACK packets that have not been sent say about streams.
+    replies: Arc<Mutex<BTreeMap<PacketId, ReasonProperties>>>,
 }
 
 impl Attachment {
@@ -30,9 +30,9 @@ impl Attachment {
         self.streams.get_or_insert_default().inbox.max_packet_size = max_bytes;
     }
 
-    /// Returns the Reason String for the reply to a SUBSCRIBE, if reading a stream was rejected.
-    pub fn take_stream_rejection(&mut self, packet_id: PacketId) -> Option<String> {
-        Some(self.streams.as_ref()?.rejections.lock().remove(&packet_id)?.to_string())
+    /// Returns the properties for the reply to a SUBSCRIBE: the first rejection of a stream, and what is known about the starts.
+    pub fn take_stream_reply(&mut self, packet_id: PacketId) -> Option<ReasonProperties> {
+        self.streams.as_ref()?.replies.lock().remove(&packet_id)
     }
 
     /// Like [`subscribe`](Self::subscribe). The streams come first, and the other filters follow as a request of their own.
@@ -54,12 +54,13 @@ impl Attachment {
         let barrier = self.pipeline().reserve_barrier(Change::Exclusive);
         let subscribing = self.subscribing();
         let change = self.watch_change(EventKind::Subscribed, wanted.iter().map(|entry| &entry.filter));
-        let Streams { inbox, rejections } = &**self.streams.get_or_insert_default();
-        let (sender, rejections) = (inbox.sender(), Arc::clone(rejections));
+        let Streams { inbox, replies } = &**self.streams.get_or_insert_default();
+        let (sender, replies) = (inbox.sender(), Arc::clone(replies));
         let since = Instant::now();
         let opening = self.when_serving(async move {
             let _guard = barrier.wait().await;
             let (mut readers, mut reasons) = (Vec::new(), Vec::new());
+            let mut reply = ReasonProperties::default();
             for (index, (entry, unmountable)) in wanted.into_iter().zip(unmountable).enumerate() {
                 let opened = match unmountable {
                     Some(error) => Err(Rejection::Mount(error)),
@@ -68,16 +69,21 @@ impl Attachment {
                     None => subscribing.open_reader(&entry, subscription_id, since).await,
                 };
                 match opened {
-                    Ok(reader) => {
+                    Ok(mut reader) => {
                         reasons.push(reader.granted());
+                        let start = reader.describe_start().await;
+                        reply.user.extend(start.map(|(name, value)| (name.into(), value.into())));
                         readers.push(reader);
                     }
                     Err(rejection) => {
                         subscribing.record_stream_rejection(&entry.filter, rejection);
                         reasons.push(rejection.reason());
-                        rejections.lock().entry(packet_id).or_insert(rejection);
+                        reply.reason_string.get_or_insert_with(|| rejection.to_string().into());
                     }
                 }
+            }
+            if reply != ReasonProperties::default() {
+                replies.lock().insert(packet_id, reply);
             }
             change.inspect(|change| change.report(&reasons));
             (readers, reasons)

@@ -9,6 +9,7 @@ mod file;
 #[cfg(test)]
 mod file_tests;
 mod losses;
+mod omitted;
 mod replay;
 mod requests;
 mod streams;
@@ -82,7 +83,7 @@ pub(super) enum Command {
     /// Create a stream, which keeps the messages of some topics for reading and replaying
     #[command(after_help = streams::EXAMPLES)]
     AddStream(streams::AddArguments),
-    /// List the messages of a stream, oldest first; --json has the whole payloads
+    /// List the messages of a stream, oldest first by default; --json has the whole payloads
     #[command(after_help = streams::EXAMPLES)]
     Messages(streams::MessagesArguments),
     /// Copy messages from a stream into a persistent session or a connector

@@ -2,9 +2,11 @@
 //!
 //! The cluster stores no job, so every line of progress says how to continue. Start at [`run`].
 
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 use zwerm_api_types::{ReplayRequest, ReplayStep};
@@ -58,10 +60,12 @@ pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut request = ReplayRequest { from, until, topic, to_client, to_connector, confirm: false };
     if !confirmation.yes {
         let mut found = ReplayStep::default();
-        follow(&connectors, &name, request.clone(), &mut found).await?;
+        follow(&connectors, &name, request.clone(), &mut found, &OnceLock::new()).await?;
+        warn_about_omissions(&found);
         let mut plan = format!("this would copy {} to {destination}\n", count(found.messages, "message"));
-        if found.messages == 0 {
-            plan = format!("no message of that period matches the subscriptions of {destination}\n");
+        if found.messages == 0 && found.expired == 0 && found.skipped == 0 && found.warnings.is_empty() {
+            let topic = if request.topic.is_some() { "--topic and " } else { "" };
+            plan = format!("no message of that period matches {topic}the subscriptions of {destination}\n");
         }
         if confirmation.dry_run || found.messages == 0 {
             report(&found, plan)?;
@@ -82,16 +86,30 @@ pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     request.confirm = true;
     let mut signals = TerminationSignals::listen()?;
     let mut total = ReplayStep::default();
-    let outcome = tokio::select! {
-        outcome = follow(&connectors, &name, request, &mut total) => outcome,
-        signal = signals.next() => Err(anyhow!("received {signal}")),
+    // Abandoning a step would leave its copies uncounted, and continuing would repeat them.
+    let interruption = OnceLock::new();
+    let second_signal = async {
+        let signal = signals.next().await;
+        interruption.get_or_init(|| signal.to_string());
+        note("stopping after the current step; a second signal stops at once");
+        signals.next().await
     };
+    let outcome = tokio::select! {
+        outcome = follow(&connectors, &name, request, &mut total, &interruption) => outcome,
+        signal = second_signal => Err(anyhow!("received {signal}")),
+    };
+    let bound = count(ReplayStep::MAX_COPIES, "message");
     if total.last.is_empty() {
         // Without an answer, the node may have copied the first messages.
         return outcome.map_err(|error| match error.is::<Rejected>() {
             true => error,
-            false => anyhow!("{error:#}; starting the replay again can repeat its first messages"),
+            false => anyhow!("{error:#}; starting the replay again can repeat up to {bound}"),
         });
+    }
+    warn_about_omissions(&total);
+    // The continuation begins after the gap, so it cannot report it.
+    if outcome.is_err() && total.skipped > 0 {
+        note(&format!("warning: {}", describe_gap(&total)));
     }
     if total.in_doubt > 0 {
         note(&format!(
@@ -101,20 +119,25 @@ pub(super) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     report(&total, format!("copied {} to {destination}\n", count(total.messages, "message")))?;
     outcome.map_err(|error| {
-        anyhow!(
-            "the replay has stopped: {error:#}; to continue it, which can repeat a few messages, use {}",
-            continuation(&total)
-        )
+        let is_exact = error.is::<Interrupted>() && total.in_doubt == 0;
+        let risk = if is_exact { String::new() } else { format!(" which can repeat up to {bound},") };
+        anyhow!("the replay has stopped: {error:#}; to continue it,{risk} use {}", continuation(&total))
     })?;
     ensure_complete(&total)
 }
 
-/// Takes all steps. `total` is kept up to date, also if this fails or is dropped.
+/// A signal has ended the replay between two steps.
+#[derive(Debug, thiserror::Error)]
+#[error("received {0}")]
+struct Interrupted(String);
+
+/// Takes all steps, unless `interruption` names a signal. `total` is kept up to date, also if this fails or is dropped.
 async fn follow(
     connectors: &Connectors,
     name: &str,
     mut request: ReplayRequest,
     total: &mut ReplayStep,
+    interruption: &OnceLock<String>,
 ) -> anyhow::Result<()> {
     let mut reported = Instant::now();
     loop {
@@ -128,6 +151,8 @@ async fn follow(
         *total = ReplayStep {
             messages: total.messages + step.messages,
             skipped: total.skipped + step.skipped,
+            expired: total.expired + step.expired,
+            warnings: Vec::from_iter(BTreeSet::from_iter(total.warnings.drain(..).chain(step.warnings))),
             in_doubt: total.in_doubt + step.in_doubt,
             truncated: total.truncated || step.truncated,
             start: if total.start.is_empty() { step.start } else { std::mem::take(&mut total.start) },
@@ -149,6 +174,9 @@ async fn follow(
         if is_blocked {
             sleep(WAIT_INTERVAL).await;
         }
+        if let Some(signal) = interruption.get() {
+            bail!(Interrupted(signal.clone()));
+        }
     }
 }
 
@@ -167,6 +195,14 @@ fn continuation(total: &ReplayStep) -> String {
     format!("--from {} --until {}", total.last, total.end)
 }
 
+fn warn_about_omissions(total: &ReplayStep) {
+    if total.expired > 0 {
+        let messages = count(total.expired, "matching message");
+        note(&format!("warning: the replay omits {messages} whose Message Expiry Interval has passed"));
+    }
+    total.warnings.iter().for_each(|warning| note(&format!("warning: {}", one_line(warning))));
+}
+
 fn describe_gap(total: &ReplayStep) -> String {
     format!(
         "the stream removed {} of the period before the replay reached them",
@@ -175,6 +211,10 @@ fn describe_gap(total: &ReplayStep) -> String {
 }
 
 fn ensure_complete(total: &ReplayStep) -> anyhow::Result<()> {
-    ensure!(total.skipped == 0, "{}; unless it was purged, raise its limits", describe_gap(total));
+    ensure!(
+        total.skipped == 0,
+        "{}; unless it was purged, or trimmed on a full disk, raise its limits",
+        describe_gap(total)
+    );
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use serde_json::json;
 use zwerm_api_types::{
     AffectedMessages, ConnectorChange, ConnectorDefinition, ConnectorRow, ConnectorTest,
-    ConnectorTestRequest, Page, QueueAction, ReplayRequest, ReplayStep,
+    ConnectorTestRequest, Page, QueueAction, ReplayRequest, ReplayStep, StreamMessage,
 };
 
 use super::super::target::{NodeClient, Target};
@@ -61,6 +61,13 @@ impl Connectors {
             QueueAction::Skip(request) => ("/skip", json!(request)),
         };
         self.0.send(&path(name, route)?, &body, TIMEOUT).await
+    }
+
+    /// Returns whether a stream has a message of more than this age, by the cluster's clock.
+    pub(super) async fn has_older_message(&self, name: &str, age_s: u64) -> anyhow::Result<bool> {
+        let path = path(name, &format!("/messages?until=-{age_s}s&limit=1&payload_bytes=0"))?;
+        let page: Page<StreamMessage> = self.0.inspect(&path).await?;
+        Ok(!page.items.is_empty() || page.next.is_some())
     }
 
     pub(super) async fn replay(&self, name: &str, request: &ReplayRequest) -> anyhow::Result<ReplayStep> {

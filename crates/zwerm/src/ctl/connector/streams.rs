@@ -1,6 +1,6 @@
 //! `zwerm ctl connector add-stream`, `messages` and `purge`.
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::Args;
 use serde_json::{Map, json};
 use zwerm_api_types::{ConnectorDefinition, ConnectorOutcome, StreamMessage, StreamQuery};
@@ -11,17 +11,19 @@ use super::super::listing::{Limit, Listing};
 use super::super::target::{client_path, with_query};
 use super::super::values::{cell, payload_line};
 use super::requests::{Connectors, path};
-use super::{Named, losses, print_change};
+use super::{Named, losses, omitted, print_change};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   zwerm ctl connector add-stream orders 'shop/+/order' --max-age 1d --reader analyst
+  zwerm ctl connector add-stream orders --max-age 30d --update
+                                                 change one setting, and keep the others
   zwerm ctl connector messages orders --from -1h --topic 'shop/7/#'
   zwerm ctl connector messages orders --from 2026-05-01T22:00:00Z --until 2026-05-02T06:00:00Z --json
   zwerm ctl connector replay orders --from -1d --to-client telegraf-1
   zwerm ctl connector replay orders --from earliest --to-connector warehouse --dry-run
   zwerm ctl connector purge orders               delete all messages, and keep the stream
-  zwerm sub -u ann -t '$SYS/stream/orders/-15m/shop/#'
+  zwerm sub -u ann -q 1 -t '$SYS/stream/orders/-15m/shop/#'
                                                  read the last 15 minutes over MQTT, and then new messages
 
 START is `earliest`, an age such as -15m, a time such as 2026-05-01T12:00:00Z, or a message ID. --from begins after an ID,
@@ -35,7 +37,7 @@ pub(crate) struct AddArguments {
     #[command(flatten)]
     stream: Named,
     /// Topic filters whose messages are kept
-    #[arg(required = true, value_name = "FILTER")]
+    #[arg(required_unless_present = "update", value_name = "FILTER")]
     from: Vec<String>,
     /// Remove messages of this age [default: 7d]
     #[arg(long, value_name = "DURATION")]
@@ -49,9 +51,12 @@ pub(crate) struct AddArguments {
     /// Role whose clients may read the stream over MQTT; repeat it for more [default: none]
     #[arg(long = "reader", value_name = "ROLE")]
     readers: Vec<String>,
-    /// Replace all settings of an existing stream, and keep its messages within the new limits
+    /// Replace all settings of an existing stream, except an omitted limit whose default would remove stored messages
     #[arg(long)]
     replace: bool,
+    /// Change only the given settings of an existing stream; FILTER and --reader each replace their whole list
+    #[arg(long, conflicts_with = "replace")]
+    update: bool,
 }
 
 #[derive(Debug, Args)]
@@ -61,6 +66,9 @@ pub(crate) struct MessagesArguments {
     from: String,
     #[command(flatten)]
     selection: Selection,
+    /// List the newest message first
+    #[arg(long)]
+    newest_first: bool,
     #[command(flatten)]
     limit: Limit,
     #[command(flatten)]
@@ -95,7 +103,9 @@ pub(super) async fn add(arguments: AddArguments) -> anyhow::Result<()> {
         max_bytes,
         readers,
         replace,
+        update,
     } = arguments;
+    let from = Some(from).filter(|from| !from.is_empty());
     let readers = Some(readers).filter(|readers| !readers.is_empty());
     let settings = [
         ("name", json!(name)),
@@ -107,24 +117,33 @@ pub(super) async fn add(arguments: AddArguments) -> anyhow::Result<()> {
         ("readers", json!(readers)),
     ];
     let given = settings.into_iter().filter(|(_, value)| !value.is_null());
-    let definition =
+    let mut definition =
         ConnectorDefinition(given.map(|(key, value)| (key.to_owned(), value)).collect::<Map<_, _>>());
-    zwerm_connector_runtime::parse(&definition.0)?;
+    if !update {
+        zwerm_connector_runtime::parse(&definition.0)?;
+    }
     let connectors = Connectors::at(&target).await?;
-    // Omitted limits would return to their defaults, which could delete messages.
-    let other = connectors
-        .list()
-        .await?
-        .items
-        .into_iter()
-        .find(|old| old.name == name && old.definition != definition);
-    ensure!(
-        replace || other.is_none(),
-        "the connector {name} exists with other settings; see `zwerm ctl connector show {name}`, and add --replace to \
-         replace all of them"
-    );
+    let old = connectors.list().await?.items.into_iter().find(|old| old.name == name);
+    let mut notes = Vec::new();
+    match old.as_ref().filter(|old| old.definition != definition) {
+        Some(old) if update && old.stream.is_some() => {
+            let given = std::mem::replace(&mut definition, old.definition.clone());
+            definition.0.extend(given.0);
+        }
+        Some(old) if replace => notes = omitted::keep_needed_limits(&connectors, old, &mut definition).await,
+        Some(_) if !update => bail!(
+            "the connector {name} exists with other settings; see `zwerm ctl connector show {name}`, and add --replace to \
+             replace all of them, or --update to change only the given ones"
+        ),
+        _ => ensure!(
+            !update || old.as_ref().is_some_and(|old| old.stream.is_some()),
+            "there is no stream {name} to update; omit --update to create it"
+        ),
+    }
     let mut change = connectors.put(&name, &definition).await?;
-    change.warnings.extend(other.iter().flat_map(|old| losses::of_changing(old, &definition)));
+    change.warnings.extend(notes);
+    let changed = old.iter().filter(|old| old.definition != definition);
+    change.warnings.extend(changed.flat_map(|old| losses::of_changing(old, &definition)));
     let outcome = if change.outcome == ConnectorOutcome::Created { "new stream" } else { "changed" };
     print_change(&change, &target, [outcome, "unchanged"])
 }
@@ -133,11 +152,15 @@ pub(super) async fn messages(arguments: MessagesArguments) -> anyhow::Result<()>
     let MessagesArguments {
         from,
         selection: Selection { until, topic },
+        newest_first,
         limit,
         stream: Named { name, target },
     } = arguments;
     let payload_bytes = Some(if target.json { u32::MAX } else { SHOWN_PAYLOAD_BYTES });
-    let query = StreamQuery { from: Some(from), until, topic, payload_bytes, ..StreamQuery::default() };
+    // A node of an earlier version rejects the parameter.
+    let newest_first = newest_first.then_some(true);
+    let query =
+        StreamQuery { from: Some(from), until, topic, newest_first, payload_bytes, ..StreamQuery::default() };
     let listing = Listing {
         path: with_query(&path(&name, "/messages")?, &query)?,
         limit,

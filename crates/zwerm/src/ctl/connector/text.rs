@@ -83,6 +83,11 @@ pub(super) fn describe(connector: &ConnectorRow, now_ms: u64) -> String {
         "Missing files",
         &lines(missing_files.iter().map(|file| format!("{}: {}", file.node.name, file.problem))),
     );
+    let readers = connector.stream_readers.iter().map(|reader| {
+        let (lag, age) = (reader.lag_messages.to_string(), between(0, reader.lag_ms));
+        vec![cell(&reader.client_id), cell(&reader.node.name), lag, age, cell(&reader.filter)]
+    });
+    text += &section("Readers", &table(&["<CLIENT", "<NODE", ">LAG", ">BEHIND", "<FILTER"], readers));
     for worker in workers.iter().filter(|_| connector.stream.is_none()) {
         text += &section(&format!("Worker {}", worker.index), &describe_worker(worker, now_ms));
     }

@@ -4,12 +4,12 @@ use std::num::NonZeroU16;
 
 use anyhow::{Result, ensure};
 use zwerm_harness::Cluster;
-use zwerm_harness::ctl::ctl_json;
+use zwerm_harness::ctl::{ctl, ctl_json};
 use zwerm_wire::{Connect, ConnectProperties, QoS, SubscribeOptions};
 
 use super::{TOPICS, add_user, apply_policy, compare, filter_wide_subscriptions, user};
 use crate::connectors::streams::reading::client::{
-    Client, DENIED, INVALID, OVER_QUOTA, anonymous, at, publish_numbers, subscription,
+    Client, DENIED, GRANTED, INVALID, OVER_QUOTA, anonymous, at, publish_numbers, subscription,
 };
 use crate::connectors::streams::reading::{add_stream, expect_refusal, list, run, start, wait_for_readers};
 
@@ -56,6 +56,29 @@ async fn topics_that_a_role_denies_stay_denied() -> Result<()> {
         (user("ann"), "plant/secret", None),
     ];
     compare(&cluster, anonymous("publisher"), "analyst", &TOPICS, &cases).await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn the_acl_test_decides_as_subscribe_does() -> Result<()> {
+    let cluster = start_with_analyst(&[]).await?;
+    add_stream(&cluster, "open plant/# office/# --reader analyst").await?;
+    add_stream(&cluster, "closed plant/#").await?;
+    let mut ann = Client::connect(cluster.mqtt(1), user("ann")).await?;
+    for (filter, is_allowed) in [
+        ("$SYS/stream/open/earliest/plant/1", true),
+        ("$SYS/stream/open/earliest/office/1", false),
+        ("$SYS/stream/closed/earliest/plant/1", false),
+        ("$SYS/stream/unknown/earliest/plant/1", false),
+        ("$SYS/stream/open/yesterday/plant/1", false),
+        ("$SYS/stream/open/9999-01-01T00:00:00Z/plant/1", false),
+        ("$share/group/$SYS/stream/open/earliest/plant/1", false),
+        ("$SYS/stream/#", false),
+    ] {
+        assert_eq!(ann.try_subscribe(filter).await?.codes == [GRANTED], is_allowed, "{filter}");
+        let output = ctl(&cluster, 1, &["acl", "test", "ann", "subscribe", filter]).await?;
+        assert_eq!(output.status.code(), Some(i32::from(!is_allowed)), "{filter}: {output:?}");
+    }
     cluster.finish().await
 }
 

@@ -80,6 +80,8 @@ pub(crate) fn at(qos: QoS) -> SubscribeOptions {
 pub(crate) struct Reply {
     pub(crate) codes: Vec<u8>,
     pub(crate) reason: Option<String>,
+    /// The values of the user property `zwerm-id`.
+    pub(crate) ids: Vec<String>,
 }
 
 /// A message as the client has received it.
@@ -151,6 +153,10 @@ impl Client {
         match self.packet().await? {
             Packet::SubAck(ack) => Ok(Reply {
                 codes: ack.reasons.iter().map(|code| *code as u8).collect(),
+                ids: (ack.properties.iter().flat_map(|it| &it.user))
+                    .filter(|(name, _)| *name == "zwerm-id")
+                    .map(|(_, id)| id.to_string())
+                    .collect(),
                 reason: ack.properties.and_then(|it| it.reason_string).map(|text| text.to_string()),
             }),
             other => bail!("expected SUBACK, got {other:?}"),

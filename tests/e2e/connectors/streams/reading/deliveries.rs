@@ -5,7 +5,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use anyhow::{Context, Result, ensure};
 use zwerm_harness::{Cluster, DEADLINE, until_ok};
 use zwerm_wire::{
-    ConnectProperties, MessageProperties, Publish, QoS, Subscribe, SubscribeOptions, TopicName,
+    ConnectProperties, MessageProperties, Packet, Publish, QoS, Subscribe, SubscribeOptions, TopicName,
 };
 
 use super::client::{
@@ -54,6 +54,7 @@ async fn deliveries_follow_the_options_of_the_subscription_and_the_connection() 
     let mut publisher = Client::connect(cluster.mqtt(1), anonymous("publisher")).await?;
     qos_is_at_most_1_and_nothing_is_retained(&cluster, &mut publisher).await.context("QoS and retain")?;
     qos_0_needs_no_acknowledgments(&cluster).await.context("QoS 0")?;
+    history_with_qos_0_is_acknowledged(&cluster, &mut publisher).await.context("QoS 0 history")?;
     each_reader_has_its_identifier(&cluster, &mut publisher).await.context("identifiers")?;
     no_local_hides_own_messages(&cluster, &mut publisher).await.context("No Local")?;
     the_properties_of_the_broker_come_last(&cluster, &mut publisher).await.context("properties")?;
@@ -91,6 +92,15 @@ async fn qos_0_needs_no_acknowledgments(cluster: &Cluster) -> Result<()> {
             assert_eq!((delivery.text, delivery.packet.qos), (number.to_string(), QoS::AtMostOnce));
         }
     }
+    Ok(())
+}
+
+async fn history_with_qos_0_is_acknowledged(cluster: &Cluster, publisher: &mut Client) -> Result<()> {
+    let reading = Publish { qos: QoS::AtMostOnce, packet_id: None, ..message("t/sensor", "21")? };
+    publisher.send(&Packet::Publish(reading)).await?;
+    let filter = "$SYS/stream/all/earliest/t/sensor";
+    let delivery = Client::reading(cluster.mqtt(1), anonymous("sensor"), filter).await?.receive().await?;
+    assert_eq!(delivery.packet.qos, QoS::AtLeastOnce);
     Ok(())
 }
 
@@ -189,5 +199,9 @@ async fn expired_messages_are_skipped(cluster: &Cluster, publisher: &mut Client)
     };
     let (delivery, _) = until_ok("the first message to expire", DEADLINE, has_expired).await?;
     assert_eq!(delivery.property("zwerm-skipped"), None, "expiry is not a gap");
+    let filter = "$SYS/stream/all/earliest/t/expiry";
+    let mut reader = Client::reading(cluster.mqtt(1), anonymous("late"), filter).await?;
+    reader.expect(&["lasting"]).await?;
+    assert_eq!(dropped(cluster, "late", "expired").await?, 1);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use anyhow::{Context, Result, ensure};
+use zwerm_harness::cli;
 use zwerm_harness::ctl::ctl_json;
 use zwerm_wire::ConnectProperties;
 
@@ -77,6 +78,15 @@ async fn a_start_that_the_stream_no_longer_reaches_is_reported_once() -> Result<
             let report = ["zwerm-skipped", "zwerm-truncated"].map(|name| delivery.property(name));
             assert_eq!((&*delivery.text, report), (payload, expected), "{start}");
         }
+    }
+    // The SUBACK has the report too, because no message may ever match.
+    for (start, warning) in [(first.id()?, "removed 5 of its messages"), ("-1h", "does not reach back")] {
+        let line = format!("sub -p {} -V 5 -E -t $SYS/stream/short/{start}/t/silent", node.port());
+        let output = cli::zwerm(&line.split(' ').collect::<Vec<_>>()).await?;
+        ensure!(
+            output.status.success() && String::from_utf8_lossy(&output.stderr).contains(warning),
+            "{output:?}"
+        );
     }
     cluster.finish().await
 }

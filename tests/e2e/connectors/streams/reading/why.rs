@@ -60,7 +60,7 @@ async fn why_names_each_reason_for_which_a_reader_lacks_a_message() -> Result<()
 }
 
 /// Waits until the answer has a cause and these words, and returns it. An empty cause stands for none.
-async fn expect_cause(
+pub(super) async fn expect_cause(
     cluster: &Cluster,
     client: &str,
     topic: &str,
