@@ -2004,7 +2004,10 @@ pub struct PinnedRoute {
 /// The result of a shard command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
-    #[prost(oneof = "shard_reply::Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "shard_reply::Reply",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub reply: ::core::option::Option<shard_reply::Reply>,
 }
 /// Nested message and enum types in `ShardReply`.
@@ -2283,7 +2286,10 @@ pub struct ShardRouteRecord {
 /// time, and exclusive subscriptions by filter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
-    #[prost(oneof = "shard_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(
+        oneof = "shard_record::Record",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub record: ::core::option::Option<shard_record::Record>,
 }
 /// Nested message and enum types in `ShardRecord`.

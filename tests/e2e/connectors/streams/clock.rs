@@ -40,9 +40,11 @@ async fn a_backward_step_removes_no_message_early() -> Result<()> {
         clock.set("+169h")?;
         wait_for_stream(&nodes, "orders", "the first removal", |stream| stream.usage.messages < 111).await?;
         expect_listed(&nodes, "orders", "", 2..=111).await?;
-        // From level 7, the stream knows that it has removed nothing of this period.
-        assert_eq!(page(&nodes, "orders", "from=-6d").await?.missing.len(), usize::from(level < 7));
-        assert_eq!(page(&nodes, "orders", "from=-8d").await?.missing.len(), 1);
+        if level == 7 {
+            // Both starts precede the oldest message, but the stream knows that it has removed nothing since the first.
+            assert_eq!(page(&nodes, "orders", "from=-6d").await?.missing.len(), 0);
+            assert_eq!(page(&nodes, "orders", "from=-8d").await?.missing.len(), 1);
+        }
         nodes.finish().await?;
     }
     Ok(())

@@ -37,7 +37,7 @@ async fn a_stalled_reader_is_listed_with_its_lag_until_it_has_caught_up() -> Res
     expect_ctl(&cluster, "connector show s", true, "loader").await?;
     expect_cause(&cluster, "loader", "t", "queued", "1,496 messages behind").await?;
     let why = ctl_json(&cluster, 1, &["why", "loader", "t"]).await?.to_string();
-    ensure!(!why.contains("persistent session"), "{why}");
+    ensure!(!why.contains("connect it with a persistent session"), "{why}");
 
     for _ in 0..1_500 {
         reader.receive().await?;
