@@ -124,7 +124,7 @@ async fn only_a_signed_id_token_with_a_known_group_grants_a_role() -> Result<()>
     for (path, author) in
         [("audit", "\"sso:anna@example.org\""), ("access/audit", "sso:anna@example.org from 127.")]
     {
-        let log = node.api("GET", &format!("/api/v1/{path}"), "").await?;
+        let log = node.api("GET", &format!("/{path}"), "").await?;
         ensure!(log.body.contains(author), "{log:?}");
     }
 

@@ -26,6 +26,11 @@ const GAP_FACTOR = 5;
 const MIN_GAP_MS = 5000;
 /** How many silences on each side show what is usual. */
 const NEIGHBORS = 8;
+/** This many long silences in a row, which differ by less than this factor, are the rhythm of bursts. */
+const RHYTHM_LENGTH = 3;
+const RHYTHM_FACTOR = 1.5;
+/** An exponent needs a point, because `12e4` is more often a hexadecimal ID. */
+const NUMERIC_TEXT = /^[-+]?(\d+|(\d+\.\d*|\.\d+)(e[-+]?\d+)?)$/i;
 
 /**
  * Returns the numbers in a payload by their path, such as `motor.rpm`. `ON` and `true` count as 1, and `OFF` and
@@ -40,8 +45,10 @@ export function numbersIn({ text, truncated }) {
     // One field too many shows that some are omitted.
     if (value === null || numbers.size > MAX_FIELDS || path.length > MAX_PATH_LENGTH) return;
     if (typeof value === "object") {
-      for (const [key, child] of Object.entries(value)) visit(child, `${path}.${key}`);
-    } else if (typeof value !== "string" || /^[-+.\de]+$/i.test(value)) {
+      // The quotes keep `{"a.b": 1}` apart from `{"a": {"b": 1}}`.
+      for (const [key, child] of Object.entries(value))
+        visit(child, `${path}.${/[."]/.test(key) ? JSON.stringify(key) : key}`);
+    } else if (typeof value !== "string" || NUMERIC_TEXT.test(value)) {
       if (Math.abs(Number(value)) < MAX_MAGNITUDE) numbers.set(path.slice(1), Number(value));
     } else if (/^(on|off|true|false)$/i.test(value)) {
       numbers.set(path.slice(1), Number(/on|true/i.test(value)));
@@ -142,6 +149,29 @@ export class Readings {
 const upperQuartile = (lengths) => lengths.sort((a, b) => a - b)[Math.floor(0.75 * (lengths.length - 1))] ?? 0;
 
 /**
+ * Removes the silences that follow each other regularly, with only a burst of messages between them.
+ * @param {Span[]} silences
+ * @param {Span} period
+ */
+function withoutRhythm(silences, period) {
+  /** @type {(span: Span) => number} */
+  const lengthOf = ({ fromMs, untilMs }) => untilMs - fromMs;
+  /** @type {Span[][]} */
+  const runs = [];
+  silences.forEach((silence, index) => {
+    const previous = silences[index - 1];
+    const [short, long] = [silence, previous ?? silence].sort((a, b) => lengthOf(a) - lengthOf(b));
+    const isCutOff = short.fromMs === period.fromMs || short.untilMs === period.untilMs;
+    const isSimilar = isCutOff || lengthOf(long) < RHYTHM_FACTOR * lengthOf(short);
+    if (previous && isSimilar && GAP_FACTOR * (silence.fromMs - previous.untilMs) < lengthOf(long))
+      runs[runs.length - 1].push(silence);
+    else runs.push([silence]);
+  });
+  const isWhole = (/** @type {Span} */ { fromMs, untilMs }) => fromMs > period.fromMs && untilMs < period.untilMs;
+  return runs.filter((run) => run.filter(isWhole).length < RHYTHM_LENGTH).flat();
+}
+
+/**
  * Finds the silences of a field that are unusually long, including those at the ends of a period. They are compared
  * with their neighbors, because a device can change its rate.
  * @param {Extremes[]} parts The intervals that have the field.
@@ -156,11 +186,12 @@ export function findGaps(parts, intervalMs, period) {
   }));
   // The first and the last are cut off by the period, so they say nothing about the rate.
   const lengths = silences.slice(1, -1).map(({ fromMs, untilMs }) => untilMs - fromMs);
-  return silences.filter(({ fromMs, untilMs }, index) => {
+  const unusual = silences.filter(({ fromMs, untilMs }, index) => {
     if (untilMs - fromMs <= Math.max(MIN_GAP_MS, intervalMs)) return false;
     const before = lengths.slice(Math.max(0, index - 1 - NEIGHBORS), Math.max(0, index - 1));
     const after = lengths.slice(index, index + NEIGHBORS);
     const usualMs = Math.max(upperQuartile(before), upperQuartile(after));
     return usualMs > 0 && untilMs - fromMs > GAP_FACTOR * usualMs;
   });
+  return withoutRhythm(unusual, period);
 }

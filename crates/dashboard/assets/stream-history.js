@@ -232,11 +232,19 @@ export class StreamHistory {
     return { query: { from: this.#read.start }, started, knownMs: last?.atMs ?? 0 };
   }
 
+  /** @returns {Promise<void>} */
   async #continue() {
     const { stream, topic, signal, changed } = this.source;
     const { query, started, knownMs } = this.#unfinished ?? this.#plan();
     this.isBusy = false;
     for await (const page of readPages(stream, { ...query, topic, payload_bytes: PAYLOAD_BYTES }, signal)) {
+      const last = this.newest.at(-1);
+      const isAfterLast = last && query.from === last.id && !this.#unfinished && typeof this.period === "number";
+      // The previous read has scanned beyond that ID, so only its time can tell whether anything was missed.
+      if (isAfterLast && this.#read && page.missing.length > 0) {
+        this.#unfinished = { query: { from: this.#read.start }, started, knownMs: last.atMs };
+        return this.#continue();
+      }
       this.#append(page.messages.filter(({ atMs }) => atMs > knownMs));
       this.missing.add(page.missing);
       this.#unfinished = page.next ? { query: { ...query, after: page.next }, started, knownMs } : null;

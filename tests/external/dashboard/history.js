@@ -60,6 +60,9 @@ export default async function checkHistory() {
     ["of several streams, one that has the topic is used", severalStreams],
     ["messages that a stream removes leave the page, and are missed in the file", removal],
     ["memory is bounded, and a change of rate is not a gap", reduction],
+    ["regular bursts are not gaps, and only numbers become fields", burstsAndFields],
+    ["a field takes the nearer axis", axes],
+    ["removing other topics' messages that the page has passed is no gap", passedMessages],
   ]) {
     await scenario(`history: ${name}`, () => body(tab, publish));
   }
@@ -137,6 +140,13 @@ async function zooming(tab) {
   await tab.button("Reset zoom").click();
   await tab.sees("2,520 messages since", source(tab));
   assert.equal(paramsOf(tab).get("from"), null);
+
+  const area = await plot.locator(".u-over").boundingBox();
+  for (const [type, hour] of Object.entries({ pointerdown: 2, pointermove: 3, pointerup: 4 })) {
+    const clientX = area.x + (hour / 24) * area.width;
+    await plot.locator(".u-over").dispatchEvent(type, { pointerType: "touch", isPrimary: true, clientX });
+  }
+  await tab.sees(/^2[345]\d messages from May 1 07:/, source(tab));
 }
 
 async function exporting(tab) {
@@ -247,4 +257,48 @@ async function reduction(tab) {
     };
   }, tab.base);
   assert.deepEqual(result, { isBounded: true, extremes: [-99, 99], gaps: [3_600_000, 7_200_000] });
+}
+
+async function burstsAndFields(tab) {
+  const result = await tab.page.evaluate(async (base) => {
+    const { Readings, findGaps, numbersIn } = await import(`${base}ui/readings.js`);
+    const readings = new Readings();
+    // Three messages every 10 s, except for one minute.
+    for (let burstMs = 7000; burstMs < 300_000; burstMs += burstMs === 97_000 ? 60_000 : 10_000)
+      for (const delayMs of [0, 50, 100]) readings.add({ atMs: burstMs + delayMs, payload: { text: "1" } });
+    const parts = readings.intervals.map(({ fields }) => fields[0]);
+    return {
+      gaps: findGaps(parts, readings.intervalMs, { fromMs: 0, untilMs: 304_000 }),
+      fields: [...numbersIn({ text: '{"a.b":1,"a":{"b":-1},"id":"12e4","volts":"2.3e2"}' })].flat(),
+    };
+  }, tab.base);
+  assert.deepEqual(result, {
+    gaps: [{ fromMs: 97_100, untilMs: 157_000 }],
+    fields: ['"a.b"', 1, "a.b", -1, "volts", 230],
+  });
+}
+
+async function axes(tab, publish) {
+  await define("weather", ["weather"]);
+  for (const step of [0, 1]) await publish("weather", JSON.stringify({ temp: 10 + step, hum: 96, pa: 101_300 + step }));
+  await openTopic(tab, "weather");
+  const plot = tab.card("Plot");
+  await tab.button("hum").click();
+  await tab.sees(/^hum \(right axis\)96$/, plot);
+  await tab.button("pa").click();
+  await tab.sees(/^pa \(right axis\)/, plot);
+  await tab.sees(/^hum96$/, plot);
+}
+
+async function passedMessages(tab, publish) {
+  await define("doors", ["door/#"]);
+  await publish("door/a", "1");
+  for (let count = 0; count < 20; count += 1) await publish("door/b", "0");
+  await openTopic(tab, "door/a");
+  await tab.sees("1 message since", source(tab));
+  await define("doors", ["door/#"], { max_messages: 5 });
+  await publish("door/a", "2");
+  await tab.sees(/^2$/, valueOf(tab));
+  await tab.rows("History", "2").first().waitFor();
+  assert.doesNotMatch(await source(tab).textContent(), /before they were listed/);
 }

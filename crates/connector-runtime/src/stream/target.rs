@@ -18,7 +18,7 @@ use crate::session::client_id;
 
 const CLIENT_QOS_0: &str = "the client subscribes with QoS 0, so it loses the copies that are on their way when it \
                             disconnects; let it subscribe with QoS 1";
-const BRIDGE_QOS_0: &str = "some messages were published with QoS 0, and a bridge keeps that unless min_qos = 1 is set, so \
+const BRIDGE_QOS_0: &str = "some messages were published with QoS 0, and a bridge keeps that unless its entry of out has min_qos = 1, so \
                             they can be lost on the way";
 const REPUBLISH_QOS_0: &str = "some messages were published with QoS 0, and are republished with it unless the connector sets \
                                qos = 1, so offline or slow subscribers can miss them";

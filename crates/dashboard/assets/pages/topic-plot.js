@@ -21,6 +21,19 @@ const AXIS_RATIO = 4;
 /** A click on an extreme shows this share of the period around it. */
 const CLOSE_UP_SHARE = 0.02;
 
+/**
+ * Returns whether each field uses the right axis. The first field has the left one, the field that differs most
+ * from it the right one, and the others take the nearer.
+ * @param {number[]} magnitudes
+ */
+function chooseAxes(magnitudes) {
+  /** @type {(one: number, other: number) => number} */
+  const ratio = (one, other) => (one === other ? 1 : Math.max(one / other, other / one));
+  const [left] = magnitudes;
+  const [right] = magnitudes.toSorted((a, b) => ratio(b, left) - ratio(a, left));
+  return magnitudes.map((own) => ratio(own, left) > AXIS_RATIO && ratio(own, right) < ratio(own, left));
+}
+
 /** @returns {string[]} */
 function fieldsInAddress() {
   try {
@@ -156,10 +169,8 @@ export function topicPlot(period, signal, fieldsChosen) {
     const chosen = [...new Set(preferred)].filter((path) => paths.includes(path)).slice(0, MAX_LINES);
     const plotted = chosen.length > 0 ? chosen : paths.slice(0, 1);
     const summaries = plotted.map((path) => summarize(view, path));
-    const lines = summaries.map((summary, index) => {
-      const ratio = summary.magnitude / summaries[0].magnitude;
-      return { ...summary, style: `series-${index + 1}`, isRight: ratio > AXIS_RATIO || ratio < 1 / AXIS_RATIO };
-    });
+    const sides = chooseAxes(summaries.map(({ magnitude }) => magnitude));
+    const lines = summaries.map((line, index) => ({ ...line, style: `series-${index + 1}`, isRight: sides[index] }));
     const points = [...new Set(lines.flatMap((line) => line.points))]
       .sort((a, b) => a.atMs - b.atMs)
       .map(({ atMs, values }) => ({ atMs, values: lines.map(({ field }) => values[field]) }));

@@ -87,6 +87,10 @@ export function lineChart(title, signal, { amounts, zoom }) {
       role: "img",
       "aria-label": `${title}. Use the arrow keys to read earlier values in the legend${zoomKeys}.`,
       onkeydown: handleKey,
+      onpointerdown: handleTouch,
+      onpointermove: handleTouch,
+      onpointerup: handleTouch,
+      onpointercancel: handleTouch,
       onblur() {
         legend.ariaLive = null;
         chart?.setCursor({ left: -10, top: -10 });
@@ -102,6 +106,22 @@ export function lineChart(title, signal, { amounts, zoom }) {
   let layout = "";
   /** @type {number | null} The time of the point that the user is reading. */
   let cursorMs = null;
+
+  /** Where a finger has begun to drag. */
+  let touchedAt = 0;
+
+  /**
+   * Selects a period with a finger, because uPlot follows only the mouse.
+   * @param {PointerEvent} event
+   */
+  function handleTouch({ type, pointerType, isPrimary, clientX }) {
+    if (pointerType !== "touch" || !isPrimary || !zoom || !chart) return;
+    const area = chart.over.getBoundingClientRect();
+    const at = Math.max(0, Math.min(area.width, clientX - area.left));
+    if (type === "pointerdown") touchedAt = at;
+    const width = type === "pointercancel" ? 0 : Math.abs(at - touchedAt);
+    chart.setSelect({ left: Math.min(at, touchedAt), top: 0, width, height: area.height }, type === "pointerup");
+  }
 
   /** @param {KeyboardEvent} event */
   function handleKey(event) {

@@ -44,8 +44,10 @@ pub(super) fn of_changing(row: &ConnectorRow, new: &ConnectorDefinition) -> Vec<
         if new.queue_limit().is_exceeded(messages, bytes)
             || (is_too_old && new.max_age_ms < stream.max_age_ms)
         {
+            let excess = messages.saturating_sub(new.max_messages);
+            let at_least = if excess > 0 { format!(", at least {excess} of them") } else { String::new() };
             warnings.push(format!(
-                "the new limits remove the oldest of its {}",
+                "the new limits remove the oldest of its {}{at_least}",
                 count(messages, "stored message")
             ));
         }

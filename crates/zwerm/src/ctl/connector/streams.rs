@@ -48,7 +48,7 @@ pub(crate) struct AddArguments {
     /// Keep at most this much data [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     max_bytes: Option<String>,
-    /// Role whose clients may read the stream over MQTT; repeat it for more [default: none]
+    /// Role whose clients may read the stream over MQTT; repeat it for more, or give '' for none [default: none]
     #[arg(long = "reader", value_name = "ROLE")]
     readers: Vec<String>,
     /// Replace all settings of an existing stream, except an omitted limit whose default would remove stored messages
@@ -107,6 +107,7 @@ pub(super) async fn add(arguments: AddArguments) -> anyhow::Result<()> {
     } = arguments;
     let from = Some(from).filter(|from| !from.is_empty());
     let readers = Some(readers).filter(|readers| !readers.is_empty());
+    let readers = readers.map(|roles| roles.into_iter().filter(|role| !role.is_empty()).collect::<Vec<_>>());
     let settings = [
         ("name", json!(name)),
         ("type", json!("stream")),
@@ -126,17 +127,18 @@ pub(super) async fn add(arguments: AddArguments) -> anyhow::Result<()> {
     let old = connectors.list().await?.items.into_iter().find(|old| old.name == name);
     let mut notes = Vec::new();
     match old.as_ref().filter(|old| old.definition != definition) {
-        Some(old) if update && old.stream.is_some() => {
+        Some(old) if update => {
+            ensure!(old.stream.is_some(), "the connector {name} is not a stream; choose another name");
             let given = std::mem::replace(&mut definition, old.definition.clone());
             definition.0.extend(given.0);
         }
         Some(old) if replace => notes = omitted::keep_needed_limits(&connectors, old, &mut definition).await,
-        Some(_) if !update => bail!(
+        Some(_) => bail!(
             "the connector {name} exists with other settings; see `zwerm ctl connector show {name}`, and add --replace to \
              replace all of them, or --update to change only the given ones"
         ),
-        _ => ensure!(
-            !update || old.as_ref().is_some_and(|old| old.stream.is_some()),
+        None => ensure!(
+            !update || old.is_some(),
             "there is no stream {name} to update; omit --update to create it"
         ),
     }
