@@ -159,6 +159,12 @@ export class NewestMessage {
   }
 }
 
+/**
+ * Returns the second half of an ID, which sorts as the stream does. Many messages can have the same time.
+ * @param {LiveMessage | undefined} message
+ */
+const positionOf = (message) => message?.id?.slice(-17) ?? "";
+
 export class StreamHistory {
   readings = new Readings();
   /** @type {LiveMessage[]} The last messages that were read, in time order. */
@@ -170,7 +176,7 @@ export class StreamHistory {
   /** Whether the last read was long, so that the next one should wait. */
   isBusy = false;
   #isReading = false;
-  /** @type {{ query: Query, started: Checkpoint, knownMs: number } | null} A read that an error has interrupted. */
+  /** @type {{ query: Query, started: Checkpoint, known: string } | null} A read that an error has interrupted. */
   #unfinished = null;
   /** @type {Checkpoint | null} The last complete read. */
   #read = null;
@@ -224,30 +230,30 @@ export class StreamHistory {
 
   #plan() {
     const [last, started] = [this.newest.at(-1), new Checkpoint()];
-    if (!this.#read) return { query: this.bounds, started, knownMs: 0 };
+    if (!this.#read) return { query: this.bounds, started, known: "" };
     // After the last ID of a quiet topic, each read would search more of the other topics' messages.
     const isQuiet = this.#found.ageMs - this.#read.ageMs > 2 * COMMIT_MS;
     if (typeof this.period !== "number" || (last && !isQuiet))
-      return { query: { ...this.bounds, ...(last && { from: last.id }) }, started, knownMs: 0 };
-    return { query: { from: this.#read.start }, started, knownMs: last?.atMs ?? 0 };
+      return { query: { ...this.bounds, ...(last && { from: last.id }) }, started, known: "" };
+    return { query: { from: this.#read.start }, started, known: positionOf(last) };
   }
 
   /** @returns {Promise<void>} */
   async #continue() {
     const { stream, topic, signal, changed } = this.source;
-    const { query, started, knownMs } = this.#unfinished ?? this.#plan();
+    const { query, started, known } = this.#unfinished ?? this.#plan();
     this.isBusy = false;
     for await (const page of readPages(stream, { ...query, topic, payload_bytes: PAYLOAD_BYTES }, signal)) {
       const last = this.newest.at(-1);
       const isAfterLast = last && query.from === last.id && !this.#unfinished && typeof this.period === "number";
       // The previous read has scanned beyond that ID, so only its time can tell whether anything was missed.
       if (isAfterLast && this.#read && page.missing.length > 0) {
-        this.#unfinished = { query: { from: this.#read.start }, started, knownMs: last.atMs };
+        this.#unfinished = { query: { from: this.#read.start }, started, known: positionOf(last) };
         return this.#continue();
       }
-      this.#append(page.messages.filter(({ atMs }) => atMs > knownMs));
+      this.#append(page.messages.filter((message) => positionOf(message) > known));
       this.missing.add(page.missing);
-      this.#unfinished = page.next ? { query: { ...query, after: page.next }, started, knownMs } : null;
+      this.#unfinished = page.next ? { query: { ...query, after: page.next }, started, known } : null;
       if (!page.next) break;
       this.isBusy = true;
       changed();
