@@ -30,6 +30,8 @@ pub const TIME_PROPERTY: &str = "zwerm-time";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The age of a message from which its reader is catching up, instead of following new messages.
 const COLD_AGE_MS: u64 = 1_000;
+/// What a turn is charged for each match. Sending it and handling its acknowledgment happen later, in the connection's task.
+const DELIVERY_TIME: Duration = Duration::from_micros(5);
 
 /// The reader of one subscription. Dropping it frees its place among the node's readers.
 #[derive(Debug)]
@@ -144,7 +146,7 @@ impl Reader {
                 is_cold: last_ms + COLD_AGE_MS < now_ms || self.cursor.position() < self.cursor.newest(),
             });
             drop(entries);
-            let turn = began.elapsed();
+            let turn = began.elapsed() + DELIVERY_TIME * candidates.len() as u32;
             if candidates.is_empty() {
                 // Messages in memory are read without waiting.
                 yield_now().await;
