@@ -52,10 +52,11 @@ pub use zwerm_peers::{
 };
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
 pub use zwerm_shards::{
-    CaughtUp, Connections, Fence, Found, MIN_OUT_OF_LINE_BYTES, OUTBOX_LEAD, OutboxMessage, OutboxTarget,
-    QueueReader, QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView, SpaceLimit,
-    SpaceVerdict, TakeoverResult,
+    CaughtUp, Connections, Fence, Found, HANDOVER_TIMEOUT, MIN_OUT_OF_LINE_BYTES, OUTBOX_LEAD, OutboxMessage,
+    OutboxTarget, QueueReader, QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView,
+    SpaceLimit, SpaceVerdict, TakeoverResult,
 };
 pub use zwerm_state_machine::Access;
 pub use zwerm_state_machine::level;
+pub use zwerm_state_machine::limits::{CLAIM_HISTORY_MS, LATE_CLAIM_MS};
 pub use zwerm_state_machine::records::{AccessChanged, MemoryState, Node};

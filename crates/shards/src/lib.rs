@@ -54,4 +54,4 @@ pub use replicas::Replicas;
 pub use retained::{Found, LocalRetained, LookupServer, Retained, RetainedMessages};
 pub use shard_routes::RoutedShards;
 pub use space_limit::{SpaceLimit, SpaceVerdict};
-pub use takeover::{Connections, TakeoverResult, Takeovers};
+pub use takeover::{Connections, HANDOVER_TIMEOUT, TakeoverResult, Takeovers};

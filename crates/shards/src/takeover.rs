@@ -4,6 +4,8 @@
 //! been notified, when it is recorded for a suspended node, or when the incarnation was declared down and can no longer
 //! serve. [`Connections`] closes the connections. Start at [`Takeovers::acquire`].
 //!
+//! `docs/internals/connection-order.md` has a timeline, and relates the timeouts here to those of other crates.
+//!
 //! # The older connection's input takes effect first
 //!
 //! From feature level 3 on, a claim yields to a connection that the shard has on record. That connection is closed
@@ -70,6 +72,12 @@ use crate::commands::Shards;
 use crate::pending_claims::{ClaimGuard, PendingClaims};
 use crate::proposal_queue::ShardError;
 
+/// How long each effect of a client's older connection may take before later ones can overtake it: routing its
+/// remaining input, the acceptance of its routed messages, and the publication of its will (P9).
+///
+/// The waits are limited because a CONNECT must not depend on other clients (P15).
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_millis(600);
+
 /// How long to try the direct path alone before also relaying through other nodes.
 const DIRECT_TIMEOUT: Duration = Duration::from_millis(150);
 /// The timeout of a notification through other nodes.
@@ -78,13 +86,28 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFER_DELAY: Duration = Duration::from_millis(300);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(800));
 /// How long a superseded connection may take to process its remaining input, before it is fenced.
-const INPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(600);
+const INPUT_DRAIN_TIMEOUT: Duration = HANDOVER_TIMEOUT;
 /// How long it may then take to report how it ended. Without a report, it counts as lost.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
-const _: () =
-    assert!(INPUT_DRAIN_TIMEOUT.as_millis() + RELEASE_TIMEOUT.as_millis() < RELAY_TIMEOUT.as_millis());
+const _: () = assert!(
+    INPUT_DRAIN_TIMEOUT.as_millis() + RELEASE_TIMEOUT.as_millis() < RELAY_TIMEOUT.as_millis(),
+    "a relayed takeover would time out while the old node still waits for the connection to close"
+);
 /// The pauses between claims that wait for a will to be published. After the last one, the claim proceeds anyway.
 const WILL_PAUSES_MS: [u64; 7] = [5, 10, 20, 40, 80, 160, 320];
+const _: () = {
+    // The first round usually closes the previous connection instead of pausing.
+    let mut round = 1;
+    let mut total_ms = 0;
+    while round < WILL_PAUSES_MS.len() {
+        total_ms += WILL_PAUSES_MS[round];
+        round += 1;
+    }
+    assert!(
+        Duration::from_millis(total_ms).as_millis() >= HANDOVER_TIMEOUT.as_millis(),
+        "a new connection could overtake a will that is published within the handover timeout"
+    );
+};
 
 /// The broker's client connections on this node.
 pub trait Connections: Send + Sync + 'static {
@@ -216,6 +239,8 @@ impl Takeovers {
         self.claim_until_owner(shards, claim, abandoned).await
     }
 
+    /// Repeats a claim until the shard no longer makes it wait. Every repetition carries the same arrival time, so
+    /// the shard refuses it as stale if it has become late and a newer connection was accepted meanwhile.
     async fn claim_until_owner(
         self: &Arc<Self>,
         shards: &Shards,
@@ -233,13 +258,17 @@ impl Takeovers {
             if !claimed.waits {
                 return finish((claimed, claim_guard), claim.ended);
             }
+            // This claim has not made this node the owner, so no takeover needs to wait for it. That includes the
+            // one below, which would otherwise wait for its own claim if the previous connection is on this node.
             drop(claim_guard);
+            // The connection on record may be the one that the client uses now.
             if abandoned.is_cancelled() {
                 return Err(ShardError::Unavailable);
             }
             match claimed.previous {
                 Some(previous) => {
                     let epoch = previous.epoch;
+                    // The new epoch is not assigned yet. The next higher one closes this connection and no newer one.
                     self.close_connection(
                         previous.node,
                         previous.incarnation,
@@ -247,11 +276,15 @@ impl Takeovers {
                         epoch.saturating_add(1),
                     )
                     .await;
+                    // If its node has not released the connection, the next claim makes the shard end it as lost.
                     claim.ended = epoch;
                 }
+                // No connection is left, but its will is still in the outbox.
                 None => sleep(Duration::from_millis(pause)).await,
             }
         }
+        // Stop yielding (P15). The caller closes any connection that this claim replaces, and holds back the
+        // messages that must follow an unpublished will.
         let ended = claim.ended;
         finish(self.send_claim(shards, Claim { wait_for_previous: false, ended: 0, ..claim }).await?, ended)
     }
@@ -303,14 +336,18 @@ impl Takeovers {
         let client_id = &request.client_id;
         let epoch = request.epoch;
         self.connections.kick(client_id, epoch);
+        // The older connection may not be registered yet, because the reply to its claim is still in flight.
         let ended = async {
             self.pending_claims.wait_completed(client_id).await;
             self.connections.wait_closed(client_id, epoch).await;
         };
         if timeout(INPUT_DRAIN_TIMEOUT, ended).await.is_err() {
+            // Input that is routed from now on could follow the new connection's messages (P9). The connection can
+            // still report a DISCONNECT that it has read, which discards its will.
             self.connections.fence(client_id, epoch);
             let _ = timeout(RELEASE_TIMEOUT, self.connections.wait_closed(client_id, epoch)).await;
         }
+        // The closed connection may have replaced one on a third node, which the caller does not know of (P3).
         self.wait_older(&request.client_id, request.epoch).await;
     }
 

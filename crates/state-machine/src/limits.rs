@@ -122,8 +122,21 @@ pub const MAX_SUPERSEDED_BYTES: usize = 4 << 20;
 
 /// By how much the clocks of two nodes may differ. CONNECTs that are closer together are not ordered.
 pub const CLAIM_TOLERANCE_MS: u64 = 100;
+
+/// The age above which a claim is late, and is compared with the other connections of its client.
+/// `docs/internals/connection-order.md` explains how the limits on claims work together.
+pub const LATE_CLAIM_MS: u64 = 500;
+const _: () = assert!(
+    CLAIM_TOLERANCE_MS < LATE_CLAIM_MS,
+    "a difference between clocks alone could make a prompt claim late"
+);
+
+/// For how long after its CONNECT a shard remembers an ended connection, in order to refuse stale claims.
+pub const CLAIM_HISTORY_MS: u64 = 60_000;
+
 /// The maximum number of ended connections that a shard remembers in order to refuse stale claims.
 pub const MAX_ENDED_CONNECTIONS: usize = 4_096;
+
 /// The outbox window. Destinations deduplicate this far back, and take any older entry for a duplicate. A leader publishes
 /// no entry this far beyond one that it has not sent to all destinations.
 pub const OUTBOX_WINDOW: u64 = 1024;

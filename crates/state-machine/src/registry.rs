@@ -29,6 +29,7 @@ impl Shard {
         if self.peers.is_lost(claim.node, claim.incarnation) {
             return Err(Refusal::StaleIncarnation);
         }
+        // This precedes every change, so that a stale claim neither closes a connection nor deletes a session.
         if self.is_stale(claim, now_ms) {
             return Err(Refusal::StaleEpoch);
         }
@@ -78,6 +79,8 @@ impl Shard {
         }
         let session = self.attach_session(&client, claim, old.as_deref(), is_resumed);
         let resumed = session.filter(|_| is_resumed).and_then(|session| self.sessions.get(&session));
+        // Later claims are compared with the latest time at which any accepted CONNECT may have arrived. It is
+        // capped at the present, so that a node whose clock is ahead cannot lock the client out.
         let latest_ms = claim.arrived_ms.saturating_add(claim.uncertainty_ms.into());
         let arrived_ms = old.as_ref().map_or(0, |old| old.arrived_ms).max(latest_ms).min(now_ms);
         let reply = Claimed {

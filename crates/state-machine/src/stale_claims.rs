@@ -3,7 +3,7 @@
 //! A claim carries the earliest time at which its CONNECT may have arrived, and keeps it however often it is proposed. The
 //! shard remembers the latest time at which an accepted CONNECT of each client may have arrived: in its registry entry, and
 //! for a while after that is gone. If a pause hides the order of two attempts, the second to be applied is therefore refused.
-//! Start at [`Shard::is_stale`].
+//! `docs/internals/connection-order.md` describes the whole mechanism. Start at [`Shard::is_stale`].
 //!
 //! # Why it is safe
 //!
@@ -17,13 +17,8 @@ use zwerm_routing::stable_id;
 use zwerm_sabotage::inject_bug;
 
 use crate::Shard;
-use crate::limits::{CLAIM_TOLERANCE_MS, MAX_ENDED_CONNECTIONS};
+use crate::limits::{CLAIM_HISTORY_MS, CLAIM_TOLERANCE_MS, LATE_CLAIM_MS, MAX_ENDED_CONNECTIONS};
 use crate::records::{Claim, EndedConnection};
-
-/// The age at which a claim is late, and is compared with the other connections of its client.
-const LATE_MS: u64 = 500;
-/// For how long after its CONNECT an ended connection is remembered.
-const HISTORY_MS: u64 = 60_000;
 
 /// The recent connections of clients that have no registry entry. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
@@ -35,8 +30,10 @@ pub(crate) struct EndedConnections {
 }
 
 impl EndedConnections {
+    /// Remembers the time of a registry entry that is removed. A time that is too old or does not fit raises
+    /// `evicted_ms` instead, so that forgetting a connection errs toward refusing a claim.
     pub(crate) fn record(&mut self, client_id: &str, arrived_ms: u64, now_ms: u64) {
-        let oldest_kept_ms = now_ms.saturating_sub(HISTORY_MS);
+        let oldest_kept_ms = now_ms.saturating_sub(CLAIM_HISTORY_MS);
         if arrived_ms > oldest_kept_ms {
             self.recent.insert((arrived_ms, stable_id(client_id)));
         } else {
@@ -74,12 +71,17 @@ impl Shard {
     /// Returns whether a claim is late, and an accepted CONNECT of its client may be clearly newer.
     pub(crate) fn is_stale(&self, claim: &Claim, now_ms: u64) -> bool {
         inject_bug!(RefuseStaleClaim, return false);
-        if claim.arrived_ms == 0 || now_ms.saturating_sub(claim.arrived_ms) <= LATE_MS {
+        // A claim from below feature level 6 has no time. A prompt one is not compared, because the times of a
+        // quick reconnect through another node are too close together to be trusted.
+        if claim.arrived_ms == 0 || now_ms.saturating_sub(claim.arrived_ms) <= LATE_CLAIM_MS {
             return false;
         }
+        // Times within the tolerance of the claim are not ordered. A time beyond the upper end was stored before
+        // the clock was set back, and would lock the client out until the clock has caught up.
         let newer = claim.arrived_ms + CLAIM_TOLERANCE_MS + 1..=now_ms.saturating_add(CLAIM_TOLERANCE_MS);
         match self.owner(&claim.client_id) {
             Some(entry) => newer.contains(&entry.arrived_ms),
+            // A clean session leaves no entry, but a stale claim could still publish older messages after its own.
             None => self
                 .ended_connections
                 .times_of(&claim.client_id, *newer.start())

@@ -1,6 +1,7 @@
 //! Attaching a client: claims its client ID in its shard and takes over from the previous connection.
 //!
-//! Start at [`Claims::attach`].
+//! `docs/internals/connection-order.md` explains how a client's connections are ordered. Start at
+//! [`Claims::attach`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -165,6 +166,7 @@ impl Claims {
             tenancy.as_ref().map_or((connect, Decision::Ignore), |tenancy| (&tenancy.connect, tenancy.will));
         let will = self.effective_will(connect, &permissions, decision)?;
         self.admit(&permissions, will, decision)?;
+        // Register before claiming, because a newer connection's takeover can arrive before the claim's reply.
         context.clients.begin_attach(&client_id);
         let guard = AttachGuard { clients: &context.clients, client_id: &client_id, finished: false };
         let incarnation = context.cluster.own.incarnation();
@@ -200,6 +202,7 @@ impl Claims {
                 context.local.counters.kicked_taken_over.add(1)
             }
         }
+        // A takeover that waits for this claim may continue only now that it can find the connection.
         drop(claim_guard);
         // Check after registering, because only registered clients are disconnected when the incarnation ends.
         if context.cluster.own.incarnation() != incarnation {
@@ -403,6 +406,7 @@ impl Claims {
         // small.
         let may_be_durable = expiry_s > 0 || !connect.clean_start;
         let owner = self.owner(permissions);
+        // The time is computed once. A claim that is repeated must not look newer than its CONNECT.
         let Arrival { arrived_ms, uncertainty_ms } = attempt.arrival(&self.context);
         let window = attempt.window.filter(|_| may_be_durable);
         inject_bug!(BoundPossiblySent, window = None);
@@ -448,6 +452,7 @@ impl Claims {
                 tracing::debug!(?reason, client = client_id, "client ID claim rejected");
                 Err(match reason {
                     Refusal::Busy | Refusal::StaleIncarnation => AttachError::Unavailable,
+                    // A claim has no epoch yet. This is how the shard refuses a stale one.
                     Refusal::StaleEpoch => AttachError::Stale,
                     Refusal::NotOwner => AttachError::NotOwner,
                     Refusal::NoSession if resume_only => AttachError::NoSession,

@@ -1,22 +1,33 @@
 //! What a gateway knows about a connection attempt beyond its CONNECT, and the time that the attempt's claim carries.
 //!
-//! `state-machine/src/stale_claims.rs` explains how the shard uses that time. Start at [`Attempt::arrival`].
+//! The shard uses that time to refuse stale claims (`state-machine/src/stale_claims.rs`).
+//! `docs/internals/connection-order.md` describes the whole mechanism. Start at [`Attempt::arrival`].
 
 use tokio::time::{Duration, Instant};
 use zwerm_cluster::level::DATED_CLAIMS;
-use zwerm_state_machine::limits::CLAIM_TOLERANCE_MS;
+use zwerm_state_machine::limits::{CLAIM_TOLERANCE_MS, LATE_CLAIM_MS};
 
 use super::context::ClientContext;
-use super::interruptions::Interruptions;
+use super::interruptions::{Interruptions, MAX_BRIEF_PAUSE};
 use crate::durable::SendWindow;
 
 /// For how long after a pause a CONNECT that is read counts as having arrived during it. A fresh one can be refused for
 /// that, so the time is short unless the client has closed the connection.
 const AFTER_PAUSE: Duration = Duration::from_millis(200);
+/// The same for a connection that its client has closed.
 const AFTER_PAUSE_IF_CLOSED: Duration = Duration::from_secs(1);
+const _: () = assert!(
+    AFTER_PAUSE.as_millis() <= AFTER_PAUSE_IF_CLOSED.as_millis(),
+    "after a pause, an abandoned attempt could count as newer than the open one that replaced it"
+);
 /// Of the attempts that waited in a pause, one that is still open counts as this much newer than one that was given up. It is
 /// then less likely to be refused because of another node, which has its own estimate of when the pause began.
 const OPEN_LEAD: Duration = Duration::from_millis(2 * CLAIM_TOLERANCE_MS);
+// The shard measures a claim's age with its leader's clock, which may be behind by the tolerance.
+const _: () = assert!(
+    OPEN_LEAD.as_millis() + ((LATE_CLAIM_MS + CLAIM_TOLERANCE_MS) as u128) <= MAX_BRIEF_PAUSE.as_millis(),
+    "a CONNECT that waited in a pause could count as prompt, and would not be compared with newer ones"
+);
 
 /// The circumstances of a CONNECT.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +43,9 @@ pub struct Attempt {
 /// When a CONNECT arrived, as in the fields of a claim.
 #[derive(Debug, Default)]
 pub(super) struct Arrival {
+    /// The cluster time from which it counts as having arrived, or 0 if the claim has no time.
     pub(super) arrived_ms: u64,
+    /// How much later it may have arrived. If the claim is accepted, later ones are compared with the sum.
     pub(super) uncertainty_ms: u32,
 }
 
@@ -53,6 +66,7 @@ impl Attempt {
         let ms_until = |end: Instant| {
             u32::try_from(end.saturating_duration_since(earliest).as_millis()).unwrap_or(u32::MAX)
         };
+        // The age comes from the monotonic clock, because the cluster time may have been corrected meanwhile.
         let by_clock = context.cluster.now_ms().saturating_sub(ms_until(now).into());
         // If the cluster time stepped forward during a pause, the CONNECT would look newer than those that overtook it.
         let before_pause = context.interruptions.time_before_pause(earliest);
@@ -60,7 +74,10 @@ impl Attempt {
         let uncertainty_ms =
             ms_until(self.read_at).saturating_add(u32::try_from(step_ms).unwrap_or(u32::MAX));
         Arrival {
+            // Zero would exempt the claim from the comparison.
             arrived_ms: (by_clock - step_ms).max(1),
+            // An attempt that its client has closed must not make the client's next one stale, so only its earliest
+            // time is stored.
             uncertainty_ms: if self.is_closed { 0 } else { uncertainty_ms },
         }
     }
@@ -70,7 +87,9 @@ impl Attempt {
     fn arrived_at(&self, interruptions: &Interruptions, now: Instant) -> Instant {
         let (after_pause, lead) =
             if self.is_closed { (AFTER_PAUSE_IF_CLOSED, Duration::ZERO) } else { (AFTER_PAUSE, OPEN_LEAD) };
+        // The input that piled up in a pause is not all read at once, so a pause that has just ended counts too.
         let pause = interruptions.first_pause(self.read_at - after_pause, now);
+        // The pause may have begun after the CONNECT was read, and must not make it newer.
         pause.map_or(self.read_at, |pause| self.read_at.min(pause.start + lead))
     }
 }

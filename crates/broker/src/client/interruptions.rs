@@ -6,6 +6,9 @@
 //!
 //! A pause shows as a late tick. A timer may run before the first tick after a pause, so the time since the last tick
 //! is classified on demand. Start at [`Interruptions::lost_time`].
+//!
+//! Long pauses are also kept in a separate list, from which a CONNECT that may have waited in one gets its arrival
+//! time ([`Interruptions::first_pause`]). `docs/internals/connection-order.md` explains why.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,8 +21,16 @@ use tokio::time::{Duration, Instant};
 const MAX_TICK: Duration = Duration::from_millis(500);
 /// The part of a pause that still counts, so that timers also expire on a node whose ticks are always late.
 const LATE_TICK: Duration = Duration::from_millis(100);
-/// The longest pause in which no client gives up a CONNECT.
-const MAX_BRIEF_PAUSE: Duration = Duration::from_secs(1);
+const _: () = assert!(
+    LATE_TICK.as_millis() <= MAX_TICK.as_millis(),
+    "the interruption that a late tick reveals could end before it starts"
+);
+/// The longest pause in which clients are assumed not to give up a CONNECT. It does not change an arrival time.
+pub(super) const MAX_BRIEF_PAUSE: Duration = Duration::from_secs(1);
+const _: () = assert!(
+    MAX_TICK.as_millis() <= MAX_BRIEF_PAUSE.as_millis(),
+    "the time between ordinary ticks would count as a pause, and a healthy node would backdate CONNECTs"
+);
 /// The number of interruptions that are remembered. Beyond it, the oldest is forgotten.
 const MAX_INTERRUPTIONS: usize = 256;
 
@@ -100,6 +111,7 @@ impl Interruptions {
     /// starts before `now`, so a CONNECT that waits in one never counts as older than one that this node has read before.
     pub(super) fn first_pause(&self, since: Instant, now: Instant) -> Option<Range<Instant>> {
         let mut history = self.0.lock();
+        // After a pause, a connection's task may run before the tick that would record it.
         history.record_running(now);
         let first = history.pauses.partition_point(|(pause, _)| pause.end < since);
         history.pauses.get(first).map(|(pause, _)| pause.clone())
@@ -117,6 +129,7 @@ impl Interruptions {
         let (read_at, read_ms) = history.pauses.get(first)?.1?;
         let ms =
             |from: Instant, to: Instant| u64::try_from(to.saturating_duration_since(from).as_millis()).ok();
+        // `at` can be on either side of the reading, so one of the two differences is zero.
         read_ms.checked_add(ms(read_at, at)?)?.checked_sub(ms(at, read_at)?)
     }
 

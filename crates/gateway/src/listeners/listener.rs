@@ -2,6 +2,9 @@
 //!
 //! It owns the connection tasks of its address and shuts them down. It is independent of the protocol. Start at
 //! [`Listener::run`].
+//!
+//! It also estimates how long each connection has waited to be accepted. `docs/internals/connection-order.md`
+//! explains how that orders the connections of a client.
 
 use std::io;
 use std::pin::pin;
@@ -14,6 +17,7 @@ use tokio::task::{JoinSet, consume_budget, unconstrained};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
+use zwerm_cluster::{CLAIM_HISTORY_MS, LATE_CLAIM_MS};
 use zwerm_runtime::{Backoff, MemoryBudget, MemoryShare};
 use zwerm_transport::{Accept, Bind, Peer, SocketFile};
 
@@ -31,6 +35,14 @@ const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
 
 /// The longest wait in the accept queue that is assumed. A queue that is never empty under load still moves.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
+const _: () = assert!(
+    MAX_QUEUE_WAIT.as_millis() > Duration::from_millis(LATE_CLAIM_MS).as_millis(),
+    "a CONNECT that was abandoned in the accept queue could count as prompt, however long it waited"
+);
+const _: () = assert!(
+    MAX_QUEUE_WAIT.as_millis() < Duration::from_millis(CLAIM_HISTORY_MS).as_millis(),
+    "a backlog could date a CONNECT before its shard's history, where other clients make it stale"
+);
 
 /// The memory that is counted for a connection: its task, its socket in the kernel and its smallest buffers.
 const CONNECTION_BYTES: usize = 10 << 10;
@@ -126,6 +138,7 @@ impl<A: Accept> Listener<A> {
                 accepted = self.accept(&mut queued_since), if !is_closed => match accepted {
                     Ok((stream, peer, permit)) => {
                         backoff.reset();
+                        // This connection arrived after the queue was last empty, which bounds its wait.
                         let waited = queued_since.get_or_insert_with(Instant::now).elapsed().min(MAX_QUEUE_WAIT);
                         self.options.admission.record_accept();
                         if self.admits(&stream, &peer, connections.len()) {
@@ -184,6 +197,7 @@ impl<A: Accept> Listener<A> {
         let (stream, peer) = match unconstrained(accepting.as_mut()).now_or_never() {
             Some(accepted) => accepted?,
             None => {
+                // The next connection is accepted as it arrives, so it has not waited.
                 *queued_since = None;
                 accepting.await?
             }

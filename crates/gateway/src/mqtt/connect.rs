@@ -1,4 +1,7 @@
 //! Handles a CONNECT: admission, authentication, and the claim of the client ID. Start at `Driver::attach`.
+//!
+//! `docs/internals/connection-order.md` explains why it records when the CONNECT arrived and whether its client is
+//! still there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +27,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Authenticates the client and claims its client ID. The connection does nothing else meanwhile, and both steps
     /// are bounded.
     pub(super) async fn attach(&mut self, mut connect: Box<Connect>) {
+        // Take the time first, so that a slow login does not make this attempt look newer than the client's next (P9).
         let read_at = Instant::now();
         let waited = Duration::from_millis(self.waited_ms.into()) + input_delay().unwrap_or_default();
         apply_certificate_name(&self.peer, &mut connect);
