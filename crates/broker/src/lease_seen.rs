@@ -14,7 +14,7 @@ impl LeaseSeen {
     /// this mailbox is not fenced.
     pub(crate) fn check(lease: &Lease, incarnation: u64, mailbox: &Mailbox) -> Option<Self> {
         let has_lease = lease.is_valid();
-        let is_serving = !mailbox.is_fenced(has_lease) && has_lease && lease.routing() == Some(incarnation);
+        let is_serving = !mailbox.check_fence(has_lease) && has_lease && lease.routing() == Some(incarnation);
         is_serving.then_some(Self(()))
     }
 }

@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Duration, Instant, timeout};
 use zwerm_access::RoleLimits;
+use zwerm_cluster::HANDOVER_TIMEOUT;
 use zwerm_cluster::ack::AckGuard;
 use zwerm_routing::EventKind;
 use zwerm_sabotage::inject_bug;
@@ -64,9 +65,41 @@ pub struct Accepted {
 const MAX_HELD_BYTES: usize = 64 * 1024;
 
 /// How long a connection that has ended waits for its messages to be accepted. A slow subscriber delays its will by no more.
-const ACCEPT_TIMEOUT: Duration = Duration::from_millis(600);
+const ACCEPT_TIMEOUT: Duration = HANDOVER_TIMEOUT;
 
 /// The broker's side of one connection.
+///
+/// It has no task of its own, and makes progress only when the connection calls it. The connection alternates between a turn, in
+/// which nothing waits, and [`wait`](Self::wait). The order matters, because each step can create work for the later ones.
+///
+/// # One turn
+///
+/// 1. **Check for the end.** Begin to close if [`kicked`](Self::kicked) has a reason.
+/// 2. **Pass on the client's packets**, in their order: [`publish`](Self::publish), [`subscribe`](Self::subscribe),
+///    [`unsubscribe`](Self::unsubscribe), and for a persistent session [`acknowledged`](Self::acknowledged) and
+///    [`complete`](Self::complete). Stop reading after [`Admission::Busy`].
+/// 3. **Take deliveries** with [`take`](Self::take), as far as the window and the write buffer have room. This follows the packets,
+///    whose acknowledgments free the window.
+/// 4. **Take results** with [`take_accepted`](Self::take_accepted), and for a persistent session with
+///    [`next_received`](Self::next_received), [`next_withdrawn`](Self::next_withdrawn) and
+///    [`next_completed`](Self::next_completed). The first also flushes the turn's messages to their subscribers, so it must be called
+///    even if no acknowledgment is expected.
+/// 5. **Resume reading** if [`poll_admission`](Self::poll_admission) allows it, because the earlier steps may have freed capacity.
+/// 6. **Write** before any wait. Deliveries and results were released under a lease, which may end during a wait (P3).
+/// 7. **Report** with [`set_saturated`](Self::set_saturated), and then call
+///    [`reassign_if_requested`](Self::reassign_if_requested).
+///
+/// The futures of `subscribe` and `unsubscribe` are polled together with `wait`. Later messages are not routed until they have run.
+///
+/// # Closing
+///
+/// Everything that the client has sent must take effect before its will, and before its next connection (P9).
+///
+/// 1. [`mark_closing`](Self::mark_closing) stops the deliveries.
+/// 2. Wait until [`is_flushed`](Self::is_flushed), unless [`check_fence`](Self::check_fence) says that the rest is dropped anyway.
+/// 3. [`wait_accepted`](Self::wait_accepted) lets the routed messages arrive.
+/// 4. [`return_unacknowledged`](Self::return_unacknowledged) gives the shared messages in flight to other members.
+/// 5. [`detach`](Self::detach) releases the client ID. Dropping the attachment instead counts as a lost connection.
 #[derive(Debug)]
 pub struct Attachment {
     pub(super) ownership: Ownership,
@@ -141,10 +174,11 @@ impl Attachment {
     }
 
     /// Returns whether the client was taken over without waiting for this connection. It is then never served again,
-    /// and its unrouted input is dropped (P9), so it has nothing to wait for before it closes.
+    /// and its unrouted input is dropped (P9), so it has nothing to wait for before it closes. If the lease is lost during a
+    /// takeover, this call sets the fence.
     #[must_use]
-    pub fn is_fenced(&self) -> bool {
-        self.ownership.mailbox.is_fenced(self.ownership.context.cluster.lease.is_valid())
+    pub fn check_fence(&self) -> bool {
+        self.ownership.mailbox.check_fence(self.ownership.context.cluster.lease.is_valid())
     }
 
     /// See [`Broker::lost_time`](crate::Broker::lost_time).
@@ -184,22 +218,22 @@ impl Attachment {
             timer.start(qos, packet_id, now);
         }
         let is_held = predecessors.as_ref().is_some_and(|entries| entries.find(message.topic()).is_some());
+        // A persistent session's QoS 2 message goes to its shard instead of the pipeline, so no barrier would hold it back.
         let would_overtake = qos == QoS::ExactlyOnce
             && self.durable.is_some()
             && self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_barrier());
+        // Once one message waits, all later ones do, so that they stay in order (P9).
         let must_wait = lease.is_none() || *has_unauthorized || is_held || would_overtake;
         inject_bug!(AuthorizeWithLease | RouteWithLease, lease = lease.filter(|_| !must_wait));
         inject_bug!(AuthorizeWithLease | RouteWithLease, must_wait = false);
         let decision =
             if must_wait { PublishDecision::Wait } else { authorizer.check(context, mailbox, &message, now) };
         match decision {
-            PublishDecision::Allow => self.publish_allowed(
-                message,
-                token,
-                qos,
-                is_resent,
-                lease.filter(|_| !is_traced && !is_resent),
-            ),
+            PublishDecision::Allow => {
+                // The fast path neither traces a message nor recognizes a retransmission, and needs the proof.
+                let fast_path = lease.filter(|_| !is_traced && !is_resent);
+                self.publish_allowed(message, token, qos, is_resent, fast_path)
+            }
             PublishDecision::Wait => {
                 *has_unauthorized = true;
                 self.pipeline().admit_unauthorized(message, token, is_resent);
@@ -525,7 +559,8 @@ impl Attachment {
     }
 
     /// Waits briefly until the destinations have accepted the routed messages of a connection that has ended. Its will
-    /// and the next connection's messages take other paths, and could overtake them (P9).
+    /// and the next connection's messages take other paths, and could overtake them (P9). See
+    /// `docs/internals/connection-order.md`.
     pub async fn wait_accepted(&mut self) {
         inject_bug!(AwaitRoutedMessages, return);
         let end = self.publish_position();
@@ -533,7 +568,7 @@ impl Attachment {
             return;
         }
         let accepted = async {
-            while !(self.has_accepted(end) || self.is_fenced()) {
+            while !(self.has_accepted(end) || self.check_fence()) {
                 self.ownership.mailbox.notifier().wait().await;
             }
         };

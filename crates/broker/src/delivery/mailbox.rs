@@ -472,10 +472,10 @@ impl Mailbox {
         self.is_fenced.store(true, Ordering::Release);
     }
 
-    /// Returns whether the connection is [fenced](Self::fence), which also happens if the lease is lost during its takeover.
+    /// [Fences](Self::fence) the connection if the lease is lost during its takeover, and returns whether it is fenced.
     /// The caller reads the lease first, so that it sees every fence that was set before the lease returned.
     #[inline]
-    pub(crate) fn is_fenced(&self, has_lease: bool) -> bool {
+    pub(crate) fn check_fence(&self, has_lease: bool) -> bool {
         if !has_lease && self.kicked() == Some(ReasonCode::SessionTakenOver) {
             self.fence();
         }

@@ -489,7 +489,7 @@ impl<T> Pipeline<T> {
     /// Stores and routes the entries from the cursor on. The lease is checked once for all of them.
     fn advance_unrouted(&mut self) {
         let has_lease = self.cluster.lease.is_valid();
-        if self.is_fenced(has_lease) {
+        if self.check_fence(has_lease) {
             return self.drop_unrouted();
         }
         inject_bug!(RouteWithLease, has_lease = true);
@@ -506,8 +506,8 @@ impl<T> Pipeline<T> {
         }
     }
 
-    fn is_fenced(&self, has_lease: bool) -> bool {
-        self.mailbox.as_ref().is_some_and(|mailbox| mailbox.is_fenced(has_lease))
+    fn check_fence(&self, has_lease: bool) -> bool {
+        self.mailbox.as_ref().is_some_and(|mailbox| mailbox.check_fence(has_lease))
     }
 
     /// Returns whether this node has all routes, as this pipeline's incarnation. If not, it must neither route nor
@@ -530,7 +530,7 @@ impl<T> Pipeline<T> {
         // Check the lease first. The incarnation that routes is then at least as new as the one that held it.
         if self.pending.is_empty()
             || !(self.cluster.lease.is_valid() && self.can_route())
-            || self.is_fenced(true)
+            || self.check_fence(true)
         {
             return;
         }

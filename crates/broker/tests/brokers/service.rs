@@ -121,7 +121,7 @@ async fn an_undecided_message_does_not_follow_those_of_a_newer_connection() {
     offer(&mut older, &["old"]);
     let decision = requests.expect("old").await;
     let mut newer = world.client(2, "device").await;
-    assert!(older.attachment.is_fenced());
+    assert!(older.attachment.check_fence());
     decision.send(Decision::Allow).unwrap();
     assert!(older.attachment.is_flushed());
     assert_eq!(world.app(1).counters().undecided.get(), 1);

@@ -130,7 +130,7 @@ async fn takeover_drops_the_input_that_waits_on_the_suspended_node() {
     // The old connection does not run until the lease is back.
     resume(&world).await;
     assert_eq!(old.attachment.kicked(), Some(ReasonCode::SessionTakenOver));
-    assert!(old.attachment.is_fenced() && !old.attachment.is_serving());
+    assert!(old.attachment.check_fence() && !old.attachment.is_serving());
     old.offer(publish("t", "unread", QoS::AtLeastOnce, 2));
     old.take();
     assert!(old.accepted.is_empty() && old.attachment.is_flushed());

@@ -7,6 +7,23 @@
 //!
 //! A single worker has no other thread to wake. Its runner polls all connections at any load, in an order that protects the lease
 //! (`turns.rs`). Start at [`RunQueue::spawn`].
+//!
+//! # Why no wake-up is lost
+//!
+//! A connection has one waker, whichever task polls it. After each wake-up, a poll must begin that sees its cause.
+//!
+//! 1. A wake-up either wakes the connection's own task, for which Tokio guarantees that, or sets `is_queued`.
+//! 2. The wake-up that sets the flag queues the connection. If the queue is full, it clears the flag and wakes the own task.
+//! 3. Whoever takes the connection from the queue clears the flag first, and then polls it or wakes its own task. A wake-up that
+//!    found the flag set therefore precedes that poll, and one that comes later queues the connection again. Both sides use a
+//!    read-modify-write, so the poll also sees what the waker had written.
+//! 4. If the runner finds the future locked, the own task is in a poll that may have begun too early. The runner does not wait for
+//!    it, but wakes that task again.
+//! 5. `is_bypassed` only chooses between the two ways of step 1, so a stale value is harmless. The runner keeps emptying the queue
+//!    during a bypass.
+//!
+//! The mutex around the future keeps the polls of the two tasks apart, so a socket still has one writer at a time. The own task ends
+//! only when it finds the future gone, which is why the runner wakes it after the last poll.
 
 mod turns;
 

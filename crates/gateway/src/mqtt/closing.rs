@@ -174,7 +174,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
 pub(super) async fn wait_flushed(attachment: &mut Attachment, responses: &mut Option<Box<PendingResponses>>) {
     loop {
         attachment.abandon_space_wait();
-        if (attachment.is_flushed() && responses.is_none()) || attachment.is_fenced() {
+        if (attachment.is_flushed() && responses.is_none()) || attachment.check_fence() {
             return;
         }
         tokio::select! {

@@ -271,7 +271,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
     /// Stops reading at a request to the extension, until it can be authorized. A fenced connection drops all its input.
     #[cold]
     fn defer_request(&mut self, request: Publish) {
-        if !self.attachment.as_ref().is_some_and(Attachment::is_fenced) {
+        if !self.attachment.as_ref().is_some_and(Attachment::check_fence) {
             self.cold.get_or_insert_default().waiting_request = Some(Box::new(request));
             self.busy = true;
         }
