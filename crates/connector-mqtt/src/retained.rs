@@ -103,7 +103,7 @@ pub(crate) struct RetainedSync<'a> {
     /// Whether the bridge's previous worker has ended during a replay. It may have stored a message without routing it.
     is_replay_inherited: bool,
     sightings: Sightings,
-    /// While local values await their copies, the hash of the last payload that the remote session has acknowledged on each topic.
+    /// While a comparison is due, the hash of the last payload that the remote session has acknowledged or delivered on each topic.
     /// It keeps them from being sent twice, or reported, if the reader cannot see them.
     acknowledged: Option<HashMap<TopicKey, u64>>,
 }
@@ -456,7 +456,12 @@ impl<'a> RetainedSync<'a> {
             self.sightings.record(&inbound.topic, &inbound.payload);
         }
         if let Some(acknowledged) = &mut self.acknowledged {
-            acknowledged.remove(&key(&inbound.topic));
+            // The remote broker has this value, so it is not missing there even if an ACL hides it from the reader.
+            if !self.settings.routes.is_two_way(&inbound.topic) && acknowledged.len() < MAX_TOPICS {
+                acknowledged.insert(key(&inbound.topic), xxh3_64(&inbound.payload));
+            } else {
+                acknowledged.remove(&key(&inbound.topic));
+            }
         }
     }
 
