@@ -89,16 +89,28 @@ impl<'h> Subscriptions<'h> {
 
     /// Returns the states that the session may have had in a period.
     fn states_in(&self, period: &Range<usize>) -> &[BTreeMap<&'h str, QosBounds>] {
+        self.states_since(period, usize::MAX)
+    }
+
+    /// Like [`states_in`](Self::states_in), but it never assumes that more than `max_applied` changes have taken effect.
+    fn states_since(&self, period: &Range<usize>, max_applied: usize) -> &[BTreeMap<&'h str, QosBounds>] {
         let sent = self.changes.partition_point(|change| change.sent < period.end);
         let is_applied =
             |change: &Change<'_>| change.confirmed.is_some_and(|confirmed| confirmed < period.start);
         let applied = self.changes[..sent].iter().rposition(is_applied).map_or(0, |last| last + 1);
-        &self.states[applied..=sent]
+        &self.states[applied.min(max_applied)..=sent]
     }
 
     /// Returns the QoS that at least one of the selected filters certainly had at every moment of a period.
     pub(super) fn lowest_qos(&self, period: &Range<usize>, is_selected: impl Fn(&str) -> bool) -> Option<u8> {
-        let best = self.states_in(period).iter().map(|state| {
+        // Pipelined SUBSCRIBEs wait for their routes concurrently, so only its own SUBACK proves that a filter is routed (P4).
+        let awaits_route = |change: &Change<'_>| {
+            change.qos.is_some()
+                && is_selected(change.filter)
+                && change.confirmed.is_some_and(|confirmed| confirmed >= period.start)
+        };
+        let routed = self.changes.iter().position(awaits_route).unwrap_or(usize::MAX);
+        let best = self.states_since(period, routed).iter().map(|state| {
             state
                 .iter()
                 .filter(|(filter, _)| is_selected(filter))

@@ -49,6 +49,18 @@ fn no_fault_excuses_a_loss_while_some_filter_has_qos_1() {
 }
 
 #[test]
+fn only_its_own_suback_shows_that_a_filter_is_routed() {
+    let connected = || Script::new().transient("p", 1).durable("s", 1, false);
+    let overtaken = || connected().changing(1, "t", Some(1)).changed(2, "other", Some(0));
+    overtaken().published_qos_1("p", 7, "t").answered(1).finished().passes();
+    overtaken().answered(1).published_qos_1("p", 7, "t").finished().fails(
+        Guarantee::P1,
+        ViolationKind::Lost,
+        7,
+    );
+}
+
+#[test]
 fn any_qos_is_enough_on_one_undisturbed_connection() {
     let acked = || subscribed(1).changing(2, "t", Some(0)).published_qos_1("p", 7, "t").answered(2);
     acked().finished().fails(Guarantee::P1, ViolationKind::Lost, 7);
