@@ -10,7 +10,7 @@ use zwerm_wire::{Publish, ReasonCode};
 use crate::broker::Broker;
 use crate::client::ClientContext;
 use crate::message::{Message, reserved};
-use crate::publish::{Pipeline, WhenFull};
+use crate::publish::{Pipeline, Source};
 use crate::trace::Step;
 
 impl Broker {
@@ -25,9 +25,8 @@ impl Broker {
         let ClientContext { cluster, local, .. } = &*self.context;
         let notifier = Notifier::new();
         let mut resumed = cluster.lease.resumed();
-        let incarnation = Some(cluster.own.incarnation());
-        let mut pipeline = Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), incarnation)
-            .for_connection(0, None, WhenFull::Reject);
+        let source = Source::Api { incarnation: cluster.own.incarnation() };
+        let mut pipeline = Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), source);
         let publisher = ByteString::from(publisher);
         let count = messages.len();
         let now = Instant::now();

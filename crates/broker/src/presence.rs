@@ -24,7 +24,7 @@ use crate::access::ClientPermissions;
 use crate::counters::Counters;
 use crate::delivery::LocalSessions;
 use crate::message::Message;
-use crate::publish::Pipeline;
+use crate::publish::{Pipeline, Source};
 
 /// The maximum number of subscription events that wait to be published. Further ones are dropped and counted.
 const MAX_QUEUED: usize = 8_192;
@@ -177,7 +177,7 @@ async fn publish(cluster: Cluster, local: Arc<LocalSessions>, mut queued: mpsc::
     let Some((first, permit)) = queued.recv().await else { return };
     let notifier = Notifier::new();
     let mut resumed = cluster.lease.resumed();
-    let mut pipeline = Pipeline::new(local, cluster, notifier.clone(), None);
+    let mut pipeline = Pipeline::new(local, cluster, notifier.clone(), Source::Internal);
     pipeline.admit_slowly(first, Some(permit), false);
     loop {
         pipeline.take_accepted(|permit, _| drop(permit));

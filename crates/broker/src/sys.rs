@@ -15,7 +15,7 @@ use crate::broker::Broker;
 use crate::client::ClientContext;
 use crate::delivery::{AckCollector, LocalSessions, Picker, Resolver};
 use crate::message::{Message, SYS};
-use crate::publish::Pipeline;
+use crate::publish::{Pipeline, Source};
 use crate::subscribe::Retained;
 
 /// The audience of a value.
@@ -49,7 +49,7 @@ impl SysPublisher {
         let notifier = Notifier::new();
         let resolver = local.resolver(None);
         let picker = local.picker();
-        let pipeline = Pipeline::new(Arc::clone(&local), cluster.clone(), notifier.clone(), None);
+        let pipeline = Pipeline::new(Arc::clone(&local), cluster.clone(), notifier.clone(), Source::Internal);
         Self { local, retained, resolver, picker, notifier, pipeline }
     }
 

@@ -36,7 +36,7 @@ use crate::error::AttachError;
 use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message};
 use crate::presence::PendingChange;
-use crate::publish::{BarrierGuard, Change, Pipeline, WhenFull};
+use crate::publish::{BarrierGuard, Change, Pipeline, Source, WhenFull};
 use crate::stream::is_stream_filter;
 use crate::subscribe::Subscribing;
 use crate::trace::Step;
@@ -352,16 +352,18 @@ impl Attachment {
     }
 
     fn pipeline(&mut self) -> &mut Pipeline<PacketId> {
-        let Ownership { context, mailbox, incarnation, epoch, .. } = &self.ownership;
+        let Ownership { context, mailbox, incarnation, epoch, when_full, .. } = &self.ownership;
         self.pipeline.get_or_insert_with(|| {
             let local = Arc::clone(&context.local);
             let cluster = context.cluster.clone();
-            let pipeline = Pipeline::new(local, cluster, mailbox.notifier().clone(), Some(*incarnation));
-            Box::new(pipeline.fenced_by(Arc::clone(mailbox)).for_connection(
-                *epoch,
-                mailbox.permissions().identity().user.clone(),
-                self.ownership.when_full,
-            ))
+            let source = Source::Connection {
+                incarnation: *incarnation,
+                epoch: *epoch,
+                user: mailbox.permissions().identity().user.clone(),
+                mailbox: Arc::clone(mailbox),
+                when_full: *when_full,
+            };
+            Box::new(Pipeline::new(local, cluster, mailbox.notifier().clone(), source))
         })
     }
 
@@ -582,7 +584,8 @@ impl Attachment {
             let Ownership { context, mailbox, .. } = &self.ownership;
             let local = Arc::clone(&context.local);
             let notifier = mailbox.notifier().clone();
-            let mut unused = Pipeline::<()>::new(local, context.cluster.clone(), notifier, None);
+            let source = Source::Api { incarnation: self.ownership.incarnation };
+            let mut unused = Pipeline::<()>::new(local, context.cluster.clone(), notifier, source);
             return unused.reserve_barrier(Change::Exclusive).wait();
         });
         self.pipeline().reserve_barrier(Change::Exclusive).wait()

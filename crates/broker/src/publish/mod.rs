@@ -13,6 +13,7 @@ mod pipeline;
 mod remote;
 mod replacement;
 mod route_trace;
+mod source;
 mod space_check;
 mod stage;
 
@@ -20,5 +21,6 @@ pub use self::barrier::BarrierGuard;
 pub(crate) use self::barrier::{BarrierSlot, Change};
 pub(crate) use self::outbox::publish_outboxes;
 pub(crate) use self::pipeline::Pipeline;
+pub(crate) use self::source::Source;
 pub(crate) use self::space_check::{MAX_WAITING_BYTES, WhenFull, full_destination};
 pub(crate) use replacement::Replacement;

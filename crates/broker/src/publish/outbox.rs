@@ -17,6 +17,7 @@ use zwerm_cluster::{Cluster, OUTBOX_LEAD, OutboxMessage, OutboxTarget};
 use super::picks::Picks;
 use super::pinned_route::RoutePin;
 use super::pipeline::Pipeline;
+use super::source::Source;
 use crate::delivery::{LocalSessions, Redispatch};
 use crate::message::Message;
 
@@ -123,7 +124,7 @@ pub(crate) async fn publish_outboxes(
     mut outbox: mpsc::Receiver<OutboxMessage>,
 ) {
     let notifier = Notifier::new();
-    let redispatched = Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), None);
+    let redispatched = Pipeline::new(Arc::clone(local), cluster.clone(), notifier.clone(), Source::Internal);
     let mut pipelines = Pipelines { cluster, local, notifier, by_shard: BTreeMap::new(), redispatched };
     let mut resumed = cluster.lease.resumed();
     let mut received = Vec::new();
@@ -164,9 +165,9 @@ impl Pipelines<'_> {
             by_shard.remove(&message.origin.shard);
         }
         let shard = by_shard.entry(message.origin.shard).or_insert_with(|| {
-            let incarnation = Some(cluster.own.incarnation());
+            let source = Source::Outbox { incarnation: cluster.own.incarnation(), horizon: message.horizon };
             let pipeline =
-                Pipeline::new(Arc::clone(local), Cluster::clone(cluster), notifier.clone(), incarnation);
+                Pipeline::new(Arc::clone(local), Cluster::clone(cluster), notifier.clone(), source);
             ShardPipeline { pipeline, waiting: VecDeque::new() }
         });
         shard.waiting.push_back(message);

@@ -6,9 +6,20 @@
 //! and UNSUBSCRIBE are ordered among the messages.
 //!
 //! Nothing is routed while this node's routes may be incomplete, as when it is rejoining or was declared down.
-//! Acknowledgments are released in publish order, and only while this node holds its lease as the incarnation that
-//! routed the messages. A pipeline is bound to one incarnation: messages routed by an older one may have missed
-//! subscribers, so they are resent elsewhere, and must not arrive after later ones (P9).
+//! Acknowledgments are released only while this node holds its lease as the incarnation that routed the messages.
+//! Messages routed by an older one may have missed subscribers, so they are resent elsewhere, and must not arrive after
+//! later ones (P9). The pipeline's [`Source`] decides whether acknowledgments keep their order, and who resends.
+//!
+//! # The queue
+//!
+//! ```text
+//!   front                         cursor (`routed`)                 back
+//!     │ routed, waiting for the     │ waiting for the lease, a shard,│
+//!     │ destinations to confirm     │ authorization or a barrier     │
+//! ```
+//!
+//! Only the entry at the cursor is routed, which is what keeps the order. Entries behind it may already be on their way to
+//! the shards that store them. An entry leaves at the front, when it is complete.
 //!
 //! # Why a message misses no confirmed route or rule (P4, P11)
 //!
@@ -38,7 +49,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
 
-use bytestring::ByteString;
 use tokio::time::Instant;
 use zwerm_cluster::Cluster;
 use zwerm_cluster::ack::{AckGuard, AckWaiter, Notifier};
@@ -56,11 +66,11 @@ use super::pinned_route;
 use super::remote::{FullQueue, RemoteDispatch};
 use super::replacement::Replacement;
 use super::route_trace::{Uncommitted, trace_commit, trace_route};
-use super::space_check::{MAX_WAITING_BYTES, SpaceWait, WhenFull};
+use super::source::Source;
+use super::space_check::{MAX_WAITING_BYTES, SpaceWait};
 use super::stage::{Routed, Stage, Stalled};
 use crate::delivery::{
-    AckCollector, DropReason, LocalBatch, LocalSessions, Location, Mailbox, Picker, Receivers, Resolver,
-    Targets,
+    AckCollector, DropReason, LocalBatch, LocalSessions, Location, Picker, Receivers, Resolver, Targets,
 };
 use crate::lease_seen::LeaseSeen;
 use crate::message::{Delayed, Message, PublishSource};
@@ -124,16 +134,7 @@ pub(crate) struct Pipeline<T> {
     resolver: Resolver,
     picker: Picker,
     notifier: Notifier,
-    /// The incarnation of this node that the pipeline is bound to, or `None` for any.
-    incarnation: Option<u64>,
-    /// For a shard's outbox, the last entry that any leader may have published. Otherwise 0.
-    outbox_horizon: u64,
-    /// The epoch of the publisher's connection, or 0 if there is none.
-    epoch: u64,
-    /// The publisher's user name, if it has one.
-    user: Option<ByteString>,
-    /// The mailbox of the publisher's connection, if there is one. It holds the fence.
-    mailbox: Option<Arc<Mailbox>>,
+    source: Source,
     pending: VecDeque<Pending<T>>,
     /// The number of the first pending entry. Entries are numbered consecutively.
     first: u64,
@@ -149,7 +150,6 @@ pub(crate) struct Pipeline<T> {
     peer_batches: PeerBatches,
     /// The full queue that stalls the pipeline.
     full: Option<FullQueue>,
-    when_full: WhenFull,
     /// Set while a message waits for disk space.
     space_wait: Option<SpaceWait>,
     /// The number of a retained message that waits for earlier values of its topic, and its timer.
@@ -166,17 +166,17 @@ pub(crate) struct Pipeline<T> {
 }
 
 impl<T> Pipeline<T> {
-    /// Creates a pipeline that is bound to an incarnation of this node. With `None`, it is for messages that have no
-    /// publisher any more, and accepts them in any order.
+    /// Creates an empty pipeline. `notifier` is signaled whenever it can make progress.
     pub(crate) fn new(
         local: Arc<LocalSessions>,
         cluster: Cluster,
         notifier: Notifier,
-        incarnation: Option<u64>,
+        source: Source,
     ) -> Self {
         let resolver = local.resolver(Some(cluster.clone()));
         let picker = local.picker();
-        let routed_by = incarnation.unwrap_or_default();
+        // On the wire, 0 stands for a sender whose messages no destination may drop.
+        let routed_by = source.incarnation().unwrap_or_default();
         inject_bug!(FenceDeadIncarnation, routed_by = 0);
         Self {
             local,
@@ -184,11 +184,7 @@ impl<T> Pipeline<T> {
             resolver,
             picker,
             notifier,
-            incarnation,
-            outbox_horizon: 0,
-            epoch: 0,
-            user: None,
-            mailbox: None,
+            source,
             pending: VecDeque::new(),
             first: 0,
             routed: 0,
@@ -197,7 +193,6 @@ impl<T> Pipeline<T> {
             local_batch: None,
             peer_batches: PeerBatches::new(routed_by),
             full: None,
-            when_full: WhenFull::Store,
             space_wait: None,
             value_wait: None,
             waits_for_lease: false,
@@ -205,17 +200,6 @@ impl<T> Pipeline<T> {
             is_aborted: false,
             traced: None,
         }
-    }
-
-    /// Assigns the pipeline to the connection with this epoch, which makes its messages subject to the disk space
-    /// limit.
-    pub(crate) fn for_connection(self, epoch: u64, user: Option<ByteString>, when_full: WhenFull) -> Self {
-        Self { epoch, user, when_full, ..self }
-    }
-
-    /// Makes the pipeline drop its unrouted messages when the connection with this mailbox is [fenced](Mailbox::fence).
-    pub(crate) fn fenced_by(self, mailbox: Arc<Mailbox>) -> Self {
-        Self { mailbox: Some(mailbox), ..self }
     }
 
     /// Admits a message. [`take_accepted`](Self::take_accepted) returns its token once it is accepted. Either that or
@@ -245,6 +229,7 @@ impl<T> Pipeline<T> {
             Err(reason) => Stage::done(reason),
         };
         let is_routed = stage.is_routed();
+        // Nobody waits for this message, and it has no entry to keep its order with.
         if token.is_none() && self.pending.is_empty() && stage.is_complete() {
             return;
         }
@@ -339,18 +324,25 @@ impl<T> Pipeline<T> {
         self.pending.get(self.routed)?.token.as_ref()
     }
 
+    /// Drops the entries from the cursor on without acknowledging them, and everything that is admitted later.
     fn drop_unrouted(&mut self) {
-        if self.mailbox.as_ref().is_some_and(|mailbox| mailbox.permissions().service().is_some()) {
+        if self.source.mailbox().is_some_and(|mailbox| mailbox.permissions().service().is_some()) {
             let undecided =
                 self.pending.iter().filter(|pending| matches!(pending.stage, Stage::ToAuthorize(_)));
             self.local.counters.undecided.add(undecided.count() as u64);
         }
         self.bytes -= self.pending.drain(self.routed..).map(|dropped| dropped.size).sum::<usize>();
         self.is_aborted = true;
+        debug_assert_eq!(
+            self.bytes,
+            self.pending.iter().map(|pending| pending.size).sum::<usize>(),
+            "the byte count is the size of the pending entries"
+        );
     }
 
     /// Admits a message to redispatch to one member of a shared subscription.
     pub(crate) fn admit_redispatched(&mut self, message: Arc<Message>, group: TopicFilter, token: T) {
+        debug_assert!(matches!(self.source, Source::Internal), "nobody would resend a redispatched message");
         let size = message.size();
         // A QoS 2 message sent to a node that then fails is not sent to another member, so commit it to a shard first.
         let stage = if message.qos() == QoS::ExactlyOnce {
@@ -369,6 +361,7 @@ impl<T> Pipeline<T> {
 
     /// Reserves an ordering barrier for a subscription change, after all admitted messages.
     pub(crate) fn reserve_barrier(&mut self, change: Change) -> BarrierSlot {
+        debug_assert!(self.source.keeps_order(), "a barrier needs acknowledgments in order");
         if let Some(Stage::Barrier(last)) = self.pending.back_mut().map(|last| &mut last.stage)
             && last.can_share(change)
         {
@@ -382,6 +375,7 @@ impl<T> Pipeline<T> {
 
     /// Withholds the acknowledgments of later messages until the guard is dropped. They are routed as usual.
     pub(crate) fn delay_acknowledgments(&mut self) -> AckGuard {
+        debug_assert!(self.source.keeps_order(), "later acknowledgments would overtake the guard");
         let ack_waiter = AckWaiter::new(self.notifier.clone());
         let ack_guard = ack_waiter.guard();
         let routed = Routed { ack_waiter: Some(ack_waiter), ..Routed::done(ReasonCode::Success) };
@@ -467,18 +461,23 @@ impl<T> Pipeline<T> {
 
     /// Advances all messages without flushing the batches.
     fn advance_stages(&mut self) {
-        (self.full, self.space_wait, self.waits_for_lease) = (None, None, false);
+        // Each reason to wait is found again below if it still applies.
+        self.full = None;
+        self.space_wait = None;
+        self.waits_for_lease = false;
         let routing = self.cluster.lease.routing();
-        if self.incarnation.is_some_and(|own| routing.is_some_and(|routing| routing != own)) {
+        if self.source.incarnation().is_some_and(|own| routing.is_some_and(|routing| routing != own)) {
             // A newer incarnation has taken over. Drop the unacknowledged messages, which their publisher resends
             // elsewhere, in order.
             self.first += self.pending.len() as u64;
             self.pending.clear();
-            (self.routed, self.bytes) = (0, 0);
+            self.routed = 0;
+            self.bytes = 0;
         }
         if self.routed < self.pending.len() {
             self.advance_unrouted();
         }
+        // Entries without a token need no acknowledgment, and so no lease to leave.
         while self.pending.front().is_some_and(|first| first.token.is_none() && first.stage.is_complete()) {
             self.pop();
         }
@@ -488,6 +487,8 @@ impl<T> Pipeline<T> {
 
     /// Stores and routes the entries from the cursor on. The lease is checked once for all of them.
     fn advance_unrouted(&mut self) {
+        // The lease is read before the fence. A takeover sets the fence before the lease returns, so the reverse order
+        // could see no fence and then a lease.
         let has_lease = self.cluster.lease.is_valid();
         if self.check_fence(has_lease) {
             return self.drop_unrouted();
@@ -501,20 +502,20 @@ impl<T> Pipeline<T> {
         while self.routed < self.pending.len() && self.route_next() {
             self.routed += 1;
         }
-        if self.outbox_horizon > 0 && self.can_route() {
+        if matches!(self.source, Source::Outbox { .. }) && self.can_route() {
             self.pin_routes();
         }
     }
 
     fn check_fence(&self, has_lease: bool) -> bool {
-        self.mailbox.as_ref().is_some_and(|mailbox| mailbox.check_fence(has_lease))
+        self.source.mailbox().is_some_and(|mailbox| mailbox.check_fence(has_lease))
     }
 
     /// Returns whether this node has all routes, as this pipeline's incarnation. If not, it must neither route nor
     /// acknowledge, because subscribers were guaranteed that it uses their latest routes.
     fn can_route(&self) -> bool {
         let routing = self.cluster.lease.routing();
-        routing.is_some_and(|routing| self.incarnation.is_none_or(|own| own == routing))
+        routing.is_some_and(|routing| self.source.incarnation().is_none_or(|own| own == routing))
     }
 
     /// Calls `each` for the acknowledgments that are due, in order. The lease is checked once for all of them, so they
@@ -534,7 +535,7 @@ impl<T> Pipeline<T> {
         {
             return;
         }
-        if self.incarnation.is_none() || self.outbox_horizon > 0 {
+        if !self.source.keeps_order() {
             self.move_completed_to_front();
         }
         while let Some((token, reason)) = self.next_accepted() {
@@ -561,9 +562,9 @@ impl<T> Pipeline<T> {
         });
     }
 
-    /// Moves the completed entries to the front. Redispatched messages must be accepted out of order, or two nodes that
-    /// redispatch to each other on stale routes would deadlock. An outbox entry must not wait for the subscribers of another.
+    /// Moves the completed entries to the front, for a source that does not [keep their order](Source::keeps_order).
     fn move_completed_to_front(&mut self) {
+        debug_assert!(self.local_batch.is_none(), "a local batch refers to entries by their position");
         inject_bug!(RedispatchInAnyOrder, return);
         let mut front = 0;
         for index in 0..self.routed {
@@ -574,6 +575,7 @@ impl<T> Pipeline<T> {
         }
     }
 
+    /// Removes the complete entries at the front, up to the first that has a token.
     fn next_accepted(&mut self) -> Option<(T, ReasonCode)> {
         loop {
             let first = self.pending.front()?;
@@ -618,6 +620,7 @@ impl<T> Pipeline<T> {
 
     fn pop(&mut self) -> Option<Pending<T>> {
         let popped = self.pending.pop_front()?;
+        // A rejection is complete from the start, so it can leave before the cursor has passed it.
         self.routed = self.routed.saturating_sub(1);
         self.bytes -= popped.size;
         self.first += 1;
@@ -628,14 +631,16 @@ impl<T> Pipeline<T> {
     fn store(&mut self) {
         let end = if self.checks_space() { self.check_unrouted() } else { self.pending.len() };
         let node = self.cluster.own.id;
-        let incarnation = self.incarnation.unwrap_or_default();
+        // In a shard's commands, 0 stands for a missing incarnation or epoch.
+        let incarnation = self.source.incarnation().unwrap_or_default();
+        let epoch = self.source.epoch().unwrap_or_default();
         let persist = PersistStage {
             cluster: &self.cluster,
             counters: &self.local.counters,
             notifier: &self.notifier,
-            source: PublishSource { node, incarnation, epoch: self.epoch },
+            source: PublishSource { node, incarnation, epoch },
             routed_by: self.peer_batches.routed_by(),
-            user: self.user.as_ref(),
+            user: self.source.user(),
         };
         for pending in self.pending.iter_mut().take(end).skip(self.routed) {
             match &mut pending.stage {
@@ -662,6 +667,7 @@ impl<T> Pipeline<T> {
                 return false;
             }
             pending.stage = Stage::done(ReasonCode::Success);
+            // The retained messages behind the barrier were held back until now.
             self.store();
             return true;
         }
@@ -675,6 +681,8 @@ impl<T> Pipeline<T> {
         let acknowledged = pending.token.is_some();
         let Selection { only, mut picks, replacement } =
             pending.selection.take().map_or_else(Selection::default, |boxed| *boxed);
+        // The stage is taken out because the steps below need the whole pipeline. A step that flushes the local batch
+        // meanwhile touches only earlier entries.
         let placeholder = Stage::done(ReasonCode::Success);
         let stage = match std::mem::replace(&mut pending.stage, placeholder) {
             Stage::ToRoute(message) => self.pick(message, only.as_deref(), &mut picks, acknowledged),
@@ -718,7 +726,8 @@ impl<T> Pipeline<T> {
             return false;
         }
         let routed = stage.is_routed();
-        (pending.stage, pending.selection) = (stage, Selection { only, picks, replacement }.boxed());
+        pending.stage = stage;
+        pending.selection = Selection { only, picks, replacement }.boxed();
         routed
     }
 
@@ -848,13 +857,14 @@ impl<T> Pipeline<T> {
     }
 
     fn remote_dispatch(&mut self) -> RemoteDispatch<'_> {
-        let Self { cluster, local, notifier, user, peer_batches: batches, full, .. } = self;
-        RemoteDispatch { cluster, local, notifier, user, batches, full }
+        let Self { cluster, local, notifier, source, peer_batches: batches, full, .. } = self;
+        RemoteDispatch { cluster, local, notifier, user: source.user(), batches, full }
     }
 
     /// Adds a message to the local batch, numbered as the entry at the cursor.
     #[inline(always)]
     fn add_to_local_batch(&mut self, targets: &Arc<Targets>, message: Arc<Message>, receivers: Receivers) {
+        // A batch has one set of targets, and earlier messages must reach the mailboxes first.
         if self.local_batch.as_ref().is_some_and(|local_batch| !local_batch.accepts(targets)) {
             self.flush_local();
         }

@@ -50,7 +50,7 @@ pub(super) struct RemoteDispatch<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) local: &'a Arc<LocalSessions>,
     /// The publisher's user name.
-    pub(super) user: &'a Option<ByteString>,
+    pub(super) user: Option<&'a ByteString>,
     /// Notified when a destination accepts a message.
     pub(super) notifier: &'a Notifier,
     /// The batches being built for other nodes.
@@ -128,7 +128,7 @@ impl RemoteDispatch<'_> {
     }
 
     fn stamp(&self) -> Stamp<'_> {
-        Stamp::new(self.cluster, self.user.as_ref())
+        Stamp::new(self.cluster, self.user)
     }
 
     /// Submits a QoS 0 message to a shard, without waiting for the commit. A shard that is merely busy applies

@@ -17,6 +17,7 @@ use crate::message::Message;
 use crate::publish::picks::{Picks, origin_of};
 use crate::publish::pinned_route::RoutePin;
 use crate::publish::remote::FullQueue;
+use crate::publish::source::Source;
 use crate::publish::stage::Stage;
 
 impl<T> Pipeline<T> {
@@ -33,7 +34,10 @@ impl<T> Pipeline<T> {
         horizon: u64,
         token: T,
     ) {
-        self.outbox_horizon = self.outbox_horizon.max(horizon);
+        debug_assert!(matches!(self.source, Source::Outbox { .. }), "only an outbox's pipeline pins routes");
+        if let Source::Outbox { horizon: known, .. } = &mut self.source {
+            *known = horizon.max(*known);
+        }
         let size = message.size();
         let stage = if only.is_some() { Stage::ToRoute(message) } else { Stage::new(message) };
         let selection = Selection { only: only.map(Into::into), picks, ..Selection::default() }.boxed();
@@ -92,8 +96,9 @@ impl<T> Pipeline<T> {
             return self.route(message, only, picks, acknowledged);
         };
         let targets = self.resolver.resolve(&message, &self.local.subscriptions);
+        let incarnation = self.source.incarnation();
         let missing =
-            picks.pick_missing(&self.cluster, self.incarnation, &mut self.picker, &message, &targets, only);
+            picks.pick_missing(&self.cluster, incarnation, &mut self.picker, &message, &targets, only);
         if missing.is_empty() || message.has_expired(Instant::now) {
             return self.route(message, only, picks, acknowledged);
         }
@@ -111,7 +116,8 @@ impl<T> Pipeline<T> {
     /// Returns whether this is a QoS 1 outbox message that a destination may take for a duplicate because of its age.
     pub(super) fn is_far_behind(&self, message: &Message) -> bool {
         inject_bug!(RedispatchFarBehind, return false);
-        message.origin().is_some_and(|origin| origin.sequence + OUTBOX_WINDOW <= self.outbox_horizon)
+        let Source::Outbox { horizon, .. } = self.source else { return false };
+        message.origin().is_some_and(|origin| origin.sequence + OUTBOX_WINDOW <= horizon)
             && message.qos() == QoS::AtLeastOnce
     }
 }

@@ -7,13 +7,17 @@ use zwerm_wire::ReasonCode;
 
 use super::Pipeline;
 use crate::publish::remote::FullQueue;
+use crate::publish::source::Source;
 use crate::publish::space_check::{SpaceDenial, SpaceWait, WhenFull, full_destination};
 use crate::publish::stage::Stage;
 use crate::trace::Step;
 
 impl<T> Pipeline<T> {
-    pub(crate) fn set_when_full(&mut self, when_full: WhenFull) {
-        self.when_full = when_full;
+    /// Changes the policy of a connection's pipeline. That of the other sources is fixed.
+    pub(crate) fn set_when_full(&mut self, policy: WhenFull) {
+        if let Source::Connection { when_full, .. } = &mut self.source {
+            *when_full = policy;
+        }
     }
 
     /// Returns whether a message waits for a shard that is out of memory.
@@ -28,7 +32,7 @@ impl<T> Pipeline<T> {
 
     #[inline]
     pub(super) fn checks_space(&self) -> bool {
-        self.cluster.shards.space.is_reached() && self.when_full != WhenFull::Store
+        self.cluster.shards.space.is_reached() && self.source.when_full() != WhenFull::Store
     }
 
     /// Rejects the entry at this index if it needs a full shard. Returns false if it has to wait for space instead.
@@ -49,7 +53,7 @@ impl<T> Pipeline<T> {
             return false;
         }
         let is_acknowledged = pending.token.is_some();
-        let when_full = self.when_full.for_message(pending.is_resent);
+        let when_full = self.source.when_full().for_message(pending.is_resent);
         match shard.and_then(|shard| when_full.deny(cluster, shard, message.qos(), is_acknowledged)) {
             None => {}
             Some(SpaceDenial::Rejected) => {
