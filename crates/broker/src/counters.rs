@@ -44,7 +44,7 @@ impl Counter {
 pub struct Counters {
     /// Connections attached.
     pub attached: Counter,
-    /// CONNECTs rejected because ownership of the client ID could not be decided in time.
+    /// CONNECTs that did not get their client ID, because the cluster refused the claim or did not decide it in time.
     pub attach_failed: Counter,
     /// Messages published here by clients.
     pub published: Counter,

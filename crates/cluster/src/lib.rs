@@ -50,7 +50,7 @@ pub use zwerm_peers::{
     PeerStream, PeerTls, PlaintextPolicy, TcpDial, TlsDial, TlsError, TlsProblem, Traffic, TrafficSnapshot,
     tcp_incoming, tls_incoming,
 };
-pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, Health, NodeId, Role};
+pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, HEARTBEAT, Health, NodeId, Role};
 pub use zwerm_shards::{
     CaughtUp, Connections, Fence, Found, HANDOVER_TIMEOUT, MIN_OUT_OF_LINE_BYTES, OUTBOX_LEAD, OutboxMessage,
     OutboxTarget, QueueReader, QueuedMessage, Queues, RetainedMessages, ShardCounters, ShardError, ShardView,

@@ -7,6 +7,9 @@ use zwerm_runtime::Watchdog;
 use crate::log::admission::Priority;
 use crate::{DiskWork, GroupId, Health, HostError};
 
+/// The interval between heartbeats in every node. Only tests use another.
+pub const HEARTBEAT: Duration = Duration::from_millis(400);
+
 /// Timing and sizes of every Raft group of a [`Host`](crate::Host). The defaults elect a new leader within
 /// about two seconds of a leader's death and tolerate a busy two-core machine.
 #[derive(Debug, Clone)]
@@ -59,7 +62,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(400),
+            heartbeat: HEARTBEAT,
             first_heartbeat: Duration::ZERO,
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(1_000),

@@ -40,7 +40,7 @@ mod stall;
 mod status;
 mod ticker;
 
-pub use config::Config;
+pub use config::{Config, HEARTBEAT};
 pub use disk::{DiskDelay, DiskWork};
 pub use error::{HandleError, HostError, MembershipError, ProposeError};
 pub use group::{Group, LeaderConfirmation, Proposed};

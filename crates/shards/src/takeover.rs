@@ -255,6 +255,7 @@ impl Takeovers {
         let mut claim = Claim { wait_for_previous, ..claim };
         for pause in WILL_PAUSES_MS {
             let (claimed, claim_guard) = self.send_claim(shards, claim.clone()).await?;
+            debug_assert!(wait_for_previous || !claimed.waits, "only a claim that yields is told to wait");
             if !claimed.waits {
                 return finish((claimed, claim_guard), claim.ended);
             }

@@ -74,6 +74,10 @@ impl Shard {
             self.take_over(&client, old, is_resumed, now_ms);
         }
         self.epoch += 1;
+        debug_assert!(
+            old.as_ref().is_none_or(|old| old.owner.epoch < self.epoch),
+            "a newer connection has a higher epoch, by which its predecessors are closed and fenced"
+        );
         if let Some(presence) = announcement {
             self.report_connected(claim, presence, is_resumed, now_ms);
         }

@@ -80,6 +80,8 @@ impl Shard {
         // the clock was set back, and would lock the client out until the clock has caught up.
         let newer = claim.arrived_ms + CLAIM_TOLERANCE_MS + 1..=now_ms.saturating_add(CLAIM_TOLERANCE_MS);
         match self.owner(&claim.client_id) {
+            // The entry's time is newer than those of the ended connections, unless its own claim was an old attempt
+            // that passed as prompt. The order is then lost already, by at most `LATE_CLAIM_MS`.
             Some(entry) => newer.contains(&entry.arrived_ms),
             // A clean session leaves no entry, but a stale claim could still publish older messages after its own.
             None => self

@@ -63,6 +63,7 @@ impl Attempt {
         }
         let now = Instant::now();
         let earliest = self.arrived_at(&context.interruptions, now);
+        debug_assert!(earliest <= self.read_at, "an estimate may make a CONNECT older, but never newer");
         let ms_until = |end: Instant| {
             u32::try_from(end.saturating_duration_since(earliest).as_millis()).unwrap_or(u32::MAX)
         };

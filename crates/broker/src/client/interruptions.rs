@@ -15,10 +15,15 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
+use zwerm_cluster::HEARTBEAT;
 
-/// The longest time between two ticks that is not a pause. Ticks follow the Raft heartbeats, every 400 ms. A shorter pause
+/// The longest time between two ticks that is not a pause. Ticks follow the Raft heartbeats. A shorter pause
 /// cannot use up the tolerance of any keep alive.
 const MAX_TICK: Duration = Duration::from_millis(500);
+const _: () = assert!(
+    HEARTBEAT.as_millis() < MAX_TICK.as_millis(),
+    "every tick would be late, and a healthy node would extend its clients' keep alive"
+);
 /// The part of a pause that still counts, so that timers also expire on a node whose ticks are always late.
 const LATE_TICK: Duration = Duration::from_millis(100);
 const _: () = assert!(
@@ -60,6 +65,10 @@ impl History {
     /// Records that the process is running, which ends a pause.
     fn record_running(&mut self, now: Instant) {
         if now > self.ran_at + MAX_BRIEF_PAUSE {
+            debug_assert!(
+                self.pauses.back().is_none_or(|(last, _)| last.end <= self.ran_at),
+                "pauses are in order and do not overlap, because they are searched by their end"
+            );
             self.pauses.push_back((self.ran_at..now, self.clock));
             if self.pauses.len() > MAX_INTERRUPTIONS {
                 self.pauses.pop_front();

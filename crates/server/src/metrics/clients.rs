@@ -107,7 +107,7 @@ fn handshake_metrics(broker: &zwerm_broker::Counters, gateway: &Counters, out: &
     out.counter("attached", "Total CONNECT packets accepted", broker.attached.get());
     out.counter(
         "attach_failed",
-        "Total CONNECT packets rejected because client ID ownership was not decided in time",
+        "Total CONNECT packets rejected because client ID ownership was refused, as for a stale CONNECT, or not decided in time",
         broker.attach_failed.get(),
     );
     let endings = gateway.endings_total().map(|(cause, count)| ([("cause", cause)], count));
