@@ -7,7 +7,26 @@ use super::rounds::Plan;
 use super::scenario::Scenario;
 use crate::broker::Broker;
 use crate::figures::{median, range, ratio, rounded};
-use crate::work::Measure;
+
+/// A column that follows those of the brokers.
+#[derive(Debug, Clone, Copy)]
+enum Summary {
+    Range,
+    Rounds,
+    AgainstMosquitto,
+    AgainstBest,
+}
+
+impl Summary {
+    fn title(self) -> &'static str {
+        match self {
+            Self::Range => "zwerm's range",
+            Self::Rounds => "rounds",
+            Self::AgainstMosquitto => "zwerm : mosquitto",
+            Self::AgainstBest => "zwerm : best other",
+        }
+    }
+}
 
 /// The results of all rounds.
 #[derive(Debug)]
@@ -63,41 +82,67 @@ impl Results {
     /// The table, in Markdown.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut header = vec!["scenario".to_owned(), "measured".to_owned()];
-        header.extend(self.brokers.iter().map(|broker| broker.name().to_owned()));
-        header.push("zwerm's range".to_owned());
-        header.push("rounds".to_owned());
-        header.push("zwerm : mosquitto".to_owned());
-        header.push("zwerm : best other".to_owned());
+        let summaries = self.summaries();
+        let mut header = vec!["scenario", "measured"];
+        header.extend(self.brokers.iter().map(|broker| broker.name()));
+        header.extend(summaries.iter().map(|summary| summary.title()));
         let mut lines = vec![header.join(" | "), vec!["---"; header.len()].join(" | ")];
         for (row, scenario) in self.scenarios.iter().enumerate() {
             for (index, measure) in scenario.measures.iter().enumerate() {
                 let name = if index == 0 { scenario.name } else { "" };
-                lines.push(self.line(name, row, index, *measure).join(" | "));
+                let mut cells = vec![name.to_owned(), measure.name()];
+                cells.extend(self.brokers.iter().map(|broker| self.broker_cell(row, index, *broker)));
+                cells.extend(summaries.iter().map(|summary| self.summary_cell(row, index, *summary)));
+                lines.push(cells.join(" | "));
             }
         }
         lines.iter().map(|line| format!("| {line} |\n")).collect()
     }
 
-    fn line(&self, name: &str, row: usize, index: usize, measure: Measure) -> Vec<String> {
-        let median = |broker: Broker| self.figures.get(&(row, index, broker)).and_then(|all| median(all));
-        let zwerm = median(Broker::Zwerm);
-        let others = self.brokers.iter().filter(|broker| **broker != Broker::Zwerm);
-        let others =
-            others.filter(|broker| !self.has_note(row, **broker)).filter_map(|broker| median(*broker));
-        let best = if measure.more_is_better() { others.reduce(f64::max) } else { others.reduce(f64::min) };
-        let mut cells = vec![name.to_owned(), measure.name()];
-        cells.extend(self.brokers.iter().map(|broker| {
-            let mark = if self.has_note(row, *broker) { "*" } else { "" };
-            median(*broker).map_or_else(|| format!("–{mark}"), |figure| format!("{}{mark}", rounded(figure)))
-        }));
-        let all = self.figures.get(&(row, index, Broker::Zwerm));
-        cells.push(all.and_then(|all| range(all)).unwrap_or_else(|| "–".to_owned()));
-        let measured = self.brokers.iter().filter_map(|broker| self.figures.get(&(row, index, *broker)));
-        cells.push(measured.map(Vec::len).min().unwrap_or_default().to_string());
-        let mosquitto = median(Broker::Mosquitto).filter(|_| !self.has_note(row, Broker::Mosquitto));
-        cells.extend([mosquitto, best].map(|other| ratio(zwerm, other)));
-        cells
+    /// Returns the summaries that say more than the heading and the other columns do.
+    fn summaries(&self) -> Vec<Summary> {
+        let rounds = self.rounds();
+        let is_informative = |summary: &Summary| match summary {
+            Summary::Range => rounds > 1,
+            Summary::Rounds => self.figures.values().any(|all| all.len() < rounds),
+            Summary::AgainstMosquitto => self.brokers.contains(&Broker::Mosquitto),
+            Summary::AgainstBest => {
+                self.brokers.iter().any(|broker| !matches!(broker, Broker::Zwerm | Broker::Mosquitto))
+            }
+        };
+        let all = [Summary::Range, Summary::Rounds, Summary::AgainstMosquitto, Summary::AgainstBest];
+        all.into_iter().filter(is_informative).collect()
+    }
+
+    fn broker_cell(&self, row: usize, index: usize, broker: Broker) -> String {
+        let figure = median(self.of(row, index, broker)).map_or_else(|| "–".to_owned(), rounded);
+        let mark = if self.has_note(row, broker) { "*" } else { "" };
+        format!("{figure}{mark}")
+    }
+
+    fn summary_cell(&self, row: usize, index: usize, summary: Summary) -> String {
+        let zwerm = self.of(row, index, Broker::Zwerm);
+        let baseline = |broker| median(self.of(row, index, broker)).filter(|_| !self.has_note(row, broker));
+        let brokers = self.brokers.iter().copied();
+        match summary {
+            Summary::Range => range(zwerm).unwrap_or_else(|| "–".to_owned()),
+            Summary::Rounds => {
+                let counts = brokers.map(|broker| self.of(row, index, broker).len());
+                counts.filter(|count| *count > 0).min().unwrap_or_default().to_string()
+            }
+            Summary::AgainstMosquitto => ratio(median(zwerm), baseline(Broker::Mosquitto)),
+            Summary::AgainstBest => {
+                let others = brokers.filter(|broker| *broker != Broker::Zwerm).filter_map(baseline);
+                let more_is_better = self.scenarios[row].measures[index].more_is_better();
+                let best = if more_is_better { others.reduce(f64::max) } else { others.reduce(f64::min) };
+                ratio(median(zwerm), best)
+            }
+        }
+    }
+
+    /// Returns a broker's figures for one measure of a scenario, one for each round that measured it.
+    fn of(&self, row: usize, index: usize, broker: Broker) -> &[f64] {
+        self.figures.get(&(row, index, broker)).map_or(&[], Vec::as_slice)
     }
 
     fn has_note(&self, row: usize, broker: Broker) -> bool {
@@ -151,10 +196,25 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "| 1 to 1, QoS 0 | CPU s per million (deliver) | 0.50 | 5.0 | 1.0 | 0.40 to 9.0 | 3 | 0.10 | 0.50 |",
-                "|  | per second (deliver) | 1,000,000 | 500,000 | – | 900,000 to 1,100,000 | 3 | 2.0 | 2.0 |",
+                "| 1 to 1, QoS 0 | CPU s per million (deliver) | 0.50 | 5.0 | 1.0 | 0.40 to 9.0 | 0.10 | 0.50 |",
+                "|  | per second (deliver) | 1,000,000 | 500,000 | – | 900,000 to 1,100,000 | 2.0 | 2.0 |",
             ]
         );
+    }
+
+    #[test]
+    fn columns_that_add_nothing_are_omitted() {
+        let header = |results: &Results| results.table().lines().next().unwrap().to_owned();
+        let mut results = results();
+        results.brokers.pop();
+        results.add(0, Broker::Zwerm, &[Some(1.0), Some(1.0)]);
+        results.add(0, Broker::Mosquitto, &[Some(2.0), Some(2.0)]);
+        assert_eq!(header(&results), "| scenario | measured | zwerm | mosquitto | zwerm : mosquitto |");
+
+        // The time limit ends the second round before Mosquitto's turn.
+        results.add(0, Broker::Zwerm, &[Some(3.0), Some(3.0)]);
+        assert!(header(&results).ends_with("| mosquitto | zwerm's range | rounds | zwerm : mosquitto |"));
+        assert!(results.table().contains("| 2.0 | 2.0 | 1.0 to 3.0 | 1 | 1.0 |"), "{}", results.table());
     }
 
     #[test]
@@ -165,11 +225,7 @@ mod tests {
         results.add(0, Broker::Rumqttd, &[Some(0.1), Some(99.0)]);
         results.add_note(0, Broker::Rumqttd, "messages lost: 12");
         results.add_note(0, Broker::Rumqttd, "messages lost: 13");
-        assert!(
-            results.table().contains("| 1.0 | 2.0 | 0.10* | 1.0 | 1 | 0.50 | 0.50 |"),
-            "{}",
-            results.table()
-        );
+        assert!(results.table().contains("| 1.0 | 2.0 | 0.10* | 0.50 | 0.50 |"), "{}", results.table());
         assert_eq!(results.notes(), ["rumqttd, 1 to 1, QoS 0: messages lost: 12"]);
     }
 }

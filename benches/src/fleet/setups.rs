@@ -49,8 +49,6 @@ pub(super) const SETUPS: [Setup; 10] = [
 pub(super) const RATE: &str = "/phases/0/per_second";
 pub(super) const CPU: &str = "/phases/0/cpu_seconds_per_million";
 pub(super) const MEMORY: &str = "/phases/0/bytes_each";
-pub(super) const P99_BEFORE: &str = "/phases/1/latency/p99";
-pub(super) const P99_DURING: &str = "/phases/2/latency/p99";
 
 /// One figure of one setup.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +67,7 @@ pub(super) struct Ratio {
     pub(super) divisor: Figure,
 }
 
-pub(super) const RATIOS: [Ratio; 6] = [
+pub(super) const RATIOS: [Ratio; 5] = [
     Ratio {
         name: "CPU per clean join, 9 nodes against 3",
         figure: Figure { setup: "9 nodes, clean", pointer: CPU },
@@ -94,11 +92,6 @@ pub(super) const RATIOS: [Ratio; 6] = [
         name: "Joins per second, default against unlimited admission",
         figure: Figure { setup: "default admission", pointer: RATE },
         divisor: Figure { setup: "unlimited admission", pointer: RATE },
-    },
-    Ratio {
-        name: "p99 latency of connected clients, during against before",
-        figure: Figure { setup: "default admission", pointer: P99_DURING },
-        divisor: Figure { setup: "default admission", pointer: P99_BEFORE },
     },
 ];
 

@@ -3,7 +3,7 @@
 use zwerm_harness::{BenchEnvironment, GeneratedSection};
 
 use super::rounds::Round;
-use super::setups::{CPU, Figure, MEMORY, P99_BEFORE, P99_DURING, RATE, RATIOS, Ratio, SETUPS};
+use super::setups::{CPU, Figure, MEMORY, RATE, RATIOS, Ratio, SETUPS};
 use crate::figures::{median, short};
 use crate::heading::heading;
 
@@ -22,8 +22,8 @@ const COLUMNS: [(&str, &str); 9] = [
     ("Peer calls", "/joins/peer_traffic/calls"),
     ("Peer bytes", "/joins/peer_traffic/bytes"),
     ("Peer writes", "/joins/peer_traffic/writes"),
-    ("p99 before, µs", P99_BEFORE),
-    ("p99 during, µs", P99_DURING),
+    ("p99 before, µs", "/phases/1/latency/p99"),
+    ("p99 during, µs", "/phases/2/latency/p99"),
 ];
 
 /// Renders the section.

@@ -12,6 +12,7 @@ use super::rounds::Plan;
 use super::setups::{CPU, P99, SETTINGS};
 use super::table::cell;
 use crate::broker::Broker;
+use crate::figures::median;
 use crate::heading::heading;
 use crate::running_broker::RunningBroker;
 
@@ -133,8 +134,18 @@ pub fn text(environment: &BenchEnvironment, plan: &Plan, rounds: &[Round]) -> St
 fn cost_row(name: &str, rate: u32, rounds: &[Round]) -> String {
     let cpu = |round: &Round, name: &str| round.get(name)?.get(&rate)?.pointer(CPU)?.as_f64();
     let cost = cell(rounds, |round| cpu(round, name));
-    let ratio = cell(rounds, |round| Some(cpu(round, "zwerm")? / cpu(round, name)?));
-    let latency = cell(rounds, |round| p99_ms(round.get(name)?.get(&rate)?));
+    let p99 = |round: &Round, name: &str| p99_ms(round.get(name)?.get(&rate)?);
+    let latency = cell(rounds, |round| p99(round, name));
+    // An overloaded cluster works off a backlog, so its CPU time is not the cost of a message at this rate.
+    let is_sustained = |name: &str| {
+        let latencies: Vec<f64> = rounds.iter().filter_map(|round| p99(round, name)).collect();
+        median(&latencies).is_some_and(|ms| ms < MAX_P99_MS)
+    };
+    let ratio = if is_sustained("zwerm") && is_sustained(name) {
+        cell(rounds, |round| Some(cpu(round, "zwerm")? / cpu(round, name)?))
+    } else {
+        "–".to_owned()
+    };
     format!("| {rate} | {name} | {cost} | {ratio} | {latency} |")
 }
 
@@ -157,5 +168,16 @@ mod tests {
         let rounds = [Round::from([("zwerm", [(400, report(200, 1))].into()), ("other", other)])];
         assert_eq!(cost_row("other", 400, &rounds), "| 400 | other | 800 | 0.25 | 49 |");
         assert_eq!(cost_row("other", 2_000, &rounds), "| 2000 | other | – | – | – |");
+    }
+
+    #[test]
+    fn cpu_times_are_not_compared_if_either_cluster_is_overloaded() {
+        let row = |zwerm_p99, other_p99| {
+            let zwerm = Reports::from([(400, report(200, zwerm_p99))]);
+            let other = Reports::from([(400, report(800, other_p99))]);
+            cost_row("other", 400, &[Round::from([("zwerm", zwerm), ("other", other)])])
+        };
+        assert_eq!(row(10_000, 50_000), "| 400 | other | 800 | – | 50 |");
+        assert_eq!(row(50_000, 10_000), "| 400 | other | 800 | – | 10 |");
     }
 }
