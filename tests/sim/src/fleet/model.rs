@@ -16,11 +16,12 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 /// The rows of the sizing guide, as nodes and millions of clients.
 const GUIDE: [(u32, u32); 4] = [(3, 1), (9, 5), (25, 20), (50, 50)];
 
-/// The costs that only a real process shows. The defaults are from docs/internals/performance.md.
+/// The costs that only a real process shows. The defaults are from the largest runs in
+/// benches/results/growth.md.
 #[derive(Debug, Clone, Copy, clap::Args, Serialize)]
 pub(super) struct UnitCosts {
     /// For the model, the memory of an idle connection on a single node.
-    #[arg(long, default_value_t = 3_166)]
+    #[arg(long, default_value_t = 3_400)]
     connection_bytes: u32,
     /// For the model, the memory of a filter on its subscriber's node.
     #[arg(long, default_value_t = 578)]
@@ -67,7 +68,10 @@ fn guide(runs: &[&Measurement], costs: UnitCosts) -> String {
         let shards = u64::from(nodes).next_power_of_two().max(super::DEFAULT_SHARDS) as f64;
         let clients = f64::from(millions) * 1e6;
         let label = format!("{millions} million clients on {nodes} nodes");
-        table.row(&label, |run| Memory::estimate(run, costs, nodes.into(), clients, shards).total());
+        // The unit costs have two significant digits, so a second decimal would be noise.
+        table.text_row(&label, |run| {
+            format!("{:.1}", Memory::estimate(run, costs, nodes.into(), clients, shards).total())
+        });
     }
     table.finish()
 }
