@@ -24,26 +24,24 @@
 //!
 //! The mutex around the future keeps the polls of the two tasks apart, so a socket still has one writer at a time. The own task ends
 //! only when it finds the future gone, which is why the runner wakes it after the last poll.
+//!
+//! `connection.rs` implements these steps, and `model.rs` checks that code with the model checker loom.
 
+mod connection;
+mod sync;
 mod turns;
 
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::task::{ArcWake, waker_ref};
 use nix::time::ClockId;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::connection::{Connection, Queue, Workers};
 use self::turns::Turns;
 pub(crate) use self::turns::input_delay;
 use crate::Counters;
@@ -66,38 +64,6 @@ pub(super) struct RunQueue {
     accepts: usize,
 }
 
-/// Where ready connections wait, which depends on the number of the runtime's workers.
-#[derive(Clone)]
-enum Workers {
-    One(Arc<Turns<Arc<Connection>>>),
-    Several(Arc<Queue>),
-}
-
-#[derive(Debug)]
-struct Queue {
-    ready: mpsc::Sender<Arc<Connection>>,
-    is_bypassed: AtomicBool,
-    counters: Arc<Counters>,
-}
-
-/// A connection's future, and also its waker, which is the same whichever task polls it.
-struct Connection {
-    /// `None` once it has finished, panicked or been aborted. It is locked during a poll, and never by a wake-up.
-    future: Mutex<Option<BoxFuture<'static, ()>>>,
-    own_task: Waker,
-    is_queued: AtomicBool,
-    workers: Workers,
-}
-
-/// Drops the future with its task. Wakers can outlive the task, and the future itself holds some of them.
-struct AbortGuard(Arc<Connection>);
-
-impl Drop for AbortGuard {
-    fn drop(&mut self) {
-        *self.0.future.lock() = None;
-    }
-}
-
 impl RunQueue {
     pub(super) fn start(counters: Arc<Counters>) -> Self {
         if Handle::current().metrics().num_workers() == 1 {
@@ -110,8 +76,8 @@ impl RunQueue {
 
     fn with_cpu_clock(counters: Arc<Counters>, clock: CpuClock) -> Self {
         let (ready, receiver) = mpsc::channel(CAPACITY);
-        let queue = Arc::new(Queue { ready, is_bypassed: AtomicBool::new(false), counters });
-        Self::with_runner(Workers::Several(Arc::clone(&queue)), queue.run(receiver, LoadMeter::new(clock)))
+        let queue = Arc::new(Queue::new(ready, counters));
+        Self::with_runner(Workers::Several(Arc::clone(&queue)), run(queue, receiver, LoadMeter::new(clock)))
     }
 
     fn with_runner(workers: Workers, runner: impl Future<Output = ()> + Send + 'static) -> Self {
@@ -148,99 +114,30 @@ impl Drop for RunQueue {
     }
 }
 
-impl Workers {
-    /// The body of a connection's own task.
-    async fn drive(self, future: BoxFuture<'static, ()>) {
-        // The waker of a Tokio task never changes.
-        let own_task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        let guard = AbortGuard(Arc::new(Connection {
-            future: Mutex::new(Some(future)),
-            own_task,
-            is_queued: AtomicBool::new(false),
-            workers: self,
-        }));
-        poll_fn(|_| guard.0.poll(&mut guard.0.future.lock())).await;
+/// The body of the runner if there are several workers.
+async fn run(queue: Arc<Queue>, mut ready: mpsc::Receiver<Arc<Connection>>, mut load: LoadMeter) {
+    while let Some(connection) = ready.recv().await {
+        connection.run();
+        // Reading the CPU clock is a system call, so it happens at most once per window.
+        if load.since.elapsed() >= LOAD_WINDOW && load.was_busy() {
+            bypass(&queue, &mut ready, &mut load).await;
+        }
     }
 }
 
-impl Queue {
-    fn wake(&self, connection: &Arc<Connection>) {
-        if self.is_bypassed.load(Ordering::Relaxed) {
-            connection.own_task.wake_by_ref();
-        } else if connection.enter_queue() && self.ready.try_send(Arc::clone(connection)).is_err() {
-            self.counters.run_queue_overflows_total.increment();
-            connection.hand_back();
+/// Leaves all connections to their own tasks until the load falls, including those in the queue or about to enter it.
+async fn bypass(queue: &Queue, ready: &mut mpsc::Receiver<Arc<Connection>>, load: &mut LoadMeter) {
+    queue.counters.run_queue_overloads_total.increment();
+    queue.set_bypassed(true);
+    loop {
+        // A `recv` that times out has taken nothing from the queue.
+        match timeout(LOAD_WINDOW, ready.recv()).await {
+            Ok(Some(connection)) => connection.hand_back(),
+            Err(_) if load.was_busy() => {}
+            _ => break,
         }
     }
-
-    /// The body of the runner.
-    async fn run(self: Arc<Self>, mut ready: mpsc::Receiver<Arc<Connection>>, mut load: LoadMeter) {
-        while let Some(connection) = ready.recv().await {
-            connection.run();
-            if load.since.elapsed() >= LOAD_WINDOW && load.was_busy() {
-                self.bypass(&mut ready, &mut load).await;
-            }
-        }
-    }
-
-    /// Leaves all connections to their own tasks until the load falls, including those in the queue or about to enter it.
-    async fn bypass(&self, ready: &mut mpsc::Receiver<Arc<Connection>>, load: &mut LoadMeter) {
-        self.counters.run_queue_overloads_total.increment();
-        self.is_bypassed.store(true, Ordering::Relaxed);
-        loop {
-            match timeout(LOAD_WINDOW, ready.recv()).await {
-                Ok(Some(connection)) => connection.hand_back(),
-                Err(_) if load.was_busy() => {}
-                _ => break,
-            }
-        }
-        self.is_bypassed.store(false, Ordering::Relaxed);
-    }
-}
-
-impl Connection {
-    /// Polls a connection from the queue. Its own task takes over if it is polling already, or has to end.
-    fn run(self: &Arc<Self>) {
-        self.leave_queue();
-        if self.future.try_lock().is_none_or(|mut future| self.poll(&mut future).is_ready()) {
-            self.own_task.wake_by_ref();
-        }
-    }
-
-    fn hand_back(&self) {
-        self.leave_queue();
-        self.own_task.wake_by_ref();
-    }
-
-    /// Returns `false` if it is queued already.
-    fn enter_queue(&self) -> bool {
-        !self.is_queued.swap(true, Ordering::AcqRel)
-    }
-
-    fn leave_queue(&self) {
-        // Unlike a store, this makes the next poll see the cause of each wake-up that found the flag set.
-        self.is_queued.swap(false, Ordering::AcqRel);
-    }
-
-    fn poll(self: &Arc<Self>, slot: &mut Option<BoxFuture<'static, ()>>) -> Poll<()> {
-        let Some(mut future) = slot.take() else { return Poll::Ready(()) };
-        let waker = waker_ref(self);
-        let polling =
-            move || future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().then_some(future);
-        // A panic must not end the runner. The panic hook has logged and counted it.
-        *slot = catch_unwind(AssertUnwindSafe(polling)).unwrap_or(None);
-        if slot.is_some() { Poll::Pending } else { Poll::Ready(()) }
-    }
-}
-
-impl ArcWake for Connection {
-    fn wake_by_ref(connection: &Arc<Self>) {
-        match &connection.workers {
-            Workers::One(turns) if connection.enter_queue() => turns.push(Arc::clone(connection)),
-            Workers::One(_) => {}
-            Workers::Several(queue) => queue.wake(connection),
-        }
-    }
+    queue.set_bypassed(false);
 }
 
 /// Returns the CPU time that the process has used, if the system reports it.
@@ -266,5 +163,7 @@ impl LoadMeter {
     }
 }
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,10 @@
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::future::pending;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{self, JoinHandle};
 use tokio::time::{advance, sleep};

@@ -70,6 +70,7 @@ impl<C> Turns<C> {
         match &mut *self.queues.lock() {
             Some(queues) if is_new => queues.new.push_back((connection, Instant::now())),
             Some(queues) => queues.follow_up.push_back(connection),
+            // The listener has ended, and its tasks are being aborted, which needs no wake-up.
             None => return,
         }
         self.has_work.notify_one();
@@ -104,6 +105,7 @@ impl<C> Turns<C> {
             if let Some(connection) = self.queues.lock().as_mut().and_then(Queues::pop) {
                 return connection;
             }
+            // A push since the check has left a permit, because `notify_one` stores one and this is the only waiter.
             self.has_work.notified().await;
         }
     }
