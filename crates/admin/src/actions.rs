@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use zwerm_api_types::Action;
-
-use crate::log_limit::LogLimit;
+use zwerm_runtime::LogLimit;
 
 /// The length at which the object of an action is cut. With it, the whole log fits in one reply between nodes.
 const MAX_OBJECT_BYTES: usize = 200;
@@ -43,7 +42,7 @@ pub struct ActionLog(Arc<Inner>);
 struct Inner {
     node: String,
     rings: Mutex<Rings>,
-    denials: LogLimit,
+    denials: LogLimit<10>,
 }
 
 #[derive(Debug, Default)]

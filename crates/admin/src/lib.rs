@@ -16,7 +16,6 @@ mod error;
 mod exposition;
 mod input;
 mod listener;
-mod log_limit;
 mod node;
 mod rates;
 mod routes;

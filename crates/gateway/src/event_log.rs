@@ -3,26 +3,18 @@
 //! Each event is one line, and each client gets only a few lines per minute. The metrics count every event regardless.
 //! Start at [`ClientEventLog::log`].
 
-use std::collections::HashMap;
 use std::fmt::{self, Display};
-use std::hash::{BuildHasher, Hash};
-use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
 use tracing::info;
 use zwerm_authn::Denial;
 use zwerm_broker::{AclDenial, ClientEvent, EventCause};
+use zwerm_runtime::LogLimit;
 use zwerm_session::{Cause, Deadline};
 use zwerm_transport::Peer;
 use zwerm_wire::ReasonCode;
 
-/// The rate limit window.
-const WINDOW: Duration = Duration::from_secs(60);
-/// The maximum number of lines per client and window.
-const MAX_LINES_PER_CLIENT: u32 = 5;
-/// The maximum number of clients tracked per window. All others share one allowance.
-const MAX_TRACKED_CLIENTS: usize = 1_000;
+/// The maximum number of lines per client and minute.
+const MAX_LINES_PER_CLIENT: u64 = 5;
 
 /// The client that a log line is about.
 #[derive(Debug, Clone, Copy)]
@@ -35,52 +27,23 @@ pub struct Client<'a> {
 
 /// The client event log of one gateway.
 #[derive(Debug, Default)]
-pub struct ClientEventLog(Mutex<Window>);
-
-#[derive(Debug, Default)]
-struct Window {
-    /// The start of the window, or `None` before the first event.
-    start: Option<Instant>,
-    /// Event counts, keyed by a hash of the client ID, or of the address if there is no ID. An ID can be 64 KiB long.
-    lines: HashMap<u64, u32>,
-    left_out: u64,
-}
+pub struct ClientEventLog(LogLimit<MAX_LINES_PER_CLIENT>);
 
 impl ClientEventLog {
     /// Logs an event, unless the client has exceeded its allowance.
     pub fn log(&self, client: Client<'_>, what: &'static str, reason: &dyn Display) {
         let Client { id, peer } = client;
-        let address = peer.address().map(|address| address.ip());
-        let (is_logged, left_out) =
-            self.0.lock().count((id, address.filter(|_| id.is_empty())), Instant::now());
+        // The address identifies a client only until its ID is known.
+        let address = peer.address().map(|address| address.ip()).filter(|_| id.is_empty());
+        let Some(left_out) = self.0.admit_for((id, address)) else { return };
         if left_out > 0 {
             info!(
                 left_out,
                 "client log lines were suppressed by the per-minute rate limit; the metrics count every event"
             );
         }
-        if is_logged {
-            let reason = reason.to_string();
-            info!(client = truncate(id), %peer, reason = %truncate(&reason), "{what}");
-        }
-    }
-}
-
-impl Window {
-    /// Counts an event. Returns whether to log it, and the number of lines suppressed in a window that has just ended.
-    fn count(&mut self, key: impl Hash, now: Instant) -> (bool, u64) {
-        let mut left_out = 0;
-        if self.start.is_none_or(|start| now.duration_since(start) >= WINDOW) {
-            left_out = self.left_out;
-            *self = Self { start: Some(now), ..Self::default() };
-        }
-        let key = self.lines.hasher().hash_one(key);
-        let is_tracked = self.lines.len() < MAX_TRACKED_CLIENTS || self.lines.contains_key(&key);
-        let lines = self.lines.entry(if is_tracked { key } else { 0 }).or_default();
-        *lines += 1;
-        let is_logged = *lines <= MAX_LINES_PER_CLIENT;
-        self.left_out += u64::from(!is_logged);
-        (is_logged, left_out)
+        let reason = reason.to_string();
+        info!(client = truncate(id), %peer, reason = %truncate(&reason), "{what}");
     }
 }
 
@@ -169,38 +132,5 @@ pub(crate) fn protocol_hint(first_bytes: &[u8]) -> Option<&'static str> {
         Some("received HTTP on a listener without WebSocket support (use kind = \"ws\")")
     } else {
         None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn each_client_has_its_own_allowance() {
-        let mut minute = Window::default();
-        let start = Instant::now();
-        let count = |minute: &mut Window, key: &str, now| minute.count(key, now);
-        let first = (0..20).filter(|_| count(&mut minute, "loud", start).0).count();
-        assert_eq!(first, MAX_LINES_PER_CLIENT as usize);
-        assert_eq!(count(&mut minute, "quiet", start), (true, 0));
-        assert_eq!(
-            count(&mut minute, "loud", start + WINDOW),
-            (true, 15),
-            "a new window reports the suppressed lines"
-        );
-        assert_eq!(count(&mut minute, "loud", start + WINDOW), (true, 0));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn untracked_clients_share_one_allowance() {
-        let mut minute = Window::default();
-        let now = Instant::now();
-        let logged = (0..10 * MAX_TRACKED_CLIENTS).filter(|n| minute.count(n, now).0).count();
-        assert_eq!(
-            (logged, minute.lines.len()),
-            (MAX_TRACKED_CLIENTS + MAX_LINES_PER_CLIENT as usize, MAX_TRACKED_CLIENTS + 1)
-        );
-        assert!(minute.count(0_usize, now).0, "a tracked client keeps its allowance");
     }
 }

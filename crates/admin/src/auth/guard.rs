@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use zwerm_api_types::{ApiRole, TokenRow};
-use zwerm_runtime::external;
+use zwerm_runtime::{LogLimit, external};
 
 use super::denied::Denied;
 use super::grants::{Grant, Grants};
@@ -17,7 +17,6 @@ use super::secret::{TOKEN_PREFIX, bind, hash, is_same, new_secret};
 use super::sidecars;
 use super::single_sign_on::SingleSignOn;
 use super::token_file::{TokenError, read_token};
-use crate::log_limit::LogLimit;
 use crate::{ControlError, Credentials, LoginSession, SecretHash, SessionOrigin};
 
 /// How long a session lasts at most.
@@ -30,7 +29,7 @@ pub(crate) struct Guard {
     credentials: Arc<dyn Credentials>,
     /// The sessions that the cluster could not store.
     local_sessions: Grants,
-    file_errors: LogLimit,
+    file_errors: LogLimit<10>,
 }
 
 impl Guard {

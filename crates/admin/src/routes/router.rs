@@ -14,6 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
 use serde_json::json;
+use zwerm_runtime::LogLimit;
 
 use super::call::{Call, Shared};
 use super::dashboard;
@@ -22,7 +23,6 @@ use crate::auth::{Denied, Head, Proof, person_name};
 use crate::error::{ApiError, ErrorCode};
 use crate::input::read_body;
 use crate::listener::Peer;
-use crate::log_limit::LogLimit;
 
 /// Builds the router with all routes and the dashboard.
 pub(crate) fn router(shared: &Arc<Shared>, ui_dir: Option<PathBuf>) -> Router {
@@ -74,7 +74,7 @@ fn build(shared: &Arc<Shared>, routes: impl Iterator<Item = &'static Route>) -> 
 async fn dispatch(
     route: &Route,
     shared: Arc<Shared>,
-    denials: &LogLimit,
+    denials: &LogLimit<10>,
     peer: Peer,
     request: Request,
 ) -> Response {

@@ -4,14 +4,13 @@
 //! Repeats of the same denial share one entry, and each client gets at most one log line per minute. The totals are
 //! counted elsewhere. Start at [`DenialHistory::record`].
 
-use std::collections::{HashSet, VecDeque};
-use std::hash::BuildHasher;
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tracing::info;
 use zwerm_access::RuleSource;
+use zwerm_runtime::LogLimit;
 
 use super::identity::Identity;
 
@@ -21,10 +20,6 @@ const MAX_DENIALS: usize = 1_000;
 const MERGE_WINDOW: usize = 16;
 /// The maximum number of characters stored of a name, topic or filter.
 const MAX_TEXT_CHARS: usize = 200;
-/// The window in which a client is logged at most once.
-const LOG_WINDOW_MS: u64 = 60_000;
-/// The maximum number of clients logged per window.
-const MAX_LOGGED_CLIENTS: usize = 1_000;
 
 /// The operation that was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,15 +81,7 @@ impl AclDenial {
 #[derive(Debug, Default)]
 pub(crate) struct DenialHistory {
     entries: Mutex<VecDeque<AclDenial>>,
-    log_throttle: Mutex<DenialLogThrottle>,
-}
-
-/// Log throttling state: the clients that were logged in the current window.
-#[derive(Debug, Default)]
-struct DenialLogThrottle {
-    since_ms: u64,
-    /// Hashes of client IDs, because an ID can be 64 KiB long.
-    clients: HashSet<u64, RandomState>,
+    log_limit: LogLimit<1>,
 }
 
 impl DenialHistory {
@@ -127,7 +114,7 @@ impl DenialHistory {
             reason,
             source,
         };
-        if self.log_throttle.lock().should_log(client, now_ms) {
+        if self.log_limit.admit_for(client).is_some() {
             let AclDenial { client_id, user, reason, .. } = &denial;
             info!(client = client_id, user, what = operation.name(), topic, reason, "denied by the ACL");
         }
@@ -165,18 +152,6 @@ fn merge_repeat(
     true
 }
 
-impl DenialLogThrottle {
-    /// Marks a client as logged, and returns whether a line may be logged for it now.
-    fn should_log(&mut self, client_id: &str, now_ms: u64) -> bool {
-        if now_ms.saturating_sub(self.since_ms) >= LOG_WINDOW_MS {
-            self.clients.clear();
-            self.since_ms = now_ms;
-        }
-        let client = self.clients.hasher().hash_one(client_id);
-        self.clients.len() < MAX_LOGGED_CLIENTS && self.clients.insert(client)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -204,21 +179,5 @@ mod tests {
         assert_eq!((all.len(), all[0].topic.as_str()), (MAX_DENIALS, "0"));
         note(9, "many", &"ä".repeat(2 * MAX_TEXT_CHARS), "x");
         assert_eq!(refusals.all().last().unwrap().topic.chars().count(), MAX_TEXT_CHARS);
-    }
-
-    #[test]
-    fn log_is_limited_per_client_and_in_total() {
-        let mut log_throttle = DenialLogThrottle::default();
-        let start = 1_000_000;
-        assert!(log_throttle.should_log("loud", start));
-        assert!(
-            !log_throttle.should_log("loud", start + LOG_WINDOW_MS - 1)
-                && log_throttle.should_log("quiet", start + 1)
-        );
-        assert!(log_throttle.should_log("loud", start + LOG_WINDOW_MS));
-        let logged = (0..10 * MAX_LOGGED_CLIENTS)
-            .filter(|id| log_throttle.should_log(&id.to_string(), start + LOG_WINDOW_MS))
-            .count();
-        assert_eq!(logged, MAX_LOGGED_CLIENTS - 1);
     }
 }
