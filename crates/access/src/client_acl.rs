@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
+use zwerm_wire::filter_levels::{Level, intersects};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
 use crate::coverage::{Coverage, Denial, RulePattern};
-use crate::filter::{Level, intersects, normalize};
+use crate::filter::normalize;
 use crate::pattern::{Pattern, Placeholder, Values, strip_delay_prefix};
 use crate::policy::WideSubscriptions;
 use crate::rule::{Effect, Operation, Patterns, Rule};
@@ -155,8 +156,7 @@ impl ClientAcl {
             matches!(placeholder, Placeholder::CommonName | Placeholder::Organization | Placeholder::Unit)
         };
         let could_match = |topic: &Pattern| {
-            topic.placeholders().any(is_field)
-                && intersects(&topic.levels(&self.values).collect::<Vec<_>>(), &requested, true)
+            topic.placeholders().any(is_field) && intersects(topic.levels(&self.values), &requested, true)
         };
         self.compiled.rules.iter().any(|(_, rule)| match &rule.subject {
             Patterns::Topics(topics) => rule.effect == Effect::Allow && topics.iter().any(could_match),

@@ -7,7 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::filter::{Level, covers, intersects, text};
+use zwerm_wire::filter_levels::{Level, covers, intersects};
+
+use crate::filter::text;
 
 /// The maximum number of rule visits for one subscription. Even lists with thousands of rules normally need only a few
 /// per rule.

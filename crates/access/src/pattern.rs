@@ -7,9 +7,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
+use zwerm_wire::filter_levels::Level;
 use zwerm_wire::{TopicError, TopicFilter, TopicName};
 
-use crate::filter::{Level, needs_leading_plus};
+use crate::filter::needs_leading_plus;
 
 /// The maximum length of a rule's topic filter in bytes.
 pub const MAX_TOPIC: usize = 1_024;
@@ -149,8 +150,9 @@ impl Pattern {
         })
     }
 
-    /// Returns whether the pattern matches a topic. This is a faster equivalent of [`covers`](crate::filter::covers)
-    /// for the PUBLISH path. With `includes_dollar`, a leading `+` matches every level.
+    /// Returns whether the pattern matches a topic. This is a faster equivalent of
+    /// [`covers`](zwerm_wire::filter_levels::covers) for the PUBLISH path. With `includes_dollar`, a leading `+`
+    /// matches every level.
     pub(crate) fn matches(&self, topic: &[&str], values: &Values, includes_dollar: bool) -> bool {
         let mut levels = topic.iter();
         let mut first = !includes_dollar;

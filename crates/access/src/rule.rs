@@ -12,8 +12,8 @@ use serde::Deserialize;
 use thiserror::Error;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 use zwerm_wire::TopicFilter;
+use zwerm_wire::filter_levels::{Level, covers};
 
-use crate::filter::{Level, covers};
 use crate::pattern::{MAX_NAME, NamePattern, Pattern, PatternError, Placeholder, Values, is_name};
 use crate::scope::{Scope, Sharing};
 

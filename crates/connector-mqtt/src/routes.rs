@@ -4,7 +4,6 @@
 
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::pattern;
 use zwerm_connector::{Filter, Invalid, Message, Rejection, Template};
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
@@ -151,7 +150,7 @@ fn mapping(local: &TopicFilter, remote: &TopicFilter) -> u32 {
 impl RemoteFilter {
     /// Returns whether it brings the messages of an entry of `in`.
     pub(crate) fn serves(&self, route: &Route) -> bool {
-        pattern::covers(&self.filter, &route.remote.pattern)
+        self.filter.covers(&route.remote.pattern)
     }
 }
 
@@ -235,7 +234,7 @@ impl Routes {
         let outbound = validate("out", outbound, template)?;
         let inbound: Vec<Route> = validate("in", inbound, None)?;
         let with_key = |(filter, qos): (TopicFilter, QoS)| {
-            let served = inbound.iter().filter(|route| pattern::covers(&filter, &route.remote.pattern));
+            let served = inbound.iter().filter(|route| filter.covers(&route.remote.pattern));
             let key = served.fold(qos as u32, |key, route| key.wrapping_add(route.key));
             RemoteFilter { filter, qos, key }
         };
@@ -297,9 +296,7 @@ impl Routes {
     /// Returns whether another bridge to the same broker receives what this one sends, on topics that this one sends.
     pub(crate) fn loop_through(&self, other: &Self) -> bool {
         let meets = |inbound: &Route, side: fn(&Route) -> &Side| {
-            self.outbound
-                .iter()
-                .any(|outbound| pattern::overlap(&side(outbound).pattern, &side(inbound).pattern))
+            self.outbound.iter().any(|outbound| side(outbound).pattern.overlaps(&side(inbound).pattern))
         };
         other
             .inbound
@@ -312,7 +309,7 @@ impl Routes {
         for (in_index, inbound) in self.inbound.iter().enumerate() {
             let subscribed = &inbound.remote.pattern;
             let mut published = self.outbound.iter().map(|route| &route.remote.pattern).enumerate();
-            if let Some((index, found)) = published.find(|(_, found)| pattern::overlap(found, subscribed)) {
+            if let Some((index, found)) = published.find(|(_, found)| found.overlaps(subscribed)) {
                 let problem = format!(
                     "the remote pattern {:?} overlaps {:?} of out[{index}], and without MQTT 5 or the bridge \
                      bit, messages would loop; separate them with prefixes, such as remote = \"from-zwerm/\" in \
@@ -336,10 +333,10 @@ fn local_patterns(routes: &[Route]) -> Vec<Filter> {
 fn widest<'a>(filters: impl Iterator<Item = (&'a TopicFilter, QoS)>) -> Vec<(TopicFilter, QoS)> {
     let mut kept: Vec<(TopicFilter, QoS)> = Vec::new();
     for (filter, qos) in filters {
-        if let Some((_, highest)) = kept.iter_mut().find(|(outer, _)| pattern::covers(outer, filter)) {
+        if let Some((_, highest)) = kept.iter_mut().find(|(outer, _)| outer.covers(filter)) {
             *highest = qos.max(*highest);
         } else {
-            let covered = kept.extract_if(.., |(inner, _)| pattern::covers(filter, inner));
+            let covered = kept.extract_if(.., |(inner, _)| filter.covers(inner));
             let highest = covered.map(|(_, qos)| qos).fold(qos, QoS::max);
             kept.push((filter.clone(), highest));
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zwerm_connector::{Backoff, Failure, pattern};
+use zwerm_connector::{Backoff, Failure};
 use zwerm_mqtt_client::ClientError;
 use zwerm_wire::{
     Packet, PacketId, Protocol, RetainHandling, SubAck, Subscribe, SubscribeFilter, SubscribeOptions,
@@ -214,5 +214,5 @@ impl Subscriptions {
 
 /// Returns whether a removed filter still brings messages for one that the broker has not accepted yet.
 fn is_needed(removed: &TopicFilter, missing: &[SubscribeFilter]) -> bool {
-    missing.iter().any(|request| pattern::overlap(removed, &request.filter))
+    missing.iter().any(|request| removed.overlaps(&request.filter))
 }

@@ -13,7 +13,6 @@ mod failure;
 pub mod json;
 mod link;
 mod message;
-pub mod pattern;
 mod reader;
 mod retained;
 mod secrets;

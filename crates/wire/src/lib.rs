@@ -17,6 +17,7 @@ mod decoder;
 mod disconnect;
 mod encode;
 mod error;
+pub mod filter_levels;
 mod packet;
 mod packet_type;
 mod properties;

@@ -8,6 +8,8 @@ use std::ops::Deref;
 use bytestring::ByteString;
 use thiserror::Error;
 
+use crate::filter_levels::{Level, covers, intersects};
+
 /// The reason a string is not a valid topic name or filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -195,6 +197,25 @@ impl TopicFilter {
     /// Returns the levels of the part used for matching.
     pub fn levels(&self) -> impl Iterator<Item = &str> {
         self.parts().filter.split('/')
+    }
+
+    /// Returns whether some topic matches both filters.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.is_dollar() == other.is_dollar()
+            && intersects(self.levels().map(Level::parse), other.levels().map(Level::parse), true)
+    }
+
+    /// Returns whether this filter matches every topic that `other` matches.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.is_dollar() == other.is_dollar()
+            && covers(self.levels().map(Level::parse), other.levels().map(Level::parse), true)
+    }
+
+    /// Returns whether the matching topics start with `$`. Either all of them do, or none (section 4.7.2).
+    fn is_dollar(&self) -> bool {
+        self.parts().filter.starts_with('$')
     }
 
     /// Returns whether `topic` matches, as defined in section 4.7. This is the simple, slow reference implementation

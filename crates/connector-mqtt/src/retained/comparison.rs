@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
-use zwerm_connector::{Failure, Filter, Inbound, Message, RetainedSource, RetainedValue, pattern, via};
+use zwerm_connector::{Failure, Filter, Inbound, Message, RetainedSource, RetainedValue, via};
 use zwerm_wire::{Protocol, Publish, QoS, TopicFilter, TopicName};
 
 use super::checkpoint::Reasons;
@@ -148,8 +148,7 @@ impl Comparison<'_> {
         let crossed = self.find_crossed().await?;
         propose(&self.pages, Vec::new(), crossed, Instant::now()).await;
         let with_qos0 = self.find_qos0_filters().await;
-        let shares_topics =
-            |route: &Route, filter: &TopicFilter| pattern::overlap(&route.remote.pattern, filter);
+        let shares_topics = |route: &Route, filter: &TopicFilter| route.remote.pattern.overlaps(filter);
         let (mut settled, mut one_way, mut two_way) = (HashSet::new(), Vec::new(), Vec::new());
         // The repeated values leave most of the remote session's queue to live messages.
         let (mut spare_values, mut spare_bytes) =
@@ -567,7 +566,7 @@ async fn request_replay(pages: &mpsc::Sender<Page>, mut filters: Vec<Replay>) {
     while !filters.is_empty() {
         let mut turn: Vec<Replay> = Vec::new();
         for replay in std::mem::take(&mut filters) {
-            let overlaps = turn.iter().any(|other| pattern::overlap(&other.filter, &replay.filter));
+            let overlaps = turn.iter().any(|other| other.filter.overlaps(&replay.filter));
             if overlaps { &mut filters } else { &mut turn }.push(replay);
         }
         propose(pages, turn.into_iter().map(Repair::Replay).collect(), Vec::new(), Instant::now()).await;

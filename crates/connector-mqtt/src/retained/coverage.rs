@@ -3,7 +3,6 @@
 //! Start at [`Coverage::outbound`].
 
 use serde::{Deserialize, Serialize};
-use zwerm_connector::pattern;
 use zwerm_wire::{TopicFilter, TopicName};
 
 use super::rules::Novelty;
@@ -41,7 +40,7 @@ impl Areas {
     }
 
     fn includes(&self, filter: &TopicFilter, mapping: u32) -> bool {
-        self.filters(mapping).any(|known| pattern::covers(known, filter))
+        self.filters(mapping).any(|known| known.covers(filter))
     }
 
     fn add(&mut self, filter: &TopicFilter, mapping: u32) {
@@ -128,7 +127,7 @@ impl Coverage {
 
 /// Returns the filter for the topics that match both, if there are any.
 fn intersection(left: &TopicFilter, right: &TopicFilter) -> Option<TopicFilter> {
-    if !pattern::overlap(left, right) {
+    if !left.overlaps(right) {
         return None;
     }
     let (mut left, mut right) = (left.levels(), right.levels());

@@ -1,7 +1,6 @@
 //! Warns about the messages that a change to a connector would destroy, or move to its dead letters.
 
 use zwerm_api_types::{ConnectorDefinition, ConnectorRow, StreamUsage};
-use zwerm_connector::pattern::covers;
 use zwerm_connector_runtime::{parse, stream_settings};
 use zwerm_terminal::count;
 use zwerm_wire::TopicFilter;
@@ -27,7 +26,7 @@ pub(super) fn of_changing(row: &ConnectorRow, new: &ConnectorDefinition) -> Vec<
             .map(|filter| filter.0)
     };
     let kept: Vec<_> = mapped(new).collect();
-    let is_covered = |old: &TopicFilter| kept.iter().any(|new| covers(new, old));
+    let is_covered = |old: &TopicFilter| kept.iter().any(|new| new.covers(old));
     let removed = mapped(&row.definition).filter(|old| !is_covered(old)).map(|old| old.to_string());
     let mut warnings: Vec<_> = removed
         .map(|filter| format!("out no longer has {filter:?}, so up to {queued} become dead letters"))
