@@ -1,5 +1,7 @@
 //! The client side of SOCKS5 (RFC 1928) with password authentication (RFC 1929), for `--proxy`.
 //!
+//! `tokio-socks` cannot replace it, because that crate rejects the empty password of `socks5h://USER@HOST`.
+//!
 //! Start at [`Proxy::handshake`].
 
 use std::net::IpAddr;
@@ -117,6 +119,17 @@ fn with_length(name: &str, text: &str) -> anyhow::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_user_without_a_password_sends_an_empty_one() {
+        let replies: &[u8] = &[5, 2, 1, 0, 5, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        let mut stream = tokio::io::join(replies, Vec::new());
+        let proxy: Proxy = "socks5h://anna@proxy".parse().unwrap();
+        proxy.handshake(&mut stream, "broker", 258).await.unwrap();
+        let requests: [&[u8]; 3] =
+            [&[5, 2, 0, 2], b"\x01\x04anna\x00", b"\x05\x01\x00\x03\x06broker\x01\x02"];
+        assert_eq!(*stream.writer(), requests.concat());
+    }
 
     #[tokio::test]
     async fn refusals_are_explained() {
