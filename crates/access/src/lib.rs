@@ -64,7 +64,6 @@ pub use explain::{Explanation, RuleSource};
 pub use external::{AclRows, ExternalRules};
 pub use forwarding::{ForwardingError, TrustedProxy, forwarded_client, is_forwarding_header};
 pub use imported::{ImportedTopic, Subject};
-pub use limit_text::{parse_duration, parse_size};
 pub use limits::RoleLimits;
 pub use lint::{Lint, has_foreign_placeholder};
 pub use mount::{MOUNT_PREFIX, Mount, MountError, MountPoint, MountPointError};

@@ -3,76 +3,13 @@
 //! Start at [`RoleLimits::set`].
 
 use toml::de::DeValue;
+use zwerm_units::{COUNT, DURATION, Quantity, SIZE};
 
 use crate::limits::RoleLimits;
 
 /// The largest size. TOML has no larger integers.
 const MAX_BYTES: u64 = u64::MAX >> 1;
 const MAX_U32: u64 = u32::MAX as u64;
-
-/// What a limit measures.
-struct Quantity {
-    expected: &'static str,
-    /// A value is written with the first unit that divides it.
-    units: &'static [(&'static str, u64)],
-}
-
-const COUNT: Quantity = Quantity { expected: "a whole number", units: &[] };
-const SIZE: Quantity = Quantity {
-    expected: "a size such as 262144, \"256KiB\" or \"1MB\"",
-    units: &[
-        ("GiB", 1 << 30),
-        ("GB", 1_000_000_000),
-        ("MiB", 1 << 20),
-        ("MB", 1_000_000),
-        ("KiB", 1 << 10),
-        ("kB", 1_000),
-        ("B", 1),
-    ],
-};
-const DURATION: Quantity = Quantity {
-    expected: "seconds, or a duration such as \"90s\", \"1h30m\" or \"7d\"",
-    units: &[("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1), ("w", 604_800)],
-};
-
-impl Quantity {
-    /// Parses a plain number, or the sum of numbers with units.
-    fn parse(&self, text: &str) -> Option<u64> {
-        if let Ok(number) = text.parse() {
-            return Some(number);
-        }
-        let mut rest = text;
-        let mut total = 0_u64;
-        loop {
-            let (number, tail) = rest.split_at_checked(rest.find(|c: char| !c.is_ascii_digit())?)?;
-            let (unit, tail) =
-                tail.split_at_checked(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()))?;
-            let (_, scale) = self.units.iter().find(|(name, _)| *name == unit.trim())?;
-            total = total.checked_add(scale.checked_mul(number.parse().ok()?)?)?;
-            if tail.is_empty() {
-                return Some(total);
-            }
-            rest = tail;
-        }
-    }
-
-    fn with_unit(&self, value: u64) -> Option<String> {
-        let (unit, scale) = self.units.iter().find(|(_, scale)| value > 0 && value.is_multiple_of(*scale))?;
-        Some(format!("{}{unit}", value / scale))
-    }
-}
-
-/// Parses a number of bytes, such as `262144`, `256KiB` or `1MB`.
-#[must_use]
-pub fn parse_size(text: &str) -> Option<u64> {
-    SIZE.parse(text)
-}
-
-/// Parses a duration into seconds, such as `90s`, `1h30m` or `7d`. A number without a unit is invalid.
-#[must_use]
-pub fn parse_duration(text: &str) -> Option<u64> {
-    DURATION.parse(text).filter(|_| text.parse::<u64>().is_err())
-}
 
 /// One field of [`RoleLimits`].
 struct Limit {

@@ -46,9 +46,9 @@ pub use zwerm_peers::proto::{
     RelayRequest, SocketEntry, TokenGrant, inspect_reply, relay_request, token_grant,
 };
 pub use zwerm_peers::{
-    CallError, Dial, Incoming, Io, KindTraffic, LocalNode, MemoryDial, MemoryNet, PeerCredentials, PeerName,
-    PeerStream, PeerTls, PlaintextPolicy, TcpDial, TlsDial, TlsError, TlsProblem, Traffic, TrafficSnapshot,
-    tcp_incoming, tls_incoming,
+    CallError, Dial, Incoming, Io, KindTraffic, LocalNode, PeerCredentials, PeerName, PeerStream, PeerTls,
+    PlaintextPolicy, TcpDial, TlsDial, TlsError, TlsProblem, Traffic, TrafficSnapshot, tcp_incoming,
+    tls_incoming,
 };
 pub use zwerm_raft::{Fault, FaultKind, GroupId, GroupStatus, HEARTBEAT, Health, NodeId, Role};
 pub use zwerm_shards::{

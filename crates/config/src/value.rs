@@ -457,28 +457,19 @@ fn in_seconds(milliseconds: u64) -> f64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
-/// The size units. The binary units come first, in descending order, because `Display` uses the first that divides the
-/// size.
-const UNITS: [(&str, u64); 7] = [
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
-    ("B", 1),
-];
+/// The units in descending order, because `Display` uses the first that divides the size.
+const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 impl ByteSize {
     fn parse(text: &str) -> Option<Self> {
-        zwerm_access::parse_size(text.trim()).map(Self)
+        zwerm_units::parse_size(text.trim()).map(Self)
     }
 }
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whole = |scale: &u64| self.0 >= *scale && self.0.is_multiple_of(*scale);
-        match UNITS.iter().take(3).find(|(_, scale)| whole(scale)) {
+        match UNITS.iter().find(|(_, scale)| whole(scale)) {
             Some((unit, scale)) => write!(f, "{}{unit}", self.0 / scale),
             None => write!(f, "{}B", self.0),
         }

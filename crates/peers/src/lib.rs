@@ -10,6 +10,7 @@ mod coalesced;
 mod contact;
 mod incoming;
 mod local_node;
+#[cfg(any(test, feature = "test-doubles"))]
 mod memory;
 mod payload_cache;
 mod raft_link;
@@ -23,6 +24,7 @@ pub use coalesced::Coalesced;
 pub use contact::Reachability;
 pub use incoming::{CallerCheck, serve, with_incarnation};
 pub use local_node::{LocalNode, start_count};
+#[cfg(any(test, feature = "test-doubles"))]
 pub use memory::{MemoryDial, MemoryNet};
 pub use payload_cache::PayloadCache;
 pub use renewal::Renewal;

@@ -48,7 +48,9 @@ pub use group_id::GroupId;
 pub use health::{Fault, FaultKind, Health};
 pub use host::{FlushStats, Host};
 pub use machine::{CommandReader, CompletenessCheck, Machine, RecordFilter, Records, SnapshotEncoder};
-pub use network::{MemoryNetwork, Network, NetworkError, transfer_time};
+#[cfg(any(test, feature = "test-doubles"))]
+pub use network::MemoryNetwork;
+pub use network::{Network, NetworkError, transfer_time};
 pub use pacing::Pace;
 pub use seed::seed;
 pub use status::{GroupStatus, Role};

@@ -1,5 +1,5 @@
-//! The transport for Raft RPCs: the [`Network`] trait, which the cluster implements, and [`MemoryNetwork`], an
-//! in-memory implementation.
+//! The transport for Raft RPCs: the [`Network`] trait, which the cluster implements. The feature `test-doubles` adds
+//! `MemoryNetwork`, an in-memory implementation.
 
 use std::time::Duration;
 
@@ -8,8 +8,10 @@ use futures::future::BoxFuture;
 
 use crate::{GroupId, NodeId};
 
+#[cfg(any(test, feature = "test-doubles"))]
 mod memory;
 
+#[cfg(any(test, feature = "test-doubles"))]
 pub use memory::MemoryNetwork;
 
 /// The throughput in bytes per second below which a call is repeated. A retry only adds to the load of a slow link, so this is a last

@@ -1,7 +1,7 @@
 //! The text forms of positions in a stream, which all interfaces share. Start at [`StreamStart::parse`].
 
 use jiff::Timestamp;
-use zwerm_access::parse_duration;
+use zwerm_units::parse_duration;
 
 use crate::message_ids::MessageId;
 

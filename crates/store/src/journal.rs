@@ -19,6 +19,7 @@ mod dedup;
 mod disk;
 mod frame;
 mod index;
+#[cfg(any(test, feature = "test-doubles"))]
 mod memory_disk;
 mod recovery;
 pub mod salvage;
@@ -34,6 +35,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::disk::open_file;
 pub use self::disk::{SegmentDir, SegmentDisk, SegmentFile};
+#[cfg(any(test, feature = "test-doubles"))]
 pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::recovery::holds_data;
 use self::recovery::recover;

@@ -5,12 +5,13 @@
 //! one prefix would destroy each other's data.
 //!
 //! Start at [`Engine`]. A node has [`Stores`]: a [`SledEngine`] for its state, and a [`Journal`] for Raft logs and
-//! large messages. Tests and the simulation use [`MemoryEngine`] and [`MemoryDisk`] instead. A new engine must pass the
-//! same conformance suite.
+//! large messages. Tests and the simulation use `MemoryEngine` and `MemoryDisk` instead, which need the feature
+//! `test-doubles`. A new engine must pass the same conformance suite.
 
 mod ballast;
 mod batch;
 mod chunking;
+#[cfg(any(test, feature = "test-doubles"))]
 mod crash_point;
 mod directory;
 mod engine;
@@ -18,6 +19,7 @@ mod error;
 pub mod format;
 mod journal;
 pub mod keyspace;
+#[cfg(any(test, feature = "test-doubles"))]
 mod memory;
 mod message_log;
 mod sled_engine;
@@ -31,12 +33,16 @@ mod watermark;
 pub use ballast::{Ballast, is_out_of_space};
 pub use batch::{Batch, Write};
 pub use chunking::{MIN_PART_BYTES, PartFinder, no_parts, part_finder_for, part_ranges, split_values};
+#[cfg(any(test, feature = "test-doubles"))]
 pub use crash_point::CrashPoint;
 pub use directory::{DATABASE_DIR, NodeStorage, WATERMARK_FILE};
 pub use engine::{Engine, SyncMode, SyncPosition};
 pub use error::StoreError;
+#[cfg(any(test, feature = "test-doubles"))]
+pub use journal::MemoryDisk;
 pub use journal::salvage;
-pub use journal::{Journal, JournalConfig, MemoryDisk, SegmentDir, SegmentDisk, SegmentFile};
+pub use journal::{Journal, JournalConfig, SegmentDir, SegmentDisk, SegmentFile};
+#[cfg(any(test, feature = "test-doubles"))]
 pub use memory::MemoryEngine;
 pub use message_log::{MessageLog, MessageReader};
 pub use sled_engine::SledEngine;

@@ -8,12 +8,12 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use zwerm_access::{parse_duration, parse_size};
 use zwerm_connector::{
     Common, ConnectorType, Context, Definition, Endpoint, Failure, Invalid, Link, SecretFile, Test,
     TestReport, parse_settings,
 };
 use zwerm_state_machine::records::StreamSettings;
+use zwerm_units::{parse_duration, parse_size};
 
 pub(crate) const TYPE: ConnectorType = ConnectorType { name: "stream", parse };
 

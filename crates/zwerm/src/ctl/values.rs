@@ -102,6 +102,9 @@ pub(super) fn payload_line(payload: &Payload) -> String {
 }
 
 /// Parses a duration into whole seconds, which must be at least one.
+///
+/// Released command lines accept forms such as `1.5h` and `2 hours`, which `zwerm_units::parse_duration` rejects. That
+/// parser cannot learn them without a feature level, because all nodes must read the replicated state alike.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let invalid = || "expected a duration such as 30s, 5m, 1h or 7d".to_owned();
     let span: Span = text.parse().map_err(|_| invalid())?;
@@ -139,7 +142,14 @@ pub(super) mod tests {
 
     #[test]
     fn durations_are_parsed_with_units() {
-        for (text, wanted) in [("90s", 90), ("1h 30m", 5_400), ("7d", 604_800), ("2w", 1_209_600)] {
+        for (text, wanted) in [
+            ("90s", 90),
+            ("1h 30m", 5_400),
+            ("7d", 604_800),
+            ("2w", 1_209_600),
+            ("1.5h", 5_400),
+            ("2 hours", 7_200),
+        ] {
             assert_eq!(seconds(text), Ok(wanted), "{text}");
         }
         for wrong in ["", "1", "0s", "-1h", "10ms", "1 month", "soon"] {
