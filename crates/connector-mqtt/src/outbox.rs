@@ -295,7 +295,8 @@ impl<'a> Outbox<'a> {
                 }
                 continue;
             }
-            (self.connection.probe, self.connection.problem) = (Probe::Pending, None);
+            self.connection.probe = Probe::Pending;
+            self.connection.problem = None;
             self.backoff.reset();
             match result {
                 Ok(()) => {

@@ -325,8 +325,11 @@ impl<'a> RetainedSync<'a> {
     /// Ends the phase `Replay`. `is_subscribed` is whether the broker has accepted all filters.
     pub(crate) fn go_live(&mut self, is_subscribed: bool) {
         self.record_replay(is_subscribed);
-        (self.phase, self.backlog, self.checkpoint.is_replaying) = (Phase::Live, 0, false);
-        (self.is_replay_inherited, self.checkpoint.repeats_values) = (false, false);
+        self.phase = Phase::Live;
+        self.backlog = 0;
+        self.checkpoint.is_replaying = false;
+        self.is_replay_inherited = false;
+        self.checkpoint.repeats_values = false;
         self.late_replay.clear();
         self.release_snapshot();
     }

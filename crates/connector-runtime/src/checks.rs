@@ -66,7 +66,8 @@ pub(crate) async fn check_connectors(
             let queued = after.iter().map(|(name, checked)| (name.clone(), queued_filters(cluster, checked)));
             broker.connector_drops().set_connectors(queued.collect());
             checks.send_replace(after);
-            (version, next_poll) = (connectors.version(), Instant::now() + POLL_INTERVAL);
+            version = connectors.version();
+            next_poll = Instant::now() + POLL_INTERVAL;
         }
         let has_connectors = connectors.iter().next().is_some();
         if has_connectors {

@@ -236,7 +236,8 @@ impl Selection {
 
     /// Advances to a position, and returns whether it is selected.
     fn take(&mut self, position: u64, listing: &QueueListing) -> bool {
-        (self.after, self.last) = (position, self.last.min(listing.last_position));
+        self.after = position;
+        self.last = self.last.min(listing.last_position);
         position <= self.last
     }
 }

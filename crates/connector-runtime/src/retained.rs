@@ -59,7 +59,8 @@ impl RetainedSource for Retained {
                     listing.kept_ids.iter().any(|kept| queued.position <= kept.last_position)
                 });
                 let Some((_, last)) = messages.last() else { break };
-                (after, until_ms) = (last.position, until_ms.max(last.message.received_ms));
+                after = last.position;
+                until_ms = until_ms.max(last.message.received_ms);
             }
             until_ms
         })

@@ -240,7 +240,8 @@ impl<'a> HeartbeatSchedule<'a> {
         if !must_renew && self.may_report() {
             return Heartbeat { node: None, sequence: 0, applied, awaited, condition: None };
         }
-        (self.sequence, self.renewed_at) = (self.sequence + 1, Instant::now());
+        self.sequence += 1;
+        self.renewed_at = Instant::now();
         let LeaseRenewer { ctx, node_info, symptoms, targets, .. } = self.renewer;
         let condition = symptoms
             .condition(targets.lease.suspension_version())

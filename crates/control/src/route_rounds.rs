@@ -130,7 +130,8 @@ async fn pace<F: Future<Output = ()>>(RoundQueue(mut queue): RoundQueue, run: im
             bytes += next.command.len();
             round.push(next);
         }
-        (started_at, was_shared) = (Instant::now(), round.len() > 1 || bytes >= BUSY_COMMAND_BYTES);
+        started_at = Instant::now();
+        was_shared = round.len() > 1 || bytes >= BUSY_COMMAND_BYTES;
         running.push(run(round));
     }
 }

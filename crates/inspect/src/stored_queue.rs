@@ -51,7 +51,8 @@ async fn walk(
                 None if index == 0 => {}
                 None => break,
             }
-            (after, scanned) = (queued.position, scanned + 1);
+            after = queued.position;
+            scanned += 1;
         }
     }
 }

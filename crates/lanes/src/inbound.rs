@@ -374,7 +374,8 @@ impl Producer {
         } else {
             self.ended.clear();
         }
-        (self.incarnations, self.last) = ((sender, receiver), 0);
+        self.incarnations = (sender, receiver);
+        self.last = 0;
         self.fenced_through = self.fenced_through.max(receiver.saturating_sub(1));
         self.pending.clear();
     }

@@ -276,7 +276,8 @@ impl<S: AsyncRead + AsyncWrite> Client<S> {
             }
             wrote = write, if is_writing => {
                 wrote?;
-                (self.needs_flush, self.last_sent) = (has_output, Instant::now());
+                self.needs_flush = has_output;
+                self.last_sent = Instant::now();
                 // On a slow link, a PINGREQ waits behind the output. A full socket takes more only if the broker reads.
                 if !self.output.is_empty() {
                     self.note_sign_of_life();

@@ -236,7 +236,8 @@ impl<L: Link> Tls<L> {
         if spare.is_empty() {
             buffers::recycle(spare);
         } else {
-            (self.incoming, self.is_active) = (spare, true);
+            self.incoming = spare;
+            self.is_active = true;
         }
         self.ended |= result? == 0;
         Ok(())

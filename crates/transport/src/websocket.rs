@@ -89,7 +89,8 @@ impl<L: Link> Read for Socket<L> {
                 buffers::recycle(spare);
                 return result;
             }
-            (self.incoming, self.is_active) = (spare, true);
+            self.incoming = spare;
+            self.is_active = true;
         }
         let count = self.incoming.len().min(buffer.len());
         self.incoming.split_to(count).copy_to_slice(buffer.get_mut(..count).unwrap_or_default());

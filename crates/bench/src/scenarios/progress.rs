@@ -28,7 +28,8 @@ impl Progress {
         if self.quiet || self.last_update.elapsed() < interval {
             return;
         }
-        (self.last_update, self.shown) = (Instant::now(), true);
+        self.last_update = Instant::now();
+        self.shown = true;
         let (begin, end) = if self.terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         // Nothing can be done if standard error is closed.
         let _ = write!(io::stderr(), "{begin}{}{end}", text());

@@ -115,7 +115,9 @@ impl RetainedSync<'_> {
             self.checkpoint.coverage = Coverage::default();
         }
         self.checkpoint.extend_coverage(routes);
-        (self.qos0, self.checkpoint.unsaved_conflicts_ms, self.acknowledged) = (Plan::default(), None, None);
+        self.qos0 = Plan::default();
+        self.checkpoint.unsaved_conflicts_ms = None;
+        self.acknowledged = None;
         self.release_snapshot();
         self.upkeep.save_soon();
     }

@@ -61,7 +61,8 @@ impl Upkeep {
             checkpoint.reasons.dropped_after_ms.get_or_insert(before_ms);
         }
         if delivered_ms > checkpoint.delivered_ms && now >= self.save_deliveries_at {
-            (checkpoint.delivered_ms, self.save_deliveries_at) = (delivered_ms, now + DELIVERY_SAVE_INTERVAL);
+            checkpoint.delivered_ms = delivered_ms;
+            self.save_deliveries_at = now + DELIVERY_SAVE_INTERVAL;
         }
         let text = checkpoint.encode();
         if self.saving.is_none() && self.saved.as_ref() != Some(&text) {

@@ -358,8 +358,9 @@ impl<A: Application> Driver<A> {
                 }
                 Some(ProbeOutcome::Upgraded) => {
                     if let Some((websocket, UpgradeOwner { result, is_remote })) = self.candidate.take() {
-                        (self.websocket, self.upgrade_owner, self.readable) =
-                            (Some(websocket), Some(result), true);
+                        self.websocket = Some(websocket);
+                        self.upgrade_owner = Some(result);
+                        self.readable = true;
                         self.migration = is_remote.then(|| Box::new(Migration::new(Instant::now())));
                     }
                 }
