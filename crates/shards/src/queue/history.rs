@@ -10,7 +10,10 @@ use zwerm_state_machine::records::Message;
 
 use super::store::cost;
 
-/// A cache that evicts in the order of insertion. A number never refers to another message, so nothing is invalidated.
+/// A cache that evicts in the order of insertion. Evicting the lowest number, as the cache of recent messages does, would
+/// discard at once what the readers that lag most have loaded.
+///
+/// A number never refers to another message, so nothing is invalidated.
 #[derive(Debug, Default)]
 pub(super) struct HistoryCache {
     messages: HashMap<u64, Arc<Message>>,

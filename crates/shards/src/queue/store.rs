@@ -187,14 +187,8 @@ impl MessageStore {
     /// Returns the first of these messages, up to about `bytes`, as far as a reader of a stream has recently loaded them.
     pub(super) fn shared_history(&self, numbers: impl Iterator<Item = u64>, bytes: usize) -> Numbered {
         let history = self.history.lock();
-        let mut read = 0;
         let found = numbers.map_while(|number| Some((number, history.get(number)?)));
-        let fitting = found.take_while(|(_, message)| {
-            let fits = read < bytes;
-            read += cost(message);
-            fits
-        });
-        fitting.collect()
+        take_bytes(found, bytes).collect()
     }
 
     /// Loads messages in their encoded form. One call reads either from the disk or from the cache, depending on where
@@ -211,12 +205,7 @@ impl MessageStore {
         if recent.first().is_some_and(Option::is_some) {
             let recent =
                 numbers.into_iter().zip(recent).map_while(|(number, message)| Some((number, message?)));
-            let mut read = 0;
-            let fitting = recent.take_while(|(_, message)| {
-                let fits = read < bytes;
-                read += cost(message);
-                fits
-            });
+            let fitting = take_bytes(recent, bytes);
             return Ok(fitting.map(|(number, message)| (number, message.encode_to_vec().into())).collect());
         }
         numbers.truncate(recent.iter().take_while(|message| message.is_none()).count());
@@ -242,6 +231,19 @@ impl MessageStore {
         }
         Ok(found)
     }
+}
+
+/// Takes messages until they cost `bytes`. The last one may exceed that, so that a large message can be read at all.
+fn take_bytes(
+    messages: impl Iterator<Item = (u64, Arc<Message>)>,
+    bytes: usize,
+) -> impl Iterator<Item = (u64, Arc<Message>)> {
+    let mut taken = 0;
+    messages.take_while(move |(_, message)| {
+        let fits = taken < bytes;
+        taken += cost(message);
+        fits
+    })
 }
 
 /// Encoded messages with their numbers.
