@@ -19,6 +19,7 @@ mod users;
 pub use credential::{Credential, CredentialError, ITERATIONS, MAX_ITERATIONS, MIN_ITERATIONS, SALT_BYTES};
 pub use hash_format::{HashAlgorithm, HashFormat, SaltEncoding, SaltPosition};
 pub use hash_function::HashFunction;
+pub use imported::hexadecimal;
 pub use keys::Keys;
 pub use mechanism::Mechanism;
 pub use passwords::{LoginAttempt, PasswordVerifier, Secret};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use zwerm_access::{Action, Effect, ImportedTopic, Rule};
 use zwerm_credentials::backend::QueryFormat;
-use zwerm_credentials::{Credential, HashAlgorithm};
+use zwerm_credentials::{Credential, HashAlgorithm, hexadecimal};
 
 use super::{ACL, LOGIN, PostgresSettings, Row, SUPERUSER};
 use crate::http_auth::is_true;
@@ -171,8 +171,7 @@ fn text(value: &Value) -> Option<String> {
 /// Decodes text that a `bytea` column holds.
 fn from_bytea(text: &str) -> Option<String> {
     let digits = text.strip_prefix("\\x")?;
-    let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok());
-    String::from_utf8(bytes.collect::<Option<_>>()?).ok()
+    String::from_utf8(hexadecimal(digits).ok()?).ok()
 }
 
 fn must_return(key: &str, expected: &str) -> BackendError {
