@@ -68,9 +68,10 @@ impl Http {
         let request = self.client.post(url.clone()).headers(headers).body(body);
         match send_for_status(request, MAX_RESPONSE_BYTES, self.timeout).await {
             Ok((status, headers, body)) => Ok(Reply::new(status, &headers, body.unwrap_or_default())),
-            Err(HttpError::Connect(cause)) if cause.contains("certificate") => Err(Failure::configuration(
-                format!("{}: TLS failed: {cause}; check ca and the host name", self.server),
-            )
+            Err(HttpError::Certificate(cause)) => Err(Failure::configuration(format!(
+                "{}: TLS failed: {cause}; check ca and the host name",
+                self.server
+            ))
             .into()),
             Err(error) => {
                 let failure = Failure::temporary(format!("{}: {error}", self.server));

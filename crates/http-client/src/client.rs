@@ -3,6 +3,7 @@
 //! Start at [`client`] and [`send`].
 
 use std::error::Error;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ pub enum HttpError {
     /// DNS, TCP or TLS failed, so nothing was sent.
     #[error("cannot connect: {0}")]
     Connect(String),
+    /// The certificate of the server or the proxy is missing or not trusted, so nothing was sent.
+    #[error("cannot connect: {0}")]
+    Certificate(String),
     /// The connection broke, or the server does not speak HTTP.
     #[error("the request failed: {0}")]
     Exchange(String),
@@ -46,7 +50,28 @@ impl From<reqwest::Error> for HttpError {
         while let Some(source) = cause.source() {
             cause = source;
         }
-        if error.is_connect() { Self::Connect(cause.to_string()) } else { Self::Exchange(cause.to_string()) }
+        if !error.is_connect() {
+            Self::Exchange(cause.to_string())
+        } else if is_certificate_error(&error) {
+            Self::Certificate(cause.to_string())
+        } else {
+            Self::Connect(cause.to_string())
+        }
+    }
+}
+
+fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
+    use rustls::Error::{InvalidCertRevocationList, InvalidCertificate, NoCertificatesPresented};
+    if let Some(error) = error.downcast_ref::<rustls::Error>() {
+        return matches!(
+            error,
+            InvalidCertificate(_) | InvalidCertRevocationList(_) | NoCertificatesPresented
+        );
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => is_certificate_error(wrapped),
+        None => error.source().is_some_and(is_certificate_error),
     }
 }
 

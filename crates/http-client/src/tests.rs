@@ -134,6 +134,9 @@ async fn the_certificate_must_come_from_a_trusted_authority() {
     assert_eq!(fetch(&url, Some(&own.0)).await.as_deref(), Ok(KEYS));
     let problem = fetch(&url, Some(&other.0)).await.unwrap_err();
     assert!(problem.starts_with("cannot connect: invalid peer certificate"), "{problem}");
+    let distrusting = client(trusted_roots("ca", Some(&other.0)).unwrap()).unwrap();
+    let error = send(distrusting.get(&url), MAX_RESPONSE, TIMEOUT).await.unwrap_err();
+    assert!(matches!(error, HttpError::Certificate(_)), "{error:?}");
     let missing = fetch(&url, Some(&dir.path().join("none.pem"))).await.unwrap_err();
     assert!(missing.contains("auth.jwt.ca"), "{missing}");
     let address = HttpAddress::parse(&format!("https://{at}"), Some(&own.0)).unwrap();

@@ -248,7 +248,9 @@ impl Api {
             self.client().await?.get(url).header(ACCEPT, "application/json").bearer_auth(token.trim());
         let (code, body) =
             zwerm_http_client::send(request, MAX_RESPONSE, timeout).await.map_err(|error| match error {
-                HttpError::Connect(problem) => KubernetesError::Connect { address: address.clone(), problem },
+                HttpError::Connect(problem) | HttpError::Certificate(problem) => {
+                    KubernetesError::Connect { address: address.clone(), problem }
+                }
                 HttpError::Timeout(timeout) => KubernetesError::Timeout(timeout),
                 HttpError::Exchange(_) | HttpError::TooLarge(_) => invalid_response(error.to_string()),
             })?;
