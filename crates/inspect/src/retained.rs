@@ -10,7 +10,7 @@ use zwerm_api_types::{Page, RetainedQuery, RetainedRow};
 use zwerm_cluster::ShardView;
 use zwerm_state_machine::RetainedEntry;
 use zwerm_state_machine::records::Message;
-use zwerm_wire::TopicFilter;
+use zwerm_wire::{TopicFilter, TopicName};
 
 use crate::key::Key;
 use crate::local::Local;
@@ -131,7 +131,13 @@ impl ScanRetained {
         self.contains.as_ref().is_none_or(|part| topic.to_lowercase().contains(part))
     }
 
-    pub(crate) fn run(&self, snapshots: &Snapshots, filter: &TopicFilter) -> (Run<RetainedRow>, Unsized) {
+    /// Scans the shards, and calls `on_match` for each row in order. The last call may be for a row that does not fit.
+    pub(crate) fn run(
+        &self,
+        snapshots: &Snapshots,
+        filter: &TopicFilter,
+        mut on_match: impl FnMut(&Snapshot, &TopicName, &RetainedEntry),
+    ) -> Run<RetainedRow> {
         // Only the subtree of the levels before the first wildcard can match.
         let literal: Vec<&str> = filter.levels().take_while(|level| !matches!(*level, "+" | "#")).collect();
         let root = (!literal.is_empty()).then(|| literal.join("/"));
@@ -148,19 +154,17 @@ impl ScanRetained {
             Some(root) => topic == root,
             None => true,
         };
-        let mut pending = Unsized::default();
-        let run = Run::scan(
+        Run::scan(
             merge_sorted(sources).take_while(|(topic, _)| may_match(topic.0)),
             snapshots.limits(self.limits),
             |(topic, _)| Key::new(topic.0.split('/')),
             |(_, (topic, entry, shard))| {
                 (filter.matches(topic) && self.is_found_in(topic)).then(|| {
-                    pending.note(shard, topic, entry);
+                    on_match(shard, topic, entry);
                     summary(&entry.message(topic))
                 })
             },
-        );
-        (run, pending)
+        )
     }
 }
 
@@ -174,7 +178,12 @@ impl ShardRead for ScanRetained {
 
     async fn read(self, snapshots: Snapshots) -> Result<Self::Reply, String> {
         let filter = TopicFilter::new(self.filter.as_str()).map_err(|error| error.to_string())?;
-        let (mut run, pending) = snapshots.scan(move |snapshots| self.run(snapshots, &filter)).await?;
+        let scan = snapshots.scan(move |snapshots| {
+            let mut pending = Unsized::default();
+            let run = self.run(snapshots, &filter, |shard, topic, entry| pending.note(shard, topic, entry));
+            (run, pending)
+        });
+        let (mut run, pending) = scan.await?;
         pending.measure(&mut run, |row| Some(row)).await?;
         Ok(run)
     }

@@ -16,7 +16,7 @@ use zwerm_wire::{TopicFilter, TopicName};
 use crate::key::Key;
 use crate::local::Local;
 use crate::payload::describe;
-use crate::replicas::{Coverage, ShardRead, Snapshot, Snapshots, read_one, read_run};
+use crate::replicas::{Coverage, ShardRead, Snapshots, read_one, read_run};
 use crate::retained::{LIST, ScanRetained, summary};
 use crate::run::{End, Keyed, MAX_ITEM_BYTES, Run, json_len, page_size};
 use crate::topics::parse_topic;
@@ -172,17 +172,20 @@ impl ShardRead for ExportRetained {
 
     async fn read(self, snapshots: Snapshots) -> Result<Self::Reply, String> {
         let filter = TopicFilter::new(self.0.filter.as_str()).map_err(|error| error.to_string())?;
-        let (shards, now_ms) = (snapshots.shards.clone(), snapshots.now_ms);
-        let (topics, _) = snapshots.scan(move |snapshots| self.0.run(snapshots, &filter)).await?;
-        let mut run = Run { items: Vec::new(), end: topics.horizon().map_or(End::Complete, End::Scanned) };
+        let now_ms = snapshots.now_ms;
+        let scan = snapshots.scan(move |snapshots| {
+            let mut locations = Vec::new();
+            let rows = self.0.run(snapshots, &filter, |shard, name, _| {
+                locations.push((Arc::clone(&shard.view), name.clone()));
+            });
+            (rows, locations)
+        });
+        let (rows, locations) = scan.await?;
+        let mut run = Run { items: Vec::new(), end: rows.horizon().map_or(End::Complete, End::Scanned) };
         let mut bytes = json_len(&run.end);
-        for RetainedRow { topic, .. } in topics.items {
-            let name = TopicName::new(topic.as_str()).map_err(|error| error.to_string())?;
-            let is_there = |shard: &&Snapshot| {
-                shard.state.retained_from(&topic, now_ms).next().is_some_and(|(found, _)| *found == name)
-            };
-            let Some(shard) = shards.iter().find(is_there) else { continue };
-            let Some(message) = shard.view.retained_message(&name, now_ms).await? else { continue };
+        for (RetainedRow { topic, .. }, (view, name)) in rows.items.into_iter().zip(locations) {
+            debug_assert_eq!(topic, &*name);
+            let Some(message) = view.retained_message(&name, now_ms).await? else { continue };
             let item = Exported { topic, message: EncodedMessage::new(&message, 0, MAX_LISTED_BYTES) };
             bytes += json_len(&item) + 1;
             if bytes > MAX_ITEM_BYTES && !run.items.is_empty() {
