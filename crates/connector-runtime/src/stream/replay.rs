@@ -11,9 +11,9 @@ use zwerm_api_types::{ReplayRequest, ReplayStep};
 use zwerm_cluster::{ClusterData, StreamEntry, StreamError};
 use zwerm_state_machine::MessageId;
 use zwerm_state_machine::message::is_expired;
+use zwerm_state_machine::records::Enqueued;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
-use zwerm_state_machine::records::{Deliver, Enqueued};
 
 use super::range::StreamRange;
 use super::target::{Target, no_session, target_id};
@@ -31,19 +31,10 @@ const REVERSED: &str = "the period is empty, because from is after until";
 
 /// What a replay does with a message of the stream.
 enum Plan {
-    Copy(Box<Deliver>),
+    /// It is copied, or only counted if the request is not confirmed.
+    Copy,
     Expired,
     /// The request or the target's subscriptions do not select it.
-    Unmatched,
-}
-
-/// What has become of a [`Plan`].
-#[derive(Clone, Copy)]
-enum Done {
-    Copied,
-    /// The shard has ignored the copy, which it does only for that reason.
-    ExpiredOnTheWay,
-    Expired,
     Unmatched,
 }
 
@@ -109,7 +100,7 @@ impl Replay {
                 break;
             }
             if self.is_confirmed && self.step.messages > before {
-                target = Target::read(&self.queue.cluster, &self.queue.client_id).await?;
+                target.refresh(&self.queue.cluster).await?;
             }
         }
         Ok(())
@@ -129,6 +120,7 @@ impl Replay {
             cluster.shard_of(&queue.client_id).is_some_and(|shard| cluster.shards.space.is_full(shard));
         let mut stop = Ok(None);
         let mut planned = Vec::new();
+        let mut copies = Vec::new();
         for entry in entries {
             let topic = range.selects(&entry.message);
             let Some(copy) = topic.as_ref().and_then(|topic| target.copy(entry, topic)) else {
@@ -149,36 +141,36 @@ impl Replay {
                 break;
             }
             warn(step, target.warn_about(&copy));
-            planned.push(Plan::Copy(Box::new(copy)));
+            planned.push(Plan::Copy);
+            if *is_confirmed {
+                copies.push(copy);
+            }
         }
         // Each copy is in doubt until it is done, or known to be refused.
-        let copies = planned.iter().filter(|plan| matches!(plan, Plan::Copy(_))).count();
-        step.in_doubt = if *is_confirmed { copies as u64 } else { 0 };
+        step.in_doubt = copies.len() as u64;
         // Requests take effect in the order of their first poll.
-        let appends = planned.into_iter().map(async |plan| match plan {
-            Plan::Copy(copy) if *is_confirmed => match queue.request(Command::Deliver(*copy)).await? {
-                Reply::Enqueued(Enqueued { queued: 0, .. }) => Ok(Done::ExpiredOnTheWay),
-                _ => Ok(Done::Copied),
-            },
-            Plan::Copy(_) => Ok(Done::Copied),
-            Plan::Expired => Ok(Done::Expired),
-            Plan::Unmatched => Ok(Done::Unmatched),
-        });
-        let Ok(outcomes) = timeout(APPEND_TIMEOUT, join_all(appends)).await else {
+        let appends = copies.into_iter().map(async |copy| queue.request(Command::Deliver(copy)).await);
+        let Ok(replies) = timeout(APPEND_TIMEOUT, join_all(appends)).await else {
             return Ok(Some(SLOW_SHARD));
         };
-        step.in_doubt -= outcomes.iter().filter(|it| matches!(it, Err(QueueError::Full))).count() as u64;
-        for (entry, outcome) in entries.iter().zip(outcomes) {
-            match outcome {
-                Ok(done) => {
-                    let was_sent = matches!(done, Done::Copied | Done::ExpiredOnTheWay);
-                    step.in_doubt = step.in_doubt.saturating_sub(was_sent.into());
-                    step.messages += u64::from(matches!(done, Done::Copied));
-                    step.expired += u64::from(matches!(done, Done::Expired | Done::ExpiredOnTheWay));
+        step.in_doubt -= replies.iter().filter(|it| matches!(it, Err(QueueError::Full))).count() as u64;
+        let mut replies = replies.into_iter();
+        for (entry, plan) in entries.iter().zip(planned) {
+            match plan {
+                Plan::Unmatched => {}
+                Plan::Expired => step.expired += 1,
+                Plan::Copy if !*is_confirmed => step.messages += 1,
+                Plan::Copy => {
+                    match replies.next() {
+                        // The shard ignores a copy only if it has expired on the way.
+                        Some(Ok(Reply::Enqueued(Enqueued { queued: 0, .. }))) => step.expired += 1,
+                        Some(Ok(_)) => step.messages += 1,
+                        Some(Err(QueueError::Full)) => return Ok(Some(HALF_FULL)),
+                        Some(Err(QueueError::Missing)) => return Err(no_session(&queue.client_id)),
+                        Some(Err(_)) | None => return Err(StreamError::Unavailable.into()),
+                    }
+                    step.in_doubt -= 1;
                 }
-                Err(QueueError::Full) => return Ok(Some(HALF_FULL)),
-                Err(QueueError::Missing) => return Err(no_session(&queue.client_id)),
-                Err(_) => return Err(StreamError::Unavailable.into()),
             }
             step.skipped += entry.skipped;
             *last = entry.id;

@@ -24,7 +24,7 @@ const REPUBLISH_QOS_0: &str = "some messages were published with QoS 0, and are 
                                qos = 1, so offline or slow subscribers can miss them";
 
 /// The target's queue and subscriptions at one moment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Target {
     client_id: String,
     subscriptions: Vec<(TopicFilter, Subscription)>,
@@ -64,8 +64,32 @@ pub(super) fn no_session(client_id: &str) -> ConnectorsError {
     ))
 }
 
+fn qos0_warning(cluster: &ClusterData, client_id: &str) -> Option<&'static str> {
+    let control = cluster.control.state();
+    let connector = connector_of(client_id).and_then(|name| control.connectors().get(name));
+    let document = connector.and_then(|it| serde_json::from_str::<Value>(&it.document).ok());
+    match document.as_ref().and_then(|document| document["type"].as_str()) {
+        None => Some(CLIENT_QOS_0),
+        Some("mqtt") => Some(BRIDGE_QOS_0),
+        Some("republish") => Some(REPUBLISH_QOS_0),
+        Some(_) => None,
+    }
+}
+
 impl Target {
     pub(super) async fn read(cluster: &ClusterData, client_id: &str) -> Result<Self, ConnectorsError> {
+        let mut target = Self {
+            client_id: client_id.to_owned(),
+            qos0_warning: qos0_warning(cluster, client_id),
+            ..Self::default()
+        };
+        target.refresh(cluster).await?;
+        Ok(target)
+    }
+
+    /// Reads the subscriptions and the size of the queue from the shard.
+    pub(super) async fn refresh(&mut self, cluster: &ClusterData) -> Result<(), ConnectorsError> {
+        let client_id = self.client_id.as_str();
         let listing = cluster.describe_queue(client_id, u64::MAX).await.map_err(|error| match error {
             ShardError::Refused(Refusal::NoSession) => no_session(client_id),
             ShardError::Refused(Refusal::Limit) => ConnectorsError::Target(format!(
@@ -80,23 +104,11 @@ impl Target {
             )));
         }
         let parse = |record: Subscription| Some((TopicFilter::new(record.filter.as_str()).ok()?, record));
-        let control = cluster.control.state();
-        let connector = connector_of(client_id).and_then(|name| control.connectors().get(name));
-        let document = connector.and_then(|it| serde_json::from_str::<Value>(&it.document).ok());
-        let qos0_warning = match document.as_ref().and_then(|document| document["type"].as_str()) {
-            None => Some(CLIENT_QOS_0),
-            Some("mqtt") => Some(BRIDGE_QOS_0),
-            Some("republish") => Some(REPUBLISH_QOS_0),
-            Some(_) => None,
-        };
-        Ok(Self {
-            qos0_warning,
-            client_id: client_id.to_owned(),
-            subscriptions: details.subscriptions.into_iter().filter_map(parse).collect(),
-            limit: details.limit.unwrap_or_default(),
-            messages: details.messages,
-            bytes: details.bytes,
-        })
+        self.subscriptions = details.subscriptions.into_iter().filter_map(parse).collect();
+        self.limit = details.limit.unwrap_or_default();
+        self.messages = details.messages;
+        self.bytes = details.bytes;
+        Ok(())
     }
 
     fn is_connector(&self) -> bool {
