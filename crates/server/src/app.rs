@@ -2,7 +2,7 @@
 //!
 //! The node binds its cluster port and opens its storage before it contacts its peers. Shutdown runs in
 //! reverse order: the node drains, closes the remaining client connections, stops its part in the cluster, and stops
-//! the HTTP server last. Start at [`App::build`], then [`App::run`].
+//! the HTTP server last. Start at [`run`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +68,23 @@ struct App {
     memory: Option<u64>,
 }
 
+/// A node that serves clients. If it ends without a shutdown, the fields are dropped in this order, which releases the
+/// data directory last.
+struct Running {
+    server: AdminServer,
+    drainer: Arc<Drainer>,
+    gateway: Gateway,
+    close_timeout: Duration,
+    tasks: Tasks,
+    /// It is separate from `shutdown`, because everything keeps running while the node drains.
+    stop: CancellationToken,
+    space: Monitor,
+    broker: Broker,
+    cluster: Cluster,
+    config: Config,
+    identity: Identity,
+}
+
 /// The failure that stopped a node, and the node's view of its cluster at that time.
 #[derive(Debug)]
 pub(crate) struct NodeFailure {
@@ -106,7 +123,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<Option<NodeFailure>> {
     let app = App::build(config, identity).await?;
     deadline.watch_disk(&app.sync_timers);
-    app.run(shutdown, deadline, hangups, port).await
+    app.start(&shutdown, hangups, port)?.run(&shutdown, deadline).await
 }
 
 impl App {
@@ -161,24 +178,22 @@ impl App {
         })
     }
 
-    /// Serves clients until `shutdown` is cancelled and all components have stopped. Returns `Some` if the node stopped
-    /// because of a failure.
+    /// Opens the listeners, and starts the HTTP API and the background tasks.
     ///
     /// # Errors
     /// Fails if a client port is in use or the HTTP server cannot start.
-    async fn run(
+    fn start(
         self,
-        shutdown: CancellationToken,
-        deadline: &ShutdownDeadline,
+        shutdown: &CancellationToken,
         hangups: Hangups,
         port: &mut HttpPort,
-    ) -> anyhow::Result<Option<NodeFailure>> {
+    ) -> anyhow::Result<Running> {
         let Self {
             config,
             gateway,
             socketio,
             peers,
-            mut identity,
+            identity,
             http,
             cluster,
             broker,
@@ -187,7 +202,6 @@ impl App {
             space,
             memory,
         } = self;
-        // `stop` is separate from `shutdown`, because everything keeps running while the node drains.
         let stop = CancellationToken::new();
         let tasks = Tasks::until(stop.clone(), cluster.watchdog.clone());
         let memory_reading = memory::Monitor::start(
@@ -258,38 +272,68 @@ impl App {
         let draining = Arc::clone(&drainer);
         let until = stop.clone();
         tasks.spawn_service("drainer", async move { draining.run(until).await });
+        Ok(Running {
+            server,
+            drainer,
+            gateway,
+            close_timeout,
+            tasks,
+            stop,
+            space,
+            broker,
+            cluster,
+            config,
+            identity,
+        })
+    }
+}
 
+impl Running {
+    /// Serves clients until `shutdown` is cancelled and all components have stopped. Returns `Some` if the node stopped
+    /// because of a failure.
+    async fn run(
+        mut self,
+        shutdown: &CancellationToken,
+        deadline: &ShutdownDeadline,
+    ) -> anyhow::Result<Option<NodeFailure>> {
         let mut left = false;
         let mut failed = None;
-        if let Some(cluster_id) = shutdown.run_until_cancelled(cluster.data.cluster_id()).await {
-            record_membership(&mut identity, &config, &cluster_id)?;
-            (left, failed) = serve(&config, &cluster, &drainer, &shutdown, deadline, cluster_id).await;
+        if let Some(cluster_id) = shutdown.run_until_cancelled(self.cluster.data.cluster_id()).await {
+            record_membership(&mut self.identity, &self.config, &cluster_id)?;
+            (left, failed) =
+                serve(&self.config, &self.cluster, &self.drainer, shutdown, deadline, cluster_id).await;
         }
         if let Some(failure) = &failed
-            && must_exit_at_once(failure, &config, &drainer, &stop).await
+            && must_exit_at_once(failure, &self.config, &self.drainer, &self.stop).await
         {
-            server.abandon();
-            return Ok(failed);
+            self.server.abandon();
+        } else {
+            self.shut_down(left).await?;
         }
-        stop.cancel();
+        Ok(failed)
+    }
+
+    /// Stops the components in order. `left` is whether the node has left its cluster for good.
+    async fn shut_down(self, left: bool) -> anyhow::Result<()> {
+        self.stop.cancel();
         tracing::info!("stopping: closing client connections");
         tokio::select! {
-            () = gateway.stopped() => {}
-            () = wait_for_quorum_exit(&cluster, close_timeout) => {
+            () = self.gateway.stopped() => {}
+            () = wait_for_quorum_exit(&self.cluster, self.close_timeout) => {
                 tracing::info!("stopping: the other nodes have shut down; not waiting to record the disconnections");
             }
         }
         tracing::info!("stopping: leaving the cluster");
-        tasks.join().await;
-        space.stop().await?;
-        broker.stop().await;
-        cluster.stop().await;
-        server.stop().await;
+        self.tasks.join().await;
+        self.space.stop().await?;
+        self.broker.stop().await;
+        self.cluster.stop().await;
+        self.server.stop().await;
         if left {
-            identity.set_left()?;
+            self.identity.set_left()?;
             tracing::info!("this node has left its cluster; if restarted, it joins as a new, empty node");
         }
-        Ok(failed)
+        Ok(())
     }
 }
 
