@@ -144,6 +144,11 @@ impl Registration {
         self.counters.socketio.events_sent_total.increment();
     }
 
+    /// Counts a message that expired before it could be sent to the socket.
+    pub(super) fn record_expired(&self) {
+        self.counters.messages_dropped_expired_total.increment();
+    }
+
     /// Returns the Unix time in milliseconds at which the socket connected.
     pub(super) fn since_ms(&self) -> u64 {
         self.entry(&mut self.directory.0.lock().sockets).map_or(0, |entry| entry.since_ms)

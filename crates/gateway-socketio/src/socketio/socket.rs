@@ -534,6 +534,7 @@ impl Socket {
     fn inbound(&mut self, delivery: &Delivery, now: Instant) -> Inbound {
         let message = &delivery.message;
         if message.expiry(now) == Expiry::Expired {
+            self.registration.iter().for_each(Registration::record_expired);
             self.attachment.monitor().dropped(DropReason::Expired, 1, message);
             return Inbound::Ignored;
         }

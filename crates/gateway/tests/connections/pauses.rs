@@ -66,3 +66,29 @@ async fn socket_survives_a_pause_and_gets_the_request_that_waited_for_the_lease(
     browser.close().await;
     server.shutdown().await;
 }
+
+#[tokio::test]
+async fn message_that_expires_while_it_waits_for_a_socket_is_counted() {
+    let server = Server::start_with_socketio(Config::default(), Some(SocketIoConfig::default())).await;
+    let (mut back_end, _) = Client::connect(&server, transient(Protocol::V5, "back end")).await;
+    let mut browser = Browser::open(&server);
+    browser.received(Some("pingInterval")).await;
+    browser.send("40");
+    browser.received(Some("40{")).await;
+    // The browser does not read, so these fill all buffers, and later messages stay in the mailbox.
+    let filler = format!("\"{}\"", "x".repeat(64 * 1_024));
+    for _ in 0..12 {
+        back_end.publish("$io/main/all/filler", &filler).await;
+    }
+    let properties = MessageProperties { message_expiry: Some(1), ..MessageProperties::default() };
+    let stale = publish("$io/main/all/stale", "1", QoS::AtMostOnce, 0);
+    back_end.send(Packet::Publish(Publish { properties: Some(Box::new(properties)), ..stale })).await;
+    back_end.publish("$io/main/all/fresh", "2").await;
+    pause(Duration::from_secs(1)).await;
+
+    let received = browser.received(Some("fresh")).await;
+    assert!(received.contains("fresh") && !received.contains("stale"));
+    assert_eq!(server.connections.counters().messages_dropped_expired_total.get(), 1);
+    browser.close().await;
+    server.shutdown().await;
+}
