@@ -14,12 +14,11 @@ const DROPS: [(&str, EventCause); 7] = [
     ("unencodable", EventCause::MessageUnencodable),
 ];
 
-const ENDINGS: [(&str, EventCause); 6] = [
+const ENDINGS: [(&str, EventCause); 5] = [
     ("the client sent DISCONNECT", EventCause::ClientDisconnect),
     ("certificate revoked", EventCause::CertificateRevoked),
     ("packet of ", EventCause::PacketTooLarge),
     ("the user has reached the max_connections limit", EventCause::ConnectionLimit),
-    ("the tenant has reached the max_tenant_connections limit", EventCause::TenantLimit),
     ("the authorization service (auth.http.acl_url) is unavailable", EventCause::BackendUnavailable),
 ];
 
@@ -73,6 +72,19 @@ pub(crate) fn infer_role_limit(rejection: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_texts_of_0_4_0_have_their_causes() {
+        use ClientEventKind::{Connected, Disconnected, Dropped};
+        for (kind, text, cause) in [
+            (Connected, "MQTT 5.0 over tcp, resumed its session", EventCause::SessionResumed),
+            (Disconnected, "the client sent DISCONNECT", EventCause::ClientDisconnect),
+            (Disconnected, "packet of 9 bytes exceeds mqtt.max_packet_size (8)", EventCause::PacketTooLarge),
+            (Dropped, "expired: the message expired before it could be sent", EventCause::MessageExpired),
+        ] {
+            assert_eq!(infer(kind, text), cause, "{text}");
+        }
+    }
 
     #[test]
     fn a_user_name_is_not_taken_for_a_cause() {

@@ -3,13 +3,13 @@
 use zwerm_api_types::CheckResult::{self, Failed, Ok, Warning};
 use zwerm_api_types::ClientEventKind::{self, Connected, Disconnected, Dropped, Rejected, TakenOver};
 use zwerm_api_types::{
-    Cause, ClientDetail, ClientEvent, ClientProtocol, ClientRow, Connection, Drops, Missing, MissingReason,
-    NodeId, NodeRef, QueuedMessage, RetainedRow, Socket, Subscription,
+    Cause, ClientDetail, ClientEvent, ClientProtocol, ClientRow, Connection, Drops, EventCause, Missing,
+    MissingReason, NodeId, NodeRef, QueuedMessage, RetainedRow, Socket, Subscription,
 };
 use zwerm_wire::TopicName;
 
 use super::answer::explain;
-use super::evidence::{Decision, Denial, FilterNote, QueueOverflow};
+use super::evidence::{Decision, Denial, FilterNote, QueueOverflow, Source};
 use super::facts::{ActiveBan, Backlog, BlockedUser, ClusterState, Facts, Party, Session};
 
 const NOW_MS: u64 = 1_000_000_000;
@@ -51,7 +51,7 @@ fn party(id: &str, node: &str) -> Party {
         missing: Vec::new(),
     };
     let decision = Some(Decision {
-        source: None,
+        source: Some(Source::Policy),
         user: Some("anna".into()),
         is_allowed: true,
         is_undecided: false,
@@ -169,17 +169,38 @@ impl Case {
         self.facts(|facts| facts.subscriber.events.push(event(kind, minutes, session_expiry_s)))
     }
 
+    /// Adds an event whose text does not reveal its cause.
+    fn caused(self, kind: ClientEventKind, minutes: u64, cause: EventCause) -> Self {
+        let event = ClientEvent { cause: Some(cause), ..event(kind, minutes, None) };
+        self.facts(|facts| facts.subscriber.events.push(event))
+    }
+
+    /// Adds an event of a node before 0.5.0, which has only a text.
     fn described(self, kind: ClientEventKind, minutes: u64, detail: &str) -> Self {
-        let event = ClientEvent { detail: detail.into(), ..event(kind, minutes, None) };
+        let event = ClientEvent { cause: None, detail: detail.into(), ..event(kind, minutes, None) };
         self.facts(|facts| facts.subscriber.events.push(event))
     }
 
     fn resumed(self, minutes: u64) -> Self {
-        self.described(Connected, minutes, "MQTT 5.0 over tcp, resumed its session")
+        self.caused(Connected, minutes, EventCause::SessionResumed)
     }
 
     fn denied(self) -> Self {
         self.facts(|facts| facts.subscriber.decision.as_mut().unwrap().is_allowed = false)
+    }
+
+    fn denied_by(self, source: Option<Source>, reason: &str) -> Self {
+        self.denied().facts(|facts| {
+            let decision = facts.subscriber.decision.as_mut().unwrap();
+            decision.source = source;
+            decision.reason = reason.into();
+        })
+    }
+
+    fn rejected_filter(self, is_role_limit: Option<bool>, rejection: &str) -> Self {
+        let rejection = Some(rejection.into());
+        let note = FilterNote { is_role_limit, at_ms: minutes_ago(4), filter: "plant/#".into(), rejection };
+        self.filters(&[]).facts(|facts| facts.filter_notes.push(note))
     }
 
     fn denied_filter(self, filter: &str, minutes: u64) -> Self {
@@ -257,7 +278,7 @@ fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> 
         at_ms: minutes_ago(minutes),
         node,
         kind,
-        cause: None,
+        cause: Some(EventCause::Other),
         detail,
         address: None,
         topic: None,
@@ -267,7 +288,7 @@ fn event(kind: ClientEventKind, minutes: u64, session_expiry_s: Option<u32>) -> 
 
 fn denial(client_id: &str, topic: &str, minutes: u64) -> Denial {
     Denial {
-        source: None,
+        source: Some(Source::Policy),
         at_ms: minutes_ago(minutes),
         client_id: client_id.into(),
         topic: topic.into(),
@@ -292,6 +313,13 @@ fn a_missing_session_is_explained_by_the_history() {
     absent().event(Disconnected, 9, Some(300)).gives(Failed, SessionExpired, "expired 4 minutes ago");
     absent().event(Disconnected, 3, Some(300)).gives(Failed, NoSession, "may have been deleted");
     absent().event(Disconnected, 3, Some(u32::MAX)).gives(Failed, NoSession, "may have been deleted");
+    absent().caused(Dropped, 3, EventCause::SessionDeleted).gives(Failed, NoSession, "An operator deleted");
+    let violation = ClientEvent { cause: Some(EventCause::ProtocolError), ..event(Disconnected, 3, Some(0)) };
+    absent().facts(|facts| facts.subscriber.events.push(violation)).gives(
+        Failed,
+        NoSession,
+        "Correct the packet",
+    );
     absent().event(Rejected, 2, None).gives(
         Failed,
         NoSession,
@@ -377,9 +405,11 @@ fn acl_denials_name_the_rule() {
         AclDenied,
         "not allow user `anna` to receive the topic (role plant, rule 2)",
     );
-    let by_token =
-        |facts: &mut Facts| facts.subscriber.decision.as_mut().unwrap().reason = "rule 1 of the token".into();
-    healthy().denied().facts(by_token).gives(Failed, AclDenied, "comes from the client's JWT");
+    healthy().denied_by(Some(Source::Login), "the reason").gives(
+        Failed,
+        AclDenied,
+        "comes from the client's JWT",
+    );
     healthy().denied().gives(Failed, AclDenied, "`zwerm ctl role allow ROLE subscribe plant/4/line --first`");
     healthy().offline().denied().queued(0, 0).gives(Failed, AclDenied, "may not allow");
     healthy().denied_filter("#", 3).gives(Failed, AclDenied, "allows the topic itself");
@@ -459,13 +489,20 @@ fn drops_explain_more_than_a_backlog_if_they_concern_the_topic() {
     healthy().dropped("too_large", 1, TOPIC, 3).gives(Warning, MessageTooLarge, "Maximum Packet Size");
     healthy().dropped("too_large", 1, "other", 3).gives(Ok, None, "`other` was dropped");
     healthy().dropped("expired", 1, TOPIC, 180).gives(Ok, None, "3 hours ago");
-    let earlier =
-        ClientEvent { detail: "expired".into(), topic: Some(TOPIC.into()), ..event(Dropped, 9, None) };
-    healthy().facts(|facts| facts.subscriber.events.push(earlier)).gives(
-        Warning,
-        MessageExpired,
-        "earlier connection",
-    );
+    for (recorded, cause) in [
+        (EventCause::MailboxFull, Some(MailboxFull)),
+        (EventCause::MessageExpired, Some(MessageExpired)),
+        (EventCause::MessageTooLarge, Some(MessageTooLarge)),
+        (EventCause::MessageUnencodable, None),
+    ] {
+        let earlier =
+            ClientEvent { cause: Some(recorded), topic: Some(TOPIC.into()), ..event(Dropped, 9, None) };
+        healthy().facts(|facts| facts.subscriber.events.push(earlier)).gives(
+            Warning,
+            cause,
+            "earlier connection",
+        );
+    }
     let offline = || healthy().offline().queued(4, 9_000);
     let expire = |facts: &mut Facts| {
         (facts.backlog.expired, facts.backlog.last_expired_ms) = (2, Some(minutes_ago(3)))
@@ -506,14 +543,30 @@ fn a_connector_is_explained_by_its_state_and_definition() {
 }
 
 #[test]
+fn a_gap_in_a_stream_is_the_answer_for_an_hour() {
+    let reader = |minutes| {
+        let stream = serde_json::json!({
+            "name": "log", "type": "stream", "state": "running", "definition": { "from": ["plant/#"] },
+            "changed_ms": 1, "lag_messages": 0, "workers": [], "missing_files": [], "missing": [],
+        });
+        healthy()
+            .filters(&["$SYS/stream/log/earliest/plant/#"])
+            .facts(|facts| facts.streams.push(serde_json::from_value(stream).unwrap()))
+            .caused(Dropped, minutes, EventCause::StreamGap)
+    };
+    reader(3).gives(Warning, Cause::StreamRetention, "missed messages of a stream");
+    reader(90).gives(Ok, None, "reads all of the stream log");
+}
+
+#[test]
 fn a_lost_queue_is_the_answer_for_an_hour() {
-    for (detail, cause, words) in [
-        ("session_discarded: x", Cause::SessionDiscarded, "Clean Start discarded"),
-        ("session_deleted: x", Cause::SessionDeleted, "An operator deleted"),
-        ("purged: an operator removed 3 queued messages", Cause::QueuePurged, "ago: an operator removed 3"),
+    for (recorded, cause, words) in [
+        (EventCause::SessionDiscarded, Cause::SessionDiscarded, "Clean Start discarded"),
+        (EventCause::SessionDeleted, Cause::SessionDeleted, "An operator deleted"),
+        (EventCause::QueuePurged, Cause::QueuePurged, "ago: the reason"),
     ] {
-        healthy().described(Dropped, 9, detail).gives(Warning, cause, words);
-        healthy().described(Dropped, 90, detail).gives(Ok, None, "Nothing prevents");
+        healthy().caused(Dropped, 9, recorded).gives(Warning, cause, words);
+        healthy().caused(Dropped, 90, recorded).gives(Ok, None, "Nothing prevents");
     }
 }
 
@@ -542,7 +595,7 @@ fn a_retained_message_is_missed_only_if_it_precedes_every_subscription() {
                 expires_ms: None,
             });
             facts.filter_notes.push(FilterNote {
-                is_role_limit: None,
+                is_role_limit: Some(false),
                 at_ms: minutes_ago(4),
                 filter: "plant/#".into(),
                 rejection: None,
@@ -578,13 +631,14 @@ fn faults_of_the_cluster_are_linked_to_the_client() {
 
 #[test]
 fn the_history_and_the_user_of_a_publisher_are_checked() {
-    let ended = |minutes, detail: &str| {
-        let end = ClientEvent { detail: detail.into(), ..event(Disconnected, minutes, Some(0)) };
+    let ended = |minutes, cause| {
+        let end = ClientEvent { cause: Some(cause), ..event(Disconnected, minutes, Some(0)) };
         healthy().publisher("sensor", |party| party.events.push(end))
     };
-    ended(9, "keep alive timeout").gives(Warning, Cause::PublisherDisconnected, "(keep alive timeout)");
-    ended(90, "keep alive timeout").gives(Ok, None, "Nothing prevents");
-    ended(9, "the client sent DISCONNECT").gives(Ok, None, "Nothing prevents");
+    ended(9, EventCause::Other).gives(Warning, Cause::PublisherDisconnected, "(the reason)");
+    ended(90, EventCause::Other).gives(Ok, None, "Nothing prevents");
+    ended(9, EventCause::ClientDisconnect).gives(Ok, None, "Nothing prevents");
+    ended(9, EventCause::PacketTooLarge).gives(Warning, Cause::PublisherDisconnected, "packet was discarded");
     let deleted = |party: &mut Party| party.blocked_user = Some(BlockedUser::Deleted("anna".into()));
     healthy().publisher("sensor", deleted).gives(Failed, Cause::UserDisabled, "`anna` was deleted");
 }
@@ -608,13 +662,11 @@ fn mount_points_confine_both_clients_and_remedies_use_their_topics() {
 #[test]
 fn a_backend_that_fails_is_told_from_one_that_denies() {
     use Cause::{AclDenied, BackendUnavailable};
-    let denied_by = |reason: &str| {
-        healthy().denied().facts(|facts| facts.subscriber.decision.as_mut().unwrap().reason = reason.into())
-    };
-    denied_by("no ACL row allows it").gives(Failed, AclDenied, "the rows in the database");
-    denied_by("the authorization service denies it").gives(Failed, AclDenied, "acl clear-cache");
+    let denied_by = |source, reason: &str| healthy().denied_by(Some(source), reason);
+    denied_by(Source::Database, "the reason").gives(Failed, AclDenied, "the rows in the database");
+    denied_by(Source::Service, "the reason").gives(Failed, AclDenied, "the answer of the service");
     let undecided = |party: &mut Party| party.decision.as_mut().unwrap().is_undecided = true;
-    denied_by("status 500").facts(|facts| undecided(&mut facts.subscriber)).gives(
+    denied_by(Source::Service, "status 500").facts(|facts| undecided(&mut facts.subscriber)).gives(
         Warning,
         BackendUnavailable,
         "(status 500)",
@@ -640,19 +692,49 @@ fn the_limits_of_roles_are_named() {
     };
     publishing(9.8).gives(Warning, Cause::RoleLimit, "10 messages per second");
     publishing(2.0).gives(Ok, None, "Nothing prevents");
+    let rejected = healthy().rejected_filter(Some(true), "the reason");
+    rejected.gives(Failed, Cause::SubscriptionRejected, "--max-subscriptions");
 }
 
 #[test]
 fn the_last_refusal_explains_a_client_until_it_is_back() {
-    use zwerm_broker::AttachError::{ConnectionLimit, Undecided};
-    for (kind, text, cause) in [
-        (Rejected, ConnectionLimit.to_string(), Cause::RoleLimit),
-        (Rejected, Undecided.to_string(), Cause::BackendUnavailable),
-        (Disconnected, "certificate revoked: serial number 07".to_owned(), Cause::CertificateRevoked),
+    for (kind, recorded, cause, words) in [
+        (Rejected, EventCause::ConnectionLimit, Cause::RoleLimit, "--max-connections"),
+        (Rejected, EventCause::TenantLimit, Cause::RoleLimit, "--max-tenant-connections"),
+        (Rejected, EventCause::BackendUnavailable, Cause::BackendUnavailable, "the reason"),
+        (Disconnected, EventCause::CertificateRevoked, Cause::CertificateRevoked, "a new certificate"),
     ] {
-        healthy().offline().described(kind, 9, &text).gives(Failed, cause, &text);
-        healthy().described(kind, 9, &text).gives(Ok, None, "Nothing prevents");
+        healthy().offline().caused(kind, 9, recorded).gives(Failed, cause, words);
+        healthy().caused(kind, 9, recorded).gives(Ok, None, "Nothing prevents");
     }
+}
+
+#[test]
+fn the_texts_of_nodes_before_0_5_0_stand_in_for_causes() {
+    for (text, cause, words) in [
+        ("session_discarded: x", Cause::SessionDiscarded, "Clean Start discarded"),
+        ("session_deleted: x", Cause::SessionDeleted, "An operator deleted"),
+        ("purged: an operator removed 3 queued messages", Cause::QueuePurged, "ago: an operator removed 3"),
+    ] {
+        healthy().described(Dropped, 9, text).gives(Warning, cause, words);
+    }
+    for (kind, text, cause) in [
+        (Rejected, "the user has reached the max_connections limit of its role", Cause::RoleLimit),
+        (Rejected, "the authorization service (auth.http.acl_url) is unavailable", Cause::BackendUnavailable),
+        (Disconnected, "certificate revoked: serial number 07", Cause::CertificateRevoked),
+    ] {
+        healthy().offline().described(kind, 9, text).gives(Failed, cause, text);
+    }
+    for (reason, words) in [
+        ("role plant, rule 2", "zwerm ctl role allow"),
+        ("rule 1 of the token", "comes from the client's JWT"),
+        ("no ACL row allows it", "the rows in the database"),
+        ("the authorization service denies it", "the answer of the service"),
+    ] {
+        healthy().denied_by(None, reason).gives(Failed, Cause::AclDenied, words);
+    }
+    let rejected = healthy().rejected_filter(None, "it exceeds max_subscriptions");
+    rejected.gives(Failed, Cause::SubscriptionRejected, "--max-subscriptions");
 }
 
 #[test]
