@@ -263,7 +263,8 @@ impl Broker {
 
     /// Disconnects the clients whose token key was withdrawn, and returns their number. Call it after the keys have changed.
     pub async fn disconnect_withdrawn_tokens(&self) -> usize {
-        disconnect_all_withdrawn(&self.context).await
+        let Some(keys) = self.context.token_keys.get() else { return 0 };
+        disconnect_all_withdrawn(&**keys, &self.context.clients).await
     }
 
     /// Closes a client's connection to this node with the reason Administrative Action, and keeps its persistent

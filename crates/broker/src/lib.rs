@@ -15,6 +15,8 @@ mod delivery;
 mod durable;
 mod error;
 mod history;
+#[cfg(test)]
+mod import_cycles;
 mod inspection;
 mod lease_seen;
 mod message;

@@ -38,12 +38,6 @@ pub(crate) struct Answer {
 #[derive(Debug, Default, Clone)]
 pub(super) struct CacheBudget(Arc<AtomicUsize>);
 
-impl CacheBudget {
-    pub(super) fn is_used(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0
-    }
-}
-
 /// What limits the cache of one client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CacheLimits<'a> {
@@ -102,7 +96,7 @@ impl DecisionCache {
         let share = if limits.is_mounted { SHARED_TOPICS / 2 } else { SHARED_TOPICS };
         let room =
             limits.max_topics.min(OWN_TOPICS + owed + share.saturating_sub(borrowed.load(Ordering::Relaxed)));
-        if self.topics() > OWN_TOPICS {
+        if self.is_borrowing() {
             self.loan.get_or_insert_with(|| (limits.budget.clone(), 0));
         }
         self.trim(room.min(fitting), now);
@@ -110,7 +104,7 @@ impl DecisionCache {
 
     /// Evicts the topics that exceed `room`, and the expired ones that use borrowed room.
     pub(super) fn trim(&mut self, room: usize, now: Instant) {
-        while (self.topics() > room || (self.topics() > OWN_TOPICS && self.is_oldest_expired(now)))
+        while (self.topics() > room || (self.is_borrowing() && self.is_oldest_expired(now)))
             && let Some(oldest) = self.order.pop_front()
         {
             self.by_topic.remove(&oldest);
@@ -125,6 +119,11 @@ impl DecisionCache {
             self.order.shrink_to_fit();
             self.by_topic.shrink_to_fit();
         }
+    }
+
+    /// Returns whether the cache uses room from the node's budget.
+    pub(super) fn is_borrowing(&self) -> bool {
+        self.topics() > OWN_TOPICS
     }
 
     /// Returns the number of topics, in which long ones count as several.
@@ -196,7 +195,9 @@ mod tests {
             [OWN_TOPICS + 10, OWN_TOPICS, 1_000]
         );
         let mut idle = fill(false);
+        assert!(idle.is_borrowing());
         idle.trim(usize::MAX, answer.expires_at);
+        assert!(!idle.is_borrowing());
         assert_eq!(
             budget.0.load(Ordering::Relaxed),
             taken,

@@ -32,6 +32,6 @@ pub use self::probe::AclProbe;
 pub use self::proof::{Fingerprint, LocalUsers, Proof};
 pub(crate) use self::rights::ClientPermissions;
 pub(crate) use self::rules::Rules;
-pub(crate) use self::service::{SERVICE_DENIES, ServiceClient, Waiter};
+pub(crate) use self::service::{SERVICE_DENIES, ServiceClient, ServiceRequest, Waiter};
 pub use self::user_connections::CountRequest;
 pub(crate) use self::user_connections::UserConnections;

@@ -5,9 +5,11 @@
 //! then allowed, and the checks are skipped. Each client queries the policy through its `ClientPermissions`.
 //! Start at [`Rules::version`].
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytestring::ByteString;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use zwerm_access::{AclCompiler, Policy, RefusedPublish};
@@ -42,6 +44,8 @@ pub(crate) struct Rules {
     decision_generation: AtomicU64,
     /// The room for the decisions of all clients.
     pub(super) cache_budget: CacheBudget,
+    /// The clients that have borrowed from it, so that the others need not be visited to reclaim it.
+    pub(super) cache_borrowers: Mutex<BTreeSet<ByteString>>,
     pub(super) memory: MemoryBudget,
     /// Whether the authorization service may have denied an existing subscription of a connected client.
     pub(crate) has_denied_subscriptions: AtomicBool,
@@ -132,8 +136,9 @@ impl Rules {
         compiled
     }
 
-    /// Returns whether any client has borrowed room for its decisions.
-    pub(crate) fn has_lent_cache(&self) -> bool {
-        self.cache_budget.is_used()
+    /// Returns the IDs of the clients that have borrowed room for their decisions, and forgets them.
+    /// `ServiceClient::trim_cache` records a client again if it still borrows.
+    pub(crate) fn take_cache_borrowers(&self) -> BTreeSet<ByteString> {
+        std::mem::take(&mut self.cache_borrowers.lock())
     }
 }

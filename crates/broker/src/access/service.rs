@@ -22,8 +22,6 @@ use zwerm_wire::{QoS, TopicFilter};
 use super::decision_cache::{Answer, CacheLimits, DecisionCache};
 use super::external::{AuthorizationService, Decision, Operation, Question, Ruling, ServiceSettings};
 use super::rules::Rules;
-use crate::client::ClientContext;
-use crate::delivery::Mailbox;
 
 /// The reason that is recorded for a denial.
 pub(crate) const SERVICE_DENIES: &str = "the authorization service denies it";
@@ -55,6 +53,22 @@ struct Background {
     topic: Arc<str>,
     /// When the task ended, and its answer if it got one.
     result: Option<(Instant, Option<Answer>)>,
+}
+
+/// A question that is registered as in flight. A task must [`run`](ServiceClient::run) it, and then wake the client.
+#[derive(Debug)]
+pub(crate) struct ServiceRequest {
+    operation: Operation,
+    topic: Arc<str>,
+    purpose: Purpose,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Purpose {
+    /// The first message of `waiter` needs the answer, so the request is retried until `deadline`.
+    Next { waiter: Waiter, deadline: Instant },
+    /// A later message will need the answer. The service is asked only once.
+    Ahead,
 }
 
 /// A subscription, and the rule that applies the decision about it to deliveries.
@@ -210,6 +224,7 @@ impl ServiceClient {
                             is_memory_low: rules.memory.is_low(),
                         };
                         self.state.lock().cache.insert(operation, topic, answer, limits, now);
+                        self.record_loan(rules);
                     }
                     return Some(answer);
                 }
@@ -225,17 +240,16 @@ impl ServiceClient {
         }
     }
 
-    /// Like [`decide`](Self::decide), for a caller that cannot await. After [`Poll::Pending`], `mailbox` is notified when
-    /// it should poll again. `since` is when the message began to wait.
+    /// Like [`decide`](Self::decide), for a caller that cannot await. `since` is when the message began to wait.
+    /// After [`Poll::Pending`], poll again when any request that was passed to `spawn` has ended.
     pub(crate) fn poll(
         &self,
-        context: &ClientContext,
-        mailbox: &Arc<Mailbox>,
+        rules: &Rules,
         waiter: Waiter,
         (operation, topic): (Operation, &str),
         since: Instant,
+        spawn: impl FnOnce(ServiceRequest),
     ) -> Poll<Option<Answer>> {
-        let rules = &context.local.rules;
         let is_finished = |asked: &mut Background| asked.waiter == waiter && asked.result.is_some();
         let finished = self.state.lock().background.extract_if(.., is_finished).next();
         let result = finished.filter(|asked| asked.operation == operation && *asked.topic == *topic);
@@ -259,18 +273,8 @@ impl ServiceClient {
                 return Poll::Pending;
             }
         }
-        let rules = Arc::clone(rules);
-        let mailbox = Arc::clone(mailbox);
-        context.tasks.spawn("authorization request", async move {
-            let Some(service) = mailbox.permissions().service() else { return };
-            let answer = service.decide(&rules, operation, &topic, since + service.settings.wait).await;
-            if let Some(asked) =
-                service.state.lock().background.iter_mut().find(|asked| asked.waiter == waiter)
-            {
-                asked.result = Some((Instant::now(), answer));
-            }
-            mailbox.notifier().notify();
-        });
+        let purpose = Purpose::Next { waiter, deadline: since + self.settings.wait };
+        spawn(ServiceRequest { operation, topic, purpose });
         Poll::Pending
     }
 
@@ -284,14 +288,13 @@ impl ServiceClient {
         }
     }
 
-    /// Asks some questions once and concurrently, unless they are answered or asked. `mailbox` is notified after each.
+    /// Asks some questions once and concurrently, unless they are answered or asked.
     pub(crate) fn ask_ahead<'a>(
         &self,
-        context: &ClientContext,
-        mailbox: &Arc<Mailbox>,
+        rules: &Rules,
         questions: impl Iterator<Item = (Operation, &'a str)>,
+        spawn: impl Fn(ServiceRequest),
     ) {
-        let rules = &context.local.rules;
         for (operation, topic) in
             questions.filter(|(operation, topic)| self.cached(rules, *operation, topic).is_none())
         {
@@ -307,19 +310,41 @@ impl ServiceClient {
             let topic = Arc::<str>::from(topic);
             state.ahead.push((operation, Arc::clone(&topic)));
             drop(state);
-            let (rules, mailbox) = (Arc::clone(rules), Arc::clone(mailbox));
-            context.tasks.spawn("early authorization request", async move {
-                let Some(service) = mailbox.permissions().service() else { return };
-                let answer = service.decide(&rules, operation, &topic, Instant::now()).await;
-                service.state.lock().finish_ahead(operation, &topic, answer);
-                mailbox.notifier().notify();
-            });
+            spawn(ServiceRequest { operation, topic, purpose: Purpose::Ahead });
+        }
+    }
+
+    /// Asks a question of [`poll`](Self::poll) or [`ask_ahead`](Self::ask_ahead), and records the outcome.
+    pub(crate) async fn run(&self, rules: &Rules, request: ServiceRequest) {
+        let ServiceRequest { operation, topic, purpose } = request;
+        let deadline = match purpose {
+            Purpose::Next { deadline, .. } => deadline,
+            Purpose::Ahead => Instant::now(),
+        };
+        let answer = self.decide(rules, operation, &topic, deadline).await;
+        let mut state = self.state.lock();
+        match purpose {
+            Purpose::Next { waiter, .. } => {
+                if let Some(asked) = state.background.iter_mut().find(|asked| asked.waiter == waiter) {
+                    asked.result = Some((Instant::now(), answer));
+                }
+            }
+            Purpose::Ahead => state.finish_ahead(operation, &topic, answer),
         }
     }
 
     /// Returns the room that expired decisions have borrowed from the node.
-    pub(crate) fn trim_cache(&self) {
+    pub(crate) fn trim_cache(&self, rules: &Rules) {
         self.state.lock().cache.trim(usize::MAX, Instant::now());
+        self.record_loan(rules);
+    }
+
+    /// Has the cache trimmed later if it uses borrowed room, because an idle client would never return that.
+    fn record_loan(&self, rules: &Rules) {
+        let is_borrowing = self.state.lock().cache.is_borrowing();
+        if is_borrowing {
+            rules.cache_borrowers.lock().insert(self.client_id.clone());
+        }
     }
 
     /// Returns whether a request is in flight for a waiter.

@@ -38,7 +38,10 @@ impl AckTimer {
     #[inline(always)]
     pub(super) fn start(&mut self, qos: QoS, packet_id: PacketId, now: Instant) {
         match &mut self.0[usize::from(qos == QoS::ExactlyOnce)].open {
-            Some(batch) => (batch.count, batch.last) = (batch.count.wrapping_add(1), packet_id),
+            Some(batch) => {
+                batch.count = batch.count.wrapping_add(1);
+                batch.last = packet_id;
+            }
             open => *open = Some(Batch { read_at: now, count: 1, last: packet_id }),
         }
     }

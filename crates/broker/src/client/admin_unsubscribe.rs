@@ -1,8 +1,5 @@
 //! Removes a subscription of a connected client on behalf of an administrator. MQTT has no packet that tells the client.
 
-use std::sync::Arc;
-
-use tokio::sync::Semaphore;
 use zwerm_routing::EventKind;
 use zwerm_wire::{PacketId, ReasonCode, TopicFilter, Unsubscribe};
 
@@ -36,7 +33,7 @@ impl Broker {
         // The caller's view of the session may be that of an earlier connection.
         let is_durable =
             is_durable || context.local.subscriptions.of(mailbox.key()).iter().any(|(_, one)| one.durable);
-        let subscribing = context.subscribing(&mailbox, epoch, is_durable, Arc::new(Semaphore::new(0)));
+        let subscribing = context.subscribing(&mailbox, epoch, is_durable);
         let mut existed = false;
         loop {
             let request =

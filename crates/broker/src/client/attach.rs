@@ -211,7 +211,9 @@ impl Claims {
             return Err(AttachError::Unavailable);
         }
         context.local.counters.attached.add(1);
-        disconnect_if_withdrawn(context, &mailbox);
+        if let Some(keys) = context.token_keys.get() {
+            disconnect_if_withdrawn(&**keys, &mailbox);
+        }
         let owned =
             ConnectionIds { epoch: claimed.epoch, incarnation, mailbox, is_announced: claimed.announced };
         let mut attached =

@@ -785,8 +785,12 @@ impl Attachment {
     fn subscribing(&mut self) -> Subscribing {
         let Ownership { context, epoch, mailbox, .. } = &self.ownership;
         let replays = self.replays.get_or_insert_with(|| Arc::new(Semaphore::new(Subscribing::MAX_REPLAYS)));
-        let subscribing = context.subscribing(mailbox, *epoch, self.durable.is_some(), Arc::clone(replays));
-        Subscribing { wants_qos0_queued: self.ownership.wants_qos0_queued, ..subscribing }
+        let subscribing = context.subscribing(mailbox, *epoch, self.durable.is_some());
+        Subscribing {
+            replays: Some(Arc::clone(replays)),
+            wants_qos0_queued: self.ownership.wants_qos0_queued,
+            ..subscribing
+        }
     }
 
     /// Returns to the broker the deliveries that were unacknowledged when the connection closed. Those of shared

@@ -10,13 +10,12 @@ use zwerm_sabotage::inject_bug;
 use super::clients::Clients;
 use super::interruptions::Interruptions;
 use super::token_keys::TokenKeys;
-use crate::access::UserConnections;
+use crate::access::{ServiceRequest, UserConnections};
 use crate::config::QueueLimits;
 use crate::delivery::LocalSessions;
 use crate::delivery::Mailbox;
 use crate::presence::SubscriptionEvents;
 use crate::subscribe::{Retained, Subscribing};
-use tokio::sync::Semaphore;
 
 /// Shared services and settings. Keeping them behind one pointer keeps idle connections small.
 #[derive(Debug)]
@@ -45,13 +44,8 @@ pub(crate) struct ClientContext {
 
 impl ClientContext {
     /// Returns the context in which a connection changes its subscriptions.
-    pub(super) fn subscribing(
-        &self,
-        mailbox: &Arc<Mailbox>,
-        epoch: u64,
-        is_durable: bool,
-        replays: Arc<Semaphore>,
-    ) -> Subscribing {
+    /// Adding one also needs [`Subscribing::replays`].
+    pub(super) fn subscribing(&self, mailbox: &Arc<Mailbox>, epoch: u64, is_durable: bool) -> Subscribing {
         Subscribing {
             cluster: self.cluster.clone(),
             local: Arc::clone(&self.local),
@@ -63,7 +57,20 @@ impl ClientContext {
             is_durable,
             wants_qos0_queued: self.queue_qos0,
             grants_unauthorized: self.grant_unauthorized_subscriptions,
-            replays,
+            replays: None,
+        }
+    }
+
+    /// Returns a function that runs a client's request to its authorization service, and then wakes its connection.
+    pub(super) fn request_spawner(&self, mailbox: &Arc<Mailbox>) -> impl Fn(ServiceRequest) {
+        move |request| {
+            let rules = Arc::clone(&self.local.rules);
+            let mailbox = Arc::clone(mailbox);
+            self.tasks.spawn("authorization request", async move {
+                let Some(service) = mailbox.permissions().service() else { return };
+                service.run(&rules, request).await;
+                mailbox.notifier().notify();
+            });
         }
     }
 

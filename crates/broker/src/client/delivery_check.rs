@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use zwerm_wire::TopicName;
 
 use super::context::ClientContext;
-use crate::access::{Decision, Operation, ServiceClient, Waiter};
+use crate::access::{Answer, Decision, Operation, ServiceClient, Waiter};
 use crate::delivery::{Delivery, Mailbox, Waiting};
 
 /// The check for one client.
@@ -42,12 +42,12 @@ impl<'a> DeliveryCheck<'a> {
         topic: &TopicName,
         later: impl Iterator<Item = &'t str>,
     ) -> Option<bool> {
-        let Self { context, mailbox, service } = self;
+        let Self { context, mailbox, .. } = self;
         if mailbox.permissions().query(&context.local.rules, |acl| acl.decides_receive(topic))? {
             return Some(true);
         }
         let answer = loop {
-            match service.poll(context, mailbox, waiter, (Operation::Receive, topic), Instant::now()) {
+            match self.poll(waiter, topic) {
                 Poll::Ready(Some(answer)) => break answer,
                 // The next poll starts another series of requests.
                 Poll::Ready(None) => {}
@@ -62,6 +62,12 @@ impl<'a> DeliveryCheck<'a> {
         Some(!is_denied)
     }
 
+    fn poll(self, waiter: Waiter, topic: &str) -> Poll<Option<Answer>> {
+        let Self { context, mailbox, service } = self;
+        let spawn = context.request_spawner(mailbox);
+        service.poll(&context.local.rules, waiter, (Operation::Receive, topic), Instant::now(), spawn)
+    }
+
     fn ask_ahead<'t>(self, later: impl Iterator<Item = &'t str>) {
         let Self { context, mailbox, service } = self;
         let is_open = |topic: &&str| {
@@ -72,17 +78,15 @@ impl<'a> DeliveryCheck<'a> {
             })
         };
         let topics = later.take(service.lookahead()).filter(is_open);
-        service.ask_ahead(context, mailbox, topics.map(|topic| (Operation::Receive, topic)));
+        let questions = topics.map(|topic| (Operation::Receive, topic));
+        service.ask_ahead(&context.local.rules, questions, context.request_spawner(mailbox));
     }
 
     /// Takes up to `max` allowed deliveries from the mailbox.
     pub(super) fn take(self, max: usize, due: impl FnOnce(&Waiting<'_>) -> usize, into: &mut Vec<Delivery>) {
         // Ask again without taking the message, which would count as progress and keep a stuck client connected forever.
         if let Some(topic) = self.service.doubted_delivery() {
-            let question = (Operation::Receive, &*topic);
-            let poll =
-                || self.service.poll(self.context, self.mailbox, Waiter::Mailbox, question, Instant::now());
-            while matches!(poll(), Poll::Ready(None)) {}
+            while matches!(self.poll(Waiter::Mailbox, &topic), Poll::Ready(None)) {}
         }
         if self.service.is_asking(Waiter::Mailbox) {
             return;

@@ -56,7 +56,8 @@ pub(crate) async fn run_housekeeping(context: &ClientContext, partitioned: &Atom
         }
         context.local.kick_slow(now, |since| context.lost_time(since));
         if context.cluster.lease.is_valid() {
-            (without_lease, was_held) = (Duration::ZERO, true);
+            without_lease = Duration::ZERO;
+            was_held = true;
             if partitioned.swap(false, Ordering::AcqRel) {
                 tracing::info!("lease regained; serving clients again");
             }

@@ -207,7 +207,8 @@ impl Asked {
         if self.timed_out_at.is_some_and(|at| since + service.settings.wait <= at) {
             return Poll::Ready(service.cached(&context.local.rules, operation, topic));
         }
-        let answer = service.poll(context, mailbox, Waiter::Pipeline, (operation, topic), since);
+        let spawn = context.request_spawner(mailbox);
+        let answer = service.poll(&context.local.rules, Waiter::Pipeline, (operation, topic), since, spawn);
         if matches!(answer, Poll::Ready(None)) {
             self.timed_out_at = Some(Instant::now());
         }

@@ -92,15 +92,15 @@ async fn review_denials(context: &ClientContext) {
 }
 
 async fn trim_caches(context: &ClientContext) {
-    if !context.local.rules.has_lent_cache() {
-        return;
-    }
-    for clients in context.clients.live().chunks(BATCH_SIZE) {
-        clients
-            .iter()
-            .filter_map(|mailbox| mailbox.permissions().service())
-            .for_each(ServiceClient::trim_cache);
-        yield_now().await;
+    let rules = &context.local.rules;
+    for client_id in rules.take_cache_borrowers() {
+        // A client that is gone has returned its room by dropping its cache.
+        if let Some(mailbox) = context.clients.get(&client_id)
+            && let Some(service) = mailbox.permissions().service()
+        {
+            service.trim_cache(rules);
+            yield_now().await;
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use tokio::task::yield_now;
 use zwerm_wire::ReasonCode;
 
-use super::context::ClientContext;
+use super::clients::Clients;
 use crate::access::Grant;
 use crate::delivery::Mailbox;
 
@@ -22,19 +22,16 @@ pub trait TokenKeys: Debug + Send + Sync {
 }
 
 /// Returns whether the client was disconnected. The reason is that of an expired token, so that the client returns with a new one.
-pub(super) fn disconnect_if_withdrawn(context: &ClientContext, mailbox: &Mailbox) -> bool {
-    let (Some(keys), Some(grant)) = (context.token_keys.get(), &mailbox.permissions().identity().token)
-    else {
-        return false;
-    };
+pub(super) fn disconnect_if_withdrawn(keys: &dyn TokenKeys, mailbox: &Mailbox) -> bool {
+    let Some(grant) = &mailbox.permissions().identity().token else { return false };
     keys.is_withdrawn(grant) && mailbox.kick(ReasonCode::MaximumConnectTime)
 }
 
 /// Checks all clients of this node, and returns how many were disconnected.
-pub(crate) async fn disconnect_all_withdrawn(context: &ClientContext) -> usize {
+pub(crate) async fn disconnect_all_withdrawn(keys: &dyn TokenKeys, clients: &Clients) -> usize {
     let mut disconnected = 0;
-    for clients in context.clients.live().chunks(BATCH_SIZE) {
-        disconnected += clients.iter().filter(|mailbox| disconnect_if_withdrawn(context, mailbox)).count();
+    for batch in clients.live().chunks(BATCH_SIZE) {
+        disconnected += batch.iter().filter(|mailbox| disconnect_if_withdrawn(keys, mailbox)).count();
         yield_now().await;
     }
     disconnected

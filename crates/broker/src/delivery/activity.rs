@@ -269,7 +269,8 @@ impl Activity {
             all.push(Drops { reason, count, last_at, last_topic: last_topic.to_owned() });
             return true;
         };
-        (drops.count, drops.last_at) = (drops.count + count, last_at);
+        drops.count += count;
+        drops.last_at = last_at;
         last_topic.clone_into(&mut drops.last_topic);
         false
     }

@@ -7,11 +7,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use super::local::LocalSessions;
 use super::mailbox::AckGuardSource;
-use super::targets::Targets;
+use super::targets::{Receivers, Targets};
 use crate::message::Message;
 
 thread_local! {
@@ -50,22 +48,6 @@ impl BatchedMessage {
         self.remaining = self.remaining.saturating_sub(1);
         let message = if self.remaining == 0 { self.message.take() } else { self.message.clone() };
         Some((message?, self.number))
-    }
-}
-
-/// The local targets that receive a message.
-#[derive(Debug, Default)]
-pub(crate) struct Receivers {
-    /// Whether the non-shared subscribers receive it.
-    pub(crate) plain: bool,
-    /// The chosen members of shared subscriptions, as (group index, member index).
-    pub(crate) members: SmallVec<[(usize, usize); 2]>,
-}
-
-impl Receivers {
-    /// Returns whether any client of this node receives the message.
-    pub(crate) fn any_in(&self, targets: &Targets) -> bool {
-        (self.plain && !targets.local.is_empty()) || !self.members.is_empty()
     }
 }
 

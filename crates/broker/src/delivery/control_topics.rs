@@ -96,7 +96,8 @@ impl ControlTopics {
             && is_due(warned_at, TOPIC_WARNING_INTERVAL)
             && is_due(ring.warned_at, WARNING_INTERVAL);
         if warns {
-            (warned_at, ring.warned_at) = (Some(at), Some(at));
+            warned_at = Some(at);
+            ring.warned_at = Some(at);
         }
         if ring.topics.len() == MAX_TOPICS {
             ring.topics.pop_front();

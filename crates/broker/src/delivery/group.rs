@@ -11,7 +11,7 @@ use zwerm_cluster::{Cluster, ControlView, Lanes, NodeId};
 use zwerm_routing::{ConnectedMember, Destination, Interest, affinity, stable_id};
 use zwerm_wire::{QoS, TopicFilter};
 
-use super::targets::LocalTarget;
+use super::local_target::LocalTarget;
 
 /// Where a message for a member is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,15 +16,15 @@ use zwerm_wire::{QoS, ReasonCode, TopicFilter};
 
 use super::acceptance::AckCollector;
 use super::activity::DropReason;
-use super::batch::Receivers;
 use super::group::Group;
+use super::local_target::LocalTarget;
 use super::mailbox::{AckGuardSource, Delivery, Mailbox, NumberedDelivery, PushOutcome, Waiting};
 use super::monitor::ConnectionMonitor;
 use super::outbox_arrivals::OutboxArrivals;
 use super::redispatch::{Redispatch, RedispatchQueue};
 use super::shared::Picker;
 use super::subscriptions::Subscriptions;
-use super::targets::{LocalTarget, Resolver, Targets};
+use super::targets::{Receivers, Resolver, Targets};
 use crate::access::{AclDenial, Rules, ServiceClient};
 use crate::config::{Config, Overlapping, SharedStrategy};
 use crate::connector_drops::ConnectorDrops;

@@ -6,15 +6,15 @@
 //!
 //! Blocking instead would stop a publisher's messages to all other subscribers, and one slow client would stall a lane
 //! for all topics. A client that takes nothing for too long is disconnected. `overflow` has the exceptions
-//! for tenants, and `replaying` the order after a SUBSCRIBE. Start at [`Mailbox::push`].
+//! for tenants, and `replay_order` the order after a SUBSCRIBE. Start at [`Mailbox::push`].
 
 mod contents;
 mod load;
 mod merging;
 mod overflow;
 mod pressure;
-mod replaying;
-mod replays;
+mod replay_order;
+mod replay_queuing;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -33,8 +33,8 @@ use zwerm_wire::{PacketId, QoS, ReasonCode, TopicFilter};
 
 pub(crate) use self::load::ReassignRequest;
 pub(crate) use self::merging::Waiting;
-pub(crate) use self::replays::ReplayId;
-use self::replays::Replays;
+pub(crate) use self::replay_order::ReplayId;
+use self::replay_order::Replays;
 use super::activity::Activity;
 use crate::access::ClientPermissions;
 use crate::config::QueueLimits;
@@ -69,6 +69,36 @@ pub struct Delivery {
     pub packet_id: Option<PacketId>,
     /// The shared subscription that assigned it to this client, if any. The pointer keeps all deliveries small.
     pub group: Option<Arc<TopicFilter>>,
+}
+
+/// An amount of messages, or a limit on it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct QueueSize {
+    messages: usize,
+    bytes: usize,
+}
+
+impl QueueSize {
+    /// Returns whether either the messages or the bytes have reached their limit.
+    #[inline(always)]
+    fn reaches(self, limit: Self) -> bool {
+        self.messages >= limit.messages || self.bytes >= limit.bytes
+    }
+
+    #[inline(always)]
+    fn doubled(self) -> Self {
+        Self { messages: 2 * self.messages, bytes: 2 * self.bytes }
+    }
+}
+
+/// Deliveries to which the limits of a mailbox apply: those in its queue, or those that wait behind a replay.
+trait Backlog {
+    fn size(&self) -> QueueSize;
+
+    /// Returns the deliveries, oldest first.
+    fn deliveries(&self) -> impl Iterator<Item = &Delivery>;
+
+    fn remove(&mut self, index: usize) -> Option<Delivery>;
 }
 
 #[derive(Debug)]
@@ -142,10 +172,9 @@ pub(crate) struct Mailbox {
     attached_at: Instant,
     /// The client's ID and permissions.
     permissions: ClientPermissions,
-    /// The limits, in messages and in bytes.
-    limits: (usize, usize),
+    limits: QueueSize,
     /// The limits that it would have without a role.
-    node_limits: [u32; 2],
+    node_limits: QueueSize,
     memory: Option<MemoryBudget>,
     queue: Mutex<Queue>,
     notifier: Notifier,
@@ -167,12 +196,12 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     pub(crate) fn new(limits: QueueLimits, notifier: Notifier) -> Self {
+        let limits = QueueSize { messages: limits.messages, bytes: limits.bytes };
         Self {
             attached_at: Instant::now(),
             permissions: ClientPermissions::default(),
-            limits: (limits.messages, limits.bytes),
-            node_limits: [limits.messages, limits.bytes]
-                .map(|limit| u32::try_from(limit).unwrap_or(u32::MAX)),
+            limits,
+            node_limits: limits,
             memory: None,
             queue: Mutex::default(),
             notifier,
@@ -192,9 +221,9 @@ impl Mailbox {
         let least = |node: usize, role: Option<u64>| {
             role.and_then(|role| usize::try_from(role).ok()).map_or(node, |role| role.min(node))
         };
-        let (messages, bytes) = self.limits;
-        let limits = permissions.limits.as_deref().map_or(self.limits, |role| {
-            (least(messages, role.max_queued_messages.map(u64::from)), least(bytes, role.max_queued_bytes))
+        let limits = permissions.limits.as_deref().map_or(self.limits, |role| QueueSize {
+            messages: least(self.limits.messages, role.max_queued_messages.map(u64::from)),
+            bytes: least(self.limits.bytes, role.max_queued_bytes),
         });
         Self { permissions, limits, key, ..self }
     }
@@ -250,7 +279,7 @@ impl Mailbox {
         queue.allowed_by = if was_empty { allowed_by } else { queue.allowed_by.min(allowed_by) };
         let mut slow = None;
         // The client has had no chance to take anything of this batch.
-        let before = (queue.items.len(), queue.bytes);
+        let before = queue.size();
         for (mut delivery, number) in deliveries {
             if queue.replays.is_some() {
                 let Some(passed) = self.hold(&mut queue, delivery, &mut pushed) else { continue };
@@ -258,7 +287,7 @@ impl Mailbox {
             }
             if self.is_over_limits(&queue) {
                 if delivery.qos == QoS::AtMostOnce {
-                    if !self.evict_qos0(&mut queue, &mut pushed) {
+                    if !self.evict_qos0(&mut *queue, &mut pushed) {
                         pushed.last_dropped = Some(delivery.message);
                         continue;
                     }
@@ -306,31 +335,31 @@ impl Mailbox {
         true
     }
 
-    /// Drops older QoS 0 messages until the queue is under its limits, which can take several after a large message.
-    /// Returns false if none is found, and the new message must be dropped instead.
-    fn evict_qos0(&self, queue: &mut Queue, pushed: &mut PushOutcome) -> bool {
-        while self.is_over_limits(queue) {
+    /// Drops older QoS 0 messages until a backlog is under the limits, which can take several after a large message.
+    /// Returns false if none is found near the front, and the new message must be dropped instead.
+    fn evict_qos0(&self, backlog: &mut impl Backlog, pushed: &mut PushOutcome) -> bool {
+        while self.exceeds_limits(backlog.size()) {
             pushed.dropped += 1;
-            let Some(oldest) = queue.drop_oldest_qos0() else { return false };
-            pushed.last_dropped = Some(oldest);
+            let is_qos0 = |delivery: &Delivery| delivery.qos == QoS::AtMostOnce;
+            let index = backlog.deliveries().take(QOS0_SEARCH_DEPTH).position(is_qos0);
+            let Some(oldest) = index.and_then(|index| backlog.remove(index)) else { return false };
+            pushed.last_dropped = Some(oldest.message);
         }
         true
     }
 
     fn is_over_limits(&self, queue: &Queue) -> bool {
-        self.exceeds_limits((queue.items.len(), queue.bytes))
+        self.exceeds_limits(queue.size())
     }
 
     #[inline(always)]
-    fn exceeds_limits(&self, (messages, bytes): (usize, usize)) -> bool {
-        messages >= self.limits.0
-            || bytes >= self.limits.1
-            || (bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
+    fn exceeds_limits(&self, size: QueueSize) -> bool {
+        size.reaches(self.limits) || (size.bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
     }
 
     /// Returns whether the queue exceeds the limits of a role. Unlike a lack of memory, progress does not excuse that.
     fn exceeds_role_limit(&self, queue: &Queue) -> bool {
-        self.has_role_limit() && (queue.items.len() >= self.limits.0 || queue.bytes >= self.limits.1)
+        self.has_role_limit() && queue.size().reaches(self.limits)
     }
 
     /// Returns whether publishers are waiting for this client.
@@ -370,7 +399,8 @@ impl Mailbox {
             if ack_guard.is_some() {
                 released.push(ack_guard);
             }
-            (count, bytes) = (count + 1, bytes + size);
+            count += 1;
+            bytes += size;
             into.push(delivery);
         }
         queue.bytes -= bytes;
@@ -486,7 +516,8 @@ impl Mailbox {
     pub(crate) fn close(&self) -> Undelivered {
         let gone = Queue { closed: true, ..Queue::default() };
         let released = std::mem::replace(&mut *self.queue.lock(), gone);
-        let all = released.items.len() + released.replays.as_ref().map_or(0, |replays| replays.held().0);
+        let all =
+            released.items.len() + released.replays.as_ref().map_or(0, |replays| replays.size().messages);
         let left = released.items.into_iter().filter(|queued| queued.delivery.group.is_some());
         let shared: Vec<_> = left.map(|queued| (queued.delivery, queued.ack_guard)).collect();
         self.not_full.notify_waiters();
@@ -508,17 +539,22 @@ impl Queue {
         self.bytes += size;
         self.items.push_back(Queued { delivery, size, ack_guard: None });
     }
+}
 
-    /// Removes and returns the oldest QoS 0 message, if there is one near the front.
-    fn drop_oldest_qos0(&mut self) -> Option<Arc<Message>> {
-        let oldest = self
-            .items
-            .iter()
-            .take(QOS0_SEARCH_DEPTH)
-            .position(|queued| queued.delivery.qos == QoS::AtMostOnce);
-        let dropped = self.items.remove(oldest?)?;
-        self.bytes -= dropped.size;
-        Some(dropped.delivery.message)
+impl Backlog for Queue {
+    #[inline(always)]
+    fn size(&self) -> QueueSize {
+        QueueSize { messages: self.items.len(), bytes: self.bytes }
+    }
+
+    fn deliveries(&self) -> impl Iterator<Item = &Delivery> {
+        self.items.iter().map(|queued| &queued.delivery)
+    }
+
+    fn remove(&mut self, index: usize) -> Option<Delivery> {
+        let removed = self.items.remove(index)?;
+        self.bytes -= removed.size;
+        Some(removed.delivery)
     }
 }
 

@@ -11,6 +11,7 @@ mod control_topics;
 mod group;
 mod implied;
 mod local;
+mod local_target;
 mod mailbox;
 mod monitor;
 mod outbox_arrivals;
@@ -26,7 +27,7 @@ pub use self::activity::{
     ClientProtocol, ConnectionInfo, DropReason, Drops, FilterNote, FilterOutcome, MessageRates, Transport,
     Turn,
 };
-pub(crate) use self::batch::{LocalBatch, Receivers};
+pub(crate) use self::batch::LocalBatch;
 pub use self::control_topics::ControlTopic;
 pub(crate) use self::group::{Group, Location};
 pub(crate) use self::implied::is_implied;
@@ -39,4 +40,4 @@ pub(crate) use self::path::{DeliveryPath, Scope, overlap};
 pub(crate) use self::redispatch::Redispatch;
 pub(crate) use self::shared::Picker;
 pub(crate) use self::subscriptions::{SessionKey, Subscriber, Subscriptions};
-pub(crate) use self::targets::{Resolver, Targets, wants};
+pub(crate) use self::targets::{Receivers, Resolver, Targets, wants};

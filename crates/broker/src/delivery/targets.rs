@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use foldhash::fast::{FixedState, RandomState};
@@ -17,7 +16,7 @@ use zwerm_wire::{QoS, TopicFilter, TopicName};
 use super::cache_admission::CacheAdmissionFilter;
 use super::group::Group;
 use super::implied::implied;
-use super::path::Scope;
+use super::local_target::LocalTarget;
 use super::subscriptions::{SessionKey, Subscriber, Subscriptions};
 use crate::access::Rules;
 use crate::config::Overlapping;
@@ -25,80 +24,6 @@ use crate::message::Message;
 
 /// The maximum number of topics in one publisher's cache. A full cache is cleared.
 const MAX_CACHED_TOPICS: usize = 512;
-
-/// One copy of a message for one local client.
-#[derive(Debug, Clone)]
-pub(crate) struct LocalTarget {
-    pub(crate) subscriber: Arc<Subscriber>,
-    /// The highest QoS with which the mailbox delivers it.
-    qos: QoS,
-    /// The messages that the mailbox skips: those of other clients, and the client's own.
-    skipped: Scope,
-    skipped_own: Scope,
-    pub(crate) ids: SmallVec<[NonZeroU32; 1]>,
-    /// The policy version that authorized this copy.
-    pub(crate) allowed_by: u64,
-}
-
-impl LocalTarget {
-    fn new(subscriber: &Arc<Subscriber>, allowed_by: u64) -> Self {
-        let ids = subscriber.subscription_id.into_iter().collect();
-        let qos = if subscriber.durable { QoS::AtMostOnce } else { subscriber.options.qos };
-        let skipped = subscriber.path.skipped;
-        let skipped_own = if subscriber.options.no_local { Scope::Everything } else { skipped };
-        Self { subscriber: Arc::clone(subscriber), qos, skipped, skipped_own, ids, allowed_by }
-    }
-
-    fn merge(&mut self, other: Self) {
-        self.qos = self.qos.max(other.qos);
-        self.skipped = self.skipped.min(other.skipped);
-        self.skipped_own = self.skipped_own.min(other.skipped_own);
-        self.ids.extend(other.ids);
-    }
-
-    /// Makes all copies for one client skip what any of them has queued. This is rule 2 in `path.rs`.
-    fn skip_covered(copies: &mut [Self], is_merged: bool) {
-        let covered = |is_own: bool| {
-            let subscribers = copies.iter().map(|copy| &copy.subscriber);
-            let wanting = subscribers.filter(|subscriber| !(is_own && subscriber.options.no_local));
-            wanting.map(|subscriber| subscriber.path.covered(is_merged)).max().unwrap_or_default()
-        };
-        let (others, own) = (covered(false), covered(true));
-        for copy in copies {
-            copy.skipped = copy.skipped.max(others);
-            copy.skipped_own = copy.skipped_own.max(own);
-        }
-    }
-
-    fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.subscriber, &other.subscriber)
-            && (self.qos, &self.ids, self.allowed_by) == (other.qos, &other.ids, other.allowed_by)
-            && (self.skipped, self.skipped_own) == (other.skipped, other.skipped_own)
-    }
-
-    fn has_same_client(&self, other: &Self) -> bool {
-        self.subscriber.key == other.subscriber.key
-    }
-
-    fn merges_with(&self, other: &Self) -> bool {
-        let ours = &self.subscriber;
-        let theirs = &other.subscriber;
-        // No Local and Retain As Published are per subscription, so copies that differ in them are not merged.
-        self.has_same_client(other)
-            && ours.options.no_local == theirs.options.no_local
-            && ours.options.retain_as_published == theirs.options.retain_as_published
-    }
-}
-
-impl LocalTarget {
-    /// Returns the QoS to deliver with, or `None` if the mailbox skips the message, because of No Local or a persistent queue.
-    #[inline(always)]
-    pub(crate) fn delivery_qos(&self, message: &Message) -> Option<QoS> {
-        let is_own = self.skipped != self.skipped_own && self.subscriber.client_id == *message.publisher();
-        let skipped = if is_own { self.skipped_own } else { self.skipped };
-        (!skipped.contains(message.qos())).then(|| message.qos().min(self.qos))
-    }
-}
 
 /// Returns whether a node with this route is sent messages of this QoS.
 pub(crate) fn wants(interest: Interest, published: QoS) -> bool {
@@ -108,6 +33,22 @@ pub(crate) fn wants(interest: Interest, published: QoS) -> bool {
 /// Nodes, each with its interest in a topic.
 type Nodes = SmallVec<[(NodeId, Interest); 4]>;
 type Shards = SmallVec<[u32; 4]>;
+
+/// The local targets that receive a message.
+#[derive(Debug, Default)]
+pub(crate) struct Receivers {
+    /// Whether the non-shared subscribers receive it.
+    pub(crate) plain: bool,
+    /// The chosen members of shared subscriptions, as (group index, member index).
+    pub(crate) members: SmallVec<[(usize, usize); 2]>,
+}
+
+impl Receivers {
+    /// Returns whether any client of this node receives the message.
+    pub(crate) fn any_in(&self, targets: &Targets) -> bool {
+        (self.plain && !targets.local.is_empty()) || !self.members.is_empty()
+    }
+}
 
 /// All destinations of a topic.
 #[derive(Debug, Default)]
@@ -238,8 +179,11 @@ impl Resolver {
     /// Frees the cache and the buffers, which grow with the topics and their subscribers, for each publisher.
     #[cold]
     pub(crate) fn release(&mut self) {
-        (self.cache, self.groups, self.last) = Default::default();
-        (self.local, self.routes) = (Matches::new(), Matches::new());
+        self.cache = Default::default();
+        self.groups = Default::default();
+        self.last = None;
+        self.local = Matches::new();
+        self.routes = Matches::new();
     }
 
     /// Returns the targets of a message's topic.

@@ -63,7 +63,8 @@ impl Reassignments {
             Some(Ok(positions)) => positions,
             Some(Err(TryRecvError::Empty | TryRecvError::Closed)) | None => return 0,
         };
-        (self.reply, self.has_moved) = (None, !positions.is_empty());
+        self.reply = None;
+        self.has_moved = !positions.is_empty();
         for &position in &positions {
             match self.moved.range_mut(..position).next_back() {
                 Some((_, last)) if *last + 1 == position => *last = position,

@@ -147,7 +147,9 @@ impl Message {
         match (origin, version) {
             (None, 0) => message,
             _ => message.with_extras(|extras| {
-                (extras.origin, extras.version, extras.follows_queued) = (origin, version, follows_queued)
+                extras.origin = origin;
+                extras.version = version;
+                extras.follows_queued = follows_queued;
             }),
         }
     }

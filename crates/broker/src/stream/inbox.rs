@@ -13,8 +13,8 @@ use zwerm_cluster::Cluster;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::TopicName;
 
+use super::permission::check_role;
 use super::readers::Reading;
-use super::rejection::check_role;
 use crate::delivery::{Delivery, Mailbox};
 use crate::message::Message;
 
@@ -89,7 +89,9 @@ impl Inbox {
             self.current = Some(batch);
             return;
         }
-        let (before, mut taken, mut reached_ms) = (into.len(), 0, 0);
+        let before = into.len();
+        let mut taken = 0;
+        let mut reached_ms = 0;
         while into.len() - before < max
             && !reading.stopped.is_cancelled()
             && let Some(next) = candidates.front()
@@ -98,7 +100,8 @@ impl Inbox {
             let Some(is_allowed) = may_receive(&next.topic, &mut later) else { break };
             inject_bug!(AuthorizeStreamMessages, is_allowed = true);
             let Some(Candidate { message, skipped, stored_ms, .. }) = candidates.pop_front() else { break };
-            (taken, reached_ms) = (taken + 1, stored_ms);
+            taken += 1;
+            reached_ms = stored_ms;
             reading.unreported.fetch_add(skipped, Ordering::Relaxed);
             if is_allowed {
                 into.push(self.delivery(reading, message));

@@ -6,6 +6,7 @@
 
 mod filter;
 mod inbox;
+mod permission;
 mod progress;
 mod reader;
 mod readers;
@@ -14,9 +15,10 @@ mod rejection;
 pub use self::filter::{STREAM_PREFIX, StreamFilter, is_stream_filter};
 pub(crate) use self::filter::{mount_filter, parse_subscription};
 pub(crate) use self::inbox::Inbox;
+pub(crate) use self::permission::{check_role, check_roles, record_rejection};
 pub use self::progress::Lag;
 pub(crate) use self::reader::Reader;
 pub use self::reader::{ID_PROPERTY, TIME_PROPERTY};
 pub use self::readers::LiveReader;
 pub(crate) use self::readers::{Reading, StreamReaders};
-pub(crate) use self::rejection::{MAX_READERS_PER_CONNECTION, Rejection, check_role, check_roles};
+pub(crate) use self::rejection::{MAX_READERS_PER_CONNECTION, Rejection};

@@ -59,7 +59,8 @@ impl Progress {
             self.reached_ms = Some(scan.at_ms);
         }
         self.pending += scan.matches;
-        (self.position, self.is_cold) = (scan.position, scan.is_cold);
+        self.position = scan.position;
+        self.is_cold = scan.is_cold;
         self.newest = self.newest.max(scan.position);
         let is_paced = scan.is_cold && self.credit == 0;
         self.credit = if scan.is_cold { self.credit.saturating_sub(scan.messages) } else { 0 };

@@ -15,9 +15,10 @@ use zwerm_state_machine::{StreamStart, format_time, message};
 use zwerm_wire::{QoS, ReasonCode, TopicName};
 
 use super::inbox::{Batch, Candidate, SKIPPED_PROPERTY, TRUNCATED_PROPERTY};
+use super::permission::{check_role, record_rejection};
 use super::progress::Scan;
 use super::readers::Reading;
-use super::rejection::{Rejection, check_role};
+use super::rejection::Rejection;
 use crate::delivery::{DropReason, LocalSessions, Mailbox};
 use crate::message::Message;
 
@@ -57,7 +58,9 @@ impl Reader {
         cursor: StreamCursor,
         start: StreamStart,
     ) -> Self {
-        let (cluster, local, mailbox) = (cluster.clone(), Arc::clone(local), Arc::clone(mailbox));
+        let cluster = cluster.clone();
+        let local = Arc::clone(local);
+        let mailbox = Arc::clone(mailbox);
         Self { cluster, local, mailbox, reading, cursor, start, skipped: 0, time: None }
     }
 
@@ -85,8 +88,9 @@ impl Reader {
     /// Reads until the subscription or its connection ends. If the stream is deleted, or the client loses its role, the
     /// client is disconnected, because MQTT has no other way to tell it.
     pub(crate) async fn run(mut self, inbox: mpsc::Sender<Batch>) {
-        let (cluster, mailbox, reading) =
-            (self.cluster.clone(), Arc::clone(&self.mailbox), Arc::clone(&self.reading));
+        let cluster = self.cluster.clone();
+        let mailbox = Arc::clone(&self.mailbox);
+        let reading = Arc::clone(&self.reading);
         let forbidden = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
@@ -116,7 +120,7 @@ impl Reader {
             Rejection::NotReader => (rejection, ReasonCode::NotAuthorized),
             _ => (StreamError::Deleted.into(), ReasonCode::ImplementationSpecificError),
         };
-        rejection.record(&cluster, &self.local, &mailbox, &reading.subscription);
+        record_rejection(&cluster, &self.local, &mailbox, &reading.subscription, rejection);
         mailbox.kick(reason);
     }
 

@@ -1,13 +1,10 @@
 //! Why a client may not read a stream, or no longer. Start at [`Rejection`].
 
 use thiserror::Error;
-use zwerm_access::{Client, MountError, Policy, RuleSource};
-use zwerm_cluster::{Cluster, StreamError};
+use zwerm_access::MountError;
+use zwerm_cluster::StreamError;
 use zwerm_state_machine::InvalidStart;
-use zwerm_wire::{ReasonCode, TopicFilter};
-
-use crate::access::DeniedOperation;
-use crate::delivery::{LocalSessions, Mailbox};
+use zwerm_wire::ReasonCode;
 
 /// The maximum number of streams that one connection reads at once.
 pub(crate) const MAX_READERS_PER_CONNECTION: usize = 4;
@@ -61,40 +58,4 @@ impl Rejection {
             Self::RoleLimit | Self::ConnectionLimit | Self::NodeLimit => ReasonCode::QuotaExceeded,
         }
     }
-
-    /// Adds it to the node's history of denials, because an MQTT 3 client learns no cause.
-    pub(crate) fn record(
-        self,
-        cluster: &Cluster,
-        local: &LocalSessions,
-        mailbox: &Mailbox,
-        subscription: &TopicFilter,
-    ) {
-        mailbox.permissions().record_denial(
-            &local.rules,
-            cluster.now_ms(),
-            DeniedOperation::Subscribe,
-            subscription.as_str(),
-            || Some((RuleSource::Policy, self.to_string())),
-        );
-    }
-}
-
-/// Checks that one of the client's roles may read a stream. The ACL alone does not suffice, because the history may be
-/// older than the client's rights.
-pub(crate) fn check_role(cluster: &Cluster, mailbox: &Mailbox, stream: &str) -> Result<(), Rejection> {
-    check_roles(cluster, &cluster.control.access().policy, &mailbox.permissions().client(), stream)
-}
-
-/// Like [`check_role`], for any client and policy.
-pub(crate) fn check_roles(
-    cluster: &Cluster,
-    policy: &Policy,
-    client: &Client<'_>,
-    stream: &str,
-) -> Result<(), Rejection> {
-    let control = cluster.control.state();
-    let readers = &control.connectors().stream(stream).ok_or(StreamError::NotFound)?.readers;
-    let is_reader = policy.roles_of(client).any(|(role, _)| readers.iter().any(|reader| **reader == **role));
-    if is_reader { Ok(()) } else { Err(Rejection::NotReader) }
 }

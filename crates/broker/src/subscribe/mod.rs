@@ -5,6 +5,7 @@
 mod allowed;
 mod exclusive;
 mod replay;
+mod resume;
 mod revoked;
 mod service_check;
 mod streams;

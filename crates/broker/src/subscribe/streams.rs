@@ -13,7 +13,9 @@ use zwerm_wire::{QoS, ReasonCode, SubscribeFilter, SubscribeOptions, TopicFilter
 
 use super::subscribing::Subscribing;
 use crate::delivery::DeliveryPath;
-use crate::stream::{Reader, Reading, Rejection, check_role, is_stream_filter, parse_subscription};
+use crate::stream::{
+    Reader, Reading, Rejection, check_role, is_stream_filter, parse_subscription, record_rejection,
+};
 
 impl Subscribing {
     /// Adds a subscription to a stream, and returns its reader, which has yet to run. The filter includes any mount point.
@@ -71,7 +73,7 @@ impl Subscribing {
     /// Records a rejection for `zwerm ctl refusals` and `zwerm ctl why`. The ACL records its own.
     pub(crate) fn record_stream_rejection(&self, subscription: &TopicFilter, rejection: Rejection) {
         if rejection != Rejection::Denied {
-            rejection.record(&self.cluster, &self.local, &self.mailbox, subscription);
+            record_rejection(&self.cluster, &self.local, &self.mailbox, subscription, rejection);
         }
     }
 

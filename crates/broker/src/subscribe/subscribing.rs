@@ -2,19 +2,16 @@
 //!
 //! The subscriptions of a clean session exist only on this node and in its routes. Those of a persistent session are
 //! committed in its shard and routed there. They are also registered on this node, for what takes the mailbox
-//! (`delivery/path.rs`). Start at
-//! [`Subscribing::subscribe`].
+//! (`delivery/path.rs`). Start at [`Subscribing::subscribe`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64};
-use std::time::Duration;
 
 use bytestring::ByteString;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use smallvec::SmallVec;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
 use zwerm_cluster::level::{KEPT_FILTERS, QUEUED_QOS0};
 use zwerm_cluster::{Cluster, Routed};
 use zwerm_routing::{Destination, Interest};
@@ -24,21 +21,14 @@ use zwerm_wire::{
     QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscribeOptions, TopicFilter,
 };
 
-use super::exclusive::holder;
 use super::replay::{Budget, Head, Replay, ReplayGuard, Retained, WantedReplay, wants_replay};
-use super::revoked::{remove_revoked, revoked};
-use super::service_check::reauthorize;
 use crate::delivery::{
     DeliveryPath, FilterOutcome, LocalSessions, Mailbox, Scope, SessionKey, Subscriber, Subscriptions,
     is_implied,
 };
-use crate::error::AttachError;
 use crate::message::is_sys;
-use crate::publish::{BarrierGuard, BarrierSlot};
+use crate::publish::BarrierGuard;
 use crate::stream::is_stream_filter;
-
-/// How long a resumed session waits for its QoS 0 routes.
-const QOS_0_ROUTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Publishes this node's current route for a filter. Returns `None` if the node is stopping.
 pub(crate) async fn route(
@@ -72,8 +62,8 @@ pub(crate) struct Subscribing {
     pub(crate) wants_qos0_queued: bool,
     /// Whether subscriptions that are not authorized are granted.
     pub(crate) grants_unauthorized: bool,
-    /// Limits concurrent replays.
-    pub(crate) replays: Arc<Semaphore>,
+    /// Limits concurrent replays. `None` for an administrator, who only removes subscriptions.
+    pub(crate) replays: Option<Arc<Semaphore>>,
 }
 
 /// A filter of a SUBSCRIBE that has been added to the local table.
@@ -139,7 +129,7 @@ impl Subscribing {
         DeliveryPath::choose(filter, Scope::of(options.qos, queues_qos0), old, self.has_sticky_paths())
     }
 
-    fn has_sticky_paths(&self) -> bool {
+    pub(super) fn has_sticky_paths(&self) -> bool {
         self.mailbox.permissions().kind().is_mqtt() && self.cluster.control.level() >= KEPT_FILTERS
     }
 
@@ -184,16 +174,18 @@ impl Subscribing {
 
     /// Starts the replays of a clean session, and queues their heads. Returns false if one of them could not be read.
     async fn replay_transient(self, mut replays: Vec<Replay>, barrier: BarrierGuard) -> bool {
+        debug_assert!(self.replays.is_some(), "only a connection adds subscriptions");
+        let Some(slots) = self.replays else { return false };
         let budget = Budget::new(barrier);
         let heads: Vec<_> = replays.iter_mut().map(|replay| replay.head(budget.clone())).collect();
         // To bound memory, the SUBACK waits for an older replay to finish if the client has too many.
-        let slot = match Arc::clone(&self.replays).try_acquire_owned() {
+        let slot = match Arc::clone(&slots).try_acquire_owned() {
             Ok(slot) => Ok(slot),
             Err(_) => {
                 // Release the barrier. The older replay waits for acknowledgments, which may be stuck behind the
                 // client's publishes.
                 budget.release_barrier();
-                self.replays.acquire_owned().await
+                slots.acquire_owned().await
             }
         };
         // The semaphore is never closed.
@@ -267,7 +259,7 @@ impl Subscribing {
     }
 
     /// Publishes this node's route for each filter, and returns for each whether every node has applied it.
-    async fn route(&self, filters: Vec<TopicFilter>) -> Vec<bool> {
+    pub(super) async fn route(&self, filters: Vec<TopicFilter>) -> Vec<bool> {
         let mut sent: Vec<Option<Routed>> = Vec::with_capacity(filters.len());
         for filter in &filters {
             sent.push(route(&self.cluster, &self.local.subscriptions, filter).await);
@@ -290,67 +282,6 @@ impl Subscribing {
         let Some(shard) = self.cluster.shard_of(self.client_id()) else { return Vec::new() };
         let cluster = &self.cluster;
         join_all(wanted.map(|(filter, since)| cluster.routed.wait(shard, filter, since))).await
-    }
-
-    /// Activates the subscriptions of a resumed session on this node. It fails unless all are routed to its shard.
-    /// `barrier` is held until every node routes here, which may be after this returns.
-    pub(crate) async fn resume(
-        &self,
-        subscriptions: &[Subscription],
-        barrier: Option<BarrierSlot>,
-    ) -> Result<(), AttachError> {
-        let client = self.mailbox.permissions();
-        if client.service().is_some() {
-            let parse = |record: &Subscription| {
-                Some((TopicFilter::new(record.filter.as_str()).ok()?, options(record).qos))
-            };
-            let filters = subscriptions.iter().filter_map(parse).collect();
-            reauthorize(client, &self.local.rules, self.cluster.now_ms(), filters).boxed().await?;
-        }
-        let mut filters = Vec::with_capacity(subscriptions.len());
-        let revoked = self.remove_revoked(subscriptions).await;
-        for record in subscriptions {
-            let Ok(filter) = TopicFilter::new(record.filter.as_str()) else { continue };
-            if revoked.contains(&filter) {
-                continue;
-            }
-            let identifier = std::num::NonZeroU32::new(record.identifier);
-            // CONNACK waits for the routes to the shard, and nothing is owed before it.
-            let queued = Scope::of(options(record).qos, record.queues_qos0);
-            let path = DeliveryPath::choose(&filter, queued, None, self.has_sticky_paths()).confirmed();
-            let subscriber = Arc::new(self.subscriber(options(record), identifier, path));
-            self.local.subscriptions.add(&filter, Arc::clone(&subscriber));
-            subscriber.update_coverage(&filter, &self.local.rules);
-            filters.push((filter, record.since));
-        }
-        let local =
-            self.route_with_timeout(filters.iter().map(|(filter, _)| filter.clone()).collect(), barrier);
-        let shard = self.wait_shard_routes(filters.iter().map(|(filter, since)| (filter, *since)));
-        let ((), shard) = tokio::join!(local, shard);
-        if shard.contains(&false) { Err(AttachError::Unavailable) } else { Ok(()) }
-    }
-
-    /// Removes and returns the subscriptions that were revoked while the session was offline.
-    async fn remove_revoked(&self, subscriptions: &[Subscription]) -> Vec<TopicFilter> {
-        let filters = subscriptions.iter().filter_map(|record| TopicFilter::new(record.filter.as_str()).ok());
-        let filters: Vec<TopicFilter> = filters.collect();
-        let revoked = revoked(self.mailbox.permissions(), &self.local.rules, self.cluster.now_ms(), &filters);
-        remove_revoked(&self.cluster, holder(self.client_id(), self.epoch), revoked.clone()).await;
-        revoked
-    }
-
-    /// Publishes this node's route for each filter, and waits only briefly for every node to apply it. A failed node
-    /// blocks that until it is suspended, and these routes carry only QoS 0 for a persistent session.
-    async fn route_with_timeout(&self, filters: Vec<TopicFilter>, barrier: Option<BarrierSlot>) {
-        let routing = self.clone();
-        let (done, routed) = oneshot::channel();
-        self.tasks.spawn("subscription change", async move {
-            routing.route(filters).await;
-            drop(barrier);
-            // The receiver is gone if the wait timed out.
-            let _ = done.send(());
-        });
-        drop(timeout(QOS_0_ROUTE_TIMEOUT, routed).await);
     }
 
     /// See [`Attachment::unsubscribe`](crate::Attachment::unsubscribe).
@@ -419,20 +350,6 @@ impl FilterRequest {
         };
         self.subscriber.path.write_to(&mut record);
         record
-    }
-}
-
-fn options(record: &Subscription) -> SubscribeOptions {
-    SubscribeOptions {
-        qos: match record.qos {
-            0 => QoS::AtMostOnce,
-            1 => QoS::AtLeastOnce,
-            _ => QoS::ExactlyOnce,
-        },
-        no_local: record.no_local,
-        retain_as_published: record.retain_as_published,
-        // This option matters only at SUBSCRIBE time.
-        retain_handling: RetainHandling::DoNotSend,
     }
 }
 

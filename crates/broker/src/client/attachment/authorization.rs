@@ -46,7 +46,7 @@ impl Attachment {
                 && !client.query(&context.local.rules, |acl| acl.at(qos).decides_publish(topic, retain))?;
             is_open.then(|| (Operation::Publish { qos, retain }, strip_delay_prefix(topic)))
         });
-        service.ask_ahead(context, mailbox, questions);
+        service.ask_ahead(&context.local.rules, questions, context.request_spawner(mailbox));
     }
 
     /// Decides on a message that has waited in the pipeline; see [`Pipeline::authorize`](crate::publish::Pipeline::authorize).
@@ -141,8 +141,14 @@ impl Attachment {
                 == Some(false)
             {
                 let question = (Operation::Publish { qos: QoS::AtLeastOnce, retain: false }, &*topic);
-                let answer =
-                    ready!(service.poll(context, mailbox, Waiter::Request, question, Instant::now()));
+                let spawn = context.request_spawner(mailbox);
+                let answer = ready!(service.poll(
+                    &context.local.rules,
+                    Waiter::Request,
+                    question,
+                    Instant::now(),
+                    spawn
+                ));
                 let Some(answer) = answer else { return Poll::Ready(false) };
                 decision = answer.decision;
             }

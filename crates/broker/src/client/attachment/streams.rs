@@ -55,7 +55,8 @@ impl Attachment {
         let subscribing = self.subscribing();
         let change = self.watch_change(EventKind::Subscribed, wanted.iter().map(|entry| &entry.filter));
         let Streams { inbox, replies } = &**self.streams.get_or_insert_default();
-        let (sender, replies) = (inbox.sender(), Arc::clone(replies));
+        let sender = inbox.sender();
+        let replies = Arc::clone(replies);
         let since = Instant::now();
         let opening = self.when_serving(async move {
             let _guard = barrier.wait().await;

@@ -1,6 +1,6 @@
 //! Reads the contents of a mailbox without changing it, for operators.
 
-use super::{Delivery, Mailbox};
+use super::{Backlog as _, Delivery, Mailbox};
 
 /// The number of entries that one call examines, which bounds the time for which publishers wait for the lock.
 const MAX_SCANNED: usize = 20_000;
@@ -9,8 +9,8 @@ impl Mailbox {
     /// Returns the number of queued messages, their size in bytes, and the number at which the mailbox is full.
     pub(crate) fn backlog(&self) -> (usize, usize, usize) {
         let queue = self.queue.lock();
-        let (held, held_bytes) = queue.replays.as_ref().map_or((0, 0), |replays| replays.held());
-        (queue.items.len() + held, queue.bytes + held_bytes, self.limits.0)
+        let held = queue.replays.as_ref().map(|replays| replays.size()).unwrap_or_default();
+        (queue.items.len() + held.messages, queue.bytes + held.bytes, self.limits.messages)
     }
 
     /// Returns up to `max` deliveries after the first `skip`, optionally of one topic, with their positions counted

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Delivery, Mailbox, Queue};
+use super::{Backlog as _, Delivery, Mailbox, Queue};
 use crate::delivery::Scope;
 use crate::message::Message;
 
@@ -49,7 +49,7 @@ impl Waiting<'_> {
 
 impl Mailbox {
     fn is_half_full(&self, queue: &Queue) -> bool {
-        self.exceeds_limits((2 * queue.items.len(), 2 * queue.bytes)) || self.is_memory_low()
+        self.exceeds_limits(queue.size().doubled()) || self.is_memory_low()
     }
 
     /// Returns whether the connection must be woken, because the messages that it has left here pile up.
@@ -77,9 +77,9 @@ impl Mailbox {
     /// Returns the number of messages up to the last one that `is_older` selects, or 0 if it selects none near the front.
     pub(crate) fn count_through(&self, is_older: impl Fn(&Message) -> bool) -> usize {
         let queue = self.queue.lock();
-        let held = queue.replays.iter().flat_map(|replays| replays.held_deliveries());
+        let held = queue.replays.iter().flat_map(|replays| replays.deliveries());
         let replayed = queue.replays.as_ref().map_or(0, |replays| replays.unsent);
-        let all = queue.items.iter().map(|queued| &queued.delivery).chain(held).take(replayed + MAX_COMPARED);
+        let all = queue.deliveries().chain(held).take(replayed + MAX_COMPARED);
         (1..)
             .zip(all)
             .filter(|(_, delivery)| is_older(&delivery.message))

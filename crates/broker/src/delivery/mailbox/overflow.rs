@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use zwerm_access::Mount;
 
-use super::Mailbox;
+use super::{Mailbox, QueueSize};
 use crate::message::Message;
 
 /// From how many times its limits a mailbox is far above them.
@@ -38,16 +38,16 @@ impl Mailbox {
 
     /// Returns whether a burst has gone too far. A role's limits are often far below what a publisher sends before even a fast
     /// subscriber can react, so those of the node apply here.
-    pub(super) fn is_overrun(&self, (messages, bytes): (usize, usize)) -> bool {
-        let [max_messages, max_bytes] = self.node_limits;
-        messages / BURST_FACTOR >= max_messages as usize
-            || bytes / BURST_FACTOR >= max_bytes as usize
+    pub(super) fn is_overrun(&self, QueueSize { messages, bytes }: QueueSize) -> bool {
+        messages / BURST_FACTOR >= self.node_limits.messages
+            || bytes / BURST_FACTOR >= self.node_limits.bytes
             || (bytes >= SCARCE_BURST_BYTES && self.is_memory_scarce())
     }
 
     /// Returns how long the client may stay above its limits, given the time that is `usual`.
     pub(crate) fn stall_timeout(&self, usual: Duration) -> Duration {
-        let is_far_above = self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits.1;
+        let is_far_above =
+            self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits.bytes;
         if is_far_above || self.is_memory_scarce() { usual / BURST_TIMEOUT_DIVISOR } else { usual }
     }
 }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use zwerm_sabotage::inject_bug;
-use zwerm_wire::{QoS, TopicFilter, TopicName};
+use zwerm_wire::{TopicFilter, TopicName};
 
-use super::{Delivery, QOS0_SEARCH_DEPTH};
+use super::{Backlog, Delivery, QueueSize};
 use crate::message::{Message, is_sys};
 
 /// The maximum number of topics tracked during a retained replay. Beyond it, an older retained value may follow a newer
@@ -60,7 +60,7 @@ pub(super) struct Replays {
     /// The number of queued messages up to the last replayed one. A live message must not evict them.
     pub(super) unsent: usize,
     /// Upper bounds of the number and the size of the replayed messages among them.
-    pub(super) replayed: (usize, usize),
+    pub(super) replayed: QueueSize,
     /// Whether nothing is held any more, because too much had to be.
     pub(super) is_overtaken: bool,
     /// The live messages that wait, with their positions.
@@ -123,16 +123,6 @@ impl Replays {
         self.held.push_back((position, delivery));
     }
 
-    /// Returns the number and the size of the held messages.
-    pub(super) fn held(&self) -> (usize, usize) {
-        (self.held.len(), self.held_bytes)
-    }
-
-    /// Returns the held messages in order.
-    pub(super) fn held_deliveries(&self) -> impl Iterator<Item = &Delivery> {
-        self.held.iter().map(|(_, delivery)| delivery)
-    }
-
     /// Removes and returns the oldest held message, unless it still has to wait.
     pub(super) fn release_next(&mut self) -> Option<Delivery> {
         let position = self.held.front()?.0;
@@ -140,23 +130,6 @@ impl Replays {
             self.unsent > 0 || self.running.keys().next().is_some_and(|oldest| oldest.0 <= position);
         let delivery = (self.is_overtaken || !must_wait).then(|| self.remove(0))??;
         self.note_delivered_at(position, &delivery.message, delivery.message.version());
-        Some(delivery)
-    }
-
-    /// Removes and returns the oldest held QoS 0 message, if there is one near the front.
-    pub(super) fn drop_oldest_qos0(&mut self) -> Option<Arc<Message>> {
-        let index =
-            self.held.iter().take(QOS0_SEARCH_DEPTH).position(|(_, held)| held.qos == QoS::AtMostOnce)?;
-        self.remove(index).map(|dropped| dropped.message)
-    }
-
-    fn remove(&mut self, index: usize) -> Option<Delivery> {
-        let (position, delivery) = self.held.remove(index)?;
-        self.held_bytes -= delivery.message.size();
-        let topic = delivery.message.topic();
-        if self.held_values.get(topic).is_some_and(|values| values.last_position == position) {
-            self.held_values.remove(topic);
-        }
         Some(delivery)
     }
 
@@ -218,6 +191,27 @@ impl Replays {
             Some(first) => (!first.payload().is_empty()).then(|| Delivery { message: first, ..stored }),
             None => Some(stored),
         }
+    }
+}
+
+/// The backlog is the live messages that are held.
+impl Backlog for Replays {
+    fn size(&self) -> QueueSize {
+        QueueSize { messages: self.held.len(), bytes: self.held_bytes }
+    }
+
+    fn deliveries(&self) -> impl Iterator<Item = &Delivery> {
+        self.held.iter().map(|(_, delivery)| delivery)
+    }
+
+    fn remove(&mut self, index: usize) -> Option<Delivery> {
+        let (position, delivery) = self.held.remove(index)?;
+        self.held_bytes -= delivery.message.size();
+        let topic = delivery.message.topic();
+        if self.held_values.get(topic).is_some_and(|values| values.last_position == position) {
+            self.held_values.remove(topic);
+        }
+        Some(delivery)
     }
 }
 

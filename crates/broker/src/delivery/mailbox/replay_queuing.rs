@@ -1,12 +1,12 @@
-//! The part of a mailbox that queues retained replays ahead of live messages. `replays` decides which messages wait.
+//! The part of a mailbox that queues retained replays ahead of live messages.
 //!
-//! Start at [`Mailbox::begin_replay`].
+//! `replay_order` decides which messages wait. Start at [`Mailbox::begin_replay`].
 
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 use zwerm_wire::{QoS, TopicFilter};
 
-use super::{Delivery, Mailbox, PushOutcome, Queue, ReplayId};
+use super::{Backlog as _, Delivery, Mailbox, PushOutcome, Queue, QueueSize, ReplayId};
 
 impl Mailbox {
     /// Starts a retained replay. Call it before live messages of the subscription can arrive.
@@ -35,8 +35,8 @@ impl Mailbox {
                 }
                 // Replays get half of the limits, so that releasing all held messages does not look like an overrun. Other
                 // messages do not count, because they may keep the mailbox full.
-                let (messages, bytes) = queue.replays.as_ref().map_or((0, 0), |replays| replays.replayed);
-                if !self.exceeds_limits((2 * messages, 2 * bytes)) {
+                let replayed = queue.replays.as_ref().map(|replays| replays.replayed).unwrap_or_default();
+                if !self.exceeds_limits(replayed.doubled()) {
                     self.append_replayed(queue, id, delivery);
                     return true;
                 }
@@ -58,7 +58,8 @@ impl Mailbox {
         let Some(replays) = &mut queue.replays else { return };
         let Some(delivery) = replays.place(id, stored) else { return };
         replays.unsent = queued + 1;
-        replays.replayed = (replays.replayed.0 + 1, replays.replayed.1 + delivery.message.size());
+        replays.replayed.messages += 1;
+        replays.replayed.bytes += delivery.message.size();
         queue.allowed_by = 0;
         queue.append(delivery);
         let wake = queued == 0 || self.must_resume(&queue);
@@ -116,15 +117,11 @@ impl Mailbox {
         let Some(replays) = &mut queue.replays else { return Some(delivery) };
         let is_qos0 = delivery.qos == QoS::AtMostOnce;
         if replays.must_hold(&delivery) {
-            while is_qos0 && self.exceeds_limits(replays.held()) {
-                pushed.dropped += 1;
-                let Some(oldest) = replays.drop_oldest_qos0() else {
-                    pushed.last_dropped = Some(delivery.message);
-                    return None;
-                };
-                pushed.last_dropped = Some(oldest);
+            if is_qos0 && !self.evict_qos0(&mut **replays, pushed) {
+                pushed.last_dropped = Some(delivery.message);
+                return None;
             }
-            if !self.exceeds_limits(replays.held()) {
+            if !self.exceeds_limits(replays.size()) {
                 replays.hold(delivery);
                 pushed.queued += 1;
                 return None;
@@ -150,9 +147,11 @@ impl Mailbox {
         let Some(mut replays) = queue.replays.take() else { return false };
         let before = queue.items.len();
         replays.unsent = replays.unsent.saturating_sub(taken).min(before);
-        let before_replayed @ (messages, bytes) = replays.replayed;
-        let bytes = if replays.unsent == 0 { 0 } else { bytes.min(queue.bytes) };
-        replays.replayed = (messages.min(replays.unsent), bytes);
+        let before_replayed = replays.replayed;
+        replays.replayed = QueueSize {
+            messages: before_replayed.messages.min(replays.unsent),
+            bytes: if replays.unsent == 0 { 0 } else { before_replayed.bytes.min(queue.bytes) },
+        };
         if replays.replayed != before_replayed {
             self.not_full.notify_waiters();
         }
@@ -164,7 +163,7 @@ impl Mailbox {
         }
         // A mailbox that is still full must hold nothing more, or each SUBSCRIBE would add to it without backpressure.
         let is_needed = replays.is_replaying()
-            || replays.held().0 > 0
+            || replays.size().messages > 0
             || (replays.is_overtaken && self.is_over_limits(queue));
         queue.replays = is_needed.then_some(replays);
         queue.items.len() > before
