@@ -36,7 +36,7 @@ pub(crate) use self::mailbox::ReplayId;
 pub use self::mailbox::{Delivery, is_planned_stop};
 pub(crate) use self::mailbox::{Mailbox, ReassignRequest, Waiting};
 pub use self::monitor::ConnectionMonitor;
-pub(crate) use self::path::{DeliveryPath, Scope, overlap};
+pub(crate) use self::path::{DeliveryPath, Scope};
 pub(crate) use self::redispatch::Redispatch;
 pub(crate) use self::shared::Picker;
 pub(crate) use self::subscriptions::{SessionKey, Subscriber, Subscriptions};

@@ -110,26 +110,8 @@ impl DeliveryPath {
     }
 }
 
-/// Returns whether some topic matches both filters.
-pub(crate) fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
-    let is_dollar = |filter: &TopicFilter| filter.parts().filter.starts_with('$');
-    if is_dollar(one) != is_dollar(other) {
-        return false;
-    }
-    let (mut one, mut other) = (one.levels(), other.levels());
-    loop {
-        match (one.next(), other.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
-            _ => return false,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use zwerm_wire::TopicName;
-
     use super::Scope::{Everything, Nothing, Qos1And2};
     use super::*;
 
@@ -177,20 +159,6 @@ mod tests {
             [old, old.confirmed(), DeliveryPath::choose(&shared, Nothing, Some(old), true).confirmed()]
         {
             assert_eq!((path.queued, path.skipped), (Everything, Qos1And2));
-        }
-    }
-
-    #[test]
-    fn filters_overlap_if_a_topic_matches_both() {
-        let filters =
-            ["#", "+", "a", "b", "a/#", "a/+", "a/b", "+/b", "+/+/#", "$a/#", "$a/b", "$exclusive/a/b"];
-        let topics =
-            ["a", "b", "a/a", "a/b", "b/b", "a/b/c", "$a", "$a/b"].map(|text| TopicName::new(text).unwrap());
-        for (one, other) in
-            filters.into_iter().flat_map(|one| filters.map(|other| (filter(one), filter(other))))
-        {
-            let is_matched = topics.iter().any(|topic| one.matches(topic) && other.matches(topic));
-            assert_eq!(overlap(&one, &other), is_matched, "{one} and {other}");
         }
     }
 }

@@ -10,7 +10,7 @@ use zwerm_state_machine::records::{Subscribe, Subscription};
 use zwerm_wire::{QoS, TopicFilter};
 
 use super::subscribing::{Subscribing, route};
-use crate::delivery::{DeliveryPath, Scope, Subscriber, overlap};
+use crate::delivery::{DeliveryPath, Scope, Subscriber};
 use crate::message::is_sys;
 
 /// If one UNSUBSCRIBE removes more queued filters than this, they are assumed to overlap all others.
@@ -35,7 +35,7 @@ impl Subscribing {
             .collect();
         let Some(scope) = queued.iter().map(|(_, path)| path.routed).max() else { return Vec::new() };
         let overlaps = |other: &TopicFilter| {
-            queued.len() > MAX_COMPARED_FILTERS || queued.iter().any(|(filter, _)| overlap(filter, other))
+            queued.len() > MAX_COMPARED_FILTERS || queued.iter().any(|(filter, _)| filter.overlaps(other))
         };
         let mut removed: Vec<&TopicFilter> = filters.iter().collect();
         removed.sort_unstable();

@@ -146,3 +146,16 @@ proptest! {
         prop_assert_eq!(TopicFilter::new(filter.as_str().to_owned()), Ok(filter));
     }
 }
+
+#[test]
+fn filters_overlap_if_a_topic_matches_both() {
+    let filter = |text: &str| TopicFilter::new(text).unwrap();
+    let filters = ["#", "+", "a", "b", "a/#", "a/+", "a/b", "+/b", "+/+/#", "$a/#", "$a/b", "$exclusive/a/b"];
+    let topics =
+        ["a", "b", "a/a", "a/b", "b/b", "a/b/c", "$a", "$a/b"].map(|text| TopicName::new(text).unwrap());
+    for (one, other) in filters.into_iter().flat_map(|one| filters.map(|other| (filter(one), filter(other))))
+    {
+        let is_matched = topics.iter().any(|topic| one.matches(topic) && other.matches(topic));
+        assert_eq!(one.overlaps(&other), is_matched, "{one} and {other}");
+    }
+}
