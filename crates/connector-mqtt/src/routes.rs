@@ -122,6 +122,12 @@ impl Side {
         Ok(Self { prefix: String::new(), pattern: TopicFilter::new(pattern).map_err(invalid)? })
     }
 
+    /// Returns whether the filter of an inbound side matches a topic that this outbound side publishes.
+    fn reaches(&self, inbound: &Self) -> bool {
+        // Only a template has such a pattern. Its prefix is part of the topic, and no inbound filter can have it.
+        !self.pattern.is_shared() && !self.pattern.is_exclusive() && self.pattern.overlaps(&inbound.pattern)
+    }
+
     /// Moves a topic that matches this side to the other side.
     fn map(&self, topic: &TopicName, to: &Self) -> Result<TopicName, Rejection> {
         if self.prefix == to.prefix {
@@ -296,7 +302,7 @@ impl Routes {
     /// Returns whether another bridge to the same broker receives what this one sends, on topics that this one sends.
     pub(crate) fn loop_through(&self, other: &Self) -> bool {
         let meets = |inbound: &Route, side: fn(&Route) -> &Side| {
-            self.outbound.iter().any(|outbound| side(outbound).pattern.overlaps(&side(inbound).pattern))
+            self.outbound.iter().any(|outbound| side(outbound).reaches(side(inbound)))
         };
         other
             .inbound
@@ -308,14 +314,14 @@ impl Routes {
     pub(crate) fn check_separation(&self) -> Result<(), Invalid> {
         for (in_index, inbound) in self.inbound.iter().enumerate() {
             let subscribed = &inbound.remote.pattern;
-            let mut published = self.outbound.iter().map(|route| &route.remote.pattern).enumerate();
-            if let Some((index, found)) = published.find(|(_, found)| found.overlaps(subscribed)) {
+            let mut published = self.outbound.iter().map(|route| &route.remote).enumerate();
+            if let Some((index, found)) = published.find(|(_, found)| found.reaches(&inbound.remote)) {
                 let problem = format!(
                     "the remote pattern {:?} overlaps {:?} of out[{index}], and without MQTT 5 or the bridge \
                      bit, messages would loop; separate them with prefixes, such as remote = \"from-zwerm/\" in \
                      out and remote = \"to-zwerm/\" in in",
                     subscribed.as_str(),
-                    found.as_str(),
+                    found.pattern.as_str(),
                 );
                 return Err(Invalid::new(format!("in[{in_index}]"), problem));
             }

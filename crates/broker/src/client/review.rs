@@ -93,14 +93,14 @@ async fn review_denials(context: &ClientContext) {
 
 async fn trim_caches(context: &ClientContext) {
     let rules = &context.local.rules;
-    for client_id in rules.take_cache_borrowers() {
+    for batch in Vec::from_iter(rules.take_cache_borrowers()).chunks(BATCH_SIZE) {
         // A client that is gone has returned its room by dropping its cache.
-        if let Some(mailbox) = context.clients.get(&client_id)
-            && let Some(service) = mailbox.permissions().service()
-        {
-            service.trim_cache(rules);
-            yield_now().await;
+        for mailbox in batch.iter().filter_map(|client_id| context.clients.get(client_id)) {
+            if let Some(service) = mailbox.permissions().service() {
+                service.trim_cache(rules);
+            }
         }
+        yield_now().await;
     }
 }
 

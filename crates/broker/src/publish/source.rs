@@ -35,7 +35,7 @@ pub(crate) enum Source {
         /// The last entry that any leader may have published. It grows with the admitted messages.
         horizon: u64,
     },
-    /// The node itself: `$SYS` values, presence events and redispatched messages.
+    /// The node itself: `$SYS` values, subscription events and redispatched messages.
     Internal,
 }
 

@@ -60,6 +60,13 @@ fn ibm_mq_accepts_the_characters_of_a_queue_manager_name() {
 }
 
 #[test]
+fn a_remote_topic_with_the_prefix_of_a_subscription_cannot_loop() {
+    let out = json!([{ "filter": "a", "remote_topic": "$exclusive/{topic}" }, { "filter": "b", "remote_topic": "$share/g/b" }]);
+    parse(&json!({ "out": out, "in": [{ "filter": "#" }], "protocol": "3.1.1", "bridge_bit": false }))
+        .unwrap();
+}
+
+#[test]
 fn covered_filters_are_not_subscribed_to() {
     let out: Value =
         ["a/b", "c", "a/#", "a/+/d"].map(|filter| json!({ "filter": filter, "local": "x/" })).into();
