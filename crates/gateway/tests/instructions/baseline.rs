@@ -3,17 +3,34 @@
 use std::fmt::{self, Write as _};
 use std::process::Command;
 
+use crate::callgrind::Totals;
+
 /// How far a count may exceed its baseline, in percent.
-const MAX_GROWTH: u64 = 3;
+const MAX_GROWTH: f64 = 3.0;
 
 /// How far a count may fall below its baseline, in percent. A stale baseline would let the gain be lost unnoticed.
-const MAX_SHRINKAGE: u64 = 10;
+const MAX_SHRINKAGE: f64 = 10.0;
 
-/// The instructions per delivered message of each path, and the build that they apply to.
+/// The difference that is always accepted. Near zero, one periodic task would exceed any percentage.
+const MAX_NOISE: f64 = 0.05;
+
+/// What is counted, in the order of the file's columns.
+const COLUMNS: [&str; 4] = ["instructions", "allocations", "task polls", "timers"];
+
+/// The counts per delivered message of one path, in the order of [`COLUMNS`].
+pub(crate) type Row = [f64; COLUMNS.len()];
+
+/// Divides the work of a section among its deliveries.
+pub(crate) fn per_message(totals: &Totals, deliveries: u64) -> Row {
+    [totals.instructions, totals.allocations, totals.polls, totals.timers]
+        .map(|total| total as f64 / deliveries as f64)
+}
+
+/// The counts of each path, and the build that they apply to.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Counts {
     pub(crate) build: String,
-    pub(crate) paths: Vec<(String, u64)>,
+    pub(crate) paths: Vec<(String, Row)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,10 +41,12 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn of(expected: u64, measured: u64) -> Self {
-        if measured * 100 > expected * (100 + MAX_GROWTH) {
+    pub(crate) fn of(expected: f64, measured: f64) -> Self {
+        if (measured - expected).abs() <= MAX_NOISE {
+            Self::Unchanged
+        } else if measured * 100.0 > expected * (100.0 + MAX_GROWTH) {
             Self::Grown
-        } else if measured * 100 < expected * (100 - MAX_SHRINKAGE) {
+        } else if measured * 100.0 < expected * (100.0 - MAX_SHRINKAGE) {
             Self::Shrunk
         } else {
             Self::Unchanged
@@ -41,25 +60,34 @@ impl Counts {
             line.split_once('\t').unwrap_or_else(|| panic!("expected a tab in the baseline's line {line:?}"))
         });
         let (_, build) = rows.next().expect("the baseline is empty");
-        let paths = rows.map(|(name, count)| (name.to_owned(), count.parse().unwrap())).collect();
+        let parse_row = |fields: &str| -> Row {
+            let mut fields = fields.split('\t');
+            COLUMNS.map(|_| fields.next().map_or(0.0, |field| field.parse().unwrap()))
+        };
+        let paths = rows.map(|(name, fields)| (name.to_owned(), parse_row(fields))).collect();
         Self { build: build.to_owned(), paths }
     }
 
     /// Returns a table of the changes, and whether the same paths were measured and all are within the limits.
     pub(crate) fn compare(&self, measured: &Self) -> (String, bool) {
-        let mut table = format!("{:<28} {:>9} {:>9} {:>8}\n", "path", "baseline", "measured", "change");
+        let mut table = format!("{:<48} {:>10} {:>10} {:>8}\n", "path", "baseline", "measured", "change");
         let mut is_within_limits = self.paths.len() == measured.paths.len();
-        for (name, count) in &measured.paths {
-            let expected = self.paths.iter().find(|(path, _)| path == name).map_or(0, |(_, count)| *count);
-            let verdict = Verdict::of(expected, *count);
-            let remark = match verdict {
-                Verdict::Unchanged => String::new(),
-                Verdict::Grown => format!("  grew by more than {MAX_GROWTH}%"),
-                Verdict::Shrunk => format!("  shrank by more than {MAX_SHRINKAGE}%"),
-            };
-            let change = (*count as f64 / expected as f64 - 1.0) * 100.0;
-            writeln!(table, "{name:<28} {expected:>9} {count:>9} {change:>+7.2}%{remark}").unwrap();
-            is_within_limits &= verdict == Verdict::Unchanged;
+        for (name, row) in &measured.paths {
+            let known = self.paths.iter().find(|(path, _)| path == name);
+            let baseline = known.map(|(_, row)| *row).unwrap_or_default();
+            for ((column, expected), count) in COLUMNS.into_iter().zip(baseline).zip(*row) {
+                let verdict = Verdict::of(expected, count);
+                let remark = match verdict {
+                    Verdict::Unchanged => String::new(),
+                    Verdict::Grown => format!("  grew by more than {MAX_GROWTH}%"),
+                    Verdict::Shrunk => format!("  shrank by more than {MAX_SHRINKAGE}%"),
+                };
+                let change = (count - expected) / expected.max(MAX_NOISE) * 100.0;
+                let label = format!("{name}: {column}");
+                writeln!(table, "{label:<48} {expected:>10.2} {count:>10.2} {change:>+7.2}%{remark}")
+                    .unwrap();
+                is_within_limits &= verdict == Verdict::Unchanged;
+            }
         }
         (table, is_within_limits)
     }
@@ -67,12 +95,13 @@ impl Counts {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "# Instructions per delivered message. CONTRIBUTING.md explains how to update this file."
-        )?;
+        writeln!(f, "# Per delivered message: {}.", COLUMNS.join(", "))?;
+        writeln!(f, "# CONTRIBUTING.md explains how to update this file.")?;
         writeln!(f, "build\t{}", self.build)?;
-        self.paths.iter().try_for_each(|(name, count)| writeln!(f, "{name}\t{count}"))
+        for (name, [instructions, allocations, polls, timers]) in &self.paths {
+            writeln!(f, "{name}\t{instructions:.0}\t{allocations:.2}\t{polls:.2}\t{timers:.2}")?;
+        }
+        Ok(())
     }
 }
 
@@ -96,15 +125,28 @@ pub(crate) fn this_build() -> String {
 
 #[test]
 fn a_count_must_stay_within_its_limits() {
-    let counts = |paths: &[(&str, u64)]| Counts {
+    const ROW: Row = [1_000.0, 10.0, 2.5, 0.0];
+    let counts = |paths: &[(&str, Row)]| Counts {
         build: "some build".to_owned(),
-        paths: paths.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
+        paths: paths.iter().map(|(name, row)| ((*name).to_owned(), *row)).collect(),
     };
-    let baseline = counts(&[("one", 1_000), ("two", 5_000)]);
+    let baseline = counts(&[("one", ROW), ("two", ROW)]);
     assert_eq!(Counts::parse(&baseline.to_string()), baseline);
-    for (count, is_accepted) in [(1_030, true), (1_031, false), (900, true), (899, false)] {
-        assert_eq!(baseline.compare(&counts(&[("one", count), ("two", 5_000)])).1, is_accepted, "{count}");
+    for (column, count, is_accepted) in [
+        (0, 1_030.0, true),
+        (0, 1_031.0, false),
+        (0, 900.0, true),
+        (0, 899.0, false),
+        (1, 10.25, true),
+        (1, 10.5, false),
+        (2, 2.0, false),
+        (3, 0.04, true),
+        (3, 0.06, false),
+    ] {
+        let mut row = ROW;
+        row[column] = count;
+        assert_eq!(baseline.compare(&counts(&[("one", row), ("two", ROW)])).1, is_accepted, "{row:?}");
     }
-    assert!(!baseline.compare(&counts(&[("one", 1_000)])).1, "a path is missing");
-    assert!(!baseline.compare(&counts(&[("one", 1_000), ("new", 5_000)])).1, "a path has no baseline");
+    assert!(!baseline.compare(&counts(&[("one", ROW)])).1, "a path is missing");
+    assert!(!baseline.compare(&counts(&[("one", ROW), ("new", ROW)])).1, "a path has no baseline");
 }

@@ -1,4 +1,5 @@
-//! Counts the instructions per message of the main publish paths, and fails if one has grown over its baseline.
+//! Counts the instructions, allocations, task polls and timers per message of the main publish paths, and fails if one
+//! has grown over its baseline.
 //!
 //! The test runs this binary again under callgrind. There, `workloads` drives whole nodes on one thread, with in-memory
 //! links and a paused clock, so the counts depend neither on the load of the machine nor on its speed. `callgrind`
@@ -13,7 +14,7 @@ mod workloads;
 
 use std::{env, fs};
 
-use baseline::{Counts, Verdict};
+use baseline::{Counts, Verdict, per_message};
 use workloads::{CANARY, WORKLOADS};
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/instructions/baseline.tsv");
@@ -30,14 +31,17 @@ fn run_workloads() {
 fn instruction_counts_match_the_baseline() {
     let totals = callgrind::count_sections("run_workloads");
     assert_eq!(totals.len(), WORKLOADS.len() + 1, "callgrind did not see every workload");
-    let per_message = WORKLOADS.iter().chain([&CANARY]).zip(totals);
-    let mut paths: Vec<_> = per_message
-        .map(|(workload, total)| (workload.name.to_owned(), total / workload.deliveries()))
+    let sections = WORKLOADS.iter().chain([&CANARY]).zip(totals);
+    let mut paths: Vec<_> = sections
+        .map(|(workload, totals)| (workload.name.to_owned(), per_message(&totals, workload.deliveries())))
         .collect();
 
     // The canary repeats the first workload with a known regression, which the measurement must reveal.
-    let (_, canary) = paths.pop().unwrap();
-    assert_eq!(Verdict::of(paths[0].1, canary), Verdict::Grown, "{} and {canary} instructions", paths[0].1);
+    let (_, [canary_instructions, canary_allocations, ..]) = paths.pop().unwrap();
+    let [instructions, allocations, ..] = paths[0].1;
+    for (usual, canary) in [(instructions, canary_instructions), (allocations, canary_allocations)] {
+        assert_eq!(Verdict::of(usual, canary), Verdict::Grown, "{usual}, and {canary} for the canary");
+    }
 
     let measured = Counts { build: baseline::this_build(), paths };
     if env::var_os("ZWERM_BLESS").is_some() {
@@ -58,6 +62,6 @@ fn instruction_counts_match_the_baseline() {
     println!("{table}");
     assert!(
         is_within_limits,
-        "the instructions per message differ from the baseline. If that is intended, run: {BLESS_COMMAND}\n\n{measured}"
+        "the counts per message differ from the baseline. If that is intended, run: {BLESS_COMMAND}\n\n{measured}"
     );
 }

@@ -31,6 +31,38 @@ enum Topology {
     Shared,
 }
 
+/// Where the clients connect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    OneNode,
+    /// The publishers are on the first of two nodes, and the subscribers on the second.
+    Forwarded,
+    /// Each of three nodes has a publisher for the next node's subscriber, so it does not matter which one leads.
+    Ring,
+}
+
+impl Placement {
+    fn nodes(self) -> u64 {
+        match self {
+            Self::OneNode => 1,
+            Self::Forwarded => 2,
+            Self::Ring => 3,
+        }
+    }
+
+    fn publisher_node(self, nodes: &[Node], index: u16) -> &Node {
+        &nodes[if self == Self::Ring { usize::from(index) % nodes.len() } else { 0 }]
+    }
+
+    fn subscriber_node(self, nodes: &[Node], index: u16) -> &Node {
+        match self {
+            Self::OneNode => &nodes[0],
+            Self::Forwarded => &nodes[1],
+            Self::Ring => self.publisher_node(nodes, index + 1),
+        }
+    }
+}
+
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
     topology: Topology,
@@ -40,8 +72,7 @@ pub(crate) struct Workload {
     /// The messages in each write of a publisher.
     batch: u16,
     is_persistent: bool,
-    /// Whether the subscribers are on another node than the publishers.
-    is_forwarded: bool,
+    placement: Placement,
     /// The needless allocations for each message.
     waste: u16,
 }
@@ -55,13 +86,24 @@ const PAIRS: Workload = Workload {
     qos: 0,
     batch: 20,
     is_persistent: false,
-    is_forwarded: false,
+    placement: Placement::OneNode,
     waste: 0,
 };
 const BROADCAST: Workload = Workload { topology: Topology::Broadcast, ..PAIRS };
+const FORWARDED: Workload = Workload { placement: Placement::Forwarded, ..PAIRS };
+/// A message that shares its Raft entry with no other, as in a steady fleet.
+const PERSISTENT_SINGLE: Workload = Workload {
+    name: "persistent, QoS 1, single",
+    publishers: 1,
+    subscribers: 1,
+    qos: 1,
+    batch: 1,
+    is_persistent: true,
+    ..PAIRS
+};
 
-/// The forwarded workloads come last, because they run on a second cluster.
-pub(crate) const WORKLOADS: [Workload; 13] = [
+/// Consecutive workloads with the same placement share a cluster.
+pub(crate) const WORKLOADS: [Workload; 15] = [
     PAIRS,
     Workload { name: "QoS 1, batched", qos: 1, ..PAIRS },
     Workload { name: "QoS 2, batched", qos: 2, ..PAIRS },
@@ -73,8 +115,16 @@ pub(crate) const WORKLOADS: [Workload; 13] = [
     Workload { name: "fan-out, QoS 1", qos: 1, publishers: 1, subscribers: 20, batch: 10, ..BROADCAST },
     Workload { name: "shared, QoS 1", topology: Topology::Shared, qos: 1, ..PAIRS },
     Workload { name: "persistent, QoS 1", qos: 1, is_persistent: true, ..PAIRS },
-    Workload { name: "forwarded, QoS 0", is_forwarded: true, ..PAIRS },
-    Workload { name: "forwarded, QoS 1", qos: 1, is_forwarded: true, ..PAIRS },
+    PERSISTENT_SINGLE,
+    Workload { name: "forwarded, QoS 0", ..FORWARDED },
+    Workload { name: "forwarded, QoS 1", qos: 1, ..FORWARDED },
+    Workload {
+        name: "replicated, QoS 1, single",
+        publishers: 3,
+        subscribers: 3,
+        placement: Placement::Ring,
+        ..PERSISTENT_SINGLE
+    },
 ];
 
 /// The first workload with a deliberate regression. It runs after the others.
@@ -83,8 +133,8 @@ pub(crate) const CANARY: Workload = Workload { name: "canary", waste: 8, ..PAIRS
 /// Runs the workloads in order, with a section boundary before and after the measured rounds of each.
 pub(crate) fn run_all() {
     let all: Vec<(usize, &Workload)> = WORKLOADS.iter().chain([&CANARY]).enumerate().collect();
-    for group in all.chunk_by(|(_, one), (_, next)| one.is_forwarded == next.is_forwarded) {
-        let size = if group[0].1.is_forwarded { 2 } else { 1 };
+    for group in all.chunk_by(|(_, one), (_, next)| one.placement == next.placement) {
+        let size = group[0].1.placement.nodes();
         let running = async {
             let nodes = nodes::start(size).await;
             // The clients stay connected, because the work of closing them would fall into the next workload.
@@ -128,13 +178,14 @@ impl Workload {
                 Topology::Broadcast => format!("plant{number:02}/#"),
                 Topology::Shared => format!("$share/workers/plant{number:02}/#"),
             };
-            let link = nodes[usize::from(self.is_forwarded)].open();
+            let link = self.placement.subscriber_node(nodes, index).open();
             let mut client = Client::connect(link, &format!("s{number}-{index}"), self.is_persistent).await;
             client.subscribe(&filter, self.qos).await;
             clients.subscribers.push(client);
         }
         for index in 0..self.publishers {
-            let client = Client::connect(nodes[0].open(), &format!("p{number}-{index}"), false).await;
+            let link = self.placement.publisher_node(nodes, index).open();
+            let client = Client::connect(link, &format!("p{number}-{index}"), false).await;
             let batch = messages(&format!("plant{number:02}/{index:02}/pump"), self.qos, self.batch);
             clients.publishers.push((client, batch));
         }
