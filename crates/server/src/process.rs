@@ -70,8 +70,10 @@ mod system {
     /// Returns the anonymous resident memory of this process in bytes. Unlike the page cache, the kernel cannot simply
     /// drop it.
     pub(crate) fn memory() -> Option<u64> {
-        let status = Process::myself().and_then(|process| process.status());
-        status.ok()?.rssanon?.checked_mul(1 << 10)
+        // The memory monitor calls this many times per second, and `procfs` would parse every field.
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+        field.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1 << 10)
     }
 
     pub(super) fn metrics(out: &mut Exposition) {
