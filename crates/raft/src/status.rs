@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -93,6 +94,11 @@ pub(crate) fn from_metrics(id: GroupId, metrics: &RaftMetrics<Types>) -> GroupSt
     }
 }
 
+/// Returns the metrics whose changes are published immediately. A follower's last contact changes with every append.
+fn without_contact(server: &RaftServerMetrics<Types>) -> RaftServerMetrics<Types> {
+    RaftServerMetrics { last_leader_contact: None, ..server.clone() }
+}
+
 /// The task that publishes a group's status, and triggers snapshots and log purges.
 pub(crate) struct StatusReporter {
     pub(crate) id: GroupId,
@@ -111,6 +117,7 @@ impl StatusReporter {
     pub(crate) async fn run(self) {
         let mut metrics = self.raft.metrics();
         let mut server = self.raft.server_metrics();
+        let mut known = without_contact(&server.borrow_watched());
         let mut aged = self.log_size.watch_total();
         // The highest purge index requested. openraft may defer a purge while it replicates those entries.
         let mut requested = 0;
@@ -147,10 +154,19 @@ impl StatusReporter {
                 self.purge(purge_index).await;
             }
             if has_grown {
+                let urgent_change = async {
+                    while server.changed().await.is_ok() {
+                        let latest = without_contact(&server.borrow_watched());
+                        if latest != known {
+                            known = latest;
+                            break;
+                        }
+                    }
+                };
                 // All branches are cancel safe.
                 tokio::select! {
                     biased;
-                    _ = server.changed() => {}
+                    () = urgent_change => {}
                     Ok(()) = aged.changed() => continue,
                     () = sleep_until(self.next_refresh()) => {}
                 }
