@@ -41,3 +41,8 @@ pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membersh
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
 pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
+
+/// Returns the voters, some of them twice during a change of members. Unlike openraft's method, it does not allocate.
+pub(crate) fn voter_ids(membership: &Membership) -> impl Iterator<Item = NodeId> {
+    membership.get_joint_config().iter().flatten().copied()
+}

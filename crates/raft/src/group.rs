@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::commit_notify::CommitNotifications;
-use crate::consensus::{Command, Types};
+use crate::consensus::{Command, Types, voter_ids};
 use crate::log::admission::Priority;
 use crate::pacing::{Pace, Pacing};
 use crate::replica::Raft;
@@ -330,7 +330,7 @@ impl Group {
         let membership = metrics.membership_config.membership();
         let now = Instant::now();
         // A sole voter is its own quorum.
-        let is_alone = membership.voter_ids().all(|voter| voter == self.inner.node);
+        let is_alone = voter_ids(membership).all(|voter| voter == self.inner.node);
         let age = if is_alone { Duration::ZERO } else { metrics.last_quorum_acked?.elapsed() };
         now.checked_sub(age).map(|sent_at| LeaderConfirmation { term: metrics.current_term, sent_at })
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use zwerm_store::{Engine, StoreError};
 
 use crate::commit_notify::CommitNotifications;
-use crate::consensus::{Command, LogId, Payload, SnapshotMeta, StoredMembership, Types};
+use crate::consensus::{Command, LogId, Payload, SnapshotMeta, StoredMembership, Types, voter_ids};
 use crate::disk::Disk;
 use crate::log_size::LogSizeTracker;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotStore};
@@ -137,7 +137,7 @@ impl Replica {
             return;
         }
         // A node that is not a voter may be reading from any replica.
-        let is_voter = |node: &u64| membership.voter_ids().any(|voter| voter == *node);
+        let is_voter = |node: &u64| voter_ids(membership).any(|voter| voter == *node);
         let waiting = self.machine.lock().waiting_nodes().filter(|nodes| nodes.iter().all(is_voter));
         self.notifications.announce(index, |node| waiting.as_ref().is_none_or(|nodes| nodes.contains(&node)));
     }

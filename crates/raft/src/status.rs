@@ -10,7 +10,7 @@ use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::consensus::{LogId, Types};
+use crate::consensus::{LogId, Types, voter_ids};
 use crate::log_size::LogSizeTracker;
 use crate::replica::Raft;
 use crate::{GroupId, NodeId};
@@ -70,8 +70,12 @@ pub struct GroupStatus {
 /// Builds a group's status from openraft's metrics.
 pub(crate) fn from_metrics(id: GroupId, metrics: &RaftMetrics<Types>) -> GroupStatus {
     let membership = metrics.membership_config.membership();
-    let matched = metrics.replication.iter().flatten();
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+    // Unlike `collect`, `extend` needs no temporary vector.
+    let mut voters: BTreeSet<NodeId> = BTreeSet::new();
+    voters.extend(voter_ids(membership));
+    let mut matched: BTreeMap<NodeId, u64> = BTreeMap::new();
+    matched.extend(metrics.replication.iter().flatten().map(|(node, matching)| (*node, index(*matching))));
     GroupStatus {
         id,
         leader: metrics.current_leader,
@@ -87,9 +91,9 @@ pub(crate) fn from_metrics(id: GroupId, metrics: &RaftMetrics<Types>) -> GroupSt
         applied: index(metrics.last_applied),
         snapshot: index(metrics.snapshot),
         purged: index(metrics.purged),
-        voters: membership.voter_ids().collect(),
+        voters,
         learners: membership.non_write_voter_ids().collect(),
-        matched: matched.map(|(node, matching)| (*node, index(*matching))).collect(),
+        matched,
         running: metrics.running_state.is_ok(),
     }
 }
