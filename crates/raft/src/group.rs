@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::errors::{
     ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError, LinearizableReadError,
@@ -492,9 +492,12 @@ impl Group {
     }
 }
 
-async fn with_timeout<T>(timeout: Duration, work: impl Future<Output = T>) -> Result<T, ProposeError> {
-    let done = tokio::time::timeout(timeout, work).await;
-    done.map_err(|_| ProposeError::Unavailable { reason: "timed out".into() })
+/// The time starts at the call. An `async fn` would store `work` twice, and those futures are large.
+fn with_timeout<T>(
+    timeout: Duration,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = Result<T, ProposeError>> {
+    tokio::time::timeout(timeout, work).map_err(|_| ProposeError::Unavailable { reason: "timed out".into() })
 }
 
 fn closed(error: &Fatal<Types>) -> ProposeError {
