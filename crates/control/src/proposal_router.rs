@@ -72,10 +72,10 @@ impl LeaderSearch {
     /// Returns the next node to try: the presumed leader, or otherwise each candidate in turn.
     fn next(&mut self, proposals: &ProposalRouter) -> Option<NodeId> {
         let known = self.hint.take().or_else(|| proposals.groups.leader_of(self.group));
-        let candidates = proposals.members_of(self.group);
         let last = || proposals.last_leaders.lock().get(&self.group).copied();
-        let known = known.or_else(|| last().filter(|node| candidates.contains(node)));
+        let known = known.or_else(|| last().filter(|node| proposals.members_of(self.group).contains(node)));
         let candidate = || {
+            let candidates = proposals.members_of(self.group);
             // An active voter that does not lead names the one that does.
             let control = proposals.ctx.control.state();
             let first = self.tried.checked_rem(candidates.len())?;
