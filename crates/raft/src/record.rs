@@ -29,7 +29,7 @@ const COMMAND: u8 = 3;
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + message.encoded_len());
     out.put_u8(VERSION);
-    out.extend_from_slice(&message.encode_to_vec());
+    put(message, &mut out);
     out.freeze()
 }
 

@@ -117,7 +117,8 @@ macro_rules! per_group {
             type Key = u32;
 
             fn key(group: u32) -> Vec<u8> {
-                let mut key = vec![Self::PREFIX];
+                let mut key = Vec::with_capacity(5);
+                key.push(Self::PREFIX);
                 key.extend_from_slice(&group.to_be_bytes());
                 key
             }

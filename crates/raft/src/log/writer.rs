@@ -421,8 +421,8 @@ impl Worker {
     /// Commits the batch with any pending commit IDs, syncs if a request waits for it, and completes the requests.
     async fn flush(&mut self, mut batch: Batch, waiting: Vec<SyncWaiter>) {
         for (group, committed) in self.committed.groups.lock().iter_mut() {
-            let dequeued = self.dequeued.get(group).copied().unwrap_or_default();
-            if let Some((id, _)) = committed.id.take_if(|(_, submitted)| *submitted <= dequeued) {
+            let dequeued = || self.dequeued.get(group).copied().unwrap_or_default();
+            if let Some((id, _)) = committed.id.take_if(|(_, submitted)| *submitted <= dequeued()) {
                 disk::put_committed(&mut batch, *group, id);
             }
         }
