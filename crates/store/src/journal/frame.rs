@@ -11,6 +11,8 @@
 //! Numbers are little-endian, and checksums are CRC-32. A test pins the bytes, and a new format must use a different
 //! magic than "zwl1". Start at [`encode`].
 
+use bytes::BufMut as _;
+
 use super::index::{Entry, ValueLocation};
 
 /// Begins every frame.
@@ -158,10 +160,13 @@ pub(super) fn encode(
             Entry::Reference(location) => (REFERENCE_FLAG, location.len, location.checksum),
             Entry::Deleted => (0, DELETED, 0),
         };
-        frame.extend([size(key.len()) | flag, len, checksum].into_iter().flat_map(u32::to_le_bytes));
+        frame.put_u32_le(size(key.len()) | flag);
+        frame.put_u32_le(len);
+        frame.put_u32_le(checksum);
         frame.extend(key);
         if let Entry::Reference(location) = entry {
-            frame.extend([location.segment, location.offset].into_iter().flat_map(u32::to_le_bytes));
+            frame.put_u32_le(location.segment);
+            frame.put_u32_le(location.offset);
         }
     }
     let heads = frame.len();
@@ -169,12 +174,17 @@ pub(super) fn encode(
     debug_assert_eq!(frame.len(), len(parts), "a frame has the length that was computed for it");
     frame.resize(frame.len() + padding, 0);
     let FrameHeader { segment, oldest, generation, mark, number, synced } = stamp;
-    let header = [size(heads - HEADER_BYTES), size(frame.len() - heads), segment, oldest, generation];
-    let header = header.into_iter().flat_map(u32::to_le_bytes);
-    let header = header.chain([mark, number, synced].into_iter().flat_map(u64::to_le_bytes));
-    frame.splice(8..HEADER_BYTES, header);
+    let values = frame.len() - heads;
+    let mut header = &mut frame[8..HEADER_BYTES];
+    for field in [size(heads - HEADER_BYTES), size(values), segment, oldest, generation] {
+        header.put_u32_le(field);
+    }
+    for field in [mark, number, synced] {
+        header.put_u64_le(field);
+    }
     let checksum = crc32fast::hash(&frame[8..heads]);
-    frame.splice(..8, MAGIC.into_iter().chain(checksum.to_le_bytes()));
+    frame[..4].copy_from_slice(&MAGIC);
+    frame[4..8].copy_from_slice(&checksum.to_le_bytes());
     (frame, entries)
 }
 
