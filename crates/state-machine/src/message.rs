@@ -77,11 +77,19 @@ pub fn will_record(will: &zwerm_wire::Will, publisher: &str) -> Will {
 /// The most commands for which [`ShardBatch::decode_presized`] reserves memory in advance.
 const MAX_RESERVED_COMMANDS: usize = 1_024;
 
-/// A `ShardBatch` whose commands are skipped.
-#[derive(prost::Message)]
-struct CommandCount {
-    #[prost(message, repeated, tag = "1")]
-    commands: Vec<()>,
+/// The byte that precedes each command of an encoded `ShardBatch`: field 1, length-delimited.
+const COMMAND_KEY: u8 = 0x0a;
+
+/// Counts the commands at the start of an encoded batch, where the encoder puts all of them. It validates nothing.
+fn count_commands(mut encoded: &[u8]) -> usize {
+    let mut count = 0;
+    while let Some((&COMMAND_KEY, mut rest)) = encoded.split_first()
+        && let Ok(length) = prost::decode_length_delimiter(&mut rest)
+    {
+        encoded = rest.get(length..).unwrap_or_default();
+        count += 1;
+    }
+    count
 }
 
 impl ShardBatch {
@@ -90,7 +98,7 @@ impl ShardBatch {
     /// # Errors
     /// Fails if the batch is malformed.
     pub fn decode_presized(encoded: Bytes) -> Result<Self, prost::DecodeError> {
-        let count = CommandCount::decode(&encoded[..])?.commands.len().min(MAX_RESERVED_COMMANDS);
+        let count = count_commands(&encoded).min(MAX_RESERVED_COMMANDS);
         let mut batch = Self { commands: Vec::with_capacity(count), ..Self::default() };
         batch.merge(encoded)?;
         Ok(batch)
@@ -273,6 +281,7 @@ fn properties_record(properties: &MessageProperties) -> Option<Properties> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::records::ShardCommand;
 
     fn all_properties() -> MessageProperties {
         MessageProperties {
@@ -299,6 +308,20 @@ mod tests {
         assert_eq!(qos(&message), Ok(QoS::ExactlyOnce));
         assert_eq!((&*message.payload, message.retain, &*message.publisher), (&b"x"[..], true, "client"));
         assert_eq!(properties(&message, 5_000).unwrap().as_deref(), Some(&wanted));
+    }
+
+    #[test]
+    fn presized_decoding_reserves_exactly_and_accepts_the_same_input() {
+        let message = Message { payload: vec![COMMAND_KEY; 200].into(), ..recorded(None) };
+        let enqueue = Command::Enqueue(Enqueue { message: Some(message), ..Enqueue::default() });
+        let commands = [Some(enqueue), None, None].map(|command| ShardCommand { command, at_ms: 0 });
+        let batch = ShardBatch { commands: commands.into(), sequence: 10, ..ShardBatch::default() };
+        let encoded = Bytes::from(batch.encode_to_vec());
+        assert_eq!(count_commands(&encoded), 3);
+        for length in 0..=encoded.len() {
+            let start = encoded.slice(..length);
+            assert_eq!(ShardBatch::decode_presized(start.clone()).ok(), ShardBatch::decode(start).ok());
+        }
     }
 
     #[test]
