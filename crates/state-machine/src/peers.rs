@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use smol_str::SmolStr;
+use zwerm_routing::SmallMap;
 use zwerm_sabotage::inject_bug;
 
 use crate::limits::MAX_TEXT;
@@ -12,7 +13,7 @@ use crate::records::{PeerRecord, Presence, ShardBatch, ShardReplies};
 
 /// The state by node ID. It grows with the nodes ever seen, not with clients. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Peers(OrdMap<u64, Peer>);
+pub(crate) struct Peers(SmallMap<u64, Peer>);
 
 #[derive(Debug, Clone, Default)]
 struct Peer {
@@ -24,7 +25,7 @@ struct Peer {
     /// The replies to that batch.
     replies: Arc<ShardReplies>,
     /// Its name for presence events, or empty. The control group forgets the names of removed nodes.
-    name: String,
+    name: SmolStr,
 }
 
 /// The result of the duplicate check for a batch.
@@ -39,6 +40,16 @@ pub(crate) enum BatchStatus {
 }
 
 impl Peers {
+    /// Changes the state of a node, which starts as the default.
+    fn update(&mut self, node: u64, change: impl FnOnce(&mut Peer)) {
+        if let Some(peer) = self.0.get_mut(&node) {
+            return change(peer);
+        }
+        let mut peer = Peer::default();
+        change(&mut peer);
+        self.0.insert(node, peer);
+    }
+
     /// Returns whether an incarnation is dead, so that its commands must be rejected.
     pub(crate) fn is_lost(&self, node: u64, incarnation: u64) -> bool {
         self.0.get(&node).is_some_and(|peer| incarnation <= peer.lost)
@@ -46,9 +57,8 @@ impl Peers {
 
     /// Marks an incarnation and all earlier ones as dead. Returns false if they already were.
     pub(crate) fn mark_lost(&mut self, node: u64, incarnation: u64) -> bool {
-        let peer = self.0.entry(node).or_default();
-        let is_new = incarnation > peer.lost;
-        peer.lost = peer.lost.max(incarnation);
+        let is_new = incarnation > self.0.get(&node).map_or(0, |peer| peer.lost);
+        self.update(node, |peer| peer.lost = peer.lost.max(incarnation));
         is_new
     }
 
@@ -62,7 +72,7 @@ impl Peers {
         let name =
             presence.map(|presence| &*presence.node).filter(|name| (1..=MAX_TEXT).contains(&name.len()));
         if let Some(name) = name.filter(|name| self.name(node) != Some(name)) {
-            name.clone_into(&mut self.0.entry(node).or_default().name);
+            self.update(node, |peer| peer.name = name.into());
         }
     }
 
@@ -84,10 +94,11 @@ impl Peers {
     /// Records the replies to a new batch.
     pub(crate) fn record_replies(&mut self, batch: &ShardBatch, replies: &ShardReplies) {
         if batch.sequence > 0 {
-            let peer = self.0.entry(batch.producer_node).or_default();
-            peer.producer = batch.producer_incarnation;
-            peer.sequence = batch.sequence;
-            peer.replies = Arc::new(replies.clone());
+            self.update(batch.producer_node, |peer| {
+                peer.producer = batch.producer_incarnation;
+                peer.sequence = batch.sequence;
+                peer.replies = Arc::new(replies.clone());
+            });
         }
     }
 
@@ -98,7 +109,7 @@ impl Peers {
             producer_incarnation: peer.producer,
             sequence: peer.sequence,
             replies: Some(ShardReplies::clone(&peer.replies)),
-            name: peer.name.clone(),
+            name: peer.name.to_string(),
         })
     }
 
@@ -108,7 +119,7 @@ impl Peers {
             producer: record.producer_incarnation,
             sequence: record.sequence,
             replies: Arc::new(record.replies.unwrap_or_default()),
-            name: record.name,
+            name: record.name.into(),
         };
         self.0.insert(record.node, peer);
     }
