@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use zwerm_routing::SmallMap;
 
 use crate::records::Message;
 
@@ -17,12 +17,12 @@ const BLOCK_SIZE: u64 = 64;
 pub(crate) struct Messages {
     /// The last number assigned. Numbers start at 1.
     last: u64,
-    blocks: OrdMap<u64, Block>,
+    blocks: SmallMap<u64, Block>,
     stored: Vec<(u64, Message)>,
     deleted: Vec<u64>,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct Block {
     /// One bit per number, set while it is referenced.
     referenced: u64,
@@ -43,7 +43,11 @@ impl Messages {
             "only an assigned number or the next one is referenced"
         );
         let (block, offset) = locate(number);
-        self.blocks.entry(block).or_default().add(offset);
+        if let Some(found) = self.blocks.get_mut(&block) {
+            found.add(offset);
+        } else {
+            self.blocks.insert(block, Block { referenced: 1 << offset, counts: None });
+        }
     }
 
     /// Stores a message under the [`next`](Self::next) number. Add its references first.
@@ -81,7 +85,7 @@ impl Messages {
 
     /// Returns the referenced numbers from `from` on, ascending.
     pub(crate) fn numbers(&self, from: u64) -> impl Iterator<Item = u64> {
-        let numbers = self.blocks.range(from / BLOCK_SIZE..).flat_map(|(block, found)| {
+        let numbers = self.blocks.starting_at(&locate(from).0).flat_map(|(block, found)| {
             let offsets = (0..64u8).filter(|offset| found.has(*offset));
             offsets.map(move |offset| block * BLOCK_SIZE + u64::from(offset))
         });
@@ -90,7 +94,7 @@ impl Messages {
 
     /// Returns the number of referenced messages.
     pub(crate) fn len(&self) -> u64 {
-        self.blocks.values().map(|found| u64::from(found.referenced.count_ones())).sum()
+        self.blocks.iter().map(|(_, found)| u64::from(found.referenced.count_ones())).sum()
     }
 
     /// Returns the messages to store and the numbers to delete since the last call.
