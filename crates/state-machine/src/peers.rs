@@ -92,12 +92,12 @@ impl Peers {
     }
 
     /// Records the replies to a new batch.
-    pub(crate) fn record_replies(&mut self, batch: &ShardBatch, replies: &ShardReplies) {
+    pub(crate) fn record_replies(&mut self, batch: &ShardBatch, replies: &Arc<ShardReplies>) {
         if batch.sequence > 0 {
             self.update(batch.producer_node, |peer| {
                 peer.producer = batch.producer_incarnation;
                 peer.sequence = batch.sequence;
-                peer.replies = Arc::new(replies.clone());
+                peer.replies = Arc::clone(replies);
             });
         }
     }

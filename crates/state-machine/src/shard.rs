@@ -79,17 +79,17 @@ impl Shard {
 
     /// Applies one log entry, and returns one reply per command, in order. A repeat of a producer's last batch gets the
     /// original replies. An older batch, or one from an older incarnation, gets none.
-    pub fn apply_batch(&mut self, batch: &ShardBatch) -> ShardReplies {
+    pub fn apply_batch(&mut self, batch: &ShardBatch) -> Arc<ShardReplies> {
         match self.peers.batch_status(batch) {
-            BatchStatus::Duplicate(replies) => Arc::unwrap_or_clone(replies),
-            BatchStatus::Outdated => ShardReplies::default(),
+            BatchStatus::Duplicate(replies) => replies,
+            BatchStatus::Outdated => Arc::default(),
             BatchStatus::New => {
                 let replies = batch
                     .commands
                     .iter()
                     .map(|command| self.apply_from(batch.producer_node, batch.orders_streams, command))
                     .collect();
-                let replies = ShardReplies { replies };
+                let replies = Arc::new(ShardReplies { replies });
                 self.peers.record_replies(batch, &replies);
                 replies
             }

@@ -163,7 +163,7 @@ fn the_messages_of_a_dead_incarnation_are_rejected() {
             [Command::Enqueue(enqueue), Command::Delay(delay)].map(|command| shard_command(NOW, command));
         let batch = ShardBatch { commands: commands.into(), producer_node, ..ShardBatch::default() };
         let rejection = Reply::Ignored(Ignored { reason: Refusal::StaleIncarnation.into() });
-        let replies = shard.shard.apply_batch(&batch).replies;
+        let replies = &shard.shard.apply_batch(&batch).replies;
         let rejected: Vec<_> = replies.iter().map(|reply| reply.reply.as_ref() == Some(&rejection)).collect();
         assert_eq!(rejected, [is_rejected; 2], "node {producer_node}, incarnation {incarnation}");
     }

@@ -52,11 +52,14 @@ fn batch_with_stale_sequence_or_incarnation_is_ignored() {
     );
     let before = shard.digest();
     for (incarnation, sequence) in [(1, 5), (1, 6), (1, 900)] {
-        assert_eq!(shard.shard.apply_batch(&batch(incarnation, sequence, claims())), ShardReplies::default());
+        assert_eq!(
+            *shard.shard.apply_batch(&batch(incarnation, sequence, claims())),
+            ShardReplies::default()
+        );
     }
     assert_eq!(shard.digest(), before);
     assert_eq!(epochs(&shard.shard.apply_batch(&batch(2, 7, claims()))), [3]);
-    assert_eq!(shard.shard.apply_batch(&batch(2, 6, claims())), ShardReplies::default());
+    assert_eq!(*shard.shard.apply_batch(&batch(2, 6, claims())), ShardReplies::default());
 }
 
 #[test]

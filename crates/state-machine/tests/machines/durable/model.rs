@@ -443,7 +443,7 @@ fn apply(replica: &mut Replica, sequence: u64, command: &Command) -> ShardReplie
     let commands = vec![shard_command(NOW, command.clone())];
     let batch =
         ShardBatch { commands, producer_node: 5, producer_incarnation: 1, sequence, ..ShardBatch::default() };
-    let replies = replica.shard.apply_batch(&batch);
+    let replies = ShardReplies::clone(&replica.shard.apply_batch(&batch));
     replica.take_effects();
     replies
 }
