@@ -51,8 +51,8 @@ pub(super) struct Chunk {
     /// One bit per offset, set between PUBREC and PUBCOMP. The message itself is gone by then.
     pub(super) released: u64,
     pub(super) slots: Vec<Slot>,
-    /// The distinct delivery options, shared with the previous chunk where they are equal.
-    pub(super) options: Vec<Arc<DeliveryOptions>>,
+    /// The distinct delivery options, shared with the previous chunk where they are equal. Most chunks have one set.
+    pub(super) options: SmallVec<[Arc<DeliveryOptions>; 1]>,
 }
 
 /// Splits a position into its chunk index and offset.
@@ -63,7 +63,7 @@ pub(super) fn locate(position: u64) -> (u64, u8) {
 impl Chunk {
     /// Creates an empty chunk that starts at offset `first`.
     pub(super) fn new(first: u8) -> Self {
-        Self { first, pending: 0, released: 0, slots: Vec::new(), options: Vec::new() }
+        Self { first, pending: 0, released: 0, slots: Vec::new(), options: SmallVec::new() }
     }
 
     /// Returns whether all its positions are done.

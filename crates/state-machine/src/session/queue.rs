@@ -232,6 +232,6 @@ impl Queue {
 
     /// Returns the delivery options of the chunk before `index`, for sharing.
     pub(super) fn options_before(&self, index: u64) -> &[Arc<DeliveryOptions>] {
-        self.chunks.get(&index.wrapping_sub(1)).map_or(&[], |chunk| &chunk.options)
+        self.chunks.get(&index.wrapping_sub(1)).map_or(&[], |chunk| chunk.options.as_slice())
     }
 }
