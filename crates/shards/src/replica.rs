@@ -367,12 +367,12 @@ impl Machine for ShardReplica {
         self.dedup_touched();
         let mut nodes = Vec::new();
         for client in &self.touched {
-            if let Some(owner) = self.machine.owner(client).map(|entry| entry.owner)
-                && owner.connected
-                && !nodes.contains(&owner.node)
-                && self.machine.session(client).is_some_and(|session| session.queued_messages() > 0)
+            if let Some(entry) = self.machine.owner(client)
+                && entry.owner.connected
+                && !nodes.contains(&entry.owner.node)
+                && self.machine.session_of(entry).is_some_and(|session| session.queued_messages() > 0)
             {
-                nodes.push(owner.node);
+                nodes.push(entry.owner.node);
             }
         }
         Some(nodes)

@@ -209,12 +209,6 @@ impl Shard {
         self.session(client_id).into_iter().flat_map(move |session| session.queue.queued(after))
     }
 
-    /// Returns the start of [`queue`](Self::queue) that is within the QoS 2 window of the client's connection. The client is
-    /// among the [`touched`](Effects::touched) ones when that grows.
-    pub fn sendable(&self, client_id: &str, after: u64) -> impl Iterator<Item = Queued> {
-        self.session(client_id).into_iter().flat_map(move |session| session.sendable(after))
-    }
-
     /// Returns the filters that persistent sessions subscribe to with QoS 1 or 2.
     #[must_use]
     pub fn routes(&self) -> &Routes {

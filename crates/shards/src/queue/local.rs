@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use zwerm_runtime::Tasks;
 use zwerm_state_machine::message::content_size;
 use zwerm_state_machine::records::Message;
-use zwerm_state_machine::{Queued, Session, Shard};
+use zwerm_state_machine::{Entry, Queued, Session, Shard};
 
 use super::message::QueuedMessage;
 use super::wakeups::{Wake, WakeupGuard};
@@ -42,10 +42,10 @@ pub enum Fence {
 
 impl Fence {
     /// Returns whether the condition holds, or `None` if the state is too old to tell. Once it has ended, it never holds again.
-    fn holds(self, state: &Shard, client_id: &str) -> Option<bool> {
+    fn holds(self, state: &Shard, client_id: &str, entry: Option<&Entry>) -> Option<bool> {
         match self {
             Self::Owner(epoch) => {
-                let owner = state.owner(client_id)?.owner.epoch;
+                let owner = entry?.owner.epoch;
                 (owner >= epoch).then_some(owner == epoch)
             }
             Self::Stream(session) => state.has_stream(client_id, session),
@@ -122,12 +122,17 @@ impl LocalReader {
         // Subscribe before reading the state, so that no later change is missed.
         let applied = self.view.applied();
         let state = self.view.state();
-        match self.fence.holds(&state, &self.client_id) {
+        let entry = state.owner(&self.client_id);
+        match self.fence.holds(&state, &self.client_id, entry) {
             None => return true,
             Some(false) => return false,
             Some(true) => {}
         }
-        let queued: Vec<Queued> = state.sendable(&self.client_id, after).take(max).collect();
+        let Some(session) = entry.and_then(|entry| state.session_of(entry)) else { return true };
+        let queued: Vec<Queued> = session.sendable(after).take(max).collect();
+        if queued.is_empty() {
+            return true;
+        }
         let is_full_batch = queued.len() == max;
         match self.take_in_memory(queued, into) {
             Some(ShortRead::Missing(position)) => {

@@ -231,12 +231,13 @@ impl Session {
         released.flatten().or_else(|| self.queue.finish(position))
     }
 
-    /// Returns the pending messages after a position that the owner may send, in order.
+    /// Returns the pending messages after a position that the owner may send, in order. The client is among the
+    /// [`touched`](crate::Effects::touched) ones when they grow.
     ///
-    /// They end before the first QoS 2 message that [`drop_oldest`](Self::drop_oldest) may still drop. A message only moves
+    /// They end before the first QoS 2 message that a full queue may still drop. A message only moves
     /// toward the front of the queue, so one that is spared in a lagging replica is spared in every later state. The shard
     /// thus keeps each message that was sent, and can release its packet ID even if the owner crashes (P2).
-    pub(crate) fn sendable(&self, after: u64) -> impl Iterator<Item = Queued> {
+    pub fn sendable(&self, after: u64) -> impl Iterator<Item = Queued> {
         let window = u32::from(self.qos2_window);
         inject_bug!(SendOnlySparedQos2, window = 0);
         let mut rank = None;

@@ -52,7 +52,7 @@ fn overflow_releases_the_packet_ids_that_an_offline_client_may_hold() {
 }
 
 fn sendable(shard: &Replica, after: u64) -> Vec<u64> {
-    shard.sendable("c", after).map(|queued| queued.position).collect()
+    shard.session("c").unwrap().sendable(after).map(|queued| queued.position).collect()
 }
 
 #[test]
