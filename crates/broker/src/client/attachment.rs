@@ -480,8 +480,8 @@ impl Attachment {
 
     /// Returns the next PUBREL passed to [`complete`](Self::complete) that may be answered with PUBCOMP, in order.
     pub fn next_completed(&mut self) -> Option<(PacketId, ReasonCode)> {
-        let is_serving = self.is_serving();
-        self.durable.as_mut().filter(|_| is_serving)?.next_completed(&self.ownership.context.tasks)
+        let is_due = self.durable.as_ref()?.may_complete() && self.is_serving();
+        self.durable.as_mut().filter(|_| is_due)?.next_completed(&self.ownership.context.tasks)
     }
 
     /// Records that the client acknowledged a message from its persistent queue, or that the message cannot be sent to
@@ -514,8 +514,8 @@ impl Attachment {
     /// Returns the next PUBREC passed to [`acknowledged`](Self::acknowledged) that is committed, so that PUBREL may be
     /// sent.
     pub fn next_received(&mut self) -> Option<PacketId> {
-        let is_serving = self.is_serving();
-        self.durable.as_mut().filter(|_| is_serving)?.next_received()
+        let is_due = self.durable.as_ref()?.has_acknowledgments() && self.is_serving();
+        self.durable.as_mut().filter(|_| is_due)?.next_received()
     }
 
     /// Returns the packet ID of the next QoS 2 message that was not sent again, although an earlier connection may have

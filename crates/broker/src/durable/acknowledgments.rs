@@ -124,6 +124,12 @@ impl Acknowledgments {
         self.blocked
     }
 
+    /// Returns whether [`flush`](Self::flush) or [`next_received`](Self::next_received) has work.
+    pub(super) fn has_work(&self) -> bool {
+        !(self.done.is_empty() && self.received.is_empty() && self.committed.is_empty())
+            || self.committing.front().is_some_and(|first| first.ack_waiter.is_complete())
+    }
+
     /// Submits the collected acknowledgments until the shard's proposal queue is full.
     pub(super) fn flush(&mut self, owner: &Owner) {
         self.blocked = false;

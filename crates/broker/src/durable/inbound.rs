@@ -68,6 +68,11 @@ impl Inbound {
         !self.waiting.is_empty()
     }
 
+    /// Returns whether [`flush`](Self::flush) or [`next_completed`](Self::next_completed) may have work.
+    pub(super) fn may_complete(&self) -> bool {
+        !(self.waiting.is_empty() && self.completing.is_empty())
+    }
+
     /// Submits waiting steps until the shard's proposal queue is full.
     pub(super) fn flush(&mut self, owner: &Owner) {
         while let Some((packet_id, step)) = self.waiting.front() {

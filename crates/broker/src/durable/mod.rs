@@ -351,6 +351,11 @@ impl Durable {
         }
     }
 
+    /// Returns false if [`next_received`](Self::next_received) would do nothing.
+    pub(crate) fn has_acknowledgments(&self) -> bool {
+        self.acknowledgments.has_work()
+    }
+
     /// Returns the next packet ID whose PUBREC is committed, so that PUBREL may be sent.
     pub(crate) fn next_received(&mut self) -> Option<PacketId> {
         self.acknowledgments.flush(&self.owner);
@@ -415,6 +420,11 @@ impl Durable {
     pub(crate) fn next_accepted(&mut self) -> Option<(PacketId, ReasonCode)> {
         self.inbound.flush(&self.owner);
         self.inbound.next_received()
+    }
+
+    /// Returns false if [`next_completed`](Self::next_completed) would do nothing.
+    pub(crate) fn may_complete(&self) -> bool {
+        self.inbound.may_complete()
     }
 
     /// Returns the result of the next finished [`complete`](Self::complete), in order.
