@@ -19,7 +19,8 @@ fn generate(protos: &Path, proto: &str) -> (String, String) {
     let out = tempfile::tempdir().unwrap();
     let mut config = Config::new();
     config.bytes(["."]).skip_debug([REDACTED_MESSAGE]).out_dir(out.path());
-    // Few messages have it, and the others should not pay for its size.
+    // Many messages have neither, and should not pay for their size.
+    config.boxed(".zwerm.records.v1.Message.properties");
     config.boxed(".zwerm.records.v1.Message.moved");
     config.service_generator(tonic_prost_build::configure().service_generator());
     config.compile_fds(descriptors).unwrap();

@@ -79,7 +79,7 @@ impl EncodedMessage {
         Ok(RetainedMessage {
             summary: RetainedRow { topic, size: self.size as u64, ..summary(&record) },
             payload: describe(&record.payload, self.size.saturating_sub(self.offset), usize::MAX),
-            properties: record.properties.map(properties).unwrap_or_default(),
+            properties: record.properties.map(|stored| properties(*stored)).unwrap_or_default(),
             properties_truncated: self.has_truncated_properties,
         })
     }
@@ -220,7 +220,7 @@ mod tests {
         let pair = records::UserProperty { name: "\u{1}".repeat(60_000), value: String::new() };
         for (size, pairs, truncated) in [(512 * 1024, 3, false), (4 << 20, 0, true), (1, 100, false)] {
             let properties =
-                Some(records::Properties { user: vec![pair.clone(); pairs], ..Default::default() });
+                Some(Box::new(records::Properties { user: vec![pair.clone(); pairs], ..Default::default() }));
             let message = Message { payload: vec![1; size].into(), properties, ..Message::default() };
             let encoded = EncodedMessage::new(&message, 0, MAX_RECORD_BYTES);
             assert!(json_len(&encoded) < MAX_REPLY_BYTES - 1024);

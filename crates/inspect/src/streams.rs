@@ -129,7 +129,7 @@ fn row(StreamEntry { id, message, .. }: &StreamEntry, shown_bytes: usize) -> Str
         user: Some(message.user.clone()).filter(|user| !user.is_empty()),
         expires_ms: Some(message.expires_at_ms).filter(|at_ms| *at_ms > 0),
         payload: describe(&message.payload, message.payload.len(), shown_bytes),
-        properties: message.properties.clone().map(properties).unwrap_or_default(),
+        properties: message.properties.as_deref().cloned().map(properties).unwrap_or_default(),
     }
 }
 

@@ -354,7 +354,7 @@ fn take_origin(body: &mut Bytes) -> Result<Origin, RecordError> {
 fn take_properties(body: &mut Bytes) -> Result<Box<MessageProperties>, RecordError> {
     let malformed = RecordError("properties");
     let properties = Properties::decode(take_bytes(body)?).map_err(|_| malformed)?;
-    let carrier = Message { properties: Some(properties), ..Message::default() };
+    let carrier = Message { properties: Some(Box::new(properties)), ..Message::default() };
     message::properties(&carrier, 0).map_err(|_| malformed)?.ok_or(malformed)
 }
 

@@ -135,7 +135,7 @@ impl Command {
             | Self::Receive(Receive { message, .. })
             | Self::Delay(Delay { message, .. })
             | Self::Claim(Claim { will: Some(Will { message, .. }), .. }) => {
-                message.as_ref()?.properties.as_ref()
+                message.as_ref()?.properties.as_deref()
             }
             _ => None,
         }
@@ -148,7 +148,7 @@ impl Command {
             | Self::Receive(Receive { message, .. })
             | Self::Delay(Delay { message, .. })
             | Self::Claim(Claim { will: Some(Will { message, .. }), .. }) => {
-                message.as_mut()?.properties.as_mut()
+                message.as_mut()?.properties.as_deref_mut()
             }
             _ => None,
         }
@@ -219,12 +219,12 @@ pub fn is_expired(message: &Message, now_ms: u64) -> bool {
 pub fn content_size(message: &Message) -> usize {
     message.payload.len()
         + message.topic.len()
-        + message.properties.as_ref().map_or(0, Properties::encoded_len)
+        + message.properties.as_deref().map_or(0, Properties::encoded_len)
 }
 
 /// Returns the size that counts against the limits of a shard. Before feature level 6, it omits the properties.
 pub(crate) fn size(message: &Message) -> u32 {
-    let properties = message.properties.as_ref().filter(|properties| properties.is_counted);
+    let properties = message.properties.as_deref().filter(|properties| properties.is_counted);
     let bytes = message.payload.len() + message.topic.len() + properties.map_or(0, Properties::encoded_len);
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -263,7 +263,7 @@ pub(crate) fn after_seconds(now_ms: u64, seconds: u32) -> u64 {
     now_ms.saturating_add(u64::from(seconds) * 1000)
 }
 
-fn properties_record(properties: &MessageProperties) -> Option<Properties> {
+fn properties_record(properties: &MessageProperties) -> Option<Box<Properties>> {
     let user = properties.user.iter();
     let record = Properties {
         payload_format: properties.payload_format,
@@ -275,7 +275,7 @@ fn properties_record(properties: &MessageProperties) -> Option<Properties> {
             .collect(),
         is_counted: false,
     };
-    (record != Properties::default()).then_some(record)
+    (record != Properties::default()).then(|| Box::new(record))
 }
 
 #[cfg(test)]
@@ -377,7 +377,7 @@ mod tests {
         let topic = Message { topic: "a/#".into(), ..good.clone() };
         assert_eq!(check(&topic), Err(MessageError::Topic(TopicError::WildcardInName)));
         let response = Properties { response_topic: Some(String::new()), ..Properties::default() };
-        let response = Message { properties: Some(response), ..good };
+        let response = Message { properties: Some(Box::new(response)), ..good };
         assert_eq!(check(&response), Err(MessageError::Topic(TopicError::Empty)));
         assert_eq!(properties(&response, 0), Err(MessageError::Topic(TopicError::Empty)));
     }

@@ -156,11 +156,11 @@ impl Event<'_> {
             // Strings, integers and booleans can always be serialized.
             payload: serde_json::to_vec(&payload).unwrap_or_default().into(),
             qos: 1,
-            properties: Some(Properties {
+            properties: Some(Box::new(Properties {
                 payload_format: Some(true),
                 content_type: Some("application/json".to_owned()),
                 ..Properties::default()
-            }),
+            })),
             publisher: client.to_owned(),
             ..Message::default()
         }

@@ -12,7 +12,7 @@ use crate::records::Message;
 /// every snapshot reads all messages.
 const MAX_COPIED_BYTES: usize = 256;
 
-/// A retained message as the state machine holds it. It is encoded, because a decoded [`Message`] takes 256 bytes and
+/// A retained message as the state machine holds it. It is encoded, because a decoded [`Message`] takes 160 bytes and
 /// several allocations, however few of its fields are set.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetainedEntry {

@@ -340,7 +340,10 @@ mod tests {
             payload: "21.5".into(),
             qos: 1,
             retain: true,
-            properties: Some(Properties { content_type: Some("t".to_owned()), ..Properties::default() }),
+            properties: Some(Box::new(Properties {
+                content_type: Some("t".to_owned()),
+                ..Properties::default()
+            })),
             expires_at_ms: 300,
             publisher: "p".to_owned(),
             publisher_epoch: 0,

@@ -1543,8 +1543,8 @@ pub struct Message {
     #[prost(bool, tag = "4")]
     pub retain: bool,
     /// The MQTT 5.0 properties; absent if there are none.
-    #[prost(message, optional, tag = "5")]
-    pub properties: ::core::option::Option<Properties>,
+    #[prost(message, optional, boxed, tag = "5")]
+    pub properties: ::core::option::Option<::prost::alloc::boxed::Box<Properties>>,
     /// When the message expires; 0 means never.
     #[prost(uint64, tag = "6")]
     pub expires_at_ms: u64,

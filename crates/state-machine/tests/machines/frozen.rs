@@ -32,14 +32,14 @@ fn full_message() -> Message {
         payload: Bytes::from_static(b"21.5"),
         qos: 2,
         retain: true,
-        properties: Some(Properties {
+        properties: Some(Box::new(Properties {
             payload_format: Some(true),
             content_type: Some("text/plain".into()),
             response_topic: Some("answers".into()),
             correlation_data: Some(Bytes::from_static(&[0, 255])),
             user: vec![user("unit", "C"), user("unit", "K")],
             is_counted: false,
-        }),
+        })),
         expires_at_ms: NOW + 60_000,
         publisher: "thermometer".into(),
         publisher_epoch: 0,

@@ -79,7 +79,12 @@ fn the_bytes_of_events_are_frozen() {
     };
     assert_eq!(
         rest,
-        Message { qos: 1, properties: Some(properties), publisher: client_id, ..Message::default() }
+        Message {
+            qos: 1,
+            properties: Some(Box::new(properties)),
+            publisher: client_id,
+            ..Message::default()
+        }
     );
 }
 

@@ -17,7 +17,8 @@ fn queue_at_level(level: Level) -> (Level, u64) {
         epoch,
         &[Subscription { filter: "t".into(), qos: 1, ..Subscription::default() }],
     );
-    let properties = Some(Properties { content_type: Some("x".repeat(100)), ..Properties::default() });
+    let properties =
+        Some(Box::new(Properties { content_type: Some("x".repeat(100)), ..Properties::default() }));
     let enqueue = Enqueue {
         message: Some(Message { properties, ..message("t", "1") }),
         plain: true,

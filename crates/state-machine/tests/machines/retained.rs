@@ -189,7 +189,7 @@ fn invalid_message_is_rejected() {
         Some(message("a\0", "x")),
         Some(message(&"a".repeat(65_536), "x")),
         Some(Message { qos: 3, ..message("a", "x") }),
-        Some(Message { properties: Some(bad_response), ..message("a", "x") }),
+        Some(Message { properties: Some(Box::new(bad_response)), ..message("a", "x") }),
     ] {
         let retain = Retain { message: bad, ..Retain::default() };
         assert_eq!(shard.apply_rejected(Command::Retain(retain)), Refusal::Invalid);
@@ -201,7 +201,11 @@ fn retained_message_does_not_pin_its_log_entry() {
     let entry = Bytes::from(vec![b'x'; 1 << 20]);
     let properties = Properties { correlation_data: Some(entry.slice(8..16)), ..Properties::default() };
     // It is large enough that a reader gets the stored bytes and not a copy.
-    let small = Message { payload: entry.slice(0..1_000), properties: Some(properties), ..message("a", "") };
+    let small = Message {
+        payload: entry.slice(0..1_000),
+        properties: Some(Box::new(properties)),
+        ..message("a", "")
+    };
     let mut shard = Replica::new();
     shard.retain(small.clone());
     let filter = zwerm_wire::TopicFilter::new("a").unwrap();
