@@ -160,9 +160,10 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let attempt = Attempt { read_at, is_closed, window: Some(window) };
         match self.shared.broker.attach_attempt(connect, identity, attempt).await {
             Ok(attached) => {
-                let is_closed = self.link.is_read_closed();
                 // A delayed will must stay, because this claim may have cancelled that of the previous connection.
                 let has_immediate_will = connect.will.as_ref().is_some_and(|will| will.delay == 0);
+                // This takes a system call, and matters only to such a will and to a persistent session.
+                let is_closed = (has_immediate_will || attached.durable) && self.link.is_read_closed();
                 if is_closed && has_immediate_will && self.read_hang_up() {
                     self.shared.counters.connects_given_up_total.increment();
                     self.cold.get_or_insert_default().discards_will = true;
