@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
@@ -51,20 +52,44 @@ impl Drop for AbortGuard {
     }
 }
 
+/// The state of a connection's own task.
+enum OwnTask<F> {
+    /// It has not been polled, so its waker is unknown.
+    New(Workers, Pin<Box<F>>),
+    Running(AbortGuard),
+}
+
 impl Workers {
-    /// The body of a connection's own task.
-    pub(super) async fn drive(self, future: BoxFuture<'static, ()>) {
-        // The waker of a Tokio task never changes.
-        let own_task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        let guard = AbortGuard(Arc::new(Connection {
+    /// The body of a connection's own task. An `async fn` would keep space for its arguments, and double the task's size.
+    pub(super) fn drive<F>(self, future: Pin<Box<F>>) -> impl Future<Output = ()>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut state = Some(OwnTask::New(self, future));
+        poll_fn(move |context| {
+            let guard = match state.take() {
+                // The waker of a Tokio task never changes.
+                Some(OwnTask::New(workers, future)) => workers.adopt(future, context.waker().clone()),
+                Some(OwnTask::Running(guard)) => guard,
+                None => return Poll::Ready(()),
+            };
+            // Unlike the runner, this task waits for the lock, because it has nobody to pass its wake-up on to. It leaves
+            // `is_queued` alone, because the connection may still be in the queue.
+            let poll = guard.0.poll(&mut guard.0.future.lock());
+            if poll.is_pending() {
+                state = Some(OwnTask::Running(guard));
+            }
+            poll
+        })
+    }
+
+    fn adopt(self, future: BoxFuture<'static, ()>, own_task: Waker) -> AbortGuard {
+        AbortGuard(Arc::new(Connection {
             future: Mutex::new(Some(future)),
             own_task,
             is_queued: AtomicBool::new(false),
             workers: self,
-        }));
-        // Unlike the runner, this task waits for the lock, because it has nobody to pass its wake-up on to. It leaves
-        // `is_queued` alone, because the connection may still be in the queue.
-        poll_fn(|_| guard.0.poll(&mut guard.0.future.lock())).await;
+        }))
     }
 }
 

@@ -179,6 +179,9 @@ async fn on_a_single_worker_a_connection_knows_how_long_it_has_waited() {
 #[test]
 fn a_connection_adds_little_to_its_future() {
     assert!(size_of::<Connection>() <= 64, "{}", size_of::<Connection>());
+    // Tokio adds 104 bytes, and rounds a task up to a multiple of 128.
+    let own_task = Workers::One(Arc::new(Turns::new())).drive(Box::pin(pending::<()>()));
+    assert!(size_of_val(&own_task) <= 24, "{}", size_of_val(&own_task));
 }
 
 #[tokio::test(start_paused = true)]
