@@ -7,14 +7,14 @@
 //! [`Connections::serve`].
 
 use std::cell::Cell;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
@@ -192,9 +192,9 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     async fn serve(&mut self, stop: CancellationToken) {
         // One poll registers this task, whose waker never changes. Each further poll would take two more locks than asking
-        // the token does. It is boxed to keep the task within its allocation size class.
-        let mut registration = Box::pin(stop.cancelled());
-        poll_fn(|context| Poll::Ready(registration.as_mut().poll(context).is_ready())).await;
+        // the token does.
+        let mut registration = pin!(stop.cancelled());
+        poll_fn(move |context| Poll::Ready(registration.as_mut().poll(context).is_ready())).await;
         let sleep = pin!(sleep_until(Instant::now()));
         let mut timer = DeadlineTimer { sleep, armed: None };
         loop {
@@ -373,7 +373,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
         let link = &self.link;
         let responses = &mut self.responses;
         let attachment = self.attachment.as_ref();
-        let attached = attachment.is_some();
         let awaits_response = responses.is_some();
         tokio::select! {
             biased;
@@ -384,7 +383,7 @@ impl<L: Link, E: Extension> Driver<L, E> {
             result = poll_fn(|context| link.poll_writable(context)), if writing => {
                 result.map_or_else(Wake::Broken, |()| Wake::Writable)
             }
-            () = wait_for_broker(attachment), if attached => Wake::Broker,
+            Some(()) = OptionFuture::from(attachment.map(Attachment::wait)) => Wake::Broker,
             response = next_response(responses), if awaits_response => Wake::Response(response),
             () = timer.sleep.as_mut(), if timer.armed.is_some() => Wake::Deadline,
         }
@@ -478,21 +477,16 @@ impl<L: Link, E: Extension> Driver<L, E> {
 }
 
 /// Returns the next response from the broker, or waits forever if none is pending. Cancel safe.
-pub(super) async fn next_response(responses: &mut Option<Box<PendingResponses>>) -> Input {
-    let Some(waiting) = responses else { return pending().await };
-    let Some(response) = waiting.next().await else { return pending().await };
-    if waiting.is_empty() {
-        *responses = None;
-    }
-    response
-}
-
-/// Waits for the broker to have something for this connection.
-async fn wait_for_broker(attachment: Option<&Attachment>) {
-    match attachment {
-        Some(attachment) => attachment.wait().await,
-        None => pending().await,
-    }
+pub(super) fn next_response(responses: &mut Option<Box<PendingResponses>>) -> impl Future<Output = Input> {
+    // Every idle connection holds this future, which is smaller than that of an `async fn`.
+    poll_fn(move |context| {
+        let Some(waiting) = responses.as_mut() else { return Poll::Pending };
+        let Poll::Ready(Some(response)) = waiting.poll_next_unpin(context) else { return Poll::Pending };
+        if waiting.is_empty() {
+            *responses = None;
+        }
+        Poll::Ready(response)
+    })
 }
 
 /// Writes the remaining output and closes the link.
@@ -564,9 +558,9 @@ mod tests {
 
     #[test]
     fn an_idle_connection_is_small() {
-        // A task that contains the future adds 104 bytes, and the allocator has no size class between 512 and 640.
+        // The allocator has size classes of 448, 512 and 640 bytes. Unless one is a power of two, alignment can take 7 of them.
         let task = task(Connections::serve::<TcpStream, Peer>);
         let driver = size_of::<Driver<TcpStream, NoExtension>>();
-        assert!(task <= 408 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
+        assert!(task <= 440 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
     }
 }
