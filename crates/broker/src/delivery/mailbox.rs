@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use bytestring::ByteString;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_runtime::MemoryBudget;
@@ -178,7 +177,6 @@ pub(crate) struct Mailbox {
     memory: Option<MemoryBudget>,
     queue: Mutex<Queue>,
     notifier: Notifier,
-    not_full: Notify,
     /// The reason code for disconnecting the client, or 0 for none.
     kicked: AtomicU8,
     /// Whether the client was taken over while this node had no lease; see [`fence`](Self::fence).
@@ -205,7 +203,6 @@ impl Mailbox {
             memory: None,
             queue: Mutex::default(),
             notifier,
-            not_full: Notify::new(),
             kicked: AtomicU8::new(0),
             is_fenced: AtomicBool::new(false),
             is_saturated: AtomicBool::new(false),
@@ -520,7 +517,6 @@ impl Mailbox {
             released.items.len() + released.replays.as_ref().map_or(0, |replays| replays.size().messages);
         let left = released.items.into_iter().filter(|queued| queued.delivery.group.is_some());
         let shared: Vec<_> = left.map(|queued| (queued.delivery, queued.ack_guard)).collect();
-        self.not_full.notify_waiters();
         Undelivered { dropped: (all - shared.len()) as u64, shared }
     }
 }
@@ -608,6 +604,12 @@ mod tests {
         let mut taken = Vec::new();
         mailbox.take(usize::MAX, &mut taken);
         taken.iter().map(|delivery| delivery.message.payload().clone()).collect()
+    }
+
+    #[test]
+    fn a_mailbox_is_small() {
+        // Its `Arc` adds 16 bytes and alignment up to 7, within the allocator's size class of 512.
+        assert!(size_of::<Mailbox>() <= 488, "{} bytes", size_of::<Mailbox>());
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(super) struct Replays {
     next: u64,
     /// The filters that are being read. Dropping a sender cancels its read.
     pub(super) reads: Vec<(TopicFilter, oneshot::Sender<()>)>,
+    /// The replays that wait for capacity. Dropping a sender makes its replay check again.
+    pub(super) blocked: Vec<oneshot::Sender<()>>,
     /// The number of queued messages up to the last replayed one. A live message must not evict them.
     pub(super) unsent: usize,
     /// Upper bounds of the number and the size of the replayed messages among them.

@@ -25,23 +25,24 @@ impl Mailbox {
     /// Returns false if the client is gone.
     pub(crate) async fn replay(&self, id: ReplayId, delivery: Delivery) -> bool {
         loop {
-            let not_full = self.not_full.notified();
-            tokio::pin!(not_full);
-            not_full.as_mut().enable();
-            {
-                let queue = self.queue.lock();
+            let changed = {
+                let mut queue = self.queue.lock();
                 if queue.closed {
                     return false;
                 }
+                let Some(replays) = &mut queue.replays else { return true };
                 // Replays get half of the limits, so that releasing all held messages does not look like an overrun. Other
                 // messages do not count, because they may keep the mailbox full.
-                let replayed = queue.replays.as_ref().map(|replays| replays.replayed).unwrap_or_default();
-                if !self.exceeds_limits(replayed.doubled()) {
+                if !self.exceeds_limits(replays.replayed.doubled()) {
                     self.append_replayed(queue, id, delivery);
                     return true;
                 }
-            }
-            not_full.await;
+                let (sender, changed) = oneshot::channel();
+                replays.blocked.retain(|blocked| !blocked.is_closed());
+                replays.blocked.push(sender);
+                changed
+            };
+            let _ = changed.await;
         }
     }
 
@@ -153,7 +154,7 @@ impl Mailbox {
             bytes: if replays.unsent == 0 { 0 } else { before_replayed.bytes.min(queue.bytes) },
         };
         if replays.replayed != before_replayed {
-            self.not_full.notify_waiters();
+            replays.blocked.clear();
         }
         while (replays.is_overtaken || !self.is_over_limits(queue))
             && let Some(held) = replays.release_next()
