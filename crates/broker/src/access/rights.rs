@@ -34,8 +34,8 @@ pub(crate) struct ClientPermissions {
 /// What changes while a client is connected. A second lock would make every connection larger.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// `None` until the first check, which may never happen in a cluster without rules.
-    cached_acl: Option<CachedAcl>,
+    /// `None` until the first check, which may never happen in a cluster without rules. Boxed for that reason.
+    cached_acl: Option<Box<CachedAcl>>,
     /// Set while the connection counts toward the limit of its user.
     pub(super) counted: Option<Box<CountedConnection>>,
 }
@@ -122,7 +122,7 @@ impl ClientPermissions {
         inject_bug!(JudgeAnew, version = cached.as_ref().map_or(version, |cached| cached.version));
         if cached.as_ref().is_none_or(|cached| cached.version < version) {
             let was_user = cached.as_ref().is_some_and(|cached| cached.is_user);
-            *cached = self.evaluate(rules, was_user);
+            *cached = self.evaluate(rules, was_user).map(Box::new);
         }
         state
     }

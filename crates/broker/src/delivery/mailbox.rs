@@ -25,6 +25,7 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
+use zwerm_access::RoleLimits;
 use zwerm_cluster::ack::{AckGuard, Notifier};
 use zwerm_runtime::MemoryBudget;
 use zwerm_sabotage::inject_bug;
@@ -87,6 +88,17 @@ impl QueueSize {
     #[inline(always)]
     fn doubled(self) -> Self {
         Self { messages: 2 * self.messages, bytes: 2 * self.bytes }
+    }
+
+    /// Returns these limits, lowered to those of a role.
+    fn within(self, role: &RoleLimits) -> Self {
+        let least = |node: usize, role: Option<u64>| {
+            role.and_then(|role| usize::try_from(role).ok()).map_or(node, |role| role.min(node))
+        };
+        Self {
+            messages: least(self.messages, role.max_queued_messages.map(u64::from)),
+            bytes: least(self.bytes, role.max_queued_bytes),
+        }
     }
 }
 
@@ -171,7 +183,6 @@ pub(crate) struct Mailbox {
     attached_at: Instant,
     /// The client's ID and permissions.
     permissions: ClientPermissions,
-    limits: QueueSize,
     /// The limits that it would have without a role.
     node_limits: QueueSize,
     memory: Option<MemoryBudget>,
@@ -194,12 +205,10 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     pub(crate) fn new(limits: QueueLimits, notifier: Notifier) -> Self {
-        let limits = QueueSize { messages: limits.messages, bytes: limits.bytes };
         Self {
             attached_at: Instant::now(),
             permissions: ClientPermissions::default(),
-            limits,
-            node_limits: limits,
+            node_limits: QueueSize { messages: limits.messages, bytes: limits.bytes },
             memory: None,
             queue: Mutex::default(),
             notifier,
@@ -215,14 +224,12 @@ impl Mailbox {
 
     /// Assigns the mailbox to a client, whose roles can lower its limits.
     pub(crate) fn with_client(self, permissions: ClientPermissions, key: u64) -> Self {
-        let least = |node: usize, role: Option<u64>| {
-            role.and_then(|role| usize::try_from(role).ok()).map_or(node, |role| role.min(node))
-        };
-        let limits = permissions.limits.as_deref().map_or(self.limits, |role| QueueSize {
-            messages: least(self.limits.messages, role.max_queued_messages.map(u64::from)),
-            bytes: least(self.limits.bytes, role.max_queued_bytes),
-        });
-        Self { permissions, limits, key, ..self }
+        Self { permissions, key, ..self }
+    }
+
+    #[inline(always)]
+    fn limits(&self) -> QueueSize {
+        self.permissions.limits.as_deref().map_or(self.node_limits, |role| self.node_limits.within(role))
     }
 
     pub(crate) fn key(&self) -> u64 {
@@ -351,12 +358,12 @@ impl Mailbox {
 
     #[inline(always)]
     fn exceeds_limits(&self, size: QueueSize) -> bool {
-        size.reaches(self.limits) || (size.bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
+        size.reaches(self.limits()) || (size.bytes >= MemoryBudget::MIN_BUFFER && self.is_squeezed())
     }
 
     /// Returns whether the queue exceeds the limits of a role. Unlike a lack of memory, progress does not excuse that.
     fn exceeds_role_limit(&self, queue: &Queue) -> bool {
-        self.has_role_limit() && queue.size().reaches(self.limits)
+        self.has_role_limit() && queue.size().reaches(self.limits())
     }
 
     /// Returns whether publishers are waiting for this client.
@@ -608,8 +615,8 @@ mod tests {
 
     #[test]
     fn a_mailbox_is_small() {
-        // Its `Arc` adds 16 bytes and alignment up to 7, within the allocator's size class of 512.
-        assert!(size_of::<Mailbox>() <= 488, "{} bytes", size_of::<Mailbox>());
+        // Its `Arc` adds 16 bytes and alignment up to 7, within the allocator's size class of 448.
+        assert!(size_of::<Mailbox>() <= 424, "{} bytes", size_of::<Mailbox>());
     }
 
     #[test]

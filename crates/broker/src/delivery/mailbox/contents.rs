@@ -10,7 +10,7 @@ impl Mailbox {
     pub(crate) fn backlog(&self) -> (usize, usize, usize) {
         let queue = self.queue.lock();
         let held = queue.replays.as_ref().map(|replays| replays.size()).unwrap_or_default();
-        (queue.items.len() + held.messages, queue.bytes + held.bytes, self.limits.messages)
+        (queue.items.len() + held.messages, queue.bytes + held.bytes, self.limits().messages)
     }
 
     /// Returns up to `max` deliveries after the first `skip`, optionally of one topic, with their positions counted

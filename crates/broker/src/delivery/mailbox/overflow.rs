@@ -47,7 +47,7 @@ impl Mailbox {
     /// Returns how long the client may stay above its limits, given the time that is `usual`.
     pub(crate) fn stall_timeout(&self, usual: Duration) -> Duration {
         let is_far_above =
-            self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits.bytes;
+            self.has_role_limit() && self.queue.lock().bytes / BURST_FACTOR >= self.limits().bytes;
         if is_far_above || self.is_memory_scarce() { usual / BURST_TIMEOUT_DIVISOR } else { usual }
     }
 }
