@@ -73,6 +73,10 @@ impl AclDenial {
     /// Truncates a client-supplied string to the length that is stored and logged.
     #[must_use]
     pub fn truncate(text: &str) -> &str {
+        // A character takes at least one byte, so most texts need no scan.
+        if text.len() <= MAX_TEXT_CHARS {
+            return text;
+        }
         text.char_indices().nth(MAX_TEXT_CHARS).map_or(text, |(end, _)| text.get(..end).unwrap_or(text))
     }
 }
