@@ -227,16 +227,16 @@ impl Takeovers {
     pub async fn acquire(
         self: &Arc<Self>,
         shards: &Shards,
-        claim: Claim,
+        mut claim: Claim,
         abandoned: &CancellationToken,
     ) -> Result<TakeoverResult, ShardError> {
         inject_bug!(
             LastConnectWins,
-            return Box::pin(self.claim_until_owner(shards, claim, &CancellationToken::new())).await
+            return Box::pin(self.claim_until_owner(shards, &mut claim, &CancellationToken::new())).await
         );
         let turn = abandoned.run_until_cancelled(self.attempts.begin_in_order(&claim.client_id));
         let _turn = turn.await.ok_or(ShardError::Unavailable)?;
-        self.claim_until_owner(shards, claim, abandoned).await
+        self.claim_until_owner(shards, &mut claim, abandoned).await
     }
 
     /// Repeats a claim until the shard no longer makes it wait. Every repetition carries the same arrival time, so
@@ -244,7 +244,7 @@ impl Takeovers {
     async fn claim_until_owner(
         self: &Arc<Self>,
         shards: &Shards,
-        claim: Claim,
+        claim: &mut Claim,
         abandoned: &CancellationToken,
     ) -> Result<TakeoverResult, ShardError> {
         let finish = |(claimed, claim_guard): (Claimed, ClaimGuard), ended: u64| {
@@ -252,9 +252,9 @@ impl Takeovers {
             Ok(TakeoverResult { claimed, waited_for_previous: ended != 0 || was_connected, claim_guard })
         };
         let wait_for_previous = shards.level() >= ORDERED_TAKEOVER;
-        let mut claim = Claim { wait_for_previous, ..claim };
+        claim.wait_for_previous = wait_for_previous;
         for pause in WILL_PAUSES_MS {
-            let (claimed, claim_guard) = self.send_claim(shards, claim.clone()).await?;
+            let (claimed, claim_guard) = self.send_claim(shards, claim).await?;
             debug_assert!(wait_for_previous || !claimed.waits, "only a claim that yields is told to wait");
             if !claimed.waits {
                 return finish((claimed, claim_guard), claim.ended);
@@ -286,13 +286,14 @@ impl Takeovers {
         }
         // Stop yielding (P15). The caller closes any connection that this claim replaces, and holds back the
         // messages that must follow an unpublished will.
-        let ended = claim.ended;
-        finish(self.send_claim(shards, Claim { wait_for_previous: false, ended: 0, ..claim }).await?, ended)
+        let ended = std::mem::take(&mut claim.ended);
+        claim.wait_for_previous = false;
+        finish(self.send_claim(shards, claim).await?, ended)
     }
 
-    async fn send_claim(&self, shards: &Shards, claim: Claim) -> Result<(Claimed, ClaimGuard), ShardError> {
+    async fn send_claim(&self, shards: &Shards, claim: &Claim) -> Result<(Claimed, ClaimGuard), ShardError> {
         let claim_guard = self.pending_claims.begin(&claim.client_id);
-        Ok((shards.claim(claim).await?, claim_guard))
+        Ok((shards.claim(claim.clone()).await?, claim_guard))
     }
 
     /// Starts closing a client's connection on the given node incarnation, because a connection with `epoch` replaces
