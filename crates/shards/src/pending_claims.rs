@@ -6,11 +6,16 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
+use smol_str::SmolStr;
 use tokio::sync::oneshot;
 
 type Waiters = Vec<oneshot::Sender<()>>;
+/// The claims of one client ID, of which there usually is one.
+type Claims = SmallVec<[(u64, Waiters); 1]>;
 
 /// The in-flight claims, by client ID and sequence number. Bounded by the number of concurrent connection attempts.
 #[derive(Debug, Default)]
@@ -19,25 +24,26 @@ pub(crate) struct PendingClaims(Mutex<ClaimTable>);
 #[derive(Debug, Default)]
 struct ClaimTable {
     last: u64,
-    claims: HashMap<String, Vec<(u64, Waiters)>>,
+    claims: HashMap<SmolStr, Claims, RandomState>,
 }
 
 /// A guard for an in-flight claim and the handling of its reply. Dropping it completes the claim.
 #[derive(Debug)]
 pub struct ClaimGuard {
     pending: Arc<PendingClaims>,
-    client_id: String,
+    client_id: SmolStr,
     number: u64,
 }
 
 impl PendingClaims {
     /// Registers a claim that is about to be sent.
     pub(crate) fn begin(self: &Arc<Self>, client_id: &str) -> ClaimGuard {
+        let client_id = SmolStr::new(client_id);
         let mut table = self.0.lock();
         table.last += 1;
         let number = table.last;
-        table.claims.entry(client_id.to_owned()).or_default().push((number, Waiters::new()));
-        ClaimGuard { pending: Arc::clone(self), client_id: client_id.to_owned(), number }
+        table.claims.entry(client_id.clone()).or_default().push((number, Waiters::new()));
+        ClaimGuard { pending: Arc::clone(self), client_id, number }
     }
 
     /// Like [`begin`](Self::begin), but then waits until the earlier claims of the client ID have completed.
