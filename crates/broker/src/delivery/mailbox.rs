@@ -615,8 +615,8 @@ mod tests {
 
     #[test]
     fn a_mailbox_is_small() {
-        // Its `Arc` adds 16 bytes and alignment up to 7, within the allocator's size class of 448.
-        assert!(size_of::<Mailbox>() <= 424, "{} bytes", size_of::<Mailbox>());
+        // Its `Arc` adds 16 bytes, within the allocator's size class of 448.
+        assert!(size_of::<Mailbox>() <= 432, "{} bytes", size_of::<Mailbox>());
     }
 
     #[test]

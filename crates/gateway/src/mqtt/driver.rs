@@ -558,9 +558,9 @@ mod tests {
 
     #[test]
     fn an_idle_connection_is_small() {
-        // The allocator has size classes of 448, 512 and 640 bytes. Unless one is a power of two, alignment can take 7 of them.
+        // The allocator has size classes of 448, 512 and 640 bytes.
         let task = task(Connections::serve::<TcpStream, Peer>);
         let driver = size_of::<Driver<TcpStream, NoExtension>>();
-        assert!(task <= 440 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
+        assert!(task <= 448 && driver <= 512, "the task takes {task} bytes, its driver {driver}");
     }
 }
