@@ -289,7 +289,7 @@ fn rejected_publish(local: &Local, topic: &str, publisher: Option<&str>) -> Opti
     let reason = match found.reason {
         ReasonCode::PayloadFormatInvalid => "its payload was declared as UTF-8 but was not",
         ReasonCode::TopicNameInvalid => "its topic was not a valid `$delayed/SECONDS/TOPIC`",
-        ReasonCode::QuotaExceeded => "a shard was out of disk space",
+        ReasonCode::QuotaExceeded => "a shard was out of disk space or memory",
         ReasonCode::UnspecifiedError => "the authorization service did not decide in time",
         _ => "it was invalid",
     };

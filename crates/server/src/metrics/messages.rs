@@ -57,7 +57,8 @@ fn message_metrics(broker: &zwerm_broker::Counters, gateway: &Counters, out: &mu
     );
     out.counters("refused", "Deprecated name of zwerm_acl_denied_total", denied_by("what"));
     let no_space = broker.rejected_no_space.get();
-    out.counter("messages_rejected_no_space", "Total messages rejected for lack of disk space", no_space);
+    let help = "Total messages rejected for lack of disk space or memory";
+    out.counter("messages_rejected_no_space", help, no_space);
     out.counter("messages_unmatched", "Total messages that matched no subscription", broker.unmatched.get());
     out.counter(
         "messages_forwarded_in",
