@@ -1,14 +1,14 @@
 """Compiles zwerm, checks that a binary fits its architecture and the oldest supported glibc, and strips it."""
 
-import json
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
 import elf
+import pgo
 from architectures import Architecture
 from commands import ReleaseError, progress, run
-from project import ROOT, Project
+from project import ROOT, Project, cargo_target_directory
 from runtime import Runtime
 
 # The version in RHEL 9. docs/getting-started/installation.md promises it.
@@ -35,6 +35,8 @@ def required_programs(architecture: Architecture, compiles: bool) -> dict[str, s
     if compiles:
         libc = "libc6-dev" if architecture.is_native else f"libc6-dev-{architecture.name}-cross"
         programs[architecture.tool("gcc")] = f"gcc{architecture.package_suffix} {libc}"
+    if compiles and architecture.is_native:
+        programs |= pgo.required_programs()
     if not architecture.is_native:
         programs[f"qemu-{architecture.processor}"] = "qemu-user"
     return programs
@@ -50,19 +52,16 @@ def install_rust_target(architecture: Architecture) -> None:
 
 
 def compile_zwerm(architecture: Architecture) -> Path:
-    # The native build has no further flags, so it shares its cache with `cargo build --release -p zwerm`.
-    command = ["cargo", "build", "--release", "--locked", "--package", "zwerm"]
-    environment = {}
-    metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version", "1", cwd=ROOT))
-    directory = Path(metadata["target_directory"])
-    if not architecture.is_native:
-        target = architecture.rust_target
-        command += ["--target", target]
-        environment[f"CARGO_TARGET_{target.upper().replace('-', '_')}_LINKER"] = architecture.tool("gcc")
-        directory /= target
-    progress(f"{architecture.name}: compiling with {run('rustc', '--version', cwd=ROOT).strip()}: {' '.join(command)}")
-    run(*command, cwd=ROOT, env=environment, show=True)
-    return directory / "release/zwerm"
+    progress(f"{architecture.name}: compiling with {run('rustc', '--version', cwd=ROOT).strip()}")
+    if architecture.is_native:
+        return pgo.build()
+    # Under emulation, the training would overload the nodes, and so record other paths than those of a healthy cluster.
+    progress(f"{architecture.name}: cross-compiling, and therefore without profile-guided optimization")
+    target = architecture.rust_target
+    linker = {f"CARGO_TARGET_{target.upper().replace('-', '_')}_LINKER": architecture.tool("gcc")}
+    run("cargo", "build", "--release", "--locked", "--package", "zwerm", "--target", target,
+        cwd=ROOT, env=linker, show=True)
+    return cargo_target_directory() / target / "release/zwerm"
 
 
 def required_glibc(file: Path) -> str:

@@ -17,11 +17,15 @@ def progress(message: str) -> None:
     print(f"release: {message}", file=sys.stderr, flush=True)
 
 
-def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, show: bool = False) -> str:
+def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, show: bool = False,
+        stdin: str = "", timeout: int | None = None) -> str:
     """Returns the standard output of a command. `env` adds variables, and `show` lets its standard error through."""
-    done = subprocess.run(command, cwd=cwd, env={**os.environ, "LC_ALL": "C.UTF-8", **(env or {})}, check=False,
-                          stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=None if show else subprocess.PIPE,
-                          encoding="utf-8", errors="replace", umask=0o022)
+    try:
+        done = subprocess.run(command, cwd=cwd, env={**os.environ, "LC_ALL": "C.UTF-8", **(env or {})}, check=False,
+                              input=stdin, stdout=subprocess.PIPE, stderr=None if show else subprocess.PIPE,
+                              encoding="utf-8", errors="replace", umask=0o022, timeout=timeout)
+    except subprocess.TimeoutExpired:
+        raise ReleaseError(f"`{shlex.join(map(str, command))}` did not finish within {timeout} s") from None
     if done.returncode != 0:
         output = f"{done.stdout[-2000:]}{(done.stderr or '')[-2000:]}".strip()
         raise ReleaseError(f"`{shlex.join(map(str, command))}` failed with status {done.returncode}\n{output}".strip())

@@ -30,6 +30,11 @@ class Project:
         return datetime.fromtimestamp(self.epoch, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def cargo_target_directory() -> Path:
+    metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version", "1", cwd=ROOT))
+    return Path(metadata["target_directory"])
+
+
 def read() -> Project:
     package = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))["workspace"]["package"]
     check_versions(package["version"])
