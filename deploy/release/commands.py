@@ -3,14 +3,27 @@
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 
 class ReleaseError(Exception):
     """A failure whose message names the cause and the remedy. It is printed without a traceback."""
+
+
+def run_main(main: Callable[[], None]) -> None:
+    """Runs a release command, and turns a failure or an interruption into its exit status."""
+    # Unwinding the stack stops the nodes of the training.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        main()
+    except (ReleaseError, OSError) as error:
+        sys.exit(f"release: error: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
 
 
 def progress(message: str) -> None:
