@@ -21,10 +21,10 @@ const GUIDE: [(u32, u32); 4] = [(3, 1), (9, 5), (25, 20), (50, 50)];
 #[derive(Debug, Clone, Copy, clap::Args, Serialize)]
 pub(super) struct UnitCosts {
     /// For the model, the memory of an idle connection on a single node.
-    #[arg(long, default_value_t = 3_400)]
+    #[arg(long, default_value_t = 2_900)]
     connection_bytes: u32,
     /// For the model, the memory of a filter on its subscriber's node.
-    #[arg(long, default_value_t = 578)]
+    #[arg(long, default_value_t = 570)]
     filter_bytes: u32,
 }
 
