@@ -317,7 +317,7 @@ mod tests {
         let commands = [Some(enqueue), None, None].map(|command| ShardCommand { command, at_ms: 0 });
         let batch = ShardBatch { commands: commands.into(), sequence: 10, ..ShardBatch::default() };
         let encoded = Bytes::from(batch.encode_to_vec());
-        assert_eq!(count_commands(&encoded), 3);
+        assert_eq!(ShardBatch::decode_presized(encoded.clone()).unwrap().commands.capacity(), 3);
         for length in 0..=encoded.len() {
             let start = encoded.slice(..length);
             assert_eq!(ShardBatch::decode_presized(start.clone()).ok(), ShardBatch::decode(start).ok());
