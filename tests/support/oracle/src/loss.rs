@@ -1,8 +1,8 @@
 //! Checks P1, P2 and P4: an acknowledged message reaches every client that had subscribed before it was sent.
 //!
 //! A drained session must have received all such messages. For any other session, a later message of the same stream
-//! proves a loss, because streams are ordered. A QoS 0 message that is sent while no fault is active must reach the
-//! connected subscribers.
+//! proves a loss, because streams are ordered, unless a full disk may have rejected the first copy. A QoS 0 message that
+//! is sent while no fault is active must reach the connected subscribers.
 //!
 //! In a shared subscription, some member must receive the message as long as one member remains, unless it may have
 //! been assigned to a member that has left: see [`may_be_lost_with_member`]. Persistent members can keep only a limited
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::history::{CheckOptions, Ending, Event, EventKind};
 use crate::index::{Connection, HistoryIndex, Publication, Subscription};
+use crate::order::may_be_rejected;
 use crate::report::{Guarantee, Violation, ViolationKind};
 
 /// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
@@ -134,18 +135,15 @@ fn lost_in_stream(
     let from = publications.partition_point(|publication| index.publications[*publication].sent < sub.sent);
     let required = publications[from..].iter().copied().filter(|publication| {
         let published = &index.publications[*publication];
-        if !sub.precedes(published) {
+        if !sub.precedes(published) || received.all.contains(&(sub.session, *publication)) {
             return false;
         }
         let by_now = drained
             .is_some_and(|drained| published.guaranteed.is_some_and(|guaranteed| guaranteed < drained));
-        let before_another = last.is_some_and(|last| *publication < last) && published.sent < until;
-        is_guaranteed(published) && (by_now || before_another)
+        let is_overtaken_by = |last| *publication < last && !may_be_rejected(index, *publication, last);
+        is_guaranteed(published) && (by_now || (published.sent < until && last.is_some_and(is_overtaken_by)))
     });
-    let lost = required.filter(|publication| {
-        !received.all.contains(&(sub.session, *publication))
-            && !may_have_overflowed(index, sub, live, *publication)
-    });
+    let lost = required.filter(|publication| !may_have_overflowed(index, sub, live, *publication));
     lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
 }

@@ -87,7 +87,7 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
 
 /// Returns whether a full disk may have rejected the first copy of a publication, and the client sent `overtaking` before it
 /// retransmitted that. A rejected copy reaches no subscriber.
-fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, overtaking: usize) -> bool {
+pub(crate) fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, overtaking: usize) -> bool {
     let published = &index.publications[publication];
     let Some(second) = published.connections().nth(1) else { return false };
     let reconnected = index.connections[second].connect;

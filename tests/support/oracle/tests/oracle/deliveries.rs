@@ -199,6 +199,22 @@ fn retransmission_may_arrive_late_only_if_a_full_disk_may_have_rejected_the_firs
 }
 
 #[test]
+fn later_message_proves_no_loss_if_a_full_disk_may_have_rejected_the_first_copy() {
+    let resent_after = |fault: &str| {
+        let clients = Script::new().durable("p", 1, false).transient("s", 1).subscribed("s", 1, "t");
+        let faulty = clients.event("nemesis", 0, EventKind::Fault(fault.into()));
+        let sent = faulty.publish("p", 1, 1, "t", 1).publish("p", 1, 2, "t", 1).received("s", 1, 2, "t");
+        sent.lost("p", 1).durable("p", 2, true).publish("p", 2, 1, "t", 1).acked("p", 2, 1, Stage::PubAck)
+    };
+    let is_lost = |script: Script| script.fails(Guarantee::P4, ViolationKind::Lost, 1);
+    let full = "LowSpace 1 1 until 1000 ms";
+    resent_after(full).lost("s", 1).passes();
+    is_lost(resent_after("Isolate 1 1 until 1000 ms").lost("s", 1));
+    is_lost(resent_after(full).drained("s", 1));
+    is_lost(resent_after(full).publish("p", 2, 3, "t", 1).received("s", 1, 3, "t"));
+}
+
+#[test]
 fn message_published_while_unsubscribed_may_arrive_late() {
     let offline = || pair().unsubscribe("s", 1, "t/#").publish("p", 1, 1, "t/a", 1).subscribed("s", 1, "t/#");
     offline().published_qos_1("p", 2, "t/a").received("s", 1, 2, "t/a").received("s", 1, 1, "t/a").passes();
