@@ -40,7 +40,8 @@
 //! A lease outlives a killed process by almost two seconds. To let its clients resume immediately, a takeover is also
 //! complete when *every* node that is up gets "connection refused" from the old node's address, since a live process
 //! listens. Packet loss, a partition or a paused process never look like that. A firewall that forges refusals to all
-//! other nodes at once does. The old node may then keep serving a client for the rest of its lease, at most 1.6 s.
+//! other nodes at once does, and the old node may then keep or renew its lease. The notification therefore continues in
+//! the background ([`Takeovers::notify_if_alive`]), and the client has two connections only until that ends.
 //!
 //! One case is not covered: if a node is declared down, or is suspended and unreachable, in the middle of a takeover
 //! by force, the next owner does not learn of the previous connection.
@@ -365,17 +366,43 @@ impl Takeovers {
         KickReply { outcome: outcome.into() }
     }
 
-    /// Notifies a node to close the client's connections with a smaller epoch. Returns when it has confirmed, or can no
-    /// longer serve them.
+    /// Notifies a node to close the client's connections with a smaller epoch. Returns when it has confirmed, can no
+    /// longer serve them, or is presumed dead.
     async fn notify(self: &Arc<Self>, node: NodeId, request: &KickRequest) {
         if node == self.context.own.id {
             return self.close_local(request).await;
         }
         tokio::select! {
             () = self.until_gone(node, request.incarnation) => {}
-            () = self.until_notified(node, request) => {}
+            outcome = self.until_notified(node, request) => {
+                if outcome == Outcome::Refused {
+                    self.notify_if_alive(node, request.clone());
+                }
+            }
             () = self.until_deferred(node, request) => {}
         }
+    }
+
+    /// Continues the notification of a node that is presumed dead, in case that was wrong. If it has crashed, this makes
+    /// no call, and ends when the node is declared down. There is at most one task for each connection that it had.
+    fn notify_if_alive(self: &Arc<Self>, node: NodeId, request: KickRequest) {
+        let takeovers = Arc::clone(self);
+        self.tasks.spawn("takeover from a node that is presumed dead", async move {
+            let told = async {
+                let mut backoff = RETRY_BACKOFF;
+                while takeovers.peers.was_refused(node)
+                    || takeovers.until_notified(node, &request).await != Outcome::Told
+                {
+                    sleep(backoff.next_delay()).await;
+                }
+            };
+            // No branch is resumed after another has won.
+            tokio::select! {
+                () = takeovers.until_gone(node, request.incarnation) => {}
+                () = told => {}
+                () = takeovers.until_deferred(node, &request) => {}
+            }
+        });
     }
 
     /// Notifies every node that is up. See [`notify`](Self::notify).
@@ -415,16 +442,16 @@ impl Takeovers {
         }
     }
 
-    async fn until_notified(self: &Arc<Self>, node: NodeId, request: &KickRequest) {
+    /// Repeats the notification until the outcome is `Told` or `Refused`.
+    async fn until_notified(self: &Arc<Self>, node: NodeId, request: &KickRequest) -> Outcome {
         let mut backoff = RETRY_BACKOFF;
         loop {
             // A takeover that the callee waits for may need a permit too. Each attempt returns its own, so there is no deadlock.
             let permit = self.peers.takeover_permit(node).await;
             let outcome = self.attempt(node, request).await;
             drop(permit);
-            match outcome {
-                Outcome::Told | Outcome::Refused => return,
-                Outcome::Unreached => {}
+            if outcome != Outcome::Unreached {
+                return outcome;
             }
             tracing::debug!(
                 node = format_args!("{node:016x}"),
@@ -469,11 +496,10 @@ impl Takeovers {
         }
     }
 
-    /// Notifies through all other nodes that are up and not suspended. The outcome is `Refused` if none has another one.
+    /// Notifies through all other nodes that are up. The outcome is `Refused` if none has another one.
     async fn relay(&self, node: NodeId, request: &KickRequest) -> Outcome {
         let others = self.context.control.up_nodes().into_iter().map(|(other, _)| other);
         let others = others.filter(|other| *other != node && *other != self.context.own.id);
-        let others = others.filter(|other| !self.context.control.is_suspended(*other));
         let mut paths: FuturesUnordered<_> = others.map(|other| self.notify_via(other, request)).collect();
         let mut combined = Outcome::Refused;
         while let Some(outcome) = paths.next().await {
@@ -495,6 +521,10 @@ impl Takeovers {
     }
 
     async fn notify_via(&self, other: NodeId, request: &KickRequest) -> Outcome {
+        // A suspended node may not answer, so it is not asked. That is no refusal, since it might reach the old node.
+        if self.context.control.is_suspended(other) {
+            return Outcome::Unreached;
+        }
         match timeout(RELAY_TIMEOUT, self.peers.kick(other, request.clone())).await {
             Ok(Ok(reply)) => reply.outcome(),
             _ => Outcome::Unreached,

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 
 use crate::recorder::{App, Recorded as _};
-use zwerm_fixture::{World, address, soon};
+use zwerm_fixture::{World, address, soon, until};
 
 const CLIENT: &str = "c";
 
@@ -92,5 +92,39 @@ async fn takeover_waits_for_an_unfinished_earlier_takeover() {
     assert!(is_fenced(&world, 1, first), "completed while the first owner may have a lease");
     soon("no takeover is pending", pending).await;
     world.rejoin(1);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_refusal_does_not_complete_a_takeover_while_the_other_node_is_suspended() {
+    let world = World::formed().await;
+    world.net.stall(&address(2), &address(3));
+    let control = &world.cluster(1).control;
+    until("one end of the link is suspended", || control.is_suspended(2) || control.is_suspended(3)).await;
+    let owner = if control.is_suspended(2) { 3 } else { 2 };
+    let before = incarnation(&world, owner);
+    world.net.refuse(&address(1), &address(owner));
+    soon(
+        "the takeover completes",
+        world.cluster(1).data.takeovers.close_connection(owner, before, CLIENT, 7),
+    )
+    .await;
+    assert!(is_fenced(&world, owner, before), "completed while the previous owner may have a lease");
+    world.rejoin(owner);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn owner_that_was_presumed_dead_is_kicked_when_it_accepts_connections_again() {
+    let world = World::formed().await;
+    let before = incarnation(&world, 1);
+    world.net.refuse(&address(1), &address(2));
+    world.net.refuse(&address(1), &address(3));
+    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
+        .await;
+    assert!(!is_fenced(&world, 1, before), "waited for the lease of a node that looks dead");
+    world.rejoin(1);
+    until("the previous owner is kicked", || was_kicked(&world, 1, 7)).await;
+    assert_eq!(incarnation(&world, 1), before);
     world.stop().await;
 }
