@@ -92,7 +92,10 @@ pub(crate) fn may_be_rejected(index: &HistoryIndex<'_>, publication: usize, over
     let Some(second) = published.connections().nth(1) else { return false };
     let reconnected = index.connections[second].connect;
     let mut earlier = index.arrivals.iter().take_while(|arrival| arrival.event < reconnected);
-    let mut full_until = index.events[..reconnected].iter().filter_map(end_of_full_disk);
+    // A disk that became full after `overtaking` had been delivered cannot have rejected an earlier message.
+    let delivered = earlier.clone().find(|arrival| arrival.publication == Some(overtaking));
+    let decided = delivered.map_or(reconnected, |arrival| arrival.event);
+    let mut full_until = index.events[..decided].iter().filter_map(end_of_full_disk);
     index.publications[overtaking].connection < second
         && full_until.any(|end| end + SPACE_PROPAGATION > index.at(published.sent))
         && earlier.all(|arrival| arrival.publication != Some(publication))

@@ -192,6 +192,7 @@ fn retransmission_may_arrive_late_only_if_a_full_disk_may_have_rejected_the_firs
     is_reordered(sent_after(full, 0));
     is_reordered(resent(sent_after(full, 0)).publish("p", 2, 3, "t", 1).received("s", 1, 3, "t"));
     is_reordered(resent(sent_after(full, 4)));
+    is_reordered(resent(sent_after("", 0).event("nemesis", 0, EventKind::Fault(full.into()))));
     is_reordered(resent(sent_after("Isolate 1 1 until 1000 ms", 0)));
     is_reordered(resent(
         sent_after(full, 0).transient("r", 1).subscribed("r", 1, "t").received("r", 1, 1, "t"),
