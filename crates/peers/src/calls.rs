@@ -456,12 +456,6 @@ impl Peers {
         call_with_timeout(timeout, client.probe(ProbeRequest {})).await
     }
 
-    /// Returns whether the last attempt to connect to the node was refused. The node is probed for as long as that is so.
-    #[must_use]
-    pub fn was_refused(&self, node: NodeId) -> bool {
-        self.with_peer(node, |peer| peer.contact.was_refused()).unwrap_or(false)
-    }
-
     /// Returns whether connecting to the node's address fails with "connection refused".
     pub async fn is_refused(&self, node: NodeId) -> bool {
         // Without a recent refusal, a node that is merely slow would get a TLS handshake for each takeover that has failed.

@@ -43,8 +43,8 @@
 //! other nodes at once does, and the old node may then keep or renew its lease. The notification therefore continues in
 //! the background ([`Takeovers::notify_if_alive`]), and the client has two connections only until that ends.
 //!
-//! One case is not covered: if a node is declared down, or is suspended and unreachable, in the middle of a takeover
-//! by force, the next owner does not learn of the previous connection.
+//! Two cases are not covered. That background notification is lost if this node stops. If a node is declared down, or is
+//! suspended and unreachable, in the middle of a takeover by force, the next owner does not learn of the previous connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zwerm_control::{NodeContext, ProposalRouter, control_request};
@@ -146,6 +146,8 @@ pub struct Takeovers {
     pending_claims: Arc<PendingClaims>,
     /// The calls of [`acquire`](Self::acquire), each of which may send several claims.
     attempts: Arc<PendingClaims>,
+    /// Lets one background notification run at a time, so that the clients of a crashed node cause no storm of calls.
+    background_turn: Semaphore,
 }
 
 impl std::fmt::Debug for Takeovers {
@@ -202,6 +204,7 @@ impl Takeovers {
             pending: Mutex::default(),
             pending_claims: Arc::default(),
             attempts: Arc::default(),
+            background_turn: Semaphore::new(1),
         }
     }
 
@@ -383,26 +386,37 @@ impl Takeovers {
         }
     }
 
-    /// Continues the notification of a node that is presumed dead, in case that was wrong. If it has crashed, this makes
-    /// no call, and ends when the node is declared down. There is at most one task for each connection that it had.
+    /// Continues the notification of a node that is presumed dead, in case that was wrong. If it has crashed, the task ends
+    /// when the node is declared down.
     fn notify_if_alive(self: &Arc<Self>, node: NodeId, request: KickRequest) {
         let takeovers = Arc::clone(self);
         self.tasks.spawn("takeover from a node that is presumed dead", async move {
-            let told = async {
-                let mut backoff = RETRY_BACKOFF;
-                while takeovers.peers.was_refused(node)
-                    || takeovers.until_notified(node, &request).await != Outcome::Told
-                {
-                    sleep(backoff.next_delay()).await;
-                }
+            let in_turn = async {
+                let _turn = takeovers.background_turn.acquire().await;
+                // Boxed because most of these tasks end before their turn.
+                Box::pin(takeovers.until_told_or_deferred(node, &request)).await;
             };
-            // No branch is resumed after another has won.
+            // No branch is resumed after the other has won.
             tokio::select! {
                 () = takeovers.until_gone(node, request.incarnation) => {}
-                () = told => {}
-                () = takeovers.until_deferred(node, &request) => {}
+                () = in_turn => {}
             }
         });
+    }
+
+    /// Repeats the notification, even if the node refuses it, until the node confirms or it is recorded for the node.
+    async fn until_told_or_deferred(self: &Arc<Self>, node: NodeId, request: &KickRequest) {
+        let told = async {
+            let mut backoff = RETRY_BACKOFF;
+            while self.until_notified(node, request).await != Outcome::Told {
+                sleep(backoff.next_delay()).await;
+            }
+        };
+        // No branch is resumed after the other has won.
+        tokio::select! {
+            () = told => {}
+            () = self.until_deferred(node, request) => {}
+        }
     }
 
     /// Notifies every node that is up. See [`notify`](Self::notify).

@@ -115,16 +115,21 @@ async fn one_refusal_does_not_complete_a_takeover_while_the_other_node_is_suspen
 }
 
 #[tokio::test(start_paused = true)]
-async fn owner_that_was_presumed_dead_is_kicked_when_it_accepts_connections_again() {
-    let world = World::formed().await;
-    let before = incarnation(&world, 1);
-    world.net.refuse(&address(1), &address(2));
-    world.net.refuse(&address(1), &address(3));
-    soon("the takeover completes", world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, 7))
-        .await;
-    assert!(!is_fenced(&world, 1, before), "waited for the lease of a node that looks dead");
-    world.rejoin(1);
-    until("the previous owner is kicked", || was_kicked(&world, 1, 7)).await;
-    assert_eq!(incarnation(&world, 1), before);
-    world.stop().await;
+async fn owner_that_was_presumed_dead_is_kicked_when_any_node_reaches_it_again() {
+    for reaching in [2, 3] {
+        let world = World::formed().await;
+        let before = incarnation(&world, 1);
+        world.net.refuse(&address(1), &address(2));
+        world.net.refuse(&address(1), &address(3));
+        for epoch in [7, 8] {
+            let takeover = world.cluster(2).data.takeovers.close_connection(1, before, CLIENT, epoch);
+            soon("the takeover completes", takeover).await;
+        }
+        assert!(!is_fenced(&world, 1, before), "waited for the lease of a node that looks dead");
+        world.net.heal(&address(1), &address(reaching));
+        until("the previous owner is kicked", || was_kicked(&world, 1, 7) && was_kicked(&world, 1, 8)).await;
+        assert_eq!(incarnation(&world, 1), before);
+        world.rejoin(1);
+        world.stop().await;
+    }
 }
