@@ -13,11 +13,14 @@
 //!
 //! If most nodes are silent although they answer the leader's Raft calls, the fault is the leader's own: it can open
 //! connections but accepts none, as behind a stateful firewall. It then hands over instead of suspending them all. That is
-//! an ordinary leadership transfer, which is safe at any time.
+//! an ordinary leadership transfer, which is safe at any time. `broken_links.rs` chooses which end of a link to suspend,
+//! and has the other reason to hand over.
 //!
 //! All times are on an [`ObservedClock`], which stands still while the leader is paused or has no quorum. No guarantee
 //! depends on these decisions being right: `heartbeat_table.rs` checks by the real clock that a lease has expired before
 //! anything relies on that. Start at [`FailureDetector::decide`].
+
+mod broken_links;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,11 +81,19 @@ pub(crate) struct FailureDetector {
     pub(crate) clock: ObservedClock,
     /// By node and incarnation. It has the incarnations that are up, and those that have recently asked to come up.
     observed: BTreeMap<(NodeId, u64), Observation>,
+    /// When a follower last reported a node as unreachable, unless that was longer ago than a lease lasts.
+    missed_at: BTreeMap<NodeId, Duration>,
 }
 
 impl FailureDetector {
     pub(crate) fn new(leader: NodeId, timing: LeaseConfig) -> Self {
-        Self { leader, timing, clock: ObservedClock::new(), observed: BTreeMap::new() }
+        Self {
+            leader,
+            timing,
+            clock: ObservedClock::new(),
+            observed: BTreeMap::new(),
+            missed_at: BTreeMap::new(),
+        }
     }
 
     /// Records a heartbeat, or a report if it has no `condition`.
@@ -103,6 +114,9 @@ impl FailureDetector {
             seen.stuck_since = None;
         }
         if let Some(condition) = condition {
+            if id != self.leader {
+                self.missed_at.extend(condition.unreachable.iter().map(|peer| (*peer, now)));
+            }
             seen.condition = condition;
         }
     }
@@ -140,33 +154,35 @@ impl FailureDetector {
         Survey::new(self, control, now).decide()
     }
 
-    /// Returns the voter to hand over to, if most nodes cannot reach this leader. `responds` tells whether a node answers
-    /// its Raft calls.
+    /// Returns the voter to hand over to, if the fault is in this leader's own links. `responds` tells whether a node
+    /// answers its Raft calls.
     pub(crate) fn successor(
         &self,
         control: &Control,
         is_voter: impl Fn(NodeId) -> bool,
         responds: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        inject_bug!(YieldWhenUnreachable, return None);
-        let survey = Survey::new(self, control, self.clock.now());
-        // A node that has restarted is heard under a new incarnation.
-        let observations = |id: NodeId| self.observed.range((id, 0)..=(id, u64::MAX)).map(|(_, seen)| seen);
-        let is_blocked = |id: NodeId| {
-            id != self.leader && !observations(id).any(|seen| survey.is_heard(seen)) && responds(id)
-        };
-        let (successor, _) = survey.up.iter().find(|(id, (_, seen))| {
-            survey.is_silent(**id, seen) && is_blocked(**id) && control.is_active(**id) && is_voter(**id)
-        })?;
-        let blocked = control.nodes().filter(|node| is_blocked(node.id)).count();
         // If all disks have stalled, no successor can store a vote.
-        let is_stalling = observations(self.leader).any(|seen| !seen.disk_stall().is_zero());
-        (blocked > control.nodes().count() / 2 && !is_stalling).then_some(*successor)
+        if self.observations(self.leader).any(|seen| !seen.disk_stall().is_zero()) {
+            return None;
+        }
+        let survey = Survey::new(self, control, self.clock.now());
+        let is_eligible =
+            |id: NodeId| id != self.leader && control.is_active(id) && is_voter(id) && responds(id);
+        survey
+            .successor_of_unreachable_leader(is_eligible, &responds)
+            .or_else(|| survey.successor_of_obstacle(is_eligible))
+    }
+
+    /// Returns what was observed of all incarnations of a node.
+    fn observations(&self, id: NodeId) -> impl Iterator<Item = &Observation> {
+        self.observed.range((id, 0)..=(id, u64::MAX)).map(|(_, seen)| seen)
     }
 
     /// Brings the observations in line with the leader's state.
     fn follow(&mut self, control: &Control, index: u64, now: Duration) {
         let expiry = self.timing.expiry();
+        self.missed_at.retain(|_, at| now < *at + expiry);
         self.observed.retain(|(id, incarnation), seen| {
             control.node(*id).is_some_and(|node| {
                 let is_joining = *incarnation > node.incarnation && now < seen.heard_at + expiry;
@@ -210,6 +226,16 @@ impl<'a> Survey<'a> {
         self.now < seen.heard_at + self.timing.heartbeat_gap()
     }
 
+    /// Returns whether any incarnation of a node is heard. A node that has restarted has a new one.
+    fn hears_from(&self, id: NodeId) -> bool {
+        self.detector.observations(id).any(|seen| self.is_heard(seen))
+    }
+
+    /// Returns whether a node has sent heartbeats for so long that no report about its links is left from an earlier fault.
+    fn is_steady(&self, seen: &Observation) -> bool {
+        self.is_heard(seen) && self.has_expired(seen.steady_since)
+    }
+
     fn is_silent(&self, id: NodeId, seen: &Observation) -> bool {
         inject_bug!(ObservedSilence, return self.has_expired(seen.heard_at));
         id != self.detector.leader && self.has_expired(seen.heard_at)
@@ -219,17 +245,6 @@ impl<'a> Survey<'a> {
     fn active(&self) -> impl Iterator<Item = (NodeId, &'a Observation)> {
         let all = self.up.iter().map(|(id, (_, seen))| (*id, *seen));
         all.filter(|(id, seen)| self.control.is_active(*id) && self.is_heard(seen))
-    }
-
-    /// Returns the active nodes with which a node has a broken link. The report of either end is enough.
-    fn broken_links(
-        &self,
-        id: NodeId,
-        seen: &Observation,
-    ) -> impl Iterator<Item = (NodeId, &'a Observation)> {
-        self.active().filter(move |(peer, other)| {
-            seen.condition.unreachable.contains(peer) || other.condition.unreachable.contains(&id)
-        })
     }
 
     fn local_symptom(&self, seen: &Observation) -> Option<Symptom> {
@@ -248,6 +263,7 @@ impl<'a> Survey<'a> {
             && seen.applied + MAX_APPLY_LAG >= index
             && self.local_symptom(seen).is_none()
             && self.broken_links(id, seen).next().is_none()
+            && !self.is_making_way((id, seen))
     }
 
     fn decide(&self) -> Vec<Decision> {
@@ -255,7 +271,8 @@ impl<'a> Survey<'a> {
             self.up.values().filter_map(|(node, seen)| self.decide_for(node, seen)).collect();
         // One at a time, because suspending a node may remove the symptoms of others.
         if decisions.is_empty() && self.control.level() >= SUSPENSION {
-            decisions.extend(self.stalled_node().or_else(|| self.end_of_broken_link()));
+            let link = || self.end_of_broken_link().or_else(|| self.obstacle_of_two());
+            decisions.extend(self.stalled_node().or_else(link));
         }
         decisions
     }
@@ -302,35 +319,20 @@ impl<'a> Survey<'a> {
         self.suspend(id, symptom, 0).filter(|_| self.can_spare(stalling.max(1)))
     }
 
-    /// Chooses the node with the most broken links, and then the one with the higher ID, but never the leader.
-    fn end_of_broken_link(&self) -> Option<Decision> {
-        inject_bug!(SuspendBrokenLink, return None);
-        let is_reported = |peer: &NodeId| self.control.is_active(*peer);
-        if !self.active().any(|(_, seen)| seen.condition.unreachable.iter().any(is_reported)) {
-            return None;
-        }
-        // The reports about a node that was silent a moment ago may be stale.
-        let is_steady = |(_, seen): &(NodeId, &Observation)| self.has_expired(seen.steady_since);
-        let candidates = self.active().filter(is_steady).filter(|(id, _)| *id != self.detector.leader);
-        let ranked = candidates.filter_map(|(id, seen)| {
-            let mut peers = self.broken_links(id, seen).filter(is_steady);
-            let (peer, _) = peers.next()?;
-            Some((peers.count(), id, peer))
-        });
-        let (_, id, peer) = ranked.max()?;
-        self.suspend(id, Symptom::Link, peer).filter(|_| self.can_spare(1) || self.has_substitute(id))
-    }
-
-    /// Returns whether suspending a node lets another one resume in its place. The reports about its links do not all arrive
-    /// at once, so the wrong end of the first one may have been suspended.
-    fn has_substitute(&self, id: NodeId) -> bool {
-        self.can_spare(0)
-            && self.up.iter().any(|(other, (_, seen))| {
-                seen.suspended.is_some()
-                    && self.is_heard(seen)
-                    && self.local_symptom(seen).is_none()
-                    && self.broken_links(*other, seen).map(|(peer, _)| peer).eq([id])
-            })
+    /// Returns the node to hand over to, if most nodes answer the leader but cannot reach it.
+    fn successor_of_unreachable_leader(
+        &self,
+        is_eligible: impl Fn(NodeId) -> bool,
+        responds: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        inject_bug!(YieldWhenUnreachable, return None);
+        let is_blocked = |id: NodeId| id != self.detector.leader && !self.hears_from(id) && responds(id);
+        let (successor, _) = self
+            .up
+            .iter()
+            .find(|(id, (_, seen))| self.is_silent(**id, seen) && is_blocked(**id) && is_eligible(**id))?;
+        let blocked = self.control.nodes().filter(|node| is_blocked(node.id)).count();
+        (blocked > self.control.nodes().count() / 2).then_some(*successor)
     }
 
     fn suspend(&self, id: NodeId, symptom: Symptom, peer: NodeId) -> Option<Decision> {

@@ -132,7 +132,7 @@ impl LeaseGrantor {
         (self.commands_for(group, &decisions, &control, since), step)
     }
 
-    /// Transfers the leadership if most nodes cannot reach this one. Returns whether it has tried.
+    /// Transfers the leadership if this node's links are at fault. Returns whether it has tried.
     async fn yield_if_unreachable(&self, group: &Group, control: &Control) -> bool {
         let is_voter = |node| group.watch().borrow().voters.contains(&node);
         let responds = |node| group.has_responded(node, self.lease.heartbeat_gap());
@@ -140,7 +140,7 @@ impl LeaseGrantor {
             return false;
         };
         tracing::warn!(
-            "most nodes answer this node but cannot reach it, so it gives up leading the control group; check that its cluster port accepts connections"
+            "several nodes are running but have a broken link to this one, so it gives up leading the control group; check its network, and that its cluster port accepts connections"
         );
         if let Err(error) = group.transfer_leader(successor).await {
             tracing::debug!(%error, "leadership transfer failed");

@@ -18,7 +18,7 @@ use zwerm_peers::{Peers, Reachability};
 use zwerm_raft::{Host, NodeId};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Control;
-use zwerm_state_machine::level::SUSPENSION;
+use zwerm_state_machine::level::{INACTIVE_PROBERS, SUSPENSION};
 
 use crate::context::NodeContext;
 use crate::lease::{Lease, LeaseConfig};
@@ -42,6 +42,7 @@ pub(crate) struct Findings {
     is_disk_stalled: bool,
     unreachable: Vec<NodeId>,
     refused: Vec<NodeId>,
+    inactive_probers: Vec<NodeId>,
 }
 
 /// The current observations of this node.
@@ -116,10 +117,10 @@ impl Symptoms {
 
     /// Returns what a heartbeat reports, or `None` if there is nothing to say.
     pub(crate) fn condition(&self, suspension_version: u64) -> Option<NodeCondition> {
-        let Findings { unreachable, refused, .. } = self.findings.borrow().clone();
+        let Findings { unreachable, refused, inactive_probers, .. } = self.findings.borrow().clone();
         let stall = Some(self.host.disk_stall()).filter(|stall| *stall >= self.timing.interval);
         let disk_stall_ms = stall.map_or(0, |stall| u32::try_from(stall.as_millis()).unwrap_or(u32::MAX));
-        Some(NodeCondition { suspension_version, disk_stall_ms, unreachable, refused })
+        Some(NodeCondition { suspension_version, disk_stall_ms, unreachable, refused, inactive_probers })
             .filter(|condition| *condition != NodeCondition::default())
     }
 
@@ -266,10 +267,13 @@ impl SymptomMonitor {
             self.links.iter().filter(|(_, link)| test(link)).map(|(node, _)| *node).collect()
         };
         let has_expired = |since: Duration| self.sampled_at >= since + self.symptoms.timing.expiry();
+        let mut inactive_probers = self.symptoms.recent_probers();
+        inactive_probers.retain(|node| control.level() >= INACTIVE_PROBERS && !control.is_active(*node));
         let findings = Findings {
             is_disk_stalled: self.symptoms.disk_stall().is_some(),
             unreachable: peers_with(&|link| link.unanswered_since.is_some_and(has_expired)),
             refused: peers_with(&|link| link.is_refused),
+            inactive_probers,
         };
         let unreachable = findings.unreachable.iter();
         inject_bug!(StopCallsToUnreachable, unreachable = Default::default());

@@ -99,6 +99,10 @@ pub enum Rule {
     TestSuccessorDisk,
     /// A leader of the control group that most nodes cannot reach hands over, instead of suspending them (P15).
     YieldWhenUnreachable,
+    /// A node whose links alone keep two others suspended is suspended in their place (P15).
+    SuspendObstacle,
+    /// A leader of the control group whose links alone keep two nodes suspended hands over (P15).
+    YieldAsObstacle,
     /// A node that sends probes is not taken for crashed, even if its address refuses connections (P15).
     ProbeProvesLife,
     /// A proposal is not repeated while a slow disk may still be committing it.
@@ -174,7 +178,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 83] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -221,6 +225,8 @@ impl Rule {
         Self::StopCallsToUnreachable,
         Self::TestSuccessorDisk,
         Self::YieldWhenUnreachable,
+        Self::SuspendObstacle,
+        Self::YieldAsObstacle,
         Self::ProbeProvesLife,
         Self::AwaitSlowCommit,
         Self::LastConnectWins,

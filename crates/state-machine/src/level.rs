@@ -89,7 +89,8 @@ pub const FEATURES: &[(Level, &str)] = &[
         "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`; \
          filters that stay queued with QoS 0: `Subscription.is_kept`, `Subscribe.only_keeps`; the order between a \
          mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`; \
-         times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`",
+         times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`; \
+         telling a leader's broken links from failed nodes: `NodeCondition.inactive_probers`",
     ),
 ];
 
@@ -101,6 +102,9 @@ pub const KEPT_FILTERS: Level = 7;
 
 /// The level at which the times of a stream's messages never decrease.
 pub const ORDERED_STREAMS: Level = 7;
+
+/// The level at which heartbeats name the nodes that are suspended or down, but whose probes arrive.
+pub const INACTIVE_PROBERS: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
 pub const REPLICAS: Level = 2;

@@ -1,7 +1,7 @@
 //! Tests of the failure detector, with a leader that commits each decision at once.
 
 use zwerm_state_machine::records::control_command::Command;
-use zwerm_state_machine::records::{Bootstrap, ControlCommand, NodeDown};
+use zwerm_state_machine::records::{Bootstrap, ControlCommand, NodeDown, NodeUp};
 
 use super::*;
 use crate::placement::place;
@@ -24,8 +24,9 @@ enum Sends<'a> {
     OldIndex,
     Unreachable(&'a [NodeId]),
     Refused(NodeId),
+    ProbedBy(&'a [NodeId]),
 }
-use Sends::{Healthy, Nothing, OldIndex, Refused, Stalled, Unreachable};
+use Sends::{Healthy, Nothing, OldIndex, ProbedBy, Refused, Stalled, Unreachable};
 
 impl Leader {
     fn new(nodes: u64, level: u32) -> Self {
@@ -65,9 +66,15 @@ impl Leader {
             OldIndex => applied = 0,
             Unreachable(peers) => condition.unreachable = peers.to_vec(),
             Refused(peer) => condition.refused = vec![peer],
+            ProbedBy(peers) => condition.inactive_probers = peers.to_vec(),
         }
         let is_down = self.control.node(id).is_some_and(|node| !node.up);
         self.detector.record(id, 1 + u64::from(is_down), applied, Some(condition));
+    }
+
+    /// Returns the node to hand over to, if all nodes are voters and answer.
+    fn successor(&self) -> Option<NodeId> {
+        self.detector.successor(&self.control, |_| true, |_| true)
     }
 
     fn decide(&mut self) -> Vec<String> {
@@ -153,6 +160,85 @@ async fn a_later_report_corrects_which_end_of_a_link_is_suspended() {
     let mut leader = Leader::new(3, SUSPENSION);
     leader.run(20, &first).await;
     assert_eq!(leader.run(90, &[Unreachable(&[2, 3]), Healthy, Unreachable(&[2])]).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_obstacle_to_two_nodes_is_suspended_in_their_place() {
+    let mut leader = Leader::new(5, SUSPENSION);
+    let one = [Healthy, Unreachable(&[4]), Healthy, Healthy, Healthy];
+    assert_eq!(leader.run(30, &one).await, log(&[(19, "suspend 4 Link")]));
+    let two = [Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy];
+    let exchange = [(0, "suspend 5 Link"), (1, "suspend 2 Link"), (7, "resume 4"), (7, "resume 5")];
+    assert_eq!(leader.run(90, &two).await, log(&exchange));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_down_counts_as_one_of_the_two() {
+    let mut leader = Leader::new(5, SUSPENSION);
+    let one = [Healthy, Unreachable(&[4]), Healthy, Healthy, Healthy];
+    assert_eq!(leader.run(200, &one).await, log(&[(19, "suspend 4 Link"), (120, "down 4")]));
+    let two = [Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy];
+    let exchange = [(0, "suspend 5 Link"), (1, "suspend 2 Link"), (7, "resume 5")];
+    assert_eq!(leader.run(90, &two).await, log(&exchange));
+    assert!(leader.detector.has_recovered(4, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_nodes_that_cannot_reach_each_other_replace_no_third() {
+    let mut leader = Leader::new(5, SUSPENSION);
+    let triangle = [Healthy, Unreachable(&[4, 5]), Healthy, Unreachable(&[5]), Healthy];
+    assert_eq!(leader.run(110, &triangle).await, log(&[(19, "suspend 5 Link"), (20, "suspend 4 Link")]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_have_just_returned_replace_no_third() {
+    let mut leader = Leader::new(5, SUSPENSION);
+    leader.run(30, &[Healthy, Healthy, Healthy, Nothing, Nothing]).await;
+    assert_eq!(leader.run(18, &[Healthy, Unreachable(&[4, 5]), Healthy, Healthy, Healthy]).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_hands_over_if_its_links_alone_keep_two_nodes_suspended() {
+    let (both, lost) = (ProbedBy(&[4, 5]), Unreachable(&[4, 5]));
+    let table = [
+        ([lost, Healthy, Healthy, Healthy, Healthy], Some(2)),
+        ([lost, Healthy, Healthy, OldIndex, OldIndex], Some(2)),
+        ([lost, Healthy, both, Nothing, Nothing], Some(3)),
+        ([Healthy, both, both, Nothing, Nothing], Some(2)),
+        // One node is no majority of a shard.
+        ([Unreachable(&[4]), Healthy, Healthy, Healthy, Healthy], None),
+        ([lost, ProbedBy(&[4]), ProbedBy(&[4]), Nothing, Nothing], None),
+        // They have failed, or would be suspended under another leader too.
+        ([lost, Healthy, Healthy, Nothing, Nothing], None),
+        ([lost, both, lost, Nothing, Nothing], None),
+        ([both, both, both, Nothing, Nothing], None),
+    ];
+    for (number, (nodes, expected)) in table.into_iter().enumerate() {
+        let mut leader = Leader::new(5, SUSPENSION);
+        leader.run(30, &nodes).await;
+        assert_eq!(leader.successor(), expected, "case {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_keeps_leading_while_a_partition_heals() {
+    let (both, lost) = (ProbedBy(&[4, 5]), Unreachable(&[4, 5]));
+    let mut leader = Leader::new(5, SUSPENSION);
+    leader.run(30, &[lost, lost, lost, Nothing, Nothing]).await;
+    let partly_healed = [lost, both, both, Nothing, Nothing];
+    leader.run(18, &partly_healed).await;
+    assert_eq!(leader.successor(), None);
+    leader.run(1, &partly_healed).await;
+    assert_eq!(leader.successor(), Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_does_not_hand_over_to_a_node_that_would_yield() {
+    let mut leader = Leader::new(5, SUSPENSION);
+    leader.run(30, &[Unreachable(&[4, 5]), Healthy, Healthy, Healthy, Healthy]).await;
+    let damaged = Node { damaged: true, ..leader.control.node(2).unwrap().clone() };
+    leader.control.apply(&Command::NodeUp(NodeUp { node: Some(damaged) }).into());
+    assert_eq!(leader.successor(), Some(3));
 }
 
 #[tokio::test(start_paused = true)]

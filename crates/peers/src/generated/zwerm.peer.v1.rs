@@ -484,6 +484,9 @@ pub struct NodeCondition {
     /// The peers whose address refuses connections.
     #[prost(uint64, repeated, tag = "4")]
     pub refused: ::prost::alloc::vec::Vec<u64>,
+    /// From level 7: the peers that have just sent it a probe although they are suspended or down.
+    #[prost(uint64, repeated, tag = "5")]
+    pub inactive_probers: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeRequest {}

@@ -27,7 +27,7 @@ use self::suspension::{Change, Moment};
 use super::World;
 use crate::topology::{TEXT_ROUTES, Topology};
 
-/// The number of nodes in a scenario, unless it is about a single node.
+/// The number of nodes in a scenario, unless it needs another size.
 const NODES: u64 = 3;
 
 /// A scripted sequence of client actions and faults.
@@ -180,6 +180,14 @@ pub(crate) enum Scenario {
     FirewalledFollower,
     /// A firewall refuses connections to the leader of the control group, as if its process had crashed.
     RefusingLeader,
+    /// A follower loses its links to the other two replicas of a shard, one after the other.
+    FollowerLosesShard,
+    /// The leader of the control group loses its links to the other two replicas of a shard.
+    LeaderLosesShard,
+    /// The same, but only the connections that the leader opens are affected, so it still gets their heartbeats.
+    LeaderCannotCallShard,
+    /// The same, but only the connections that they open are affected, so they still get the control log.
+    ShardCannotCallLeader,
     /// A node dies, so that every commit needs another node whose disk is very slow.
     SlowQuorum,
     /// Clients repeat their CONNECT while it waits for their connections on an unreachable node to close.
@@ -269,6 +277,10 @@ impl Scenario {
         match self {
             Self::RouteConversion => Topology { last_old_node: NODES, old_level: TEXT_ROUTES, ..plain },
             Self::PausedSingleNode | Self::HungSingleDisk | Self::OverflowingQueue => Topology::plain(1),
+            Self::FollowerLosesShard
+            | Self::LeaderLosesShard
+            | Self::LeaderCannotCallShard
+            | Self::ShardCannotCallLeader => Topology { shards: 8, ..Topology::plain(5) },
             _ => plain,
         }
     }
@@ -347,6 +359,12 @@ impl World {
             Scenario::FirewalledLeader => Self::firewalled_leader,
             Scenario::FirewalledFollower => Self::firewalled_follower,
             Scenario::RefusingLeader => Self::refusing_leader,
+            Scenario::FollowerLosesShard => Self::follower_loses_shard,
+            Scenario::LeaderLosesShard => |world| world.leader_loses_shard(Self::cut),
+            Scenario::LeaderCannotCallShard => |world| world.leader_loses_shard(Self::stall_opened_by),
+            Scenario::ShardCannotCallLeader => {
+                |world| world.leader_loses_shard(|world, leader, peer| world.stall_opened_by(peer, leader))
+            }
             Scenario::SlowQuorum => Self::slow_quorum,
             Scenario::RepeatedConnect => Self::repeated_connect,
             Scenario::SlowPreferredLeader => Self::slow_preferred_leader,

@@ -257,6 +257,18 @@ fn detects_a_firewalled_leader_that_suspends_all_other_nodes() {
 }
 
 #[test]
+fn detects_a_ready_follower_that_cannot_reach_a_shard() {
+    assert_detected("follower-loses-shard", "SuspendObstacle", "P15 Slow");
+}
+
+#[test]
+fn detects_a_ready_leader_that_cannot_reach_a_shard() {
+    for scenario in ["leader-loses-shard", "leader-cannot-call-shard", "shard-cannot-call-leader"] {
+        assert_detected(scenario, "YieldAsObstacle", "P15 Slow");
+    }
+}
+
+#[test]
 fn detects_a_refusing_firewall_that_is_taken_for_a_crash() {
     assert_detected("refusing-leader", "ProbeProvesLife", "P15 Closed");
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use zwerm_oracle::{EventKind, Impairment, RetainedRead};
 use zwerm_wire::QoS;
 
@@ -17,6 +17,8 @@ use crate::world::World;
 const SINGLE_NODE: HostId = 1;
 /// Longer than the time after which a client's keep alive expires, and shorter than the failure timeout.
 const LONG_PAUSE_MS: u64 = 8_000;
+/// Longer than a request may take, and so short that no node is suspended for the failure timeout.
+const BROKEN_LINKS_MS: u64 = 7_000;
 /// How long after a pause a client's lost packets arrive.
 const RETRANSMISSION_MS: u64 = 1_000;
 /// Slightly longer than a lease.
@@ -158,6 +160,51 @@ impl World {
         }
         self.run_for(LONG_PAUSE_MS)?;
         self.net.set_refusing(leader, false);
+        self.end_fault()
+    }
+
+    pub(super) fn follower_loses_shard(&mut self) -> anyhow::Result<()> {
+        let leader = self.roles()?.control_leader;
+        // Of two nodes with one broken link each, that with the higher ID is suspended.
+        let (shard, [node, first, second]) = self.shard_with(|voters| !voters.contains(&leader))?;
+        self.connect("witness", node, Plan::witness())?;
+        self.begin_fault(MINORITY);
+        self.cut(node, first);
+        self.wait_suspended(leader, first)?;
+        self.cut(node, second);
+        self.probe_shard(shard, node)
+    }
+
+    pub(super) fn leader_loses_shard(
+        &mut self,
+        break_link: fn(&mut Self, HostId, HostId),
+    ) -> anyhow::Result<()> {
+        let leader = self.roles()?.control_leader;
+        let (shard, voters) = self.shard_with(|voters| voters.contains(&leader))?;
+        self.connect("witness", leader, Plan::witness())?;
+        self.begin_fault(MINORITY);
+        voters.into_iter().filter(|peer| *peer != leader).for_each(|peer| break_link(self, leader, peer));
+        self.probe_shard(shard, leader)
+    }
+
+    /// Returns a shard whose voters meet a condition, and those voters in ascending order.
+    fn shard_with(&self, condition: impl Fn(&[HostId]) -> bool) -> anyhow::Result<(u32, [HostId; 3])> {
+        let control = self.nodes[0].parts().context("the node is not running")?.cluster.control.state();
+        let found = control.placement().iter().find(|placement| condition(&placement.voters));
+        let placement = found.context("no shard has such voters")?;
+        let mut voters: [HostId; 3] = placement.voters.as_slice().try_into()?;
+        voters.sort_unstable();
+        Ok((placement.shard, voters))
+    }
+
+    /// Lets every node use a shard for a while, and then repairs the links of `faulty`.
+    fn probe_shard(&mut self, shard: u32, faulty: HostId) -> anyhow::Result<()> {
+        for node in 1..=self.topology.nodes {
+            let name = self.name_in(shard, &format!("probe{node}-"))?;
+            self.add_client(&name, node, Plan::probe());
+        }
+        self.run_for(BROKEN_LINKS_MS)?;
+        self.rejoin(faulty)?;
         self.end_fault()
     }
 
