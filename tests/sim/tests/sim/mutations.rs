@@ -263,8 +263,13 @@ fn detects_a_ready_follower_that_cannot_reach_a_shard() {
 
 #[test]
 fn detects_a_ready_leader_that_cannot_reach_a_shard() {
-    for scenario in ["leader-loses-shard", "leader-cannot-call-shard", "shard-cannot-call-leader"] {
-        assert_detected(scenario, "YieldAsObstacle", "P15 Slow");
+    assert_detected("leader-loses-shard", "YieldAsObstacle", "P15 Slow");
+}
+
+#[test]
+fn detects_a_leader_whose_one_way_links_keep_two_nodes_suspended() {
+    for scenario in ["leader-cannot-call-shard", "shard-cannot-call-leader"] {
+        assert_detected(scenario, "YieldAsObstacle", "not the only one that stopped serving");
     }
 }
 

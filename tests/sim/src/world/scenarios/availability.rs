@@ -197,15 +197,18 @@ impl World {
         Ok((placement.shard, voters))
     }
 
-    /// Lets every node use a shard for a while, and then repairs the links of `faulty`.
+    /// Lets every node use a shard until only `faulty` should be suspended, and then repairs the links of that node.
     fn probe_shard(&mut self, shard: u32, faulty: HostId) -> anyhow::Result<()> {
         for node in 1..=self.topology.nodes {
             let name = self.name_in(shard, &format!("probe{node}-"))?;
             self.add_client(&name, node, Plan::probe());
         }
         self.run_for(BROKEN_LINKS_MS)?;
+        let is_exchanged = (1..=self.topology.nodes).all(|node| self.is_node_ready(node) == (node != faulty));
         self.rejoin(faulty)?;
-        self.end_fault()
+        self.end_fault()?;
+        ensure!(is_exchanged, "node {faulty} was not the only one that stopped serving");
+        Ok(())
     }
 
     pub(super) fn slow_quorum(&mut self) -> anyhow::Result<()> {
