@@ -27,6 +27,10 @@ use crate::timeline::{Period, Timeline};
 
 /// How long a ready node may take to complete a request.
 pub(crate) const BOUND: Duration = Duration::from_secs(5);
+/// How long before its process stopped a node can take a pause to have begun.
+const BEFORE_PAUSE: Duration = Duration::from_millis(400);
+/// How long after a pause a node takes a new CONNECT to have waited in it.
+const AFTER_PAUSE: Duration = Duration::from_millis(200);
 
 /// Finds slow and failed requests of probes, and witnesses that lost their connection.
 pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Violation> {
@@ -146,7 +150,7 @@ impl Checker<'_, '_> {
             self.timeline.max_wait(wait.start).filter(|limit| wait.end > wait.start + *limit)
         {
             (ViolationKind::Slow, format!("left a request unanswered for more than {limit:?}"))
-        } else if request.has_failed && self.stayed_ready(request) {
+        } else if request.has_failed && self.stayed_ready(request) && !self.may_look_stale(request) {
             (ViolationKind::Failed, "failed a request".to_owned())
         } else {
             return None;
@@ -177,6 +181,23 @@ impl Checker<'_, '_> {
         let wait = self.wait(request);
         let end = wait.end.max(wait.start + BOUND);
         self.timeline.longest_service(request.node, &(wait.start..end)) == end.saturating_sub(wait.start)
+    }
+
+    /// Returns whether a request is a CONNECT that was refused because a pause of its node hides whether it is newer than
+    /// another connection of its client. That is a known limitation, which `docs/internals/connection-order.md` bounds.
+    fn may_look_stale(&self, request: &Request) -> bool {
+        let was_unready = |period| self.timeline.was_unready(Some(request.node), &period);
+        let sent = self.index.at(request.sent);
+        let client = &self.index.connections[request.connection].client;
+        let mut connections = self.index.connections.iter().filter(|other| other.client == *client);
+        request.ended.is_some_and(|ended| matches!(self.index.events[ended].kind, EventKind::Refused { .. }))
+            && was_unready(sent.saturating_sub(AFTER_PAUSE)..sent)
+            && connections.any(|other| {
+                let connect = self.index.at(other.connect);
+                other
+                    .connack
+                    .is_some_and(|connack| was_unready(connect..self.index.at(connack) + BEFORE_PAUSE))
+            })
     }
 
     /// Returns how long a request may take.

@@ -87,6 +87,26 @@ fn a_ready_node_completes_requests_within_five_seconds() {
 }
 
 #[test]
+fn a_connect_may_be_refused_just_after_a_pause_in_which_its_client_connected_elsewhere() {
+    let pause = |script: Script| script.ready(1, false).wait(2);
+    let refused = |script: Script, seconds| {
+        let script = script.ready(1, true).wait(seconds).connect("p", 2, true, 0);
+        script.event("p", 2, EventKind::Probe { node: 1 }).event("p", 2, EventKind::Refused { reason: 0x88 })
+    };
+    let table: Vec<(_, _, &[_])> = vec![
+        ("just after the pause", refused(pause(cluster()).transient("p", 1), 0), &[]),
+        ("a second after the pause", refused(pause(cluster()).transient("p", 1), 1), &[Failed]),
+        (
+            "connected long before the pause",
+            refused(pause(cluster().transient("p", 1).wait(1)), 0),
+            &[Failed],
+        ),
+        ("another client connected", refused(pause(cluster()).transient("other", 1), 0), &[Failed]),
+    ];
+    assert_verdicts(&CheckOptions::default(), table);
+}
+
+#[test]
 fn only_a_clean_session_of_a_suspended_node_extends_the_bound() {
     let subscriber = |expiry| cluster().probe("s", 2, expiry).connack("s", 1, false).subscribed("s", 1, "t");
     let publisher = |script: Script, expiry| script.probe("p", 1, expiry).connack("p", 1, false);
