@@ -150,7 +150,7 @@ pub struct Zone {
     pub name: String,
     /// The number of its nodes.
     pub nodes: u64,
-    /// The number of shards that have no quorum without it.
+    /// The number of shards that have no quorum without it, before or after a running move.
     pub dependent_shards: u64,
     /// Whether the control group has no quorum without it. The whole cluster then depends on the zone.
     pub control_group_depends: bool,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zwerm_raft::NodeId;
 use zwerm_state_machine::Control;
+use zwerm_state_machine::records::Placement;
 
 use crate::zones::survives;
 
@@ -14,7 +15,7 @@ pub struct ZoneLoss {
     pub zone: String,
     /// The number of its nodes.
     pub nodes: usize,
-    /// The number of shards that would lose their quorum.
+    /// The number of shards that would lose their quorum, before or after a running move.
     pub shards: usize,
     /// Whether the control group would lose its quorum.
     pub stops_control_group: bool,
@@ -32,10 +33,12 @@ pub fn zone_losses(control: &Control, control_voters: &[NodeId]) -> Vec<ZoneLoss
             let lost = voters.iter().filter(|id| nodes.contains(id)).count();
             lost > 0 && !survives(voters.len(), lost)
         };
+        // A running move may have been planned with other zones.
+        let depends = |placement: &&Placement| stops(&placement.voters) || stops(&placement.next);
         ZoneLoss {
             zone: zone.to_owned(),
             nodes: nodes.len(),
-            shards: control.placement().iter().filter(|placement| stops(&placement.voters)).count(),
+            shards: control.placement().iter().filter(depends).count(),
             stops_control_group: stops(control_voters),
         }
     };
@@ -44,7 +47,7 @@ pub fn zone_losses(control: &Control, control_voters: &[NodeId]) -> Vec<ZoneLoss
 
 #[cfg(test)]
 mod tests {
-    use zwerm_state_machine::records::{Bootstrap, ControlCommand, Placement, control_command::Command};
+    use zwerm_state_machine::records::{Bootstrap, ControlCommand, control_command::Command};
 
     use super::*;
     use crate::zones::tests::nodes;

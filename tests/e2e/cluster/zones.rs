@@ -46,16 +46,22 @@ fn is_spread(report: &Value) -> bool {
         && zones.keys().all(|id| load(id) == SHARDS / 2)
 }
 
-async fn wait_until_spread(cluster: &Cluster) -> Result<()> {
+fn control_leader(report: &Value) -> Option<usize> {
+    list(&report["nodes"]).position(|node| node["member"]["role"] == "leader")
+}
+
+/// Returns the first report in which the cluster survives any zone. A move may still be running.
+async fn wait_until_spread(cluster: &Cluster) -> Result<Value> {
     let zone =
         |name| json!({"name": name, "nodes": 2, "dependent_shards": 0, "control_group_depends": false});
     until("the replicas to be spread over the zones", 4 * DEADLINE, async || {
         let report = report(cluster, 1).await.ok()?;
         let is_safe = report["zones"] == json!(["a", "b", "c"].map(zone)) && !has_zone_alarm(&report);
-        (is_safe && is_spread(&report) && report["shards"]["one_failure_away"] == 0).then_some(())
+        let is_healthy = report["shards"]["one_failure_away"] == 0 && control_leader(&report).is_some();
+        (is_safe && is_spread(&report) && is_healthy).then_some(report)
     })
     .await
-    .map(drop)
+    .map(|(report, _)| report)
 }
 
 /// Checks the retained messages of the previous round through one node, and replaces them through another.
@@ -94,14 +100,12 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
         cluster.node_mut(number).start()?;
         cluster.all_ready().await?;
     }
-    wait_until_spread(&cluster).await?;
+    let spread = wait_until_spread(&cluster).await?;
 
     // The zone of the control group's leader is the hardest to lose.
-    let spread = report(&cluster, 1).await?;
     let mut shards = list(&spread["groups"]).filter(|group| group["group"] != "control");
     ensure!(shards.all(|shard| shard["retained"] != 0), "a shard is unused: {}", spread["groups"]);
-    let leader = list(&spread["nodes"]).position(|node| node["member"]["role"] == "leader");
-    let first = leader.context("the control group has no leader")? / 2 * 2 + 1;
+    let first = control_leader(&spread).context("the control group has no leader")? / 2 * 2 + 1;
     let lost = [first, first + 1];
     let reader = (first + 1) % 6 + 1;
     let writer = (first + 3) % 6 + 1;

@@ -222,3 +222,29 @@ fn the_control_group_has_fewer_voters_if_only_that_survives_a_zone() {
         assert_eq!(found, wanted.iter().copied().collect(), "{layout}");
     }
 }
+
+#[test]
+fn a_move_that_was_planned_with_older_zones_keeps_the_cluster_dependent() {
+    let none = BTreeSet::new();
+    let mut only_the_move_depends = 0;
+    for seed in 0..64 {
+        let mut control = formed(seeded("aabbbb", seed), 3, 3);
+        let relabeled = seeded("aabbcc", seed);
+        restart(&mut control, &relabeled[4]);
+        let running = moves(&control, &none);
+        for (shard, base, next) in running.clone() {
+            apply(&mut control, Command::Move(Move { shard, base, next }));
+        }
+        restart(&mut control, &relabeled[5]);
+        let was_reported_safe = survives_any_zone(&control, &none);
+        let zones = staying(&control);
+        let was_spread = control.placement().iter().all(|shard| zones.crowding(&shard.voters) == 1);
+        for (shard, base, _) in running {
+            apply(&mut control, Command::Moved(Moved { shard, base: base + 1 }));
+        }
+        let is_safe = survives_any_zone(&control, &none);
+        assert_eq!(was_reported_safe, was_spread && is_safe, "seed {seed}");
+        only_the_move_depends += usize::from(was_spread && !is_safe);
+    }
+    assert!(only_the_move_depends > 0, "no seed has the case");
+}
