@@ -118,6 +118,13 @@ pub async fn yield_without_lease(ctx: &NodeContext, groups: &Groups, lease: &Lea
     }
 }
 
+/// Returns whether a transfer to `node` is likely to succeed. One that fails leaves the group without a leader for an
+/// election timeout.
+pub(crate) fn is_reliable_successor(control: &Control, group: &Group, node: NodeId) -> bool {
+    inject_bug!(TransferToLiveVoter, return true);
+    control.is_active(node) && group.has_responded(node, MAX_RESPONSE_AGE)
+}
+
 fn has_majority_with_space(control: &Control, status: &GroupStatus) -> bool {
     let has_space = |id: &&NodeId| control.node(**id).is_some_and(|node| node.up && !node.full);
     status.voters.iter().filter(has_space).count() > status.voters.len() / 2

@@ -14,12 +14,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 use zwerm_raft::{Group, GroupStatus, MembershipError, NodeId, Role};
 use zwerm_state_machine::Control;
+use zwerm_state_machine::level::RESILIENT_MOVES;
 use zwerm_state_machine::records::{Move, Node, Placement, Removed, control_command::Command};
 
 use crate::cluster_settings::next_level;
 use crate::context::NodeContext;
 use crate::down_nodes::DownNodeTracker;
 use crate::groups::Groups;
+use crate::leadership::is_reliable_successor;
 use crate::moving::has_caught_up;
 use crate::placement::{place_in_zones, step};
 use crate::zones::{Zones, survives};
@@ -92,7 +94,8 @@ async fn reconcile_control_group(
         group.remove_learners(former_members).await?;
     }
     let wanted = control_voters(control.nodes().filter(|node| !gone.contains(&node.id)), &status.voters);
-    match next_voters(&control, &status, &wanted, ctx.own.id) {
+    let is_reliable = |node| is_reliable_successor(&control, group, node);
+    match next_voters(&control, &status, &wanted, ctx.own.id, is_reliable) {
         Some(VoterChange::TransferLeadership(successor)) => Ok(group.transfer_leader(successor).await?),
         Some(VoterChange::SetVoters(voters)) => {
             tracing::info!(from = ?status.voters, to = ?voters, "changing the voters of the control group");
@@ -116,6 +119,7 @@ fn next_voters(
     status: &GroupStatus,
     wanted: &BTreeSet<NodeId>,
     own: NodeId,
+    is_reliable: impl Fn(NodeId) -> bool,
 ) -> Option<VoterChange> {
     if *wanted == status.voters || wanted.is_empty() {
         return None;
@@ -133,8 +137,9 @@ fn next_voters(
     if wanted.contains(&own) {
         return Some(VoterChange::SetVoters(wanted.clone()));
     }
-    let can_lead =
-        |node: &&NodeId| status.voters.contains(*node) && is_up(node) && has_caught_up(status, **node);
+    let can_lead = |node: &&NodeId| {
+        status.voters.contains(*node) && is_reliable(**node) && has_caught_up(status, **node)
+    };
     match wanted.iter().find(can_lead) {
         Some(successor) => Some(VoterChange::TransferLeadership(*successor)),
         None => {
@@ -202,10 +207,7 @@ fn moves(control: &Control, gone: &BTreeSet<NodeId>) -> Vec<(u32, u64, Vec<NodeI
         let next = if placement.next.is_empty() {
             step(&placement.voters, &target.voters, &zones, is_up)
         } else if is_stuck(placement) {
-            // Redirect the move to another node, or revert it.
-            let back = || placement.voters.iter().all(|node| is_up(*node)).then(|| placement.voters.clone());
-            let next = step(&placement.voters, &target.voters, &zones, is_up).or_else(back);
-            next.filter(|next| *next != placement.next)
+            redirect(control, placement, &target.voters, &zones).filter(|next| *next != placement.next)
         } else {
             None
         };
@@ -225,6 +227,30 @@ fn moves(control: &Control, gone: &BTreeSet<NodeId>) -> Vec<(u32, u64, Vec<NodeI
         moves.push((placement.shard, placement.version, next));
     }
     moves
+}
+
+/// Returns another replica set for a move that waits for a node that is down, if there is one.
+fn redirect(
+    control: &Control,
+    placement: &Placement,
+    target: &[NodeId],
+    zones: &Zones,
+) -> Option<Vec<NodeId>> {
+    let Placement { voters, next, .. } = placement;
+    let is_up = |node: NodeId| control.node(node).is_some_and(|node| node.up);
+    // Below level 7, the state machine refuses a move that keeps a new replica on a leaving node.
+    let can_stay = |node: &Node| node.up && (!node.leaving || control.level() >= RESILIENT_MOVES);
+    if next.iter().any(|node| !voters.contains(node) && control.node(*node).is_some_and(can_stay)) {
+        // The new replica may vote already, and then deleting it would cost the quorum. It replaces the failed voters
+        // instead, once those are no longer wanted.
+        let outgoing = voters.iter().filter(|node| !next.contains(node));
+        let alive: Vec<NodeId> = next.iter().chain(outgoing).copied().filter(|node| is_up(*node)).collect();
+        let is_awaited = |node: &NodeId| !is_up(*node) && target.contains(node);
+        let has_full_log = alive.iter().any(|node| voters.contains(node));
+        return (has_full_log && !next.iter().any(is_awaited)).then_some(alive);
+    }
+    let revert = || voters.iter().all(|node| is_up(*node)).then(|| voters.clone());
+    step(voters, target, zones, is_up).or_else(revert)
 }
 
 /// Removes the leaving nodes that are down and no longer have a replica or a vote.
@@ -253,6 +279,7 @@ mod tests {
 
     use super::*;
     use crate::placement::place;
+    use crate::safe_to_stop::tests::group;
 
     fn node(id: NodeId) -> Node {
         Node { id, incarnation: 1, name: format!("n{id}"), up: true, ..Node::default() }
@@ -302,7 +329,14 @@ mod tests {
                 return moved;
             }
             for placement in running {
-                apply(control, Command::Moved(Moved { shard: placement.shard, base: placement.version }));
+                apply(
+                    control,
+                    Command::Moved(Moved {
+                        shard: placement.shard,
+                        base: placement.version,
+                        voters_index: 0,
+                    }),
+                );
             }
         }
         panic!("placement does not converge: {:?}", control.placement());
@@ -401,6 +435,60 @@ mod tests {
         assert!(!back.2.contains(&4), "{back:?}");
         apply(&mut control, Command::Move(Move { shard: 0, base: back.1, next: back.2 }));
         assert_eq!(moves(&control, &BTreeSet::new()), []);
+    }
+
+    #[test]
+    fn new_replica_replaces_a_voter_that_fails_during_its_move() {
+        for shards in [1, 8] {
+            for (outgoing, incoming) in (0..3).flat_map(|outgoing| (0..4).map(move |new| (outgoing, new))) {
+                let mut control = formed(7, shards);
+                let voters = control.placement()[0].voters.clone();
+                let incoming = (1..=7).filter(|node| !voters.contains(node)).nth(incoming).unwrap();
+                let mut next = voters.clone();
+                next[outgoing] = incoming;
+                let failed = voters[(outgoing + 1) % 3];
+                apply(&mut control, Command::Move(Move { shard: 0, base: 0, next }));
+                apply(&mut control, Command::NodeDown(NodeDown { id: failed, incarnation: 1 }));
+                let redirected = |gone: &[NodeId]| {
+                    let moves = moves(&control, &gone.iter().copied().collect());
+                    moves
+                        .into_iter()
+                        .find(|(shard, ..)| *shard == 0)
+                        .map(|(.., next)| BTreeSet::from_iter(next))
+                };
+                assert_eq!(redirected(&[]), None, "the node may return soon");
+                let alive = voters.iter().copied().filter(|node| *node != failed).chain([incoming]).collect();
+                assert_eq!(
+                    redirected(&[failed]),
+                    Some(alive),
+                    "{voters:?} without {failed}, with {incoming}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn move_to_a_leaving_node_is_redirected_below_level_7() {
+        let mut control = formed(5, 1);
+        let voters = control.placement()[0].voters.clone();
+        let incoming = (1..=5).find(|node| !voters.contains(node)).unwrap();
+        let next = vec![voters[0], voters[1], incoming];
+        apply(&mut control, Command::Move(Move { shard: 0, base: 0, next }));
+        apply(&mut control, Command::Leave(Leave { id: incoming, dead: false }));
+        apply(&mut control, Command::NodeDown(NodeDown { id: voters[0], incarnation: 1 }));
+        settle_without(&mut control, &BTreeSet::from([voters[0]]));
+        assert!(!control.hosts_replicas(incoming) && !control.hosts_replicas(voters[0]));
+    }
+
+    #[test]
+    fn leader_that_loses_its_vote_hands_over_only_to_a_reliable_voter() {
+        let control = formed(4, 1);
+        let status = group(&[1, 2, 3], Role::Leader, &[(2, 10_000), (3, 10_000), (4, 10_000)]);
+        let wanted = BTreeSet::from([2, 3, 4]);
+        for (silent, successor) in [(&[][..], Some(2)), (&[2], Some(3)), (&[2, 3], None)] {
+            let change = next_voters(&control, &status, &wanted, 1, |node| !silent.contains(&node));
+            assert_eq!(change, successor.map(VoterChange::TransferLeadership), "{silent:?}");
+        }
     }
 
     #[test]

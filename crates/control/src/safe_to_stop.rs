@@ -202,7 +202,7 @@ pub(crate) mod tests {
         control
     }
 
-    fn group(voters: &[NodeId], state: Role, matched: &[(NodeId, u64)]) -> GroupStatus {
+    pub(crate) fn group(voters: &[NodeId], state: Role, matched: &[(NodeId, u64)]) -> GroupStatus {
         GroupStatus {
             id: GroupId(1),
             leader: Some(voters[0]),

@@ -103,6 +103,12 @@ pub enum Rule {
     SuspendObstacle,
     /// A leader of the control group whose links alone keep two nodes suspended hands over (P15).
     YieldAsObstacle,
+    /// A voter that a shard move has removed receives the log until its node deletes the replica (P15).
+    FeedOutgoingReplica,
+    /// A replica that a shard move has added can be elected before the move completes (P15).
+    ElectIncomingReplica,
+    /// A leader that is to lose its vote does not hand over to a voter that has just failed (P15).
+    TransferToLiveVoter,
     /// A node that sends probes is not taken for crashed, even if its address refuses connections (P15).
     ProbeProvesLife,
     /// A proposal is not repeated while a slow disk may still be committing it.
@@ -178,7 +184,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 83] = [
+    pub const ALL: [Self; 86] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -227,6 +233,9 @@ impl Rule {
         Self::YieldWhenUnreachable,
         Self::SuspendObstacle,
         Self::YieldAsObstacle,
+        Self::FeedOutgoingReplica,
+        Self::ElectIncomingReplica,
+        Self::TransferToLiveVoter,
         Self::ProbeProvesLife,
         Self::AwaitSlowCommit,
         Self::LastConnectWins,

@@ -333,7 +333,7 @@ fn check_bootstrap(form: &Bootstrap) -> Result<(), Refusal> {
 
 /// Returns whether a placement is in its initial state.
 fn is_initial(placement: &Placement) -> bool {
-    placement.next.is_empty() && placement.version == 0 && !placement.moved
+    placement.next.is_empty() && placement.version == 0 && !placement.moved && placement.voters_index == 0
 }
 
 pub(crate) fn check_voters(voters: &[u64], nodes: &BTreeSet<u64>) -> bool {

@@ -90,7 +90,9 @@ pub const FEATURES: &[(Level, &str)] = &[
          filters that stay queued with QoS 0: `Subscription.is_kept`, `Subscribe.only_keeps`; the order between a \
          mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`; \
          times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`; \
-         telling a leader's broken links from failed nodes: `NodeCondition.inactive_probers`",
+         telling a leader's broken links from failed nodes: `NodeCondition.inactive_probers`; \
+         elections during a shard move: `Moved.voters_index`, `Placement.voters_index`; redirecting a move whose new \
+         replica is on a leaving node",
     ),
 ];
 
@@ -105,6 +107,9 @@ pub const ORDERED_STREAMS: Level = 7;
 
 /// The level at which heartbeats name the nodes that are suspended or down, but whose probes arrive.
 pub const INACTIVE_PROBERS: Level = 7;
+
+/// The level at which a placement records where its voters entered the shard's log, and a move can keep a leaving node.
+pub const RESILIENT_MOVES: Level = 7;
 
 /// The level at which the replication factor becomes a cluster setting.
 pub const REPLICAS: Level = 2;
@@ -309,6 +314,7 @@ impl ControlCommand {
             }
             Command::RaiseLevel(RaiseLevel { level, .. }) => level_from_wire(*level).max(REPLICAS),
             Command::SetReplicas(_) => REPLICAS,
+            Command::Moved(moved) if moved.voters_index != 0 => RESILIENT_MOVES,
             Command::SetAccess(set) => set.required_level(),
             Command::RouteBatch(_) => ROUTE_ROUNDS,
             Command::Suspend(_) | Command::Resume(_) | Command::DeferKick(_) => SUSPENSION,

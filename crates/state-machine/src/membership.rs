@@ -9,6 +9,7 @@ use std::sync::Arc;
 use zwerm_routing::Destination;
 
 use crate::control::{Cluster, Control, Member, check_node, check_voters};
+use crate::level::RESILIENT_MOVES;
 use crate::limits::{MAX_NODES, MAX_REMOVED};
 use crate::records::{Join, Leave, Move, Moved, Node, Placement, Refusal, Removed};
 
@@ -89,7 +90,10 @@ impl Control {
         if !check_voters(&to.next, &ids) {
             return Err(Refusal::Invalid);
         }
-        let is_new_replica = |placement: &Placement, id: &u64| !placement.voters.contains(id);
+        let keeps_incoming = self.level() >= RESILIENT_MOVES;
+        let is_new_replica = |placement: &Placement, id: &u64| {
+            if keeps_incoming { !is_hosted_by(placement, *id) } else { !placement.voters.contains(id) }
+        };
         let is_leaving = |id: &u64| self.node(*id).is_some_and(|node| node.leaving);
         let placement = self.placement_of(to.shard).ok_or(Refusal::Invalid)?;
         if to.next.iter().any(|id| is_new_replica(placement, id) && is_leaving(id)) {
@@ -113,6 +117,7 @@ impl Control {
         let next = std::mem::take(&mut placement.next);
         placement.moved |= !same_nodes(&placement.voters, &next);
         placement.voters = next;
+        placement.voters_index = moved.voters_index;
         Ok(())
     }
 

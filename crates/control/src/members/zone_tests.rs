@@ -61,7 +61,7 @@ fn settle(control: &mut Control, gone: &BTreeSet<NodeId>) -> usize {
             }
             copied += next.iter().filter(|node| !old.contains(node)).count();
             apply(control, Command::Move(Move { shard, base, next }));
-            apply(control, Command::Moved(Moved { shard, base: base + 1 }));
+            apply(control, Command::Moved(Moved { shard, base: base + 1, voters_index: 0 }));
         }
     }
     panic!("placement does not converge: {:?}", control.placement());
@@ -240,7 +240,7 @@ fn a_move_that_was_planned_with_older_zones_keeps_the_cluster_dependent() {
         let zones = staying(&control);
         let was_spread = control.placement().iter().all(|shard| zones.crowding(&shard.voters) == 1);
         for (shard, base, _) in running {
-            apply(&mut control, Command::Moved(Moved { shard, base: base + 1 }));
+            apply(&mut control, Command::Moved(Moved { shard, base: base + 1, voters_index: 0 }));
         }
         let is_safe = survives_any_zone(&control, &none);
         assert_eq!(was_reported_safe, was_spread && is_safe, "seed {seed}");

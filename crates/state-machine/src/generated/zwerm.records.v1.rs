@@ -168,6 +168,9 @@ pub struct Placement {
     /// True if the voters have ever differed from those that the cluster was formed with.
     #[prost(bool, tag = "5")]
     pub moved: bool,
+    /// From level 7: `Moved.voters_index` of the last completed move.
+    #[prost(uint64, tag = "6")]
+    pub voters_index: u64,
 }
 /// Adds a node with an empty volume as a member, which is down until it reports. Ignored if its ID was removed earlier,
 /// or if a node with the same name is up. A node with the same name that is down is removed.
@@ -225,6 +228,9 @@ pub struct Moved {
     /// The placement version that the move belongs to.
     #[prost(uint64, tag = "2")]
     pub base: u64,
+    /// From level 7: the index of a membership entry with the new voters in the shard's log. All of them have it.
+    #[prost(uint64, tag = "3")]
+    pub voters_index: u64,
 }
 /// A node started or reported its addresses again. The routes of its previous incarnation are removed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

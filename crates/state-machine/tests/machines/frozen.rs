@@ -83,7 +83,7 @@ fn the_bytes_of_every_control_command_are_frozen() {
         ("leave", Controls::Leave(Leave { id: 4, dead: true })),
         ("removed", Controls::Removed(Removed { id: 4 })),
         ("move", Controls::Move(Move { shard: 1, base: 2, next: vec![4, 1, 2] })),
-        ("moved", Controls::Moved(Moved { shard: 1, base: 3 })),
+        ("moved", Controls::Moved(Moved { shard: 1, base: 3, voters_index: 0 })),
         ("form_level_2", Controls::Bootstrap(Bootstrap { replicas: 5, level: 2, ..form() })),
         ("node_up_level_2", Controls::NodeUp(NodeUp { node: Some(Node { newest_level: 2, ..node(4, 2) }) })),
         ("raise_level", Controls::RaiseLevel(raise_level())),
@@ -394,7 +394,7 @@ fn the_bytes_of_a_control_snapshot_with_members_that_come_and_go_are_frozen_and_
         Controls::Join(Join { node: Some(Node { name: "node-8".into(), ..node(9, 1) }), ..Join::default() }),
         Controls::Leave(Leave { id: 2, dead: false }),
         Controls::Move(Move { shard: 0, base: 0, next: vec![1, 2] }),
-        Controls::Moved(Moved { shard: 0, base: 1 }),
+        Controls::Moved(Moved { shard: 0, base: 1, voters_index: 0 }),
         Controls::Move(Move { shard: 1, base: 0, next: vec![9, 1] }),
     ] {
         apply(&mut control, command).unwrap();

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use zwerm_state_machine::Control;
+use zwerm_state_machine::level::{Level, RESILIENT_MOVES};
 use zwerm_state_machine::limits::MAX_REMOVED;
 use zwerm_state_machine::records::control_command::Command;
 use zwerm_state_machine::records::{
-    Join, Leave, Move, Moved, Node, NodeDown, NodeUp, Placement, Refusal, Removed,
+    Bootstrap, Join, Leave, Move, Moved, Node, NodeDown, NodeUp, Placement, Refusal, Removed,
 };
 
 use crate::commands::*;
@@ -17,6 +18,14 @@ use crate::commands::*;
 fn formed() -> Control {
     let mut control = Control::new();
     apply(&mut control, Command::Bootstrap(form())).unwrap();
+    control
+}
+
+/// Returns a cluster of four nodes at a feature level. Node 4 has no replica.
+fn formed_at(level: Level) -> Control {
+    let nodes = (1..=4).map(|id| Node { newest_level: level, ..node(id, 1) }).collect();
+    let mut control = Control::new();
+    apply(&mut control, Command::Bootstrap(Bootstrap { nodes, level, ..form() })).unwrap();
     control
 }
 
@@ -54,7 +63,7 @@ fn begin(shard: u32, base: u64, next: &[u64]) -> Command {
 }
 
 fn end(shard: u32, base: u64) -> Command {
-    Command::Moved(Moved { shard, base })
+    Command::Moved(Moved { shard, base, voters_index: 0 })
 }
 
 fn shard(control: &Control, shard: u32) -> Placement {
@@ -147,7 +156,13 @@ fn shard_move_requires_the_current_placement_version() {
         assert_eq!(apply(&mut control, command), Err(refusal), "{what}");
     }
     assert_eq!(apply(&mut control, begin(0, 0, &[4, 1, 2])), Ok(()));
-    let moving = Placement { shard: 0, voters: vec![1, 2, 3], next: vec![4, 1, 2], version: 1, moved: false };
+    let moving = Placement {
+        shard: 0,
+        voters: vec![1, 2, 3],
+        next: vec![4, 1, 2],
+        version: 1,
+        ..Placement::default()
+    };
     assert_eq!(shard(&control, 0), moving);
     assert_eq!(
         apply(&mut control, begin(0, 0, &[1, 2, 4])),
@@ -167,7 +182,8 @@ fn reordering_voters_is_immediate_and_a_move_can_be_reverted() {
     let mut control = formed();
     apply(&mut control, join(4)).unwrap();
     apply(&mut control, begin(0, 0, &[3, 1, 2])).unwrap();
-    let turned = Placement { shard: 0, voters: vec![3, 1, 2], next: Vec::new(), version: 1, moved: false };
+    let turned =
+        Placement { shard: 0, voters: vec![3, 1, 2], next: Vec::new(), version: 1, ..Placement::default() };
     assert_eq!(shard(&control, 0), turned);
     apply(&mut control, begin(0, 1, &[1, 2, 4])).unwrap();
     apply(&mut control, begin(0, 2, &[3, 1, 2])).unwrap();
@@ -177,6 +193,28 @@ fn reordering_voters_is_immediate_and_a_move_can_be_reverted() {
     assert_eq!(shard(&control, 0), Placement { version: 4, ..turned });
     apply(&mut control, leave(4)).unwrap();
     assert_eq!(apply(&mut control, begin(0, 4, &[1, 2, 4])), Err(Refusal::Leaving));
+}
+
+#[test]
+fn a_move_can_keep_its_new_replica_on_a_leaving_node_from_level_7() {
+    for (level, redirected) in [(RESILIENT_MOVES - 1, Err(Refusal::Leaving)), (RESILIENT_MOVES, Ok(()))] {
+        let mut control = formed_at(level);
+        apply(&mut control, begin(0, 0, &[1, 2, 4])).unwrap();
+        apply(&mut control, leave(4)).unwrap();
+        assert_eq!(apply(&mut control, begin(0, 1, &[3, 2, 4])), redirected, "level {level}");
+        assert_eq!(apply(&mut control, begin(1, 0, &[1, 2, 4])), Err(Refusal::Leaving), "level {level}");
+    }
+}
+
+#[test]
+fn a_placement_keeps_the_index_of_its_voters_during_the_next_move() {
+    let mut control = formed_at(RESILIENT_MOVES);
+    apply(&mut control, begin(0, 0, &[1, 2, 4])).unwrap();
+    let moved = Command::Moved(Moved { shard: 0, base: 1, voters_index: 17 });
+    assert_eq!(control_command(NOW, moved.clone()).required_level(), Some(RESILIENT_MOVES));
+    apply(&mut control, moved).unwrap();
+    apply(&mut control, begin(0, 2, &[1, 2, 3])).unwrap();
+    assert_eq!(shard(&control, 0).voters_index, 17);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod access;
 mod attempts;
 mod availability;
 mod delivery;
+mod moves;
 mod outbox;
 mod paths;
 mod routes;
@@ -195,6 +196,13 @@ pub(crate) enum Scenario {
     /// The preferred leader of some shards has a slow disk while other nodes lead them.
     SlowPreferredLeader,
 
+    /// A follower is paused just after a shard move has begun to change the voters.
+    FollowerFailsDuringMove,
+    /// A shard's leader dies before it can complete a move, and the new replica has the longest log.
+    LeaderFailsDuringMove,
+    /// A shard's leader is paused at the start of a move, and the outgoing replica is elected.
+    OutgoingReplicaLeads,
+
     /// A node delivers QoS 2 messages to a member of a shared subscription, and is declared down before it can confirm
     /// that.
     UnconfirmedMember,
@@ -280,7 +288,10 @@ impl Scenario {
             Self::FollowerLosesShard
             | Self::LeaderLosesShard
             | Self::LeaderCannotCallShard
-            | Self::ShardCannotCallLeader => Topology { shards: 8, ..Topology::plain(5) },
+            | Self::ShardCannotCallLeader
+            | Self::FollowerFailsDuringMove
+            | Self::LeaderFailsDuringMove
+            | Self::OutgoingReplicaLeads => Topology { shards: 8, ..Topology::plain(5) },
             _ => plain,
         }
     }
@@ -368,6 +379,9 @@ impl World {
             Scenario::SlowQuorum => Self::slow_quorum,
             Scenario::RepeatedConnect => Self::repeated_connect,
             Scenario::SlowPreferredLeader => Self::slow_preferred_leader,
+            Scenario::FollowerFailsDuringMove => Self::follower_fails_during_move,
+            Scenario::LeaderFailsDuringMove => Self::leader_fails_during_move,
+            Scenario::OutgoingReplicaLeads => Self::outgoing_replica_leads,
             Scenario::UnconfirmedMember => Self::unconfirmed_member,
             Scenario::RepublishedOutbox => Self::republished_outbox,
             Scenario::TopicAffinity => Self::topic_affinity,

@@ -274,6 +274,21 @@ fn detects_a_leader_whose_one_way_links_keep_two_nodes_suspended() {
 }
 
 #[test]
+fn detects_an_outgoing_replica_that_no_longer_receives_the_log() {
+    assert_detected("follower-fails-during-move", "FeedOutgoingReplica", "could not use the shard");
+}
+
+#[test]
+fn detects_a_new_replica_that_blocks_the_election() {
+    assert_detected("leader-fails-during-move", "ElectIncomingReplica", "the new replica leads the shard");
+}
+
+#[test]
+fn detects_an_outgoing_leader_that_hands_over_to_a_failed_node() {
+    assert_detected("outgoing-replica-leads", "TransferToLiveVoter", "leader that stays");
+}
+
+#[test]
 fn detects_a_refusing_firewall_that_is_taken_for_a_crash() {
     assert_detected("refusing-leader", "ProbeProvesLife", "P15 Closed");
 }
