@@ -221,7 +221,7 @@ fn every_golden_sample_decodes_unchanged() {
 #[test]
 fn an_incompatible_change_is_detected() {
     let pool = pool();
-    let descriptor = pool.get_message_by_name("zwerm.records.v1.Moved").unwrap();
+    let descriptor = pool.get_message_by_name("zwerm.records.v1.NodeDown").unwrap();
     let line = lines().into_iter().find(|line| line.what == descriptor.full_name()).unwrap();
     assert_eq!(check_message(&descriptor, &line), Ok(()));
     // The cases are an unknown field 9, changed values, a renamed field 2, and a different encoding.
@@ -229,8 +229,8 @@ fn an_incompatible_change_is_detected() {
         |bytes: &[u8], fields: &str| Sample { bytes: bytes.to_vec(), fields: fields.into(), ..line.clone() };
     for (changed, expected) in [
         (with(&[&line.bytes[..], &[0x48, 1]].concat(), &line.fields), "a field was removed"),
-        (with(&[0x08, 8, 0x10, 200, 1], &line.fields), "shard=1 is read as"),
-        (with(&line.bytes, "shard=1 version=2"), "its fields are"),
+        (with(&[0x08, 8, 0x10, 200, 1], &line.fields), "id=1 is read as"),
+        (with(&line.bytes, "id=1 version=2"), "its fields are"),
         (with(&line.bytes.repeat(2), &line.fields), "the encoding has changed"),
     ] {
         let found = check_message(&descriptor, &changed).unwrap_err();
