@@ -64,6 +64,19 @@ async fn wait_until_spread(cluster: &Cluster) -> Result<Value> {
     .map(|(report, _)| report)
 }
 
+/// Returns whether two nodes are down, and exactly the shards with a voter on them are at minimum quorum. Those are all
+/// shards, unless a move that was still due has replaced such a voter.
+fn has_taken_over(report: &Value) -> bool {
+    let down: Vec<&Value> = list(&report["nodes"])
+        .filter(|node| node["member"]["state"] == "down")
+        .map(|node| &node["id"])
+        .collect();
+    let shards = list(&report["groups"]).filter(|group| group["group"] != "control");
+    let weakened = shards.filter(|shard| list(&shard["voters"]).any(|voter| down.contains(&voter))).count();
+    let counts = &report["shards"];
+    down.len() == 2 && weakened > 0 && counts["unavailable"] == 0 && counts["one_failure_away"] == weakened
+}
+
 /// Checks the retained messages of the previous round through one node, and replaces them through another.
 async fn use_every_shard(cluster: &Cluster, reader: usize, writer: usize, round: usize) -> Result<()> {
     let connect = async |node| Client::connect(Options::new(cluster.mqtt(node), "client", Version::V5)).await;
@@ -112,14 +125,10 @@ async fn six_nodes_in_three_zones_lose_no_shard_with_a_zone() -> Result<()> {
     for number in lost {
         cluster.node_mut(number).kill().await?;
     }
-    cluster
-        .node(reader)
-        .wait_for_status("the other zones to take over", 4 * DEADLINE, |status| {
-            let down = list(&status["nodes"]).filter(|node| node["state"] == "down").count();
-            let shards = &status["shards"];
-            down == 2 && shards["unavailable"] == 0 && shards["one_failure_away"] == SHARDS
-        })
-        .await?;
+    until("the other zones to take over", 4 * DEADLINE, async || {
+        has_taken_over(&report(&cluster, reader).await.ok()?).then_some(())
+    })
+    .await?;
     cluster.all_ready().await?;
     use_every_shard(&cluster, reader, writer, 1).await?;
 
