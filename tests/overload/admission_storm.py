@@ -1,6 +1,7 @@
 """Compares the rate at which a cluster admits clients during a storm with its peak rate."""
 
 import asyncio
+import gc
 import math
 import time
 from dataclasses import replace
@@ -23,6 +24,8 @@ WARM_UP_SECONDS = 10
 INTERVAL_SECONDS = 5
 MIN_COMPLETED_SHARE = 0.7
 MIN_OFFERED_SHARE = 0.9
+# At Python's default threshold, the generator spends half of its time collecting garbage while 10,000 devices wait.
+GC_THRESHOLD = 200_000
 
 
 class AdmissionStorm(Storm):
@@ -88,7 +91,12 @@ class AdmissionStorm(Storm):
                 offered.record()
                 await self._visit(self.random.choice(self.cluster.nodes), GIVE_UP_SECONDS, completed)
 
-        await open_loop(attempt, rate, seconds, min(math.ceil(rate * LONGEST_ATTEMPT_SECONDS), self.max_sockets))
+        thresholds = gc.get_threshold()
+        gc.set_threshold(GC_THRESHOLD)
+        try:
+            await open_loop(attempt, rate, seconds, min(math.ceil(rate * LONGEST_ATTEMPT_SECONDS), self.max_sockets))
+        finally:
+            gc.set_threshold(*thresholds)
         self._judge(peak, offered, completed)
 
     def _judge(self, peak: float, offered: RateMeter, completed: RateMeter) -> None:
