@@ -120,7 +120,8 @@ pub async fn yield_without_lease(ctx: &NodeContext, groups: &Groups, lease: &Lea
 
 /// Returns whether a transfer to `node` is likely to succeed. One that fails leaves the group without a leader for an
 /// election timeout.
-pub(crate) fn is_reliable_successor(control: &Control, group: &Group, node: NodeId) -> bool {
+#[must_use]
+pub fn is_reliable_successor(control: &Control, group: &Group, node: NodeId) -> bool {
     inject_bug!(TransferToLiveVoter, return true);
     control.is_active(node) && group.has_responded(node, MAX_RESPONSE_AGE)
 }

@@ -64,7 +64,8 @@ pub use groups::{CONTROL, Groups, ProposalError, control_request, group_of, shar
 pub use heartbeat::{GrantTargets, LeaseRenewer};
 pub use heartbeat_table::HeartbeatTable;
 pub use leadership::{
-    step_down, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
+    is_reliable_successor, step_down, yield_while_damaged, yield_while_draining, yield_while_full,
+    yield_without_lease,
 };
 pub use lease::{Lease, LeaseConfig};
 pub use lease_grantor::LeaseGrantor;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use zwerm_control::{ControlView, NodeContext, shard_of_group, until_next};
+use zwerm_control::{ControlView, NodeContext, is_reliable_successor, shard_of_group, until_next};
 use zwerm_raft::{Group, NodeId};
 use zwerm_sabotage::inject_bug;
 use zwerm_state_machine::Shard;
@@ -28,8 +28,6 @@ const MIN_LEADER_TENURE: Duration = Duration::from_secs(5);
 const TRANSFER_STAGGER: Duration = Duration::from_millis(150);
 /// The maximum lag, in log entries, of the target of a transfer.
 const MAX_TRANSFER_LAG: u64 = 16;
-/// How recently the target must have responded. In an idle shard, a node that is cut off has caught up too.
-const MAX_RESPONSE_AGE: Duration = Duration::from_millis(800);
 /// The longest time that the target may need to store an entry.
 const MAX_WRITE_TIME: Duration = Duration::from_millis(250);
 /// How long after the start of a suspension a node gets no leadership back, so that a flapping node disturbs others once.
@@ -106,9 +104,9 @@ async fn transfer_to_preferred(
         .instability(successor)
         .is_none_or(|instability| context.now_ms() >= instability.last_ms + SUSPENSION_COOLDOWN_MS);
     let is_healthy = is_stable
-        && control.is_active(successor)
-        && control.node(successor).is_some_and(|node| !node.damaged && !node.full)
-        && group.has_responded(successor, MAX_RESPONSE_AGE);
+        && is_reliable_successor(&control, group, successor)
+        && control.node(successor).is_some_and(|node| !node.damaged && !node.full);
+    // This would not be enough by itself, because in an idle shard a node that is cut off has caught up too.
     let has_caught_up = {
         let status = group.watch();
         let status = status.borrow();
