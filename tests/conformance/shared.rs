@@ -114,7 +114,8 @@ async fn a_shared_delivery_respects_the_granted_qos(env: Env) -> Result<()> {
 ///
 /// Redispatch preserves order, so receiving "marker" first proves that "begun" was not redispatched.
 async fn group_with_inflight(env: &Env, durable: bool, qos: u8) -> Result<(Client, [Publish; 2], Client)> {
-    let topic = env.topic("t");
+    // Each QoS has its own group. A message for a member that has just left an earlier one would be redispatched, and overtaken.
+    let topic = env.topic(&format!("t{qos}"));
     let shared = format!("$share/g/{topic}");
     let hello = if durable { env.durable("first") } else { env.clean("first") };
     let mut first = env.connect(&hello).await?;
