@@ -14,6 +14,7 @@ use crate::access::{ServiceRequest, UserConnections};
 use crate::config::QueueLimits;
 use crate::delivery::LocalSessions;
 use crate::delivery::Mailbox;
+use crate::durable::LeftOver;
 use crate::presence::SubscriptionEvents;
 use crate::subscribe::{Retained, Subscribing};
 
@@ -58,6 +59,7 @@ impl ClientContext {
             wants_qos0_queued: self.queue_qos0,
             grants_unauthorized: self.grant_unauthorized_subscriptions,
             replays: None,
+            left_over: LeftOver::default(),
         }
     }
 

@@ -15,6 +15,9 @@
 //! follow it through the mailbox, so a topic with one QoS costs nothing. Messages that are not retained have no version to compare.
 //! They are ordered only within each QoS, as MQTT requires.
 //!
+//! The third wait releases everything up to the awaited message. Unless that is certain to be the older one, the queue therefore
+//! does not wait for it if this would release a value that waits for the queue.
+//!
 //! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
 //! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
 
@@ -26,6 +29,7 @@ use zwerm_cluster::ack::{AckGuard, AckWaiter};
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
+use super::left_over::LeftOver;
 use super::owner::Owner;
 use crate::delivery::{Mailbox, Waiting};
 use crate::message::Message;
@@ -80,6 +84,7 @@ struct Unanswered {
 pub(super) struct Merge {
     /// The last position that was queued at CONNECT.
     backlog_end: u64,
+    pub(super) left_over: LeftOver,
     /// Whether the client has been sent as much as it could take. A command must then not wait for a long backlog.
     has_filled_batch: bool,
     queue_end: QueueEnd,
@@ -104,6 +109,7 @@ impl Merge {
         inject_bug!(BacklogFirst, backlog_end = 0);
         Self {
             backlog_end,
+            left_over: LeftOver::default(),
             has_filled_batch: false,
             queue_end: QueueEnd::Known(0),
             before_queue_end: 0,
@@ -145,6 +151,11 @@ impl Merge {
         self.unanswered.iter().any(|subscribe| !subscribe.answered.is_complete() && is_held(subscribe))
     }
 
+    /// Returns whether the queue may hold an older value of the message's topic, at this position or a later one.
+    fn may_follow(&self, message: &Message, position: u64) -> bool {
+        message.follows_queued() || (message.retain() && self.left_over.contains(position))
+    }
+
     /// Returns how many messages of the mailbox are due, when the queue has been sent up to position `taken`.
     pub(super) fn count_due(&mut self, waiting: &Waiting<'_>, taken: u64, uses_queue: bool) -> usize {
         let offered = Waiting::all(waiting);
@@ -155,7 +166,7 @@ impl Merge {
             }
             if is_ordered
                 && uses_queue
-                && message.follows_queued()
+                && self.may_follow(message, taken + 1)
                 && !self.has_sent_queue(index, waiting, taken)
             {
                 return Some((index, Cause::OtherPath));
@@ -196,12 +207,20 @@ impl Merge {
     /// Returns whether the next message of the queue is due. If not, it is [held](Self::poll_held).
     pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> bool {
         let record = &*queued.message;
+        let follows_switch = !queued.group && !self.left_over.contains(queued.position);
+        let mut releases_value = false;
         let is_older = |message: &Message| {
+            let replayed_after = message.replayed_after();
+            releases_value |= match replayed_after {
+                Some(queue_end) => queued.position <= queue_end,
+                None => self.may_follow(message, queued.position),
+            };
             let is_older = if message.retain() && record.retain {
                 message.version() < record.version
             } else {
-                // The mailbox had such a message only before its topic switched to the queue, or from a replay.
-                message.qos() != QoS::AtMostOnce
+                // The mailbox usually got such a message before its topic switched to the queue, or from a replay.
+                let is_certain = follows_switch && replayed_after.is_none();
+                message.qos() != QoS::AtMostOnce && (is_certain || !releases_value)
             };
             is_older && message.topic() == topic
         };

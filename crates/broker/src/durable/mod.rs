@@ -8,6 +8,7 @@
 mod acknowledgments;
 mod inbound;
 mod inflight;
+mod left_over;
 mod merge;
 mod owner;
 mod reassign;
@@ -30,6 +31,7 @@ use self::acknowledgments::{Acknowledgments, Ending, MAX_UNCOMMITTED};
 use self::inbound::Inbound;
 pub(crate) use self::inflight::packet_id_of;
 use self::inflight::{Awaited, InflightPositions};
+pub(crate) use self::left_over::LeftOver;
 use self::merge::Merge;
 use self::owner::Owner;
 use self::reassign::Reassignments;
@@ -246,6 +248,18 @@ impl Durable {
         filters: impl ExactSizeIterator<Item = &'a TopicFilter>,
     ) -> Option<AckGuard> {
         Some(self.merge.as_mut()?.hold_for_suback(filters, &self.owner))
+    }
+
+    /// Records that the client removes subscriptions, whose messages may stay in the queue.
+    pub(crate) fn note_unsubscribe(&mut self) {
+        if let Some(merge) = &mut self.merge {
+            merge.left_over.note_unsubscribe();
+        }
+    }
+
+    /// Returns where a SUBSCRIBE records what it finds in the queue.
+    pub(crate) fn left_over(&self) -> LeftOver {
+        self.merge.as_ref().map(|merge| merge.left_over.clone()).unwrap_or_default()
     }
 
     /// Returns whether a QoS 2 message has been sent whose PUBCOMP has not arrived.

@@ -67,6 +67,8 @@ struct MessageExtras {
     version: u64,
     /// See [`Message::follows_queued`].
     follows_queued: bool,
+    /// See [`Message::replayed_after`].
+    replayed_after: Option<u64>,
     /// Whether it was given to another member of a shared subscription before.
     is_redispatched: bool,
     /// Whether a client's later messages wait until this outbox message has arrived.
@@ -278,6 +280,16 @@ impl Message {
     /// the queue of a persistent session.
     pub(crate) fn follows_queued(&self) -> bool {
         self.extras.as_ref().is_some_and(|extras| extras.follows_queued)
+    }
+
+    /// Marks a retained message as the replay for a persistent session, whose queue ended at this position at the SUBSCRIBE.
+    pub(crate) fn replay_after(self, queue_end: u64) -> Self {
+        self.with_extras(|extras| extras.replayed_after = Some(queue_end))
+    }
+
+    /// Returns the position that was given to [`replay_after`](Self::replay_after).
+    pub(crate) fn replayed_after(&self) -> Option<u64> {
+        self.extras.as_ref().and_then(|extras| extras.replayed_after)
     }
 
     pub(crate) fn copy(&self) -> Self {

@@ -159,8 +159,8 @@ impl Budget {
 #[derive(Debug)]
 struct DurableReplay {
     epoch: u64,
-    /// Whether the queue had messages when the subscription was committed.
-    has_backlog: bool,
+    /// The last position in the queue when the subscription was committed, or 0 if it was empty.
+    queue_end: u64,
     notifier: Notifier,
     ack_waiter: AckWaiter,
     /// The bytes that were queued while the shard was full.
@@ -168,15 +168,9 @@ struct DurableReplay {
 }
 
 impl DurableReplay {
-    fn new(epoch: u64, has_backlog: bool) -> Self {
+    fn new(epoch: u64, queue_end: u64) -> Self {
         let notifier = Notifier::new();
-        Self {
-            epoch,
-            has_backlog,
-            ack_waiter: AckWaiter::new(notifier.clone()),
-            notifier,
-            bytes_while_full: 0,
-        }
+        Self { epoch, queue_end, ack_waiter: AckWaiter::new(notifier.clone()), notifier, bytes_while_full: 0 }
     }
 
     /// Submits a message to the session's shard, waiting for capacity. Fails if the node is stopping.
@@ -268,8 +262,8 @@ impl Replay {
     }
 
     /// Directs QoS 1 and 2 messages to the queue of a persistent session, ahead of the client's later publishes.
-    pub(crate) fn into_durable(self, epoch: u64, has_backlog: bool, barrier: BarrierGuard) -> Self {
-        Self { durable: Some(DurableReplay::new(epoch, has_backlog)), barrier: Some(barrier), ..self }
+    pub(crate) fn into_durable(self, epoch: u64, queue_end: u64, barrier: BarrierGuard) -> Self {
+        Self { durable: Some(DurableReplay::new(epoch, queue_end)), barrier: Some(barrier), ..self }
     }
 
     fn to_read(&self) -> (&TopicFilter, &Found) {
@@ -401,8 +395,11 @@ impl Replay {
         }
         retained.subscriptions.control_topics.check(&message, std::iter::once(&self.subscriber.client_id));
         let qos = message.qos().min(options.qos);
-        // The backlog may have older values of the topic.
-        let follows_queued = self.durable.as_ref().is_some_and(|durable| durable.has_backlog);
+        let (message, follows_queued) = match &self.durable {
+            // The backlog may have older values of the topic.
+            Some(durable) => (message.replay_after(durable.queue_end), durable.queue_end > 0),
+            None => (message, false),
+        };
         Some(self.new_delivery(Arc::new(message).with_version(record.version, follows_queued), qos))
     }
 

@@ -26,6 +26,7 @@ use crate::delivery::{
     DeliveryPath, FilterOutcome, LocalSessions, Mailbox, Scope, SessionKey, Subscriber, Subscriptions,
     is_implied,
 };
+use crate::durable::LeftOver;
 use crate::message::is_sys;
 use crate::publish::BarrierGuard;
 use crate::stream::is_stream_filter;
@@ -64,6 +65,7 @@ pub(crate) struct Subscribing {
     pub(crate) grants_unauthorized: bool,
     /// Limits concurrent replays. `None` for an administrator, who only removes subscriptions.
     pub(crate) replays: Option<Arc<Semaphore>>,
+    pub(crate) left_over: LeftOver,
 }
 
 /// A filter of a SUBSCRIBE that has been added to the local table.
@@ -220,13 +222,14 @@ impl Subscribing {
             replay,
             only_keeps: false,
         };
-        let (subscribed, has_backlog) = match self.cluster.shards.subscribe(subscribe).await {
-            Ok(subscribed) => (subscribed.filters, subscribed.queue_end > 0),
+        let (subscribed, queue_end) = match self.cluster.shards.subscribe(subscribe).await {
+            Ok(subscribed) => (subscribed.filters, subscribed.queue_end),
             Err(error) => {
                 tracing::debug!(%error, "failed to commit a subscription of a persistent session");
                 return requests.iter().map(|_| ReasonCode::UnspecifiedError).collect();
             }
         };
+        self.left_over.note_subscribe(queue_end);
         let wanted =
             requests.iter().zip(&subscribed).map(|(request, done)| (&request.filter.filter, done.since));
         let local = self.route(requests.iter().map(|request| request.filter.filter.clone()).collect());
@@ -247,7 +250,7 @@ impl Subscribing {
         self.finish_switch(switching).await;
         let replays: Vec<Replay> = replays
             .into_iter()
-            .map(|replay| replay.into_durable(epoch, has_backlog, barrier.clone()))
+            .map(|replay| replay.into_durable(epoch, queue_end, barrier.clone()))
             .collect();
         drop(barrier);
         // Boxed because most subscriptions have nothing to replay.

@@ -156,6 +156,99 @@ async fn a_resumed_session_gets_its_backlog_before_new_messages_and_a_replay() {
     world.shutdown().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replay_follows_what_was_queued_before_its_subscribe_and_precedes_the_rest() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce), sub_filter("other", AtMostOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "before", AtLeastOnce)]).await;
+    send(&mut publisher, true, &[("t", "old", AtLeastOnce), ("t", "new", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("t", AtMostOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "after", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("another", AtMostOnce)], 0).await;
+    assert_eq!(timed(&mut subscriber, 5).await, ("before old new new after".into(), 0));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_qos_0_subscription_follows_the_values_that_a_removed_one_has_queued() {
+    let cases = [
+        (RetainHandling::Send, "before old replayed live after"),
+        (RetainHandling::DoNotSend, "before old live after"),
+    ];
+    for (retain_handling, expected) in cases {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+        send(&mut publisher, false, &[("t", "before", AtLeastOnce)]).await;
+        send(&mut publisher, true, &[("t", "old", AtLeastOnce)]).await;
+        subscriber.unsubscribe("t").await;
+        send(&mut publisher, true, &[("t", "replayed", AtLeastOnce)]).await;
+        let mut filter = sub_filter("t", AtMostOnce);
+        filter.options.retain_handling = retain_handling;
+        subscriber.subscribe(vec![filter], 0).await;
+        send(&mut publisher, true, &[("t", "live", AtLeastOnce)]).await;
+        send(&mut publisher, false, &[("t", "after", AtLeastOnce)]).await;
+        assert_eq!(timed(&mut subscriber, expected.split(' ').count()).await, (expected.into(), 0));
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_on_another_topic_does_not_release_a_value_that_waits() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce), sub_filter("other", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("other", "before", AtLeastOnce)]).await;
+    subscriber.unsubscribe("other").await;
+    subscriber.subscribe(vec![sub_filter("other", AtMostOnce)], 0).await;
+    send(&mut publisher, true, &[("t", "old", AtLeastOnce), ("t", "new", AtMostOnce)]).await;
+    send(&mut publisher, false, &[("other", "after", AtLeastOnce)]).await;
+    assert_eq!(timed(&mut subscriber, 4).await, ("before old new after".into(), 0));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_follows_the_queue_if_its_marked_predecessor_was_missed_between_two_subscriptions() {
+    for qos in [AtMostOnce, AtLeastOnce] {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+        send(&mut publisher, true, &[("t", "old", AtLeastOnce)]).await;
+        subscriber.unsubscribe("t").await;
+        send(&mut publisher, true, &[("t", "missed", AtMostOnce)]).await;
+        let mut filter = sub_filter("t", qos);
+        filter.options.retain_handling = RetainHandling::DoNotSend;
+        subscriber.subscribe(vec![filter], 0).await;
+        send(&mut publisher, true, &[("t", "new", AtMostOnce)]).await;
+        assert_eq!(timed(&mut subscriber, 2).await, ("old new".into(), 0));
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_filter_keeps_its_order_behind_a_value_that_waits() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("value", AtLeastOnce), sub_filter("t", AtMostOnce)], 0).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("other", AtMostOnce)], 0).await;
+    assert_eq!(timed(&mut subscriber, 4).await, ("old new a b".into(), 0));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_for_a_shared_subscription_does_not_release_a_value_that_waits() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    let filters = [("value", AtLeastOnce), ("$share/g/t", AtLeastOnce), ("t", AtMostOnce)];
+    subscriber.subscribe(filters.map(|(filter, qos)| sub_filter(filter, qos)).into(), 0).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+    send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
+    let mut values = subscriber.payloads(6).await;
+    values.retain(|payload| payload == "old" || payload == "new");
+    assert_eq!(values, ["old", "new"]);
+    world.shutdown().await;
+}
+
 /// Begins a SUBSCRIBE whose reply never comes, because the future is not polled.
 fn unanswered(client: &mut Client, filter: &str) -> impl Sized + use<> {
     let filters = vec![sub_filter(filter, AtLeastOnce)];

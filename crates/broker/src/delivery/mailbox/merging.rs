@@ -74,8 +74,9 @@ impl Mailbox {
         self.paths.load(Ordering::Acquire) == USES_QUEUE | USES_ONLY_MAILBOX
     }
 
-    /// Returns the number of messages up to the last one that `is_older` selects, or 0 if it selects none near the front.
-    pub(crate) fn count_through(&self, is_older: impl Fn(&Message) -> bool) -> usize {
+    /// Returns the number of messages up to the last one that `is_older` selects, or 0 if it selects none near the front. It is
+    /// given the messages in order.
+    pub(crate) fn count_through(&self, mut is_older: impl FnMut(&Message) -> bool) -> usize {
         let queue = self.queue.lock();
         let held = queue.replays.iter().flat_map(|replays| replays.deliveries());
         let replayed = queue.replays.as_ref().map_or(0, |replays| replays.unsent);
