@@ -12,11 +12,12 @@
 //!
 //! The replica that is read may lag, so only the shard knows where the queue ends, and asking takes a commit. The shard of a
 //! retained message therefore marks it if it replaces a value with QoS 1 or 2, and only a marked message asks. The values after it
-//! follow it through the mailbox, so a topic with one QoS costs nothing. Messages that are not retained have no version to compare.
-//! They are ordered only within each QoS, as MQTT requires.
+//! follow it through the mailbox, so a topic with one QoS costs nothing. The exception is that every value asks while
+//! [left-over messages](super::left_over) are unsent. Messages that are not retained have no version to compare. They are ordered
+//! only within each QoS, as MQTT requires.
 //!
-//! The third wait releases everything up to the awaited message. Unless that is certain to be the older one, the queue therefore
-//! does not wait for it if this would release a value that waits for the queue.
+//! The third wait releases everything up to the awaited message. If that includes a value that waits for the queue, it applies
+//! only to a topic that has switched to the queue, and not to a replay, a left-over message or a shared subscription's copy.
 //!
 //! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
 //! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
@@ -139,9 +140,11 @@ impl Merge {
         guard
     }
 
-    /// Stops waiting for the backlog, because its end may have gone to other members of a shared subscription.
+    /// Stops waiting for the backlog, because its end may have gone to other members of a shared subscription. For the same
+    /// reason, the end of the queue is read again.
     pub(super) fn forget_backlog(&mut self) {
         self.backlog_end = 0;
+        self.before_queue_end = 0;
     }
 
     fn waits_for_suback(&self, topic: &TopicName) -> bool {
@@ -219,17 +222,20 @@ impl Merge {
                 message.version() < record.version
             } else {
                 // The mailbox usually got such a message before its topic switched to the queue, or from a replay.
-                let is_certain = follows_switch && replayed_after.is_none();
-                message.qos() != QoS::AtMostOnce && (is_certain || !releases_value)
+                let precedes_switch = follows_switch && replayed_after.is_none();
+                message.qos() != QoS::AtMostOnce && (precedes_switch || !releases_value)
             };
             is_older && message.topic() == topic
         };
         let may_have_older =
             queued.position > self.backlog_end && (record.retain || mailbox.has_mixed_paths());
         inject_bug!(OlderValueFirst, may_have_older = false);
-        self.awaited = if may_have_older && !self.has_given_up { mailbox.count_through(is_older) } else { 0 };
+        // Until the SUBACK, it is not known whether this message is left over.
+        let waits_for_suback = self.waits_for_suback(topic);
+        let is_compared = may_have_older && !self.has_given_up && !waits_for_suback;
+        self.awaited = if is_compared { mailbox.count_through(is_older) } else { 0 };
         self.queue.stopped = match self.awaited {
-            _ if self.waits_for_suback(topic) => Some(Cause::Suback),
+            _ if waits_for_suback => Some(Cause::Suback),
             0 => None,
             _ => Some(Cause::OtherPath),
         };

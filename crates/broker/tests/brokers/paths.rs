@@ -225,6 +225,8 @@ async fn a_value_follows_the_queue_if_its_marked_predecessor_was_missed_between_
 #[tokio::test(start_paused = true)]
 async fn an_upgraded_filter_keeps_its_order_behind_a_value_that_waits() {
     let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("unrelated", AtMostOnce)], 0).await;
+    subscriber.unsubscribe("unrelated").await;
     subscriber.subscribe(vec![sub_filter("value", AtLeastOnce), sub_filter("t", AtMostOnce)], 0).await;
     send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
     send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
@@ -246,6 +248,28 @@ async fn the_copy_for_a_shared_subscription_does_not_release_a_value_that_waits(
     let mut values = subscriber.payloads(6).await;
     values.retain(|payload| payload == "old" || payload == "new");
     assert_eq!(values, ["old", "new"]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_waits_for_a_suback_does_not_release_a_value() {
+    let (world, mut subscriber, _) = start(Config::default()).await;
+    let mut publisher = world.client(1, "local").await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce), sub_filter("value", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "before", AtLeastOnce)]).await;
+    subscriber.unsubscribe("t").await;
+    let filters = vec![sub_filter("t", AtMostOnce)];
+    let subscribe = Subscribe { packet_id: PacketId::MIN, subscription_id: None, user: Vec::new(), filters };
+    let mut reply = subscriber.attachment.subscribe(subscribe);
+    // One poll adds the subscription on its node, but does not see the commit.
+    assert!((&mut reply).now_or_never().is_none());
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+    send(&mut publisher, false, &[("t", "after", AtLeastOnce)]).await;
+    for _ in 0..2 {
+        subscriber.take();
+    }
+    subscriber.await_reply("the SUBACK", reply).await;
+    assert_eq!(timed(&mut subscriber, 4).await, ("before old new after".into(), 0));
     world.shutdown().await;
 }
 
