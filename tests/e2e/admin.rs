@@ -15,7 +15,7 @@ mod node_commands;
 mod opentelemetry;
 mod operations;
 mod outbox_alarm;
-mod pagination;
+pub(crate) mod pagination;
 mod prometheus;
 mod retained_dumps;
 mod reverse_proxy;

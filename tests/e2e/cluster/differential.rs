@@ -59,10 +59,10 @@ async fn check_seeds(seeds: Range<u64>) -> Result<()> {
     let settings = [shards.as_str()];
     let (one, three) =
         future::try_join(Cluster::start_with(1, &settings), Cluster::start_with(3, &settings)).await?;
-    let reference = Broker { name: "Mosquitto", addresses: vec![remote.address()], is_mosquitto: true };
+    let reference = Broker { name: "Mosquitto", addresses: vec![remote.address()], api: None };
     let clusters = [
-        Broker { name: "one node", addresses: addresses(&one), is_mosquitto: false },
-        Broker { name: "three nodes", addresses: addresses(&three), is_mosquitto: false },
+        Broker { name: "one node", addresses: addresses(&one), api: Some(one.node(1)) },
+        Broker { name: "three nodes", addresses: addresses(&three), api: Some(three.node(1)) },
     ];
 
     let mut checks = stream::iter(seeds.clone())
@@ -78,6 +78,7 @@ async fn check_seeds(seeds: Range<u64>) -> Result<()> {
     }
     failed.sort_unstable();
     ensure!(failed.is_empty(), "{} of the seeds {seeds:?} failed: {failed:?}", failed.len());
+    drop(checks);
     future::try_join(one.finish(), three.finish()).await.map(drop)
 }
 
@@ -86,7 +87,7 @@ fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 }
 
 /// Runs one seed everywhere. The error lists its operations and every difference.
-async fn check_seed(seed: u64, reference: &Broker, clusters: &[Broker]) -> Result<()> {
+async fn check_seed(seed: u64, reference: &Broker<'_>, clusters: &[Broker<'_>]) -> Result<()> {
     let script = generate::script(seed);
     let expected = run::run(&script, reference).await.with_context(|| format!("{script}on Mosquitto"))?;
     let runs = future::join_all(clusters.iter().map(|cluster| run::run(&script, cluster))).await;

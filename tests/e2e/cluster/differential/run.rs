@@ -4,24 +4,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::json;
 use zwerm_harness::raw::{Connect, Publish};
-use zwerm_harness::{QoS, Will};
+use zwerm_harness::{DEADLINE, Node, QoS, Will, until_ok};
 
 use super::barrier::Barrier;
 use super::client::{Client, Delivery};
 use super::script::{Burst, CLIENTS, Login, Message, Operation, Options, Script};
 use super::{accepted, burst};
+use crate::admin::pagination::call;
 
 /// The session expiry of persistent MQTT 5.0 sessions, in seconds. It is longer than any run.
 const SESSION_EXPIRY: u32 = 3_600;
 
 #[derive(Debug)]
-pub(super) struct Broker {
+pub(super) struct Broker<'a> {
     pub(super) name: &'static str,
     /// The MQTT address of each node.
     pub(super) addresses: Vec<SocketAddr>,
-    pub(super) is_mosquitto: bool,
+    /// The node whose admin API is asked, or `None` for Mosquitto.
+    pub(super) api: Option<&'a Node>,
+}
+
+impl Broker<'_> {
+    fn is_mosquitto(&self) -> bool {
+        self.api.is_none()
+    }
+
+    /// Waits until the end of a connection is committed, which discards its will or puts it into the outbox, ahead of the next
+    /// markers. Before it closes the socket, a node waits for that only after a DISCONNECT, and only for a limited time.
+    async fn wait_offline(&self, client_id: &str) -> Result<()> {
+        let Some(node) = self.api else { return Ok(()) };
+        until_ok("the client to be offline", DEADLINE, async || {
+            let (status, client) = call(node, "GET", &format!("/clients/{client_id}")).await?;
+            let is_offline = client["connected"] == false && client["missing"] == json!([]);
+            ensure!(status == 404 || is_offline, "status {status}: {client}");
+            Ok(())
+        })
+        .await
+        .map(drop)
+    }
 }
 
 /// The observations of one round.
@@ -43,7 +66,7 @@ pub(super) struct Round {
 
 struct Run<'a> {
     script: &'a Script,
-    broker: &'a Broker,
+    broker: &'a Broker<'a>,
     /// The first level of all topics.
     prefix: String,
     client_ids: Vec<String>,
@@ -53,7 +76,7 @@ struct Run<'a> {
     rounds: Vec<Round>,
 }
 
-pub(super) async fn run(script: &Script, broker: &Broker) -> Result<Vec<Round>> {
+pub(super) async fn run(script: &Script, broker: &Broker<'_>) -> Result<Vec<Round>> {
     let prefix = format!("seed-{}", script.seed);
     let client_ids: Vec<String> = (0..CLIENTS).map(|client| format!("{prefix}-client-{client}")).collect();
     let barrier = Barrier::start(&prefix, &client_ids, &broker.addresses).await?;
@@ -92,8 +115,11 @@ impl Run<'_> {
         }
         match *operation {
             Operation::Connect { client, ref login } => self.connect(index, client, login).await,
-            Operation::Disconnect { client } => self.take(client)?.disconnect().await,
-            Operation::Abort { client } => self.take(client)?.abort().await,
+            Operation::Disconnect { client } => {
+                self.take(client)?.disconnect().await?;
+                self.broker.wait_offline(&self.client_ids[client]).await
+            }
+            Operation::Abort { client } => self.abort(index, client).await,
             Operation::Subscribe { client, filter, options } => {
                 let filter = self.topic(filter);
                 let client = self.client(client)?;
@@ -121,7 +147,7 @@ impl Run<'_> {
     }
 
     async fn connect(&mut self, index: usize, client: usize, login: &Login) -> Result<()> {
-        let is_mosquitto = self.broker.is_mosquitto;
+        let is_mosquitto = self.broker.is_mosquitto();
         let mut previous = self.clients[client].take();
         if let Some(previous) = &mut previous {
             // Otherwise the takeover could overtake the last acknowledgments, and their messages would be sent again.
@@ -162,6 +188,15 @@ impl Run<'_> {
         Ok(())
     }
 
+    async fn abort(&mut self, index: usize, client: usize) -> Result<()> {
+        self.take(client)?.abort().await?;
+        // A CONNECT that follows at once is meant to race with the teardown, and fires the will itself if it wins.
+        if matches!(self.script.operations.get(index + 1), Some(Operation::Settle)) {
+            self.broker.wait_offline(&self.client_ids[client]).await?;
+        }
+        Ok(())
+    }
+
     async fn publish(&mut self, client: usize, messages: &[Message], pipelined: bool) -> Result<()> {
         self.barrier.add_publisher(client);
         let topics: Vec<String> = messages.iter().map(|message| self.topic(message.topic)).collect();
@@ -171,7 +206,7 @@ impl Run<'_> {
         });
         let packets: Vec<Publish<'_>> = packets.collect();
         let per_write =
-            if accepted::pipelines(pipelined, self.broker.is_mosquitto) { packets.len() } else { 1 };
+            if accepted::pipelines(pipelined, self.broker.is_mosquitto()) { packets.len() } else { 1 };
         for write in packets.chunks(per_write) {
             self.client(client)?.publish(write).await?;
         }
