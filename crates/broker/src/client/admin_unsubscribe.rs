@@ -38,7 +38,10 @@ impl Broker {
         loop {
             let request =
                 Unsubscribe { packet_id: PacketId::MIN, user: Vec::new(), filters: vec![filter.clone()] };
+            // A SUBSCRIBE that arrives during the removal can be committed before it or after it.
+            mailbox.note_unsubscribe();
             let reasons = subscribing.clone().unsubscribe_exclusive(request).await;
+            mailbox.note_unsubscribe();
             existed |= *reasons.first().filter(|reason| !reason.is_error())? == ReasonCode::Success;
             // A concurrent SUBSCRIBE may have put it back on this node, and may have reached the shard before the removal.
             if !context.local.subscriptions.has(&filter, mailbox.key()) {

@@ -711,9 +711,7 @@ impl Attachment {
         let is_exclusive = unsubscribe.filters.iter().any(TopicFilter::is_exclusive);
         // Switching other subscriptions to the queue takes time, in which the next UNSUBSCRIBE must not overtake this one (P9).
         let may_switch = self.ownership.mailbox.has_mixed_paths();
-        if let Some(durable) = &mut self.durable {
-            durable.note_unsubscribe();
-        }
+        self.ownership.mailbox.note_unsubscribe();
         let barrier = self.pipeline().reserve_barrier(if is_exclusive || may_switch {
             Change::Exclusive
         } else {
@@ -791,7 +789,7 @@ impl Attachment {
         let subscribing = context.subscribing(mailbox, *epoch, self.durable.is_some());
         Subscribing {
             replays: Some(Arc::clone(replays)),
-            left_over: self.durable.as_ref().map(|durable| durable.left_over()).unwrap_or_default(),
+            left_over: self.durable.as_mut().map(|durable| durable.left_over(mailbox)).unwrap_or_default(),
             wants_qos0_queued: self.ownership.wants_qos0_queued,
             ..subscribing
         }

@@ -196,7 +196,7 @@ pub(crate) struct Mailbox {
     is_saturated: AtomicBool,
     /// Whether `Queue::reassign` is set. It saves taking the lock in each turn of the connection.
     has_request: AtomicBool,
-    /// The paths that the subscriptions of a persistent session have used; see `merging`.
+    /// The paths that the subscriptions of a persistent session have used, and whether one was removed; see `merging`.
     paths: AtomicU8,
     /// The key of the connection in the subscription table.
     key: u64,
@@ -520,8 +520,7 @@ impl Mailbox {
     pub(crate) fn close(&self) -> Undelivered {
         let gone = Queue { closed: true, ..Queue::default() };
         let released = std::mem::replace(&mut *self.queue.lock(), gone);
-        let all =
-            released.items.len() + released.replays.as_ref().map_or(0, |replays| replays.size().messages);
+        let all = released.len_with_held();
         let left = released.items.into_iter().filter(|queued| queued.delivery.group.is_some());
         let shared: Vec<_> = left.map(|queued| (queued.delivery, queued.ack_guard)).collect();
         Undelivered { dropped: (all - shared.len()) as u64, shared }

@@ -16,8 +16,9 @@
 //! [left-over messages](super::left_over) are unsent. Messages that are not retained have no version to compare. They are ordered
 //! only within each QoS, as MQTT requires.
 //!
-//! The third wait releases everything up to the awaited message. If that includes a value that waits for the queue, it applies
-//! only to a topic that has switched to the queue, and not to a replay, a left-over message or a shared subscription's copy.
+//! The third wait releases everything up to the awaited message. Without versions, that message may in fact be newer, and so may
+//! a value that waits ahead of it. The wait then applies only to a topic that has switched to the queue, and not to a replay, a
+//! left-over message or a shared subscription's copy. That topic's messages pass the others, whose values go on waiting.
 //!
 //! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
 //! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
@@ -85,7 +86,9 @@ struct Unanswered {
 pub(super) struct Merge {
     /// The last position that was queued at CONNECT.
     backlog_end: u64,
-    pub(super) left_over: LeftOver,
+    left_over: LeftOver,
+    /// The number of messages at the front of the mailbox that arrived before the UNSUBSCRIBE that left messages over.
+    before_unsubscribe: usize,
     /// Whether the client has been sent as much as it could take. A command must then not wait for a long backlog.
     has_filled_batch: bool,
     queue_end: QueueEnd,
@@ -111,6 +114,7 @@ impl Merge {
         Self {
             backlog_end,
             left_over: LeftOver::default(),
+            before_unsubscribe: 0,
             has_filled_batch: false,
             queue_end: QueueEnd::Known(0),
             before_queue_end: 0,
@@ -138,6 +142,19 @@ impl Merge {
         self.unanswered.retain(|subscribe| !subscribe.answered.is_complete());
         self.unanswered.push(Unanswered { filters, answered });
         guard
+    }
+
+    /// Returns where a SUBSCRIBE records what it finds in the queue, which has been sent up to position `taken`.
+    pub(super) fn left_over(&mut self, mailbox: &Mailbox, taken: u64) -> LeftOver {
+        if let Some(waiting) = mailbox.take_unsubscribed() {
+            // Otherwise some of them may be newer than what an earlier UNSUBSCRIBE has left.
+            let is_answered = self.unanswered.iter().all(|subscribe| subscribe.answered.is_complete());
+            if is_answered && !self.left_over.contains(taken + 1) {
+                self.before_unsubscribe = waiting;
+            }
+            self.left_over.note_unsubscribe();
+        }
+        self.left_over.clone()
     }
 
     /// Stops waiting for the backlog, because its end may have gone to other members of a shared subscription. For the same
@@ -177,7 +194,8 @@ impl Merge {
             self.waits_for_suback(message.topic()).then_some((index, Cause::Suback))
         });
         let due = stop.map_or(offered, |(index, _)| index);
-        // Fewer may be taken, or some be put back. Both counts are then too low, which only makes a message wait again.
+        // Fewer may be taken, or some be put back. The counts are then too low, which keeps the values in order.
+        self.before_unsubscribe = self.before_unsubscribe.saturating_sub(due);
         self.before_queue_end = self.before_queue_end.saturating_sub(due);
         self.awaited = self.awaited.saturating_sub(due);
         self.is_mailbox_empty = due == waiting.len();
@@ -209,31 +227,13 @@ impl Merge {
 
     /// Returns whether the next message of the queue is due. If not, it is [held](Self::poll_held).
     pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> bool {
-        let record = &*queued.message;
-        let follows_switch = !queued.group && !self.left_over.contains(queued.position);
-        let mut releases_value = false;
-        let is_older = |message: &Message| {
-            let replayed_after = message.replayed_after();
-            releases_value |= match replayed_after {
-                Some(queue_end) => queued.position <= queue_end,
-                None => self.may_follow(message, queued.position),
-            };
-            let is_older = if message.retain() && record.retain {
-                message.version() < record.version
-            } else {
-                // The mailbox usually got such a message before its topic switched to the queue, or from a replay.
-                let precedes_switch = follows_switch && replayed_after.is_none();
-                message.qos() != QoS::AtMostOnce && (precedes_switch || !releases_value)
-            };
-            is_older && message.topic() == topic
-        };
         let may_have_older =
-            queued.position > self.backlog_end && (record.retain || mailbox.has_mixed_paths());
+            queued.position > self.backlog_end && (queued.message.retain || mailbox.has_mixed_paths());
         inject_bug!(OlderValueFirst, may_have_older = false);
         // Until the SUBACK, it is not known whether this message is left over.
         let waits_for_suback = self.waits_for_suback(topic);
         let is_compared = may_have_older && !self.has_given_up && !waits_for_suback;
-        self.awaited = if is_compared { mailbox.count_through(is_older) } else { 0 };
+        self.awaited = if is_compared { self.count_older(queued, topic, mailbox) } else { 0 };
         self.queue.stopped = match self.awaited {
             _ if waits_for_suback => Some(Cause::Suback),
             0 => None,
@@ -242,6 +242,50 @@ impl Merge {
         self.queue.has_moved |= self.queue.stopped.is_none();
         self.held = self.queue.stopped.map(|_| Box::new((queued.clone(), topic.clone())));
         self.queue.stopped.is_none()
+    }
+
+    /// Returns how many messages at the front of the mailbox must precede a queued one.
+    fn count_older(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> usize {
+        let record = &*queued.message;
+        let is_left_over = self.left_over.contains(queued.position);
+        let (mut has_value, mut has_other_value, mut must_pass) = (false, false, false);
+        // The messages of the topic so far, those of them that `queue_end` is not valid for, and both at the last older one.
+        let (mut all, mut late, mut older) = (0, 0, (0, 0));
+        let count = mailbox.count_through(|index, message| {
+            let replayed_after = message.replayed_after();
+            let may_wait = match replayed_after {
+                Some(queue_end) => queued.position <= queue_end,
+                None => self.may_follow(message, queued.position),
+            };
+            has_value |= may_wait;
+            if message.topic() != topic {
+                has_other_value |= may_wait;
+                return false;
+            }
+            all += 1;
+            late += usize::from(index >= self.before_queue_end);
+            let has_versions = message.retain() && record.retain;
+            let is_older = if has_versions {
+                message.version() < record.version
+            } else {
+                // The mailbox usually got such a message before its topic switched to the queue, or from a replay.
+                let may_be_newer = queued.group || (is_left_over && index >= self.before_unsubscribe);
+                let precedes_switch = !may_be_newer && replayed_after.is_none();
+                message.qos() != QoS::AtMostOnce && (precedes_switch || !has_value)
+            };
+            if is_older {
+                must_pass |= has_other_value && !has_versions;
+                older = (all, late);
+            }
+            is_older
+        });
+        let (all, late) = older;
+        let Some(moved) = must_pass.then(|| mailbox.bring_forward(topic, all)).flatten() else {
+            return count;
+        };
+        // Otherwise the values that are passed would ask for the queue's end again each time, and might never reach it.
+        self.before_queue_end += late;
+        moved
     }
 
     /// Starts what the paths wait for, and ends the waits that have reached a bound. The connection is woken when another

@@ -250,16 +250,9 @@ impl Durable {
         Some(self.merge.as_mut()?.hold_for_suback(filters, &self.owner))
     }
 
-    /// Records that the client removes subscriptions, whose messages may stay in the queue.
-    pub(crate) fn note_unsubscribe(&mut self) {
-        if let Some(merge) = &mut self.merge {
-            merge.left_over.note_unsubscribe();
-        }
-    }
-
     /// Returns where a SUBSCRIBE records what it finds in the queue.
-    pub(crate) fn left_over(&self) -> LeftOver {
-        self.merge.as_ref().map(|merge| merge.left_over.clone()).unwrap_or_default()
+    pub(crate) fn left_over(&mut self, mailbox: &Mailbox) -> LeftOver {
+        self.merge.as_mut().map(|merge| merge.left_over(mailbox, self.taken)).unwrap_or_default()
     }
 
     /// Returns whether a QoS 2 message has been sent whose PUBCOMP has not arrived.

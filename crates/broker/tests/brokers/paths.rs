@@ -1,14 +1,21 @@
 //! Tests of the two paths of a persistent session: which one a message takes, and the order between them. The clock is
 //! paused, so a message that waited for a time limit shows in the elapsed time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep};
-use zwerm_broker::{Config, Overlapping, QueueLimits, SessionQueue};
+use zwerm_broker::{
+    ClientProtocol, Config, ConnectionInfo, Overlapping, QueueLimits, SessionQueue, Transport,
+};
 use zwerm_wire::QoS::{AtLeastOnce, AtMostOnce};
-use zwerm_wire::{PacketId, Publish, QoS, RetainHandling, Subscribe, TopicFilter, Unsubscribe};
+use zwerm_wire::{
+    PacketId, Protocol, Publish, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, TopicFilter,
+    Unsubscribe,
+};
 
 use crate::client::{Brokers, Client, WithBrokers as _, publish, sub_filter};
 
@@ -40,6 +47,23 @@ fn copies(client: &mut Client) -> Vec<(String, QoS, Vec<u32>)> {
 async fn timed(client: &mut Client, count: usize) -> (String, u64) {
     let start = Instant::now();
     (client.payloads(count).await.join(" "), start.elapsed().as_secs())
+}
+
+/// Waits for `count` deliveries in all, none of which may wait for a time limit. Returns the payloads of each topic.
+async fn by_topic(client: &mut Client, count: usize) -> Vec<String> {
+    assert_eq!(timed(client, count).await.1, 0);
+    let mut topics = BTreeMap::<_, Vec<_>>::new();
+    for (payload, taken) in client.taken_payloads().into_iter().zip(&client.taken) {
+        topics.entry(taken.message.topic().to_string()).or_default().push(payload);
+    }
+    topics.into_iter().map(|(topic, payloads)| format!("{topic}: {}", payloads.join(" "))).collect()
+}
+
+/// Begins a SUBSCRIBE, which makes no progress unless the future is polled.
+fn begin_subscribe(client: &mut Client, filter: SubscribeFilter) -> BoxFuture<'static, Vec<ReasonCode>> {
+    let filters = vec![filter];
+    let subscribe = Subscribe { packet_id: PacketId::MIN, subscription_id: None, user: Vec::new(), filters };
+    client.attachment.subscribe(subscribe)
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,6 +230,30 @@ async fn a_message_on_another_topic_does_not_release_a_value_that_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_value_follows_what_a_subscription_has_queued_before_an_administrator_removed_it() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    let info = ConnectionInfo {
+        protocol: ClientProtocol::Mqtt(Protocol::V5),
+        transport: Transport::Tcp,
+        port: 0,
+        keep_alive: 0,
+        window: 0,
+        session_expiry: 60,
+    };
+    subscriber.attachment.monitor().connected(info, false);
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, true, &[("t", "old", AtLeastOnce)]).await;
+    let removal = world.app(1).remove_subscription("s", true, TopicFilter::new("t").unwrap());
+    assert_eq!(removal.await, Some(true));
+    let mut filter = sub_filter("t", AtMostOnce);
+    filter.options.retain_handling = RetainHandling::DoNotSend;
+    subscriber.subscribe(vec![filter], 0).await;
+    send(&mut publisher, true, &[("t", "new", AtLeastOnce)]).await;
+    assert_eq!(timed(&mut subscriber, 2).await, ("old new".into(), 0));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_value_follows_the_queue_if_its_marked_predecessor_was_missed_between_two_subscriptions() {
     for qos in [AtMostOnce, AtLeastOnce] {
         let (world, mut subscriber, mut publisher) = start(Config::default()).await;
@@ -233,7 +281,96 @@ async fn an_upgraded_filter_keeps_its_order_behind_a_value_that_waits() {
     subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
     send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
     subscriber.subscribe(vec![sub_filter("other", AtMostOnce)], 0).await;
-    assert_eq!(timed(&mut subscriber, 4).await, ("old new a b".into(), 0));
+    assert_eq!(by_topic(&mut subscriber, 4).await, ["t: a b", "value: old new"]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_filter_keeps_its_order_if_its_queued_messages_count_as_left_over() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("value", AtLeastOnce), sub_filter("t", AtMostOnce)], 0).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
+    subscriber.unsubscribe("value").await;
+    subscriber.subscribe(vec![sub_filter("other", AtMostOnce)], 0).await;
+    assert_eq!(by_topic(&mut subscriber, 4).await, ["t: a b", "value: old new"]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_filter_keeps_its_order_in_a_long_mailbox() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    let filters = [("value", AtLeastOnce), ("t", AtMostOnce), ("other", AtMostOnce)];
+    subscriber.subscribe(filters.map(|(filter, qos)| sub_filter(filter, qos)).into(), 0).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+    for payload in ["a", "b"] {
+        send(&mut publisher, false, &[("other", "x", AtMostOnce); 600]).await;
+        send(&mut publisher, false, &[("t", payload, AtLeastOnce)]).await;
+    }
+    subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "c", AtLeastOnce)]).await;
+    assert_eq!(by_topic(&mut subscriber, 1_205).await[1..], ["t: a b c", "value: old new"]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_takes_both_paths_does_not_release_a_value_that_waits() {
+    for retain_handling in [RetainHandling::DoNotSend, RetainHandling::Send] {
+        let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+        subscriber.subscribe(vec![sub_filter("value", AtLeastOnce), sub_filter("t", AtMostOnce)], 0).await;
+        let mut filter = sub_filter("t", AtLeastOnce);
+        filter.options.retain_handling = retain_handling;
+        let mut reply = begin_subscribe(&mut subscriber, filter);
+        // The switch begins with the first poll, and cannot end without the next.
+        assert!((&mut reply).now_or_never().is_none());
+        sleep(Duration::from_millis(500)).await;
+        send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+        send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
+        send(&mut publisher, false, &[("t", "b", AtLeastOnce)]).await;
+        subscriber.await_reply("the SUBACK", reply).await;
+        assert_eq!(by_topic(&mut subscriber, 6).await, ["t: a b a b", "value: old new"]);
+        world.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_filter_keeps_its_order_behind_a_replay_that_waits() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("value", AtLeastOnce), sub_filter("t", AtMostOnce)], 0).await;
+    let mut filter = sub_filter("t", AtLeastOnce);
+    filter.options.retain_handling = RetainHandling::DoNotSend;
+    let mut reply = begin_subscribe(&mut subscriber, filter);
+    assert!((&mut reply).now_or_never().is_none());
+    sleep(Duration::from_millis(500)).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("value", AtMostOnce)], 0).await;
+    // These are held behind the replay.
+    send(
+        &mut publisher,
+        false,
+        &[("t", "b", AtLeastOnce), ("value", "live", AtMostOnce), ("t", "c", AtLeastOnce)],
+    )
+    .await;
+    subscriber.await_reply("the SUBACK", reply).await;
+    assert_eq!(by_topic(&mut subscriber, 10).await, ["t: a b c a b c", "value: old new new live"]);
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_left_over_message_does_not_release_the_replay_of_another_topic() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("#", AtLeastOnce)], 0).await;
+    send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
+    send(&mut publisher, true, &[("value", "old", AtLeastOnce)]).await;
+    subscriber.unsubscribe("#").await;
+    send(&mut publisher, true, &[("value", "new", AtLeastOnce)]).await;
+    subscriber.subscribe(vec![sub_filter("#", AtMostOnce)], 0).await;
+    // These are held behind the replay.
+    send(&mut publisher, false, &[("t", "b", AtLeastOnce), ("t", "c", AtLeastOnce)]).await;
+    assert_eq!(by_topic(&mut subscriber, 5).await, ["t: a b c", "value: old new"]);
     world.shutdown().await;
 }
 
@@ -258,13 +395,18 @@ async fn a_message_that_waits_for_a_suback_does_not_release_a_value() {
     subscriber.subscribe(vec![sub_filter("t", AtLeastOnce), sub_filter("value", AtLeastOnce)], 0).await;
     send(&mut publisher, false, &[("t", "before", AtLeastOnce)]).await;
     subscriber.unsubscribe("t").await;
-    let filters = vec![sub_filter("t", AtMostOnce)];
-    let subscribe = Subscribe { packet_id: PacketId::MIN, subscription_id: None, user: Vec::new(), filters };
-    let mut reply = subscriber.attachment.subscribe(subscribe);
+    let mut reply = begin_subscribe(&mut subscriber, sub_filter("t", AtMostOnce));
     // One poll adds the subscription on its node, but does not see the commit.
     assert!((&mut reply).now_or_never().is_none());
     send(&mut publisher, true, &[("value", "old", AtLeastOnce), ("value", "new", AtMostOnce)]).await;
     send(&mut publisher, false, &[("t", "after", AtLeastOnce)]).await;
+    // A further UNSUBSCRIBE must not make these messages count as older than the first one.
+    let filters = vec![TopicFilter::new("unrelated").unwrap()];
+    let _second = subscriber.attachment.unsubscribe(Unsubscribe {
+        packet_id: PacketId::MIN,
+        user: Vec::new(),
+        filters,
+    });
     for _ in 0..2 {
         subscriber.take();
     }
@@ -273,23 +415,12 @@ async fn a_message_that_waits_for_a_suback_does_not_release_a_value() {
     world.shutdown().await;
 }
 
-/// Begins a SUBSCRIBE whose reply never comes, because the future is not polled.
-fn unanswered(client: &mut Client, filter: &str) -> impl Sized + use<> {
-    let filters = vec![sub_filter(filter, AtLeastOnce)];
-    client.attachment.subscribe(Subscribe {
-        packet_id: PacketId::MIN,
-        subscription_id: None,
-        user: Vec::new(),
-        filters,
-    })
-}
-
 #[tokio::test(start_paused = true)]
 async fn only_matching_messages_wait_for_a_suback_and_only_for_a_second() {
     for qos in [AtMostOnce, AtLeastOnce] {
         let (world, mut subscriber, mut publisher) = start(Config::default()).await;
         subscriber.subscribe(vec![sub_filter("#", AtLeastOnce)], 0).await;
-        let _reply = unanswered(&mut subscriber, "config");
+        let _reply = begin_subscribe(&mut subscriber, sub_filter("config", AtLeastOnce));
         send(&mut publisher, false, &[("other", "a", qos), ("config", "b", qos)]).await;
         assert_eq!(timed(&mut subscriber, 1).await, ("a".into(), 0));
         assert_eq!(timed(&mut subscriber, 2).await, ("a b".into(), 1));
@@ -306,7 +437,7 @@ async fn the_wait_for_a_suback_is_bounded_on_a_node_without_a_replica() {
     let node = (1..=3).find(|node| world.cluster(*node).replicas.readable(shard).is_none()).unwrap();
     let (mut subscriber, mut publisher) = (world.durable(node, "s").await, world.client(2, "p").await);
     subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
-    let _reply = unanswered(&mut subscriber, "t");
+    let _reply = begin_subscribe(&mut subscriber, sub_filter("t", AtLeastOnce));
     send(&mut publisher, false, &[("t", "a", AtLeastOnce)]).await;
     assert_eq!(timed(&mut subscriber, 1).await, ("a".into(), 1));
     world.shutdown().await;
@@ -346,7 +477,7 @@ async fn a_new_value_follows_its_predecessor_deep_in_a_replay() {
         subscriber.attachment.take(16, &mut subscriber.taken);
         tokio::task::yield_now().await;
     }
-    let mut changed = std::collections::BTreeSet::new();
+    let mut changed = BTreeSet::new();
     for delivery in &subscriber.taken {
         let topic = delivery.message.topic();
         assert!(!changed.contains(topic), "{topic} went backward");
@@ -361,7 +492,7 @@ async fn a_large_backlog_is_not_read_again_while_it_waits() {
     let (world, mut subscriber, mut publisher) = start(Config::default()).await;
     subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
     send(&mut publisher, false, &[("t", &*"x".repeat(60_000), AtLeastOnce); 20]).await;
-    let _reply = unanswered(&mut subscriber, "t");
+    let _reply = begin_subscribe(&mut subscriber, sub_filter("t", AtLeastOnce));
     let mut rounds = 0;
     let has_all = |subscriber: &Client| {
         rounds += 1;
@@ -381,7 +512,7 @@ async fn a_wait_ends_before_a_path_overflows() {
         let (world, mut subscriber, mut publisher) =
             start(Config { queue, session_queue, ..Config::default() }).await;
         subscriber.subscribe(vec![sub_filter("t", AtLeastOnce)], 0).await;
-        let _reply = unanswered(&mut subscriber, "t");
+        let _reply = begin_subscribe(&mut subscriber, sub_filter("t", AtLeastOnce));
         send(&mut publisher, false, &[("t", "x", qos)]).await;
         // The subscriber waits before the rest arrives, so it has to be woken.
         let rest = async {

@@ -4,7 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Backlog as _, Delivery, Mailbox, Queue};
+use zwerm_wire::TopicName;
+
+use super::{Backlog as _, Delivery, Mailbox, Queue, Queued};
 use crate::delivery::Scope;
 use crate::message::Message;
 
@@ -14,6 +16,8 @@ const MAX_COMPARED: usize = 1_024;
 /// The bits of `Mailbox::paths`.
 const USES_QUEUE: u8 = 1;
 const USES_ONLY_MAILBOX: u8 = 2;
+const MIXED_PATHS: u8 = USES_QUEUE | USES_ONLY_MAILBOX;
+const HAS_UNSUBSCRIBED: u8 = 4;
 
 /// The messages in a mailbox while its connection takes some.
 #[derive(Debug)]
@@ -47,6 +51,13 @@ impl Waiting<'_> {
     }
 }
 
+impl Queue {
+    /// Returns the number of messages, including those that are held behind a replay.
+    pub(super) fn len_with_held(&self) -> usize {
+        self.items.len() + self.replays.as_ref().map_or(0, |replays| replays.size().messages)
+    }
+}
+
 impl Mailbox {
     fn is_half_full(&self, queue: &Queue) -> bool {
         self.exceeds_limits(queue.size().doubled()) || self.is_memory_low()
@@ -71,21 +82,64 @@ impl Mailbox {
 
     /// Returns whether the connection has had subscriptions of both kinds, so that messages may switch to the queue.
     pub(crate) fn has_mixed_paths(&self) -> bool {
-        self.paths.load(Ordering::Acquire) == USES_QUEUE | USES_ONLY_MAILBOX
+        self.paths.load(Ordering::Acquire) & MIXED_PATHS == MIXED_PATHS
+    }
+
+    /// Records that the client or an administrator removes subscriptions, whose messages may stay in the queue.
+    pub(crate) fn note_unsubscribe(&self) {
+        self.paths.fetch_or(HAS_UNSUBSCRIBED, Ordering::AcqRel);
+    }
+
+    /// Returns the number of waiting messages, if that has happened since the last call.
+    pub(crate) fn take_unsubscribed(&self) -> Option<usize> {
+        let paths = self.paths.fetch_and(!HAS_UNSUBSCRIBED, Ordering::AcqRel);
+        (paths & HAS_UNSUBSCRIBED != 0).then(|| self.queue.lock().len_with_held())
     }
 
     /// Returns the number of messages up to the last one that `is_older` selects, or 0 if it selects none near the front. It is
-    /// given the messages in order.
-    pub(crate) fn count_through(&self, mut is_older: impl FnMut(&Message) -> bool) -> usize {
+    /// given the messages in order, with their indexes.
+    pub(crate) fn count_through(&self, mut is_older: impl FnMut(usize, &Message) -> bool) -> usize {
         let queue = self.queue.lock();
         let held = queue.replays.iter().flat_map(|replays| replays.deliveries());
         let replayed = queue.replays.as_ref().map_or(0, |replays| replays.unsent);
         let all = queue.deliveries().chain(held).take(replayed + MAX_COMPARED);
-        (1..)
-            .zip(all)
-            .filter(|(_, delivery)| is_older(&delivery.message))
-            .last()
-            .map_or(0, |(count, _)| count)
+        let older = all.enumerate().filter(|(index, delivery)| is_older(*index, &delivery.message));
+        older.last().map_or(0, |(index, _)| index + 1)
+    }
+
+    /// Moves the first `count` messages of a topic to the front, also from behind a replay. Returns how many there were.
+    ///
+    /// It does nothing and returns `None` if there are too many messages to compare, because the rest would never come near the front.
+    #[cold]
+    pub(crate) fn bring_forward(&self, topic: &TopicName, count: usize) -> Option<usize> {
+        let queue = &mut *self.queue.lock();
+        if queue.len_with_held() > MAX_COMPARED {
+            return None;
+        }
+        let mut moved = Vec::new();
+        let mut index = 0;
+        while moved.len() < count
+            && let Some(queued) = queue.items.get(index)
+        {
+            if queued.delivery.message.topic() == topic {
+                moved.extend(queue.items.remove(index));
+            } else {
+                index += 1;
+            }
+        }
+        if let Some(replays) = &mut queue.replays {
+            for delivery in replays.release_topic(topic, count - moved.len()) {
+                let size = delivery.message.size();
+                queue.bytes += size;
+                queue.allowed_by = 0;
+                moved.push(Queued { delivery, size, ack_guard: None });
+            }
+            // This counts twice those that were part of the replay, which only holds live messages a little longer.
+            replays.unsent += if replays.unsent > 0 { moved.len() } else { 0 };
+        }
+        let count = moved.len();
+        moved.into_iter().rev().for_each(|queued| queue.items.push_front(queued));
+        Some(count)
     }
 
     /// Records deliveries from the queue, so that no replay in this mailbox follows them with an older value (P5).

@@ -135,6 +135,18 @@ impl Replays {
         Some(delivery)
     }
 
+    /// Removes and returns the first `count` held messages of a topic, although they would have to wait.
+    pub(super) fn release_topic(&mut self, topic: &TopicName, count: usize) -> Vec<Delivery> {
+        let of_topic = self.held.iter().enumerate().filter(|(_, (_, held))| held.message.topic() == topic);
+        let found: Vec<_> = of_topic.map(|(index, (position, _))| (index, *position)).take(count).collect();
+        let release = |(removed, (index, position)): (usize, (usize, u64))| {
+            let delivery = self.remove(index - removed)?;
+            self.note_delivered_at(position, &delivery.message, delivery.message.version());
+            Some(delivery)
+        };
+        found.into_iter().enumerate().filter_map(release).collect()
+    }
+
     /// Records a live message that is queued without being held, so that an older value does not follow it.
     pub(super) fn note_delivered(&mut self, message: &Message) {
         self.note_delivered_at(self.next, message, message.version());
