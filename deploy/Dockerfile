@@ -5,7 +5,7 @@
 # The runtime image's C library must be at least as new as that of the build stage.
 
 # The compiler runs natively on the build platform, and cross-compiles if the target differs.
-FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build
+FROM --platform=$BUILDPLATFORM rust:1.100-bookworm AS build
 ARG BUILDARCH
 ARG TARGETARCH
 # Map the target architecture to its names in Rust and in the GCC package.

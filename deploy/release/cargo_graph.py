@@ -35,9 +35,8 @@ class Crate:
 @dataclass(frozen=True)
 class Graph:
     root: Crate
-    # The direct dependencies and the enabled features of every crate, including the root.
+    # The direct dependencies of every crate, including the root.
     dependencies: dict[Crate, set[Crate]]
-    features: dict[Crate, set[str]]
 
 
 def ordered(crates: set[Crate]) -> list[Crate]:
@@ -61,12 +60,11 @@ def read_details() -> dict[tuple[str, str], Crate]:
 
 def read_graph(architecture: Architecture, details: dict[tuple[str, str], Crate]) -> Graph:
     tree = run("cargo", "tree", "--locked", "--package", "zwerm", "--target", architecture.rust_target,
-               "--color=never", "--edges", "normal,no-proc-macro", "--prefix", "depth", "--format", " {p}|{f}|", cwd=ROOT)
+               "--color=never", "--edges", "normal,no-proc-macro", "--prefix", "depth", "--format", " {p}", cwd=ROOT)
     dependencies: dict[Crate, set[Crate]] = {}
-    features: dict[Crate, set[str]] = {}
     ancestors: list[Crate] = []
     for line in tree.splitlines():
-        match = re.match(r"(\d+) (\S+) v([^\s|]+).*\|(.*)\|", line)
+        match = re.match(r"(\d+) (\S+) v(\S+)", line)
         if not match:
             raise ReleaseError(f"failed to parse this line of `cargo tree`; update cargo_graph.py: {line}")
         crate = details[match[2], match[3]]
@@ -76,9 +74,8 @@ def read_graph(architecture: Architecture, details: dict[tuple[str, str], Crate]
         if ancestors:
             dependencies[ancestors[-1]].add(crate)
         dependencies.setdefault(crate, set())
-        features.setdefault(crate, set()).update(filter(None, match[4].split(",")))
         ancestors.append(crate)
-    return Graph(ancestors[0], dependencies, features)
+    return Graph(ancestors[0], dependencies)
 
 
 def linked(architectures: list[Architecture]) -> dict[Architecture, Graph]:

@@ -58,5 +58,5 @@ def require(programs: Mapping[str, str]) -> None:
         raise ReleaseError(f"missing programs: {', '.join(missing)}; on Debian, run: apt install {' '.join(packages)}")
     progress(f"installing from Debian's packages: {' '.join(packages)}")
     run("apt-get", "-qq", "update")
-    run("apt-get", "-qq", "install", "--yes", "--no-install-recommends", *packages,
+    run("apt-get", "-qq", "-o", "DPkg::Lock::Timeout=300", "install", "--yes", "--no-install-recommends", *packages,
         env={"DEBIAN_FRONTEND": "noninteractive"})

@@ -19,16 +19,18 @@ def compiler_property(name: str) -> str:
     return found[1]
 
 
-def merge_tool() -> tuple[str, str]:
-    """Returns the `llvm-profdata` that reads the format of Rust's LLVM, and the Debian package that provides it."""
-    bundled = Path(run("rustc", "--print", "target-libdir", cwd=ROOT).strip()).parent / "bin/llvm-profdata"
-    major = compiler_property("LLVM version").partition(".")[0]
-    return str(bundled) if bundled.exists() else f"llvm-profdata-{major}", f"llvm-{major}"
+def merge_tool() -> Path:
+    """Returns the `llvm-profdata` of Rust's own LLVM. The format of the counts changes between versions."""
+    tool = Path(run("rustc", "--print", "target-libdir", cwd=ROOT).strip()).parent / "bin/llvm-profdata"
+    if not tool.exists():
+        raise ReleaseError(f"{tool} is missing; run: rustup component add llvm-tools")
+    return tool
 
 
 def required_programs() -> dict[str, str]:
-    """Returns programs, each with the Debian package that provides it."""
-    return dict([merge_tool(), ("openssl", "openssl")])
+    """Returns programs, each with the Debian package that provides it. Fails early if `merge_tool` would."""
+    merge_tool()
+    return {"openssl": "openssl"}
 
 
 def compile_with(*flags: str) -> Path:
@@ -53,7 +55,7 @@ def build() -> Path:
     counts = compiled.with_suffix(".profdata")
     # By default, LLVM optimizes the features that the training leaves out for size, such as WebSocket and the
     # connectors. --sparse gives them no counts instead of zeros, and the last flag leaves code without counts alone.
-    run(merge_tool()[0], "merge", "--sparse", "--output", counts, *recorded)
+    run(merge_tool(), "merge", "--sparse", "--output", counts, *recorded)
     shutil.rmtree(directory)
     progress("compiling with the counts of the training (build 2 of 2)")
     return compile_with(f"-Cprofile-use={counts}", "-Cllvm-args=-pgso-cold-code-only")

@@ -32,9 +32,9 @@ def describe_crate(crate: Crate) -> Json:
     return component
 
 
-def describe_mimalloc(crate: Crate, features: set[str]) -> Json:
-    """Describes the C library in libmimalloc-sys, whose version differs from the crate's."""
-    header = crate.directory / "c_src/mimalloc" / ("v2" if "v2" in features else "v3") / "include/mimalloc.h"
+def describe_mimalloc(crate: Crate) -> Json:
+    """Describes the C library in libmimalloc-sys, which scanners know under another name than the crate."""
+    header = crate.directory / "mimalloc/include/mimalloc.h"
     match = re.search(r"#define MI_MALLOC_VERSION (\d+)(\d\d)(\d\d)\b", header.read_text(encoding="utf-8"))
     if not match:
         raise ReleaseError(f"failed to find mimalloc's version in {header}; update deploy/release/sbom.py")
@@ -66,7 +66,7 @@ def render(release: Project, binary: Binary, graph: Graph) -> str:
         graph.root)
     for crate in crates:
         if crate.name == "libmimalloc-sys":
-            add(describe_mimalloc(crate, graph.features[crate]), crate)
+            add(describe_mimalloc(crate), crate)
         if not crate.is_third_party:
             for manifest in sorted(crate.directory.glob("**/vendor/*/package.json")):
                 add(describe_vendored(manifest), crate)

@@ -262,7 +262,7 @@ impl ClientAcl {
 
     /// Returns the first matching rule.
     fn first_match(&self, operation: Operation, topic: &str) -> Option<&LocatedRule> {
-        let levels: SmallVec<[&str; 16]> = topic.split('/').collect();
+        let levels: SmallVec<&str, 16> = topic.split('/').collect();
         self.compiled
             .rules
             .iter()

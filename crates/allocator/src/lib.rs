@@ -8,8 +8,8 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicIsize, Ordering};
 
-use libmimalloc_sys::{mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
+use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay};
 
 /// The allocated bytes. Each thread that [batches](begin_batching) may be up to 64 KiB ahead of it or behind it.
 pub static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
@@ -32,11 +32,19 @@ pub fn end_batching() {
     ALLOCATED.fetch_add(UNCOUNTED.take().unwrap_or(0), Ordering::Relaxed);
 }
 
+/// Sets how long free pages are kept before they return to the operating system, unless `MIMALLOC_PURGE_DELAY` does. Call it
+/// before other threads start.
+pub fn set_default_purge_delay(milliseconds: u16) {
+    // By default, mimalloc waits for a multiple of the delay.
+    mimalloc::option_set(mi_option_arena_purge_mult, 1);
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+        mimalloc::option_set(mi_option_purge_delay, milliseconds.into());
+    }
+}
+
 /// Returns free pages to the operating system now. Otherwise, mimalloc does that only when it frees others later.
-#[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this")]
 pub fn release_free_pages() {
-    // SAFETY: It is thread-safe, and has no preconditions.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 #[inline(always)]
@@ -60,13 +68,6 @@ fn count_unless_null(block: *mut u8, change: isize) -> *mut u8 {
     block
 }
 
-/// Returns whether every block of mimalloc is aligned enough. Its functions that take an alignment are slower, and often use a
-/// larger size class. Only reallocation makes this check itself.
-#[inline(always)]
-fn needs_only_word_alignment(layout: Layout) -> bool {
-    layout.align() <= size_of::<usize>()
-}
-
 /// The allocator that maintains [`ALLOCATED`].
 #[derive(Debug)]
 pub struct CountingAllocator;
@@ -75,25 +76,13 @@ pub struct CountingAllocator;
 // SAFETY: Every method returns mimalloc's result for the requested size and alignment. Counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let block = if needs_only_word_alignment(layout) {
-            // SAFETY: It has no preconditions.
-            unsafe { mi_malloc(layout.size()).cast::<u8>() }
-        } else {
-            // SAFETY: The caller upholds the same contract.
-            unsafe { MiMalloc.alloc(layout) }
-        };
-        count_unless_null(block, layout.size().cast_signed())
+        // SAFETY: The caller upholds the same contract.
+        count_unless_null(unsafe { MiMalloc.alloc(layout) }, layout.size().cast_signed())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let block = if needs_only_word_alignment(layout) {
-            // SAFETY: It has no preconditions.
-            unsafe { mi_zalloc(layout.size()).cast::<u8>() }
-        } else {
-            // SAFETY: The caller upholds the same contract.
-            unsafe { MiMalloc.alloc_zeroed(layout) }
-        };
-        count_unless_null(block, layout.size().cast_signed())
+        // SAFETY: The caller upholds the same contract.
+        count_unless_null(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size().cast_signed())
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
@@ -131,22 +120,5 @@ mod tests {
         assert!(is_near(10_000_000));
         drop(blocks);
         assert!(is_near(0));
-    }
-
-    #[test]
-    #[expect(unsafe_code, reason = "only the raw interface takes any layout")]
-    fn blocks_are_aligned() {
-        for align in [1, 2, 4, 8, 16, 32, 64] {
-            for size in 1..=2_048 {
-                let layout = Layout::from_size_align(size, align).unwrap();
-                // SAFETY: The size is not zero.
-                let blocks = unsafe { [ALLOCATOR.alloc(layout), ALLOCATOR.alloc_zeroed(layout)] };
-                for block in blocks {
-                    assert!(!block.is_null() && block.addr().is_multiple_of(align), "{layout:?}");
-                    // SAFETY: It was just allocated with this layout.
-                    unsafe { ALLOCATOR.dealloc(block, layout) };
-                }
-            }
-        }
     }
 }

@@ -431,7 +431,7 @@ impl Setting for Seconds {
         let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         let time = time.ok_or_else(|| value.wanted("seconds, like 15 or 0.5"))?;
         let in_range = u64::try_from(time.as_millis()).is_ok_and(|ms| limits.contains(ms));
-        self.0 = Some(time).filter(|_| in_range).ok_or_else(|| {
+        self.0 = in_range.then_some(time).ok_or_else(|| {
             let min = in_seconds(limits.min);
             let max = in_seconds(limits.max);
             format!("{} s is out of range: {min} to {max}", time.as_secs_f64())

@@ -32,7 +32,7 @@ pub(crate) fn publish(topic: TopicName, payload: Bytes, qos: QoS, id: PacketId) 
         dup: false,
         qos,
         retain: false,
-        packet_id: Some(id).filter(|_| qos != QoS::AtMostOnce),
+        packet_id: (qos != QoS::AtMostOnce).then_some(id),
         topic: Some(topic),
         topic_alias: None,
         subscription_ids: Vec::new(),

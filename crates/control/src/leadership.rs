@@ -62,10 +62,10 @@ pub async fn yield_while_draining(ctx: &NodeContext, groups: &Groups) {
 /// damaged node gets a turn too, because it is unlikely to lack the same messages.
 pub async fn yield_while_damaged(ctx: &NodeContext, groups: &Groups, health: &Health) {
     health.wait_for(|_| true).await;
-    for round in 1_u32.. {
+    for round in (1..=DAMAGED_LEADER_ROUNDS).cycle() {
         let transfers = groups.open().into_iter().map(|group| {
             let is_copying = group.id() != CONTROL && !group.watch().borrow().learners.is_empty();
-            let target = if is_copying && round.is_multiple_of(DAMAGED_LEADER_ROUNDS) {
+            let target = if is_copying && round == DAMAGED_LEADER_ROUNDS {
                 TransferTarget::Available
             } else {
                 TransferTarget::Healthy

@@ -145,8 +145,7 @@ fn next_voters(
         None => {
             let mut both = wanted.clone();
             both.insert(own);
-            Some(VoterChange::SetVoters(both))
-                .filter(|_| !wanted.iter().any(|node| status.voters.contains(node)))
+            (!wanted.iter().any(|node| status.voters.contains(node))).then_some(VoterChange::SetVoters(both))
         }
     }
 }

@@ -292,8 +292,7 @@ impl Lane {
     fn handle_ack(&self, ack: &ForwardAck) {
         let mut released = Vec::new();
         let mut state = self.state.lock();
-        for run in ack.runs.chunks_exact(2) {
-            let (Some(&first), Some(&last)) = (run.first(), run.last()) else { continue };
+        for &[first, last] in ack.runs.as_chunks().0 {
             state.accept(first, last, &mut released);
         }
         drop(state);

@@ -16,7 +16,7 @@ pub(crate) struct UnackedBatch {
     pub(crate) records: Bytes,
     pub(crate) routed_by: u64,
     /// The inclusive ranges not yet acknowledged on the current stream, in order.
-    missing: SmallVec<[(u64, u64); 1]>,
+    missing: SmallVec<(u64, u64), 1>,
     watermark: WatermarkWriter,
 }
 

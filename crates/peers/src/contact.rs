@@ -52,7 +52,7 @@ impl Contact {
     /// Marks the peer as unreachable until it sends something, unless it has done so since the previous sample.
     pub(crate) fn mark_unreachable(&self) {
         let mark = |state| (state & SAMPLED != 0).then_some(state | UNREACHABLE);
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, mark);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, mark);
     }
 
     pub(crate) fn was_refused(&self) -> bool {
@@ -66,7 +66,7 @@ impl Contact {
     /// Returns what has happened since the previous call.
     pub(crate) fn sample(&self) -> Reachability {
         let mark = |state| (state & WAITING != 0).then_some(state | SAMPLED);
-        match self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, mark) {
+        match self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, mark) {
             Ok(state) if state & REFUSED != 0 => Reachability::Refused,
             Ok(state) if state & SAMPLED != 0 => Reachability::Unanswered,
             _ => Reachability::Answering,

@@ -59,7 +59,6 @@ impl MemoryNet {
     }
 
     /// Listens on an address, replacing any previous listener.
-    #[must_use]
     pub fn listen(&self, address: &str) -> Incoming {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         self.0.lock().listeners.insert(address.to_owned(), sender);
@@ -164,7 +163,7 @@ impl Pipe {
     fn set(&self, mode: u8) {
         let stays_broken = |now: u8| (now != BROKEN).then_some(mode);
         // The previous mode is not needed.
-        self.mode.fetch_update(Ordering::AcqRel, Ordering::Acquire, stays_broken).unwrap_or_default();
+        self.mode.try_update(Ordering::AcqRel, Ordering::Acquire, stays_broken).unwrap_or_default();
         self.wakers.iter().for_each(AtomicWaker::wake);
     }
 

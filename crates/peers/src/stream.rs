@@ -161,7 +161,6 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the stream of connections that a TCP listener accepts.
-#[must_use]
 pub fn tcp_incoming(listener: TcpListener) -> Incoming {
     Box::pin(futures::stream::unfold(listener, |listener| async move {
         let accepted = listener.accept().await.and_then(|(stream, caller)| {

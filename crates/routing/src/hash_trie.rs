@@ -33,7 +33,7 @@ pub(crate) enum HashTrie<T> {
 #[derive(Clone)]
 pub(crate) struct Entry<T> {
     hash: u64,
-    text: SmallVec<[u8; MAX_INLINE_KEY_BYTES]>,
+    text: SmallVec<u8, MAX_INLINE_KEY_BYTES>,
     value: T,
 }
 

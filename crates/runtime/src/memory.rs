@@ -253,7 +253,7 @@ impl MemoryBudget {
     /// Takes bytes for state that may also grow into the reserve, and returns whether there were enough.
     #[must_use]
     pub fn try_grow(&self, bytes: usize) -> bool {
-        self.0.growth.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
+        self.0.growth.try_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
     }
 
     /// Sets the bytes that all connections together may take.
@@ -272,7 +272,7 @@ impl MemoryBudget {
     pub fn try_add_connection(&self, bytes: usize) -> bool {
         let max = self.0.max_connection_bytes.load(Relaxed);
         let add = |used: usize| Some(used + bytes).filter(|used| *used <= max.saturating_add(max / 16));
-        self.0.connection_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.0.connection_bytes.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     /// Reverts [`try_add_connection`](Self::try_add_connection).
@@ -291,7 +291,7 @@ impl MemoryBudget {
     pub fn evicts(&self, is_stalled: impl FnOnce() -> bool) -> bool {
         self.0.evictions.load(Relaxed) > 0
             && is_stalled()
-            && self.0.evictions.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            && self.0.evictions.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Returns whether a client may log in.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 type Waiters = Vec<oneshot::Sender<()>>;
 /// The claims of one client ID, of which there usually is one.
-type Claims = SmallVec<[(u64, Waiters); 1]>;
+type Claims = SmallVec<(u64, Waiters), 1>;
 
 /// The in-flight claims, by client ID and sequence number. Bounded by the number of concurrent connection attempts.
 #[derive(Debug, Default)]

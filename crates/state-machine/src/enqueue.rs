@@ -112,7 +112,7 @@ impl Shard {
             let is_own = |client: &str| client == fanout.message.publisher;
             let is_own = self.sessions.get(session).is_some_and(|session| is_own(session.client_id()));
             let options = found.iter().map(|(_, options)| *options);
-            let options: SmallVec<[Options; 2]> =
+            let options: SmallVec<Options, 2> =
                 options.filter(|options| !(is_own && options.no_local)).collect();
             let is_qos0 = fanout.qos == QoS::AtMostOnce;
             if options.iter().any(|options| if is_qos0 { options.queues_qos0 } else { options.is_queued() }) {
@@ -156,7 +156,7 @@ impl Shard {
             && !message::is_expired(message, now_ms)
             && self.outbox_dedup.is_new(origin, destination)
         {
-            let mut identifiers: SmallVec<[u32; 1]> = deliver.identifiers.iter().copied().collect();
+            let mut identifiers: SmallVec<u32, 1> = deliver.identifiers.iter().copied().collect();
             identifiers.sort_unstable();
             identifiers.dedup();
             if deliver.replay_epoch > 0 {
@@ -295,7 +295,7 @@ impl Fanout<'_> {
         let granted = options.iter().map(|options| options.qos).max().unwrap_or(QoS::AtMostOnce);
         let identifiers =
             options.iter().map(|options| options.identifier).filter(|identifier| *identifier > 0);
-        let mut identifiers: SmallVec<[u32; 1]> = identifiers.collect();
+        let mut identifiers: SmallVec<u32, 1> = identifiers.collect();
         identifiers.sort_unstable();
         identifiers.dedup();
         DeliveryOptions {

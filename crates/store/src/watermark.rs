@@ -66,8 +66,8 @@ impl Record {
     fn encode(&self) -> [u8; RECORD_BYTES] {
         let mut bytes = [0; RECORD_BYTES];
         let numbers = [self.owner.node, self.owner.start, self.mark].into_iter().chain(self.synced);
-        for (field, number) in bytes[8..].chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in bytes[8..].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
         let checksum = crc32fast::hash(&bytes[8..]);
         bytes[..4].copy_from_slice(&MAGIC);

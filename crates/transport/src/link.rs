@@ -256,7 +256,7 @@ impl ReadState {
         if count == 0 {
             return Err(error);
         }
-        self.failed = Some(error).filter(|_| !would_block);
+        self.failed = (!would_block).then_some(error);
         Ok(count)
     }
 }

@@ -110,8 +110,7 @@ def emulation(dist: Distribution, work: Path) -> None:
             link.symlink_to(root / target.relative_to("/"))
     zwerm = (qemu, "-L", root, root / "usr/local/bin/zwerm")
     expect_equal("the version", run(*zwerm, "--version"), f"zwerm {VERSION}\n")
-    # Without these variables, the node executes itself again, which leaves this QEMU process and its -L option.
-    with node(zwerm, work, env={"MIMALLOC_PURGE_DELAY": "100", "MIMALLOC_ALLOW_THP": "0"}) as (pid, port):
+    with node(zwerm, work) as (pid, port):
         pass_message(zwerm, port)
         # QEMU falls back to the machine's files, so confirm where the libraries came from.
         mapped = Path(f"/proc/{pid}/maps").read_text()

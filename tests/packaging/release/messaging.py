@@ -1,9 +1,8 @@
 """Starts a node, and passes a message through it with zwerm's own client."""
 
-import os
 import socket
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -22,8 +21,7 @@ def pass_message(zwerm: Command, port: int = 1883) -> None:
 
 
 @contextmanager
-def node(zwerm: Command, work: Path, *options: str | Path,
-         env: Mapping[str, str] | None = None) -> Iterator[tuple[int, int]]:
+def node(zwerm: Command, work: Path, *options: str | Path) -> Iterator[tuple[int, int]]:
     """Runs a node on free loopback ports, and yields its process ID and MQTT port. It must stop cleanly."""
     with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
         mqtt, http = first.getsockname()[1], second.getsockname()[1]
@@ -31,7 +29,7 @@ def node(zwerm: Command, work: Path, *options: str | Path,
                "--http", f"127.0.0.1:{http}")
     log = work / "node.log"
     with log.open("wb") as output:
-        process = subprocess.Popen(command, env={**os.environ, **(env or {})}, stdout=output, stderr=output)
+        process = subprocess.Popen(command, stdout=output, stderr=output)
 
     def is_listening() -> bool:
         expect(process.poll() is None, "the node exited")

@@ -49,7 +49,7 @@ pub(super) struct CacheLimits<'a> {
 }
 
 /// The answers about one topic. There are only ten distinct operations.
-type Answers = SmallVec<[(Operation, Answer); 1]>;
+type Answers = SmallVec<(Operation, Answer), 1>;
 
 /// Answers by topic. The topic that was added first is evicted first.
 #[derive(Debug, Default)]

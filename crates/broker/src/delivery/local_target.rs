@@ -21,7 +21,7 @@ pub(crate) struct LocalTarget {
     /// The messages that the mailbox skips: those of other clients, and the client's own.
     skipped: Scope,
     skipped_own: Scope,
-    pub(crate) ids: SmallVec<[NonZeroU32; 1]>,
+    pub(crate) ids: SmallVec<NonZeroU32, 1>,
     /// The policy version that authorized this copy.
     pub(crate) allowed_by: u64,
 }

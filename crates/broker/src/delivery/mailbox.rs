@@ -62,7 +62,7 @@ pub struct Delivery {
     /// The RETAIN flag to send it with.
     pub retain: bool,
     /// Subscription identifiers of the subscriptions that matched (5.0).
-    pub subscription_ids: SmallVec<[NonZeroU32; 1]>,
+    pub subscription_ids: SmallVec<NonZeroU32, 1>,
     /// Whether it may have been sent before.
     pub dup: bool,
     /// The packet ID of a message from a persistent queue. If `None`, the session allocates one.
@@ -386,7 +386,7 @@ impl Mailbox {
         due: impl FnOnce(&Waiting<'_>) -> usize,
         into: &mut Vec<Delivery>,
     ) -> u64 {
-        let mut released = SmallVec::<[Option<AckGuard>; 8]>::new();
+        let mut released = SmallVec::<Option<AckGuard>, 8>::new();
         let mut queue = self.queue.lock();
         // A client that is being disconnected gets nothing more, so that its messages can be redispatched.
         let offered = if self.kicked().is_some() { 0 } else { max.min(queue.items.len()) };
@@ -488,7 +488,7 @@ impl Mailbox {
                     && ReasonCode::from_byte(old).is_some_and(is_planned_stop))
         };
         let replace = |old| is_replaced(old).then_some(reason as u8);
-        let first = self.kicked.fetch_update(Ordering::AcqRel, Ordering::Acquire, replace) == Ok(0);
+        let first = self.kicked.try_update(Ordering::AcqRel, Ordering::Acquire, replace) == Ok(0);
         self.notifier.notify();
         first
     }

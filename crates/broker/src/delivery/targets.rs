@@ -31,8 +31,8 @@ pub(crate) fn wants(interest: Interest, published: QoS) -> bool {
 }
 
 /// Nodes, each with its interest in a topic.
-type Nodes = SmallVec<[(NodeId, Interest); 4]>;
-type Shards = SmallVec<[u32; 4]>;
+type Nodes = SmallVec<(NodeId, Interest), 4>;
+type Shards = SmallVec<u32, 4>;
 
 /// The local targets that receive a message.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Receivers {
     /// Whether the non-shared subscribers receive it.
     pub(crate) plain: bool,
     /// The chosen members of shared subscriptions, as (group index, member index).
-    pub(crate) members: SmallVec<[(usize, usize); 2]>,
+    pub(crate) members: SmallVec<(usize, usize), 2>,
 }
 
 impl Receivers {

@@ -10,7 +10,7 @@ use crate::delivery::{Targets, wants};
 use crate::message::Message;
 
 /// The other nodes and the shards that a message goes to.
-pub(super) type Destinations = SmallVec<[(Destination, Target, Option<PickedIncarnation>); 2]>;
+pub(super) type Destinations = SmallVec<(Destination, Target, Option<PickedIncarnation>), 2>;
 
 /// The incarnation of a node that was picked for a QoS 2 outbox message.
 #[derive(Debug, Clone)]

@@ -84,7 +84,7 @@ impl NodeBatch {
 
 /// One batch per node.
 #[derive(Debug, Default)]
-struct NodeBatches(SmallVec<[NodeBatch; 2]>);
+struct NodeBatches(SmallVec<NodeBatch, 2>);
 
 impl NodeBatches {
     fn spare() -> Box<Self> {

@@ -68,7 +68,7 @@ pub(super) struct Routed {
 #[derive(Debug)]
 pub(super) struct SharedCopies {
     pub(super) message: Arc<Message>,
-    pub(super) sent: SmallVec<[(AckWaiter, Vec<TopicFilter>); 1]>,
+    pub(super) sent: SmallVec<(AckWaiter, Vec<TopicFilter>), 1>,
 }
 
 impl Stage {

@@ -55,7 +55,7 @@ impl Retained {
     /// Looks up the filters of one SUBSCRIBE, which must already be routed (P5). Returns the replays that may have
     /// something to send, and ends the others.
     pub(super) async fn look_up(&self, wanted: Vec<WantedReplay>) -> Vec<Replay> {
-        let filters: SmallVec<[_; 4]> = wanted.iter().map(|wanted| wanted.filter.clone()).collect();
+        let filters: SmallVec<_, 4> = wanted.iter().map(|wanted| wanted.filter.clone()).collect();
         let found = self.cluster.data.retained.look_up(&filters).await;
         let is_needed =
             |wanted: &WantedReplay, found: &Found| !found.is_nothing() || is_sys(wanted.filter.as_str());
@@ -404,7 +404,7 @@ impl Replay {
     }
 
     fn new_delivery(&self, message: Arc<Message>, qos: QoS) -> Delivery {
-        let subscription_ids: SmallVec<_> = self.subscriber.subscription_id.into_iter().collect();
+        let subscription_ids: SmallVec<_, _> = self.subscriber.subscription_id.into_iter().collect();
         Delivery { message, qos, retain: true, subscription_ids, dup: false, packet_id: None, group: None }
     }
 }

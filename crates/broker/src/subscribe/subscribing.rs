@@ -98,7 +98,7 @@ impl Subscribing {
             let filter = SubscribeFilter { filter: filter.filter.detached(), ..filter };
             (wants_replay(&filter).then(|| ReplayGuard::new(&self.mailbox, &filter.filter)), filter)
         };
-        for (replay_guard, filter) in filters.into_iter().map(begin).collect::<SmallVec<[_; 4]>>() {
+        for (replay_guard, filter) in filters.into_iter().map(begin).collect::<SmallVec<_, 4>>() {
             let path = if self.is_durable { self.path(&filter) } else { DeliveryPath::default() };
             let subscriber = Arc::new(self.subscriber(filter.options, subscription_id, path));
             let is_new = self.local.subscriptions.add(&filter.filter, Arc::clone(&subscriber));

@@ -44,7 +44,7 @@ struct Watcher {
 impl Watcher {
     fn offer(&self, seen: &Observation<'_>) {
         let spent =
-            self.allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            self.allowance.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         let weight = match self.excess {
             _ if spent.is_ok() => 1,
             Excess::Sample if rand::random_ratio(1, SAMPLE_INTERVAL) => SAMPLE_INTERVAL,
@@ -62,7 +62,7 @@ impl Watcher {
         let wanted = seen.message.map_or(0, |message| message.payload().len()).min(MAX_PAYLOAD_BYTES);
         let spend = |left: usize| left.checked_sub(wanted);
         let is_allowed = wanted <= EXCERPT_BYTES
-            || self.payload_allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+            || self.payload_allowance.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         if is_allowed { wanted } else { EXCERPT_BYTES }
     }
 
@@ -160,7 +160,7 @@ impl Trace {
     /// Allows `more` records, but no more than `max` in all. Calling it periodically limits the rate.
     pub fn allow(&self, more: u64, max: u64) {
         let add = |left: u64| Some(left.saturating_add(more).min(max));
-        self.watcher.allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).unwrap_or_default();
+        self.watcher.allowance.try_update(Ordering::Relaxed, Ordering::Relaxed, add).unwrap_or_default();
     }
 
     /// Lets the next records keep up to 64 KiB of their payloads, and `bytes` in all. It has no effect while records

@@ -144,7 +144,7 @@ impl ApiRequest {
             let fetched = async {
                 let barrier = turn.await;
                 let sockets = directory.fetch(&relays, self.selector()).await;
-                (sockets, Some(barrier).filter(|_| *self.operation() != SocketOperation::Fetch))
+                (sockets, (*self.operation() != SocketOperation::Fetch).then_some(barrier))
             };
             let (requester, (sockets, barrier)) =
                 tokio::join!(Requester::begin(&broker, &self.topics, identity), fetched);

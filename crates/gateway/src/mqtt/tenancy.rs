@@ -113,6 +113,6 @@ impl<L: Link, E: Extension> Driver<L, E> {
 
     fn refused(&mut self) -> Option<&mut BTreeMap<PacketId, MountError>> {
         let wants_reasons = self.session.accepts_reason_strings();
-        Some(&mut self.cold.as_mut()?.mounted.as_mut()?.refused).filter(|_| wants_reasons)
+        wants_reasons.then_some(&mut self.cold.as_mut()?.mounted.as_mut()?.refused)
     }
 }

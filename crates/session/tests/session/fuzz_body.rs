@@ -307,7 +307,7 @@ fn some_event(protocol: Protocol, from: &mut Source<'_>) -> Input {
         3 => Input::Unsendable(from.pick(&[PacketType::ConnAck, PacketType::Auth, PacketType::PubAck])),
         _ => {
             // The decoder reports the protocol only if it has read enough of the CONNECT.
-            let protocol = Some(protocol).filter(|_| from.flag());
+            let protocol = from.flag().then_some(protocol);
             let reason = from.pick(&[ReasonCode::MalformedPacket, ReasonCode::ProtocolError]);
             Input::Malformed { reason, text: "why".to_owned(), protocol }
         }

@@ -19,7 +19,7 @@ pub struct QueuedMessage {
     /// The RETAIN flag to deliver with.
     pub retain: bool,
     /// The identifiers of the matching subscriptions.
-    pub identifiers: SmallVec<[u32; 1]>,
+    pub identifiers: SmallVec<u32, 1>,
     /// Whether a shared subscription picked this client.
     pub group: bool,
 }

@@ -73,10 +73,10 @@ impl<'a> Search<'a> {
         if state.retained_count() == 0 {
             return;
         }
-        let mut positions = SmallVec::<[usize; 8]>::from_vec(self.exact.remove(&shard).unwrap_or_default());
+        let mut positions = SmallVec::<usize, 8>::from(self.exact.remove(&shard).unwrap_or_default());
         for (covering, group) in &self.wildcards {
             if covering.as_ref().is_none_or(|filter| state.retained(filter, self.now_ms).next().is_some()) {
-                positions.extend_from_slice(group);
+                positions.extend(group);
             }
         }
         for position in positions {

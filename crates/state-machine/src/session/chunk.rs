@@ -19,7 +19,7 @@ pub(crate) struct DeliveryOptions {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     /// The subscription identifiers, ascending.
-    pub(crate) identifiers: SmallVec<[u32; 1]>,
+    pub(crate) identifiers: SmallVec<u32, 1>,
     /// The shared subscription that picked the session.
     pub(crate) group: Option<TopicFilter>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Chunk {
     pub(super) released: u64,
     pub(super) slots: Vec<Slot>,
     /// The distinct delivery options, shared with the previous chunk where they are equal. Most chunks have one set.
-    pub(super) options: SmallVec<[Arc<DeliveryOptions>; 1]>,
+    pub(super) options: SmallVec<Arc<DeliveryOptions>, 1>,
 }
 
 /// Splits a position into its chunk index and offset.

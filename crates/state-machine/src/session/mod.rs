@@ -99,7 +99,7 @@ pub struct Queued {
     /// The retain flag to send.
     pub retain: bool,
     /// The identifiers of the matching subscriptions, ascending.
-    pub identifiers: SmallVec<[u32; 1]>,
+    pub identifiers: SmallVec<u32, 1>,
     /// Whether it was queued for a shared subscription.
     pub group: bool,
 }
@@ -109,7 +109,7 @@ pub struct Queued {
 pub(crate) struct OfferOutcome {
     pub(crate) queued: bool,
     /// The messages dropped to make room for it.
-    pub(crate) dropped: SmallVec<[u64; 1]>,
+    pub(crate) dropped: SmallVec<u64, 1>,
 }
 
 impl Session {

@@ -254,7 +254,7 @@ proptest! {
         let mut gone = BTreeSet::new();
         for (number, step) in steps.into_iter().enumerate() {
             let before = control.clone();
-            let outcome = apply(&mut control, step.clone());
+            let outcome = apply(&mut control, step);
             if outcome.is_err() {
                 prop_assert_eq!(control.digest(), before.digest(), "an ignored command changes nothing");
             }

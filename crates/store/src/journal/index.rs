@@ -13,7 +13,7 @@ use super::power_cuts::{Rule, is_broken};
 use crate::StoreError;
 
 /// A key, stored inline. Raft log keys have at most 17 bytes.
-pub(super) type Key = SmallVec<[u8; 24]>;
+pub(super) type Key = SmallVec<u8, 24>;
 
 /// The location and checksum of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,7 +122,7 @@ impl Index {
 
     pub(super) fn write(&mut self, key: &[u8], entry: Entry) {
         let before = match entry.location() {
-            Some(location) => self.locations.insert(Key::from_slice(key), location),
+            Some(location) => self.locations.insert(Key::from(key), location),
             None => self.locations.remove(key),
         };
         // Add the new reference first, because a key may be rewritten to a value that only it refers to.

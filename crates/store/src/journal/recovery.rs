@@ -119,9 +119,9 @@ fn content(file: &dyn SegmentFile, mark: u64, segment: u32) -> Result<Option<Seg
     for (start, frame) in frames(&bytes, mark, segment) {
         let number = frame.stamp.number;
         let content = found.get_or_insert_with(|| SegmentSummary::new(number));
-        content.writes.extend(
-            frame.writes.iter().map(|(key, entry)| (Key::from_slice(key), entry.relocate(start as u64))),
-        );
+        content
+            .writes
+            .extend(frame.writes.iter().map(|(key, entry)| (Key::from(*key), entry.relocate(start as u64))));
         content.next = number + 1;
         content.end = (start + frame.len) as u64;
     }

@@ -31,8 +31,8 @@ impl SegmentSummary {
 
 /// Returns the key of a segment's summary.
 pub(super) fn key(segment: u32) -> Key {
-    let mut key = Key::from_slice(&[PREFIX]);
-    key.extend_from_slice(&segment.to_be_bytes());
+    let mut key = Key::from(&[PREFIX]);
+    key.extend(segment.to_be_bytes());
     key
 }
 
@@ -97,7 +97,7 @@ pub(super) fn decode(segment: u32, mut bytes: &[u8]) -> Option<SegmentSummary> {
         } else {
             Entry::New(location)
         };
-        writes.push((Key::from_slice(key), entry));
+        writes.push((Key::from(key), entry));
     }
     Some(SegmentSummary { first, next, end, writes })
 }
@@ -111,7 +111,7 @@ mod tests {
         let location = ValueLocation { segment: 3, offset: 0x30, len: 2, checksum: 0xabcd };
         let twin = Entry::Reference(ValueLocation { segment: 2, ..location });
         let writes = [(&b"a"[..], Entry::New(location)), (b"bc", Entry::Deleted), (b"d", twin)];
-        let writes = writes.map(|(key, entry)| (Key::from_slice(key), entry)).to_vec();
+        let writes = writes.map(|(key, entry)| (Key::from(key), entry)).to_vec();
         let content = SegmentSummary { first: 5, next: 7, end: 0x100, writes };
         let bytes = encode(&content);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -327,7 +327,7 @@ impl Writer {
                 dedup.record(location);
             }
             if let Some(content) = &mut self.content {
-                content.writes.push((Key::from_slice(key), entry));
+                content.writes.push((Key::from(key), entry));
             }
         }
         self.end = end;

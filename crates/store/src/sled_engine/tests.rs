@@ -254,7 +254,7 @@ const CHILD: &str = "ZWERM_STORE_TEST_CHILD";
 /// The child process that gets killed. It commits and syncs an increasing number, and prints each one to stdout.
 fn write_until_killed(dir: &Path) {
     let engine = open(dir);
-    for number in 0_u32.. {
+    for number in 0..=u32::MAX {
         let mut batch = Batch::new();
         batch.put(*b"left", number.to_be_bytes().to_vec());
         batch.put([&b"n"[..], &number.to_be_bytes()].concat(), vec![1; 300]);

@@ -22,7 +22,7 @@ impl Sectors {
     /// Reads `len` bytes starting at sector `first`. A partial sector at the end is left as zeros.
     pub(crate) fn read(&self, first: u64, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
-        for (number, part) in (first..).zip(bytes.chunks_exact_mut(SECTOR_SIZE)) {
+        for (number, part) in (first..).zip(bytes.as_chunks_mut::<SECTOR_SIZE>().0) {
             if let Some(sector) = self.written.get(&number) {
                 part.copy_from_slice(&**sector);
             }

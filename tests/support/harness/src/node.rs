@@ -455,7 +455,6 @@ impl Node {
 }
 
 impl Drop for Node {
-    #[expect(clippy::panic, reason = "a destructor has no other way to fail the test")]
     fn drop(&mut self) {
         // A second panic during unwinding would abort the process and hide the first.
         if !self.has_reported_panic
