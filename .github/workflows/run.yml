@@ -56,7 +56,7 @@ jobs:
     timeout-minutes: ${{ inputs.timeout-minutes }}
     container:
       # The instruction counts in crates/gateway/tests/instructions/baseline.tsv apply to exactly this compiler.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Without --init, killed nodes would remain as zombies. Nested containers need the host's control groups.
       options: --init --shm-size 2g ${{ inputs.privileged && '--privileged --cgroupns host' || '' }}
       volumes:
@@ -87,23 +87,32 @@ jobs:
           # The workspace belongs to the runner's user, so Git would refuse to use it as root.
           git config --system --add safe.directory '*'
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends kmod python3-venv zstd
-          rustup component add clippy rustfmt
+          apt-get install -y -qq --no-install-recommends kmod zstd
+          rustup component add clippy llvm-tools rustfmt
 
       # Kubernetes filters the traffic between pods on one bridge. A container cannot load the module on demand.
       - name: Load the bridge filter
         if: contains(inputs.command, '--kubernetes')
         run: modprobe br_netfilter
 
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
           package-manager-cache: false
 
       - uses: actions/setup-go@v6
         if: contains(inputs.command, '--kubernetes')
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
 
       - uses: mamba-org/setup-micromamba@v3
@@ -113,6 +122,18 @@ jobs:
           init-shell: none
           generate-run-shell: false
           post-cleanup: none
+
+      # Debian 12's versions are too old. The compiler still uses Debian's C library, as a release must.
+      - name: Install GCC and Maven
+        run: |
+          micromamba create --yes --quiet --prefix /opt/gcc --override-channels --channel conda-forge gcc=16
+          for name in cc gcc; do
+            printf '#!/bin/sh\nexec /opt/gcc/bin/gcc --sysroot=/ "$@"\n' >"/usr/local/bin/$name"
+            chmod +x "/usr/local/bin/$name"
+          done
+          curl --fail --silent --show-error \
+            https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xz -C /opt
+          ln -s /opt/apache-maven-3.10.3/bin/mvn /usr/local/bin/mvn
 
       # A repository has 10 GB for all caches, so a new one is saved only when the dependencies change.
       - uses: actions/cache@v5

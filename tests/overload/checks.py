@@ -3,9 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import TypeVar
 
-T = TypeVar("T")
 PATIENCE_SECONDS = 30
 
 
@@ -27,7 +25,7 @@ def require_all(acknowledged: set[int], found: set[int], what: str) -> None:
     require(not missing, f"{len(missing)} of {len(acknowledged)} {what} are missing, such as {missing[:3]}")
 
 
-async def retry(attempt: Callable[[], Awaitable[T]], seconds: float = PATIENCE_SECONDS) -> T:
+async def retry[T](attempt: Callable[[], Awaitable[T]], seconds: float = PATIENCE_SECONDS) -> T:
     """Repeats an attempt while it is unavailable. No attempt starts after the given time."""
     deadline = time.monotonic() + seconds
     while True:
@@ -48,7 +46,7 @@ async def await_all(acknowledged: set[int], found: set[int], what: str) -> None:
     require_all(acknowledged, found, what)
 
 
-async def together(jobs: Iterable[Coroutine[object, object, T]]) -> list[T]:
+async def together[T](jobs: Iterable[Coroutine[object, object, T]]) -> list[T]:
     """Runs jobs concurrently. The first error cancels the others."""
     tasks = [asyncio.create_task(job) for job in jobs]
     try:
@@ -57,7 +55,7 @@ async def together(jobs: Iterable[Coroutine[object, object, T]]) -> list[T]:
         await _cancel(tasks)
 
 
-async def race(*jobs: Coroutine[object, object, T]) -> T:
+async def race[T](*jobs: Coroutine[object, object, T]) -> T:
     """Returns the outcome of the job that ends first, and cancels the others."""
     tasks = [asyncio.create_task(job) for job in jobs]
     try:
@@ -67,7 +65,7 @@ async def race(*jobs: Coroutine[object, object, T]) -> T:
         await _cancel(tasks)
 
 
-async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[object]], at_once: int = 100) -> None:
+async def for_each[T](items: Iterable[T], action: Callable[[T], Awaitable[object]], at_once: int = 100) -> None:
     remaining = iter(items)
 
     async def work() -> None:
@@ -77,7 +75,7 @@ async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[object]],
     await together(work() for _ in range(at_once))
 
 
-async def _cancel(tasks: list[asyncio.Task[T]]) -> None:
+async def _cancel[T](tasks: list[asyncio.Task[T]]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

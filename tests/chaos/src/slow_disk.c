@@ -17,30 +17,30 @@ struct disk {
 };
 
 static volatile struct disk *disk;
-static __typeof__(fsync) *real_fsync;
-static __typeof__(fdatasync) *real_fdatasync;
-static __typeof__(sync_file_range) *real_sync_file_range;
-static __typeof__(pwrite64) *real_pwrite64;
+static typeof(fsync) *real_fsync;
+static typeof(fdatasync) *real_fdatasync;
+static typeof(sync_file_range) *real_sync_file_range;
+static typeof(pwrite64) *real_pwrite64;
 
-__attribute__((constructor)) static void load(void) {
+[[gnu::constructor]] static void load() {
     real_fsync = dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = dlsym(RTLD_NEXT, "fdatasync");
     real_sync_file_range = dlsym(RTLD_NEXT, "sync_file_range");
     real_pwrite64 = dlsym(RTLD_NEXT, "pwrite64");
     const char *path = getenv("SLOW_DISK_FILE");
     int file = path ? open(path, O_RDWR) : -1;
-    disk = mmap(NULL, sizeof *disk, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    disk = mmap(nullptr, sizeof *disk, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (disk == MAP_FAILED)
         abort();
     close(file);
 }
 
-static void wait_while_hung(void) {
+static void wait_while_hung() {
     while (disk->is_hung)
         usleep(5000);
 }
 
-static void delay_sync(void) {
+static void delay_sync() {
     disk->has_synced = 1;
     uint32_t delay_ms = disk->sync_delay_ms;
     if (delay_ms)

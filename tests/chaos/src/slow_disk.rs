@@ -35,8 +35,12 @@ pub(crate) async fn compile(dir: &Path) -> Result<PathBuf> {
     let source = dir.join("slow_disk.c");
     let library = dir.join("slow_disk.so");
     fs::write(&source, include_str!("slow_disk.c"))?;
-    run(COMPILER, "-Wall -Wextra -Werror -shared -fPIC -O1 -o", &[text(&library)?, text(&source)?, "-ldl"])
-        .await?;
+    run(
+        COMPILER,
+        "-std=gnu23 -Wall -Wextra -Werror -shared -fPIC -O1 -o",
+        &[text(&library)?, text(&source)?, "-ldl"],
+    )
+    .await?;
     Ok(library)
 }
 

@@ -7,20 +7,20 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-static int exists(const char *variable) {
+static bool exists(const char *variable) {
     const char *path = getenv(variable);
     return path && access(path, F_OK) == 0;
 }
 
 // Waits while the disk hangs, and returns whether the call must fail.
-static int fails(void) {
+static bool fails() {
     while (exists("DISK_HUNG")) usleep(5000);
-    if (!exists("DISK_FULL")) return 0;
+    if (!exists("DISK_FULL")) return false;
     errno = ENOSPC;
-    return 1;
+    return true;
 }
 
-#define REAL(name) ((__typeof__(name) *)dlsym(RTLD_NEXT, #name))
+#define REAL(name) ((typeof(name) *)dlsym(RTLD_NEXT, #name))
 
 int fsync(int fd) { return fails() ? -1 : REAL(fsync)(fd); }
 

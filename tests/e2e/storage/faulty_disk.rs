@@ -21,7 +21,7 @@ impl FaultyDisk {
         let library = dir.path().join("faulty_disk.so");
         fs::write(&source, include_str!("faulty_disk.c"))?;
         let mut compiler = Command::new("cc");
-        compiler.args(["-Wall", "-Wextra", "-Werror"]);
+        compiler.args(["-std=gnu23", "-Wall", "-Wextra", "-Werror"]);
         compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).arg("-ldl");
         ensure!(compiler.status().await.context("running cc")?.success(), "failed to compile the library");
         let disk = Self(dir);

@@ -3,12 +3,9 @@
 import socket
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def wait_for(description: str, condition: Callable[[], T | None], timeout_seconds: float = 180) -> T:
+def wait_for[T](description: str, condition: Callable[[], T | None], timeout_seconds: float = 180) -> T:
     """Polls `condition` until it returns a true value, and returns that. An `OSError` counts as "not yet"."""
     deadline = time.monotonic() + timeout_seconds
     while True:

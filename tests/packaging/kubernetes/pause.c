@@ -3,18 +3,16 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static void end(int signal) {
-    (void)signal;
+static void end(int) {
     _exit(0);
 }
 
-static void bury(int signal) {
-    (void)signal;
-    while (waitpid(-1, 0, WNOHANG) > 0) {
+static void bury(int) {
+    while (waitpid(-1, nullptr, WNOHANG) > 0) {
     }
 }
 
-int main(void) {
+int main() {
     signal(SIGINT, end);
     signal(SIGTERM, end);
     signal(SIGCHLD, bury);

@@ -1,6 +1,6 @@
 module policies-under-test
 
-go 1.24.0
+go 1.27
 
 require (
 	k8s.io/client-go v0.32.3
