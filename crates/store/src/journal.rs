@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub(crate) use self::disk::open_file;
 pub use self::disk::{SegmentDir, SegmentDisk, SegmentFile};
@@ -207,7 +207,11 @@ impl Engine for Journal {
     }
 
     fn reclaim(&self, slack: u64, room: u64) -> Result<bool, StoreError> {
-        self.writer.lock().reclaim(slack, room)
+        let mut writer = self.writer.lock();
+        let reclaimed = writer.reclaim(slack, room);
+        // On a nearly full volume, the next step follows at once, and would overtake the commits that are waiting.
+        MutexGuard::unlock_fair(writer);
+        reclaimed
     }
 
     fn compaction_damage(&self) -> Option<String> {
