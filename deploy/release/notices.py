@@ -16,7 +16,9 @@ from project import ROOT
 LICENSE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)([-._].*)?(?<!\.rs)", re.IGNORECASE)
 
 # Crates that are published without their license file, and the crate from the same repository that has it.
-SHARED_LICENSES = {"tonic-prost": "tonic"}
+SHARED_LICENSES = {"mimalloc": "libmimalloc-sys", "tonic-prost": "tonic"}
+# Crates whose repository is that of the C library they bundle, and whose license file is therefore in its directory.
+NESTED_LICENSES = {"libmimalloc-sys": "mimalloc/LICENSE"}
 
 INTRODUCTION = """\
 Third-party notices for zwerm
@@ -36,7 +38,8 @@ def license_files(directory: Path) -> dict[str, str]:
 def crate_texts(crate: Crate, linked: list[Crate]) -> dict[str, str]:
     """Returns the license texts of a third-party crate by their origins."""
     texts = license_files(crate.directory)
-    if any("/" not in name and not name.upper().startswith("NOTICE") for name in texts):
+    has_own = any("/" not in name and not name.upper().startswith("NOTICE") for name in texts)
+    if has_own or NESTED_LICENSES.get(crate.name) in texts:
         return texts
     # Unlike the MIT and BSD licenses, the Apache License has one text for all copyright holders.
     if "Apache-2.0" in crate.license.split(" OR ") and " AND " not in crate.license:

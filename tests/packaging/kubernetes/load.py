@@ -269,11 +269,9 @@ class Load:
             await asyncio.sleep(1 / self.rate)
         await self.rest()
         self.result = verdict(self.publishers, self.subscribers, self.events)
-        # Before Python 3.12, wait_for swallows a cancellation that coincides with a packet.
-        while tasks:
-            for task in tasks:
-                task.cancel()
-            _, tasks = await asyncio.wait(tasks, timeout=1)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
     async def rest(self):
         """Until all is answered and delivered, or PATIENCE is over."""
