@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! RULES=20 valgrind --tool=callgrind --instr-atstart=no --toggle-collect='*publish_many*' \
-//!     target/system/deps/brokers-... cost_of_rules --ignored
+//!     target/system/build/zwerm-broker/.../out/brokers-... cost_of_rules --ignored
 //! ```
 
 use std::time::Duration;

@@ -113,9 +113,10 @@ pub(crate) fn this_build() -> String {
     // Some crates choose their code at run time. Valgrind hides the extensions that are newer than AVX2.
     #[cfg(target_arch = "x86_64")]
     parts.extend(is_x86_feature_detected!("avx2").then(|| "AVX2".to_owned()));
-    // Cargo puts a test into `target/PROFILE/deps`.
+    // Cargo keeps its lock file in `target/PROFILE`.
     let test = std::env::current_exe().unwrap();
-    parts.push(test.iter().nth_back(2).unwrap().to_string_lossy().into_owned());
+    let profile = test.ancestors().find(|dir| dir.join(".cargo-lock").is_file()).unwrap();
+    parts.push(profile.file_name().unwrap().to_string_lossy().into_owned());
     // An incremental build has more codegen units, and the compiler does not inline across them.
     let is_incremental = option_env!("CARGO_INCREMENTAL").is_some_and(|value| value != "0");
     parts.push(if is_incremental { "incremental" } else { "not incremental" }.to_owned());

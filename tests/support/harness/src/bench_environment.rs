@@ -10,6 +10,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 
+use crate::paths::profile_dir;
 use crate::repository;
 
 /// The environment in which a benchmark was run.
@@ -39,7 +40,7 @@ fn profile() -> Result<String> {
 
 /// Returns the Cargo profile of an executable that is still in its target directory.
 fn profile_of(program: &Path) -> Option<String> {
-    let dir = program.ancestors().skip(1).find(|dir| dir.join("deps").is_dir())?.file_name()?;
+    let dir = profile_dir(program)?.file_name()?;
     Some(if dir == "debug" { "dev".to_owned() } else { dir.to_string_lossy().into_owned() })
 }
 
@@ -113,12 +114,14 @@ mod tests {
     #[test]
     fn the_profile_follows_from_the_target_directory() {
         let target = tempfile::tempdir().unwrap();
-        for dir in ["debug/deps", "release/deps", "bin"] {
-            fs::create_dir_all(target.path().join(dir)).unwrap();
+        for dir in ["debug", "release"].map(|dir| target.path().join(dir)) {
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join(".cargo-lock"), "").unwrap();
         }
         let profile = |program| profile_of(&target.path().join(program));
-        assert_eq!(profile("debug/deps/cluster-1").as_deref(), Some("dev"));
+        assert_eq!(profile("debug/build/zwerm/1/out/cluster-1").as_deref(), Some("dev"));
         assert_eq!(profile("release/zwerm").as_deref(), Some("release"));
         assert_eq!(profile("bin/zwerm"), None);
+        assert!(super::profile().is_ok(), "Cargo has changed the layout of its target directory");
     }
 }

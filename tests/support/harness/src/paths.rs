@@ -33,13 +33,19 @@ pub fn zwerm_binary() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let test = env::current_exe().context("failed to locate the test executable")?;
-    let found = test.ancestors().skip(1).take(3).map(|dir| dir.join("zwerm")).find(|path| path.is_file());
+    let found =
+        profile_dir(&test).or(test.parent()).map(|dir| dir.join("zwerm")).filter(|path| path.is_file());
     found.with_context(|| {
         format!(
             "no zwerm binary found near {}: build it with the same profile, or set ZWERM_BIN",
             test.display()
         )
     })
+}
+
+/// Returns the directory `target/PROFILE` that an executable is in, at any depth.
+pub(crate) fn profile_dir(program: &Path) -> Option<&Path> {
+    program.ancestors().find(|dir| dir.join(".cargo-lock").is_file())
 }
 
 /// Returns the directory of the third-party client programs.
