@@ -19,8 +19,7 @@ const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 const TASK_POLL: &str = "tokio::runtime::task::raw::poll";
 
 /// The function that inserts a timer into Tokio's timer wheel, or moves it.
-const TIMER_REGISTRATION: &str =
-    "tokio::runtime::time::<impl tokio::runtime::time::handle::Handle>::reregister";
+const TIMER_REGISTRATION: &str = "<tokio::runtime::time::handle::Handle>::reregister";
 
 /// The work of one section.
 #[derive(Debug, Default, PartialEq)]
@@ -34,7 +33,9 @@ pub(crate) struct Totals {
 impl Totals {
     fn add_calls(&mut self, function: &str, calls: u64) {
         // Callgrind appends the version of a symbol after `@`, and the depth of a recursion after `'`.
-        match function.split(['@', '\'']).next().unwrap() {
+        let name = function.split(['@', '\'']).next().unwrap();
+        // The name of a generic function ends with its type arguments.
+        match name.split("::<").next().unwrap() {
             TASK_POLL => self.polls += calls,
             TIMER_REGISTRATION => self.timers += calls,
             name if ALLOCATORS.contains(&name) => self.allocations += calls,
@@ -129,7 +130,7 @@ fn only_own_instructions_and_library_calls_count() {
 #[test]
 fn only_own_calls_count_whatever_their_suffix() {
     let profile = format!(
-        "ob=/build/test\nfn=run\ncfn={TASK_POLL}\ncalls=3 0 \n0 9\ncfn={TASK_POLL}'2\ncalls=1 0 \n0 9\n\
+        "ob=/build/test\nfn=run\ncfn={TASK_POLL}\ncalls=3 0 \n0 9\ncfn={TASK_POLL}::<T>'2\ncalls=1 0 \n0 9\n\
          cfn={TIMER_REGISTRATION}\ncalls=5 0 \n0 9\ncob=/lib/libc.so.6\ncfn=realloc@@GLIBC_2.2.5\ncalls=2 0 \n0 9\n\n\
          ob=/lib/libc.so.6\nfn=realloc@@GLIBC_2.2.5\ncfn=malloc\ncalls=1 0 \n0 9\n"
     );
