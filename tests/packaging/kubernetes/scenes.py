@@ -445,7 +445,7 @@ class Authority:
     def __init__(self, folder):
         self.folder, self.ca = folder, folder / "ca.crt"
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30", "-subj", "/CN=authority",
-            "-keyout", folder / "ca.key", "-out", self.ca)
+            "-addext", "keyUsage=critical,keyCertSign", "-keyout", folder / "ca.key", "-out", self.ca)
 
     def certificate(self, name, number):
         """As the content of a Secret."""

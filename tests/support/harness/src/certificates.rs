@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair,
+    KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -41,6 +41,8 @@ impl Certificates {
         let key = KeyPair::generate()?;
         let mut params = params(&[], "zwerm test authority")?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        // Strict clients, such as Python's, require this and the authority key identifier below.
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         fs::write(dir.join("ca.pem"), params.self_signed(&key)?.pem())?;
         let issuer = Issuer::new(params, key);
         let list = rcgen::CertificateRevocationListParams {
@@ -60,6 +62,7 @@ impl Certificates {
             let key = KeyPair::generate()?;
             let mut params = self::params(names, common_name)?;
             params.extended_key_usages = vec![usage];
+            params.use_authority_key_identifier_extension = true;
             fs::write(dir.join(format!("{file}.pem")), params.signed_by(&key, &issuer)?.pem())?;
             fs::write(dir.join(format!("{file}.key")), key.serialize_pem())?;
         }
