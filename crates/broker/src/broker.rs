@@ -275,7 +275,7 @@ impl Broker {
         mailbox.is_some_and(|mailbox| mailbox.kick(ReasonCode::AdministrativeAction))
     }
 
-    /// Deletes a session for an operator like [`Cluster::delete_session`], and records that in the client's history.
+    /// Calls [`zwerm_cluster::ClusterData::delete_session`] for an operator, and records that in the client's history.
     ///
     /// # Errors
     /// See [`ShardError`].

@@ -99,7 +99,7 @@ impl Service {
     fn new(rules: Rules, connect: Connect) -> Result<Self> {
         let directory = TempDir::new()?;
         let certificates = Certificates::generate(directory.path())?;
-        let tls = Some(Arc::unwrap_or_clone(certificates.rustls()?)).filter(|_| rules.uses_tls);
+        let tls = rules.uses_tls.then_some(Arc::unwrap_or_clone(certificates.rustls()?));
         Ok(Self {
             rules,
             valid: Attempt { tls, connect, packets: Vec::new() },

@@ -28,7 +28,7 @@ async fn check_ids(nodes: &ConnectorCluster) -> Result<BTreeSet<String>> {
     while number < MESSAGES {
         let message = client.next().await?;
         number = number_of(&message.payload)?;
-        let first = *numbers.entry(message.topic.clone()).or_insert(number);
+        let first = *numbers.entry(message.topic).or_insert(number);
         ensure!(first == number, "the messages {first} and {number} have the same ID");
     }
     // An ID ends with the position in the queue, so a message that was sent again under a new ID would break this.
