@@ -54,11 +54,14 @@ def main(out, name, programs):
     content = dict(USERS)
     for file, path in wanted:
         content |= {library: read(library) for library in libraries(file)} | {path: read(file)}
+    # The image has no ld.so.cache, through which this machine may find a library outside the default directories.
+    search_path = ":".join(sorted({os.path.dirname(library) for file, _ in wanted for library in libraries(file)}))
+    environment = ["PATH=/usr/local/bin:/usr/bin:/bin", f"LD_LIBRARY_PATH={search_path}"]
     data = layer(content)
     digest = hashlib.sha256(data).hexdigest()
     config = json.dumps({
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
-        "config": {"Entrypoint": [wanted[0][1]], "Env": ["PATH=/usr/local/bin:/usr/bin:/bin"]},
+        "config": {"Entrypoint": [wanted[0][1]], "Env": environment},
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
     }).encode()
     label = hashlib.sha256(config).hexdigest() + ".json"
