@@ -51,11 +51,10 @@ def layer(content):
 
 def main(out, name, programs):
     wanted = [program.split("=") for program in programs]
-    content = dict(USERS)
-    for file, path in wanted:
-        content |= {library: read(library) for library in libraries(file)} | {path: read(file)}
+    needed = {library for file, _ in wanted for library in libraries(file)}
+    content = USERS | {library: read(library) for library in needed} | {path: read(file) for file, path in wanted}
     # The image has no ld.so.cache, through which this machine may find a library outside the default directories.
-    search_path = ":".join(sorted({os.path.dirname(library) for file, _ in wanted for library in libraries(file)}))
+    search_path = ":".join(sorted({os.path.dirname(library) for library in needed}))
     environment = ["PATH=/usr/local/bin:/usr/bin:/bin", f"LD_LIBRARY_PATH={search_path}"]
     data = layer(content)
     digest = hashlib.sha256(data).hexdigest()
