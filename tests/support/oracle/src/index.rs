@@ -103,7 +103,7 @@ pub(crate) struct Subscription<'h> {
     pub(crate) session: usize,
     pub(crate) connection: usize,
     /// The requested QoS.
-    requested_qos: u8,
+    pub(crate) requested_qos: u8,
     pub(crate) share: Option<&'h str>,
     pub(crate) filter: &'h str,
     full_filter: &'h str,

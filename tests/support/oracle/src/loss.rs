@@ -401,7 +401,8 @@ fn max_kept(
     });
     let is_gone = has_expired || session.gone.is_some_and(|gone| gone < drained);
     let margin = if is_gone { 0 } else { UNCOMMITTED_MESSAGES };
-    let is_bounded = session.is_durable() && sub.acked.is_some_and(|(_, granted)| granted > 0);
+    // A subscription can be in effect although its SUBACK never arrived.
+    let is_bounded = session.is_durable() && sub.acked.map_or(sub.requested_qos, |(_, granted)| granted) > 0;
     connections.map(|it| Some(usize::from(it.receive_maximum.filter(|_| is_bounded)?) + margin)).sum()
 }
 

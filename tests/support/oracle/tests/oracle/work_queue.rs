@@ -105,3 +105,17 @@ fn a_member_keeps_its_window_of_what_is_published_before_the_crash_of_its_node_i
     lost("kill -9", 3, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
     lost("repaired: Join(1)", 0, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
 }
+
+#[test]
+fn a_member_whose_suback_never_arrived_has_the_same_window() {
+    let lost = |jobs| {
+        let member = Script::new().connect("a", 1, false, 5).event("a", 1, EventKind::ReceiveMaximum(1));
+        let members = member.connack("a", 1, false).subscribe("a", 1, GROUP).transient("b", 1);
+        let ready = members.subscribed("b", 1, GROUP).transient("p", 1);
+        let offline = ready.event("nemesis", 0, EventKind::Fault("Crash".into())).lost("a", 1);
+        let published = (1..=jobs).fold(offline, |script, job| script.published_qos_2("p", job, "t/1"));
+        published.wait(30).durable("a", 2, false).drained("b", 1)
+    };
+    lost(1).passes();
+    lost(2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
+}
