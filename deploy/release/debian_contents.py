@@ -68,7 +68,9 @@ def write(path: Path, content: bytes) -> None:
     if path.suffix != ".gz":
         path.write_bytes(content)
         return
-    with path.open("wb") as file, gzip.GzipFile(filename="", fileobj=file, mode="wb", mtime=0) as compressed:
+    # Debian's policy requires the highest level, which is not Python's default.
+    with (path.open("wb") as file,
+          gzip.GzipFile(filename="", fileobj=file, mode="wb", compresslevel=9, mtime=0) as compressed):
         compressed.write(content)
 
 

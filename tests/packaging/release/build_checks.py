@@ -12,7 +12,7 @@ from programs import attempt, expect, expect_equal, run
 RENDER_NOTICES = """
 import pathlib, sys, cargo_graph, notices
 crate = cargo_graph.Crate("sample", "1.0.0", "MIT", (), None, pathlib.Path(sys.argv[1]), sys.argv[2] or None)
-notices.render([cargo_graph.Graph(crate, {crate: set()}, {})])
+notices.render([cargo_graph.Graph(crate, {crate: set()})])
 """
 
 
