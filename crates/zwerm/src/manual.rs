@@ -45,7 +45,10 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
-    man.render_synopsis_section(&mut page)?;
+    let mut synopsis = Vec::new();
+    man.render_synopsis_section(&mut synopsis)?;
+    // Without spaces, a group of alternative options can be longer than a line.
+    page.write_all(String::from_utf8_lossy(&synopsis).replace('|', " | ").as_bytes())?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
     if command.has_subcommands() {
