@@ -16,7 +16,7 @@ use zwerm_control::{
     can_take_over, change_access, change_credentials, decommission, set_replicas, step_down, until_next,
     wait_safe_to_stop,
 };
-use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, Lanes};
+use zwerm_lanes::{InDoubtDeliveries, Inbound, InboundState, LaneBarrier, Lanes};
 use zwerm_peers::{LocalNode, Traffic};
 use zwerm_raft::{Health, NodeId};
 use zwerm_runtime::{Tasks, Watchdog};
@@ -52,6 +52,8 @@ pub struct ClusterParts {
     pub routes: RouteClient,
     /// The forwarding queues (lanes) to other nodes.
     pub lanes: Arc<Lanes>,
+    /// Waits for the messages that are in the lanes from other nodes.
+    pub lane_barrier: LaneBarrier,
     /// In-doubt deliveries: messages that other nodes may have accepted before they were declared down.
     pub in_doubt: Arc<InDoubtDeliveries>,
     /// Submits commands to shards.

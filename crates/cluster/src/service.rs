@@ -14,14 +14,15 @@ use zwerm_control::{
     Admission, Bootstrap, ControlView, Groups, Lease, LeaseGrantor, Membership, NodeContext, NodeInfoSource,
     RollbackDetector, Symptoms,
 };
-use zwerm_lanes::{Inbound, InboundState, accept_lane};
+use zwerm_lanes::{Inbound, InboundState, Lanes, accept_lane};
 use zwerm_peers::proto::peer_server::Peer;
 use zwerm_peers::proto::propose_reply::Outcome;
 use zwerm_peers::proto::{
-    BackupReply, BackupRequest, BootstrapInfo, DeliverReply, DeliverRequest, FormReply, ForwardAck,
-    ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest, KickReply,
-    KickRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest, RaftCall, RaftReply,
-    ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
+    BackupReply, BackupRequest, BootstrapInfo, DeliverReply, DeliverRequest, FlushReply, FlushRequest,
+    FormReply, ForwardAck, ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply,
+    JoinRequest, KickReply, KickRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply, ProposeRequest,
+    RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch, RetainedRequest,
+    SettleReply, SettleRequest,
 };
 use zwerm_peers::{CallerCheck, Coalesced, PayloadCache, with_incarnation};
 use zwerm_raft::{GroupId, NodeId};
@@ -58,6 +59,7 @@ pub(crate) struct LaneCalls {
     pub(crate) ctx: NodeContext,
     pub(crate) inbound: Arc<InboundState>,
     pub(crate) callbacks: Arc<dyn Inbound>,
+    pub(crate) outbound: Arc<Lanes>,
 }
 
 /// The handlers of calls about local replicas and client takeovers.
@@ -238,16 +240,23 @@ impl Peer for Service {
         request: Request<Streaming<ForwardBatch>>,
     ) -> Result<Response<Replies<ForwardAck>>, Status> {
         let from = self.caller(&request)?;
-        let LaneCalls { ctx, inbound, callbacks } = &self.lanes;
+        let LaneCalls { ctx, inbound, callbacks, .. } = &self.lanes;
         let incarnation = ctx.own.incarnation();
         let acks =
             accept_lane(inbound, callbacks.as_ref(), from, incarnation, ctx.clone(), request.into_inner());
         Ok(with_incarnation(Response::new(acks), incarnation))
     }
 
+    async fn flush(&self, request: Request<FlushRequest>) -> Result<Response<FlushReply>, Status> {
+        if let Some(lane) = self.lanes.outbound.get(self.caller(&request)?) {
+            lane.flush().await;
+        }
+        Ok(Response::new(FlushReply {}))
+    }
+
     async fn settle(&self, request: Request<SettleRequest>) -> Result<Response<SettleReply>, Status> {
         let from = self.caller(&request)?;
-        let LaneCalls { ctx, inbound, callbacks } = &self.lanes;
+        let LaneCalls { ctx, inbound, callbacks, .. } = &self.lanes;
         let reply = inbound.settle(
             callbacks.as_ref(),
             from,

@@ -15,7 +15,7 @@ use zwerm_control::{
     await_departure, check, load, persist_level, reconcile_members, rejoin_when_fenced, run_barrier,
     until_next, yield_while_damaged, yield_while_draining, yield_while_full, yield_without_lease,
 };
-use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, Lanes};
+use zwerm_lanes::{InDoubtDeliveries, InDoubtResolver, Inbound, InboundState, LaneBarrier, Lanes};
 use zwerm_peers::{CallerCheck, Dial, Incoming, LocalNode, Peers, serve};
 use zwerm_raft::{Health, Host};
 use zwerm_runtime::{MemoryShare, Tasks, Watchdog};
@@ -101,6 +101,7 @@ impl Cluster {
             lease: control_plane.lease,
             routes: control_plane.routes,
             lanes: forwarding.lanes,
+            lane_barrier: forwarding.barrier,
             in_doubt: forwarding.in_doubt,
             shards,
             replicas,
@@ -177,6 +178,7 @@ struct Forwarding {
     callbacks: Arc<dyn Inbound>,
     inbound: Arc<InboundState>,
     lanes: Arc<Lanes>,
+    barrier: LaneBarrier,
     in_doubt: Arc<InDoubtDeliveries>,
 }
 
@@ -330,7 +332,8 @@ impl BaseServices {
         let back = Arc::clone(&callbacks);
         let resolver = InDoubtResolver::new(ctx.clone(), peers.clone(), to, Arc::clone(&in_doubt), back);
         tasks.spawn_essential("resolver of deliveries in doubt", async move { resolver.run().await });
-        Forwarding { callbacks, inbound, lanes, in_doubt }
+        let barrier = LaneBarrier::start(ctx.clone(), peers.clone(), tasks);
+        Forwarding { callbacks, inbound, lanes, barrier, in_doubt }
     }
 
     fn shard_services(
@@ -561,6 +564,7 @@ impl BaseServices {
                 ctx: ctx.clone(),
                 inbound: Arc::clone(&forwarding.inbound),
                 callbacks: Arc::clone(&forwarding.callbacks),
+                outbound: Arc::clone(&forwarding.lanes),
             },
             shards: ShardCalls {
                 read_index: Arc::clone(&shard_services.read_index),

@@ -350,7 +350,8 @@ impl Producer {
                 continue;
             }
             self.last = sequence;
-            let waiter = if is_stale { None } else { self.receiver.deliver(record, times, &self.notifier) };
+            let is_skipped = is_stale || record.target.is_empty();
+            let waiter = if is_skipped { None } else { self.receiver.deliver(record, times, &self.notifier) };
             match waiter.filter(|waiter| !waiter.is_complete()) {
                 Some(waiter) => self.pending.push_back((sequence, waiter)),
                 None => extend(&mut runs, sequence),

@@ -6,6 +6,7 @@
 //! serves one incarnation of its peer. When that ends, so do its sessions, and all guards are released. Start at
 //! [`Lane::push`] and [`Lane::post`].
 
+mod flush;
 mod stream;
 
 use std::sync::Arc;
@@ -327,6 +328,7 @@ mod tests {
     use crate::record::{BATCH_BYTES, BATCH_RECORDS, take_record};
     use crate::{Origin, Record};
     use bytes::Bytes;
+    use futures::FutureExt;
     use zwerm_wire::{TopicFilter, TopicName};
 
     fn lane(messages: usize) -> Lane {
@@ -573,6 +575,37 @@ mod tests {
             let (_, received) = take_record(&mut records).unwrap();
             assert_eq!(received.expires_in_ms, Some(left));
         }
+    }
+
+    #[test]
+    fn a_flush_ends_when_the_marker_behind_all_messages_is_acknowledged() {
+        let lane = lane(10);
+        push(&lane, QoS::AtLeastOnce, &AckWaiter::new(Notifier::new())).unwrap();
+        let mut flush = Box::pin(lane.flush());
+        assert!(flush.as_mut().now_or_never().is_none());
+        let mut records = lane.next_batch(&sender()).unwrap().records;
+        let targets = [(); 2].map(|()| take_record(&mut records).unwrap().1.target);
+        assert_eq!(targets.map(|target| target.is_empty()), [false, true]);
+        lane.rewind();
+        assert_eq!(next_sequences(&lane), Some(vec![1, 2]), "the marker is resent");
+        assert!(flush.as_mut().now_or_never().is_none());
+        // A slow subscriber has not accepted the message yet.
+        lane.handle_ack(&ForwardAck { runs: vec![2, 2] });
+        assert!(flush.now_or_never().is_some());
+        assert_eq!((lane.counters.received.load(Ordering::Relaxed), lane.usage().0), (1, 1));
+    }
+
+    #[test]
+    fn a_flush_waits_for_capacity_and_ends_with_its_lane() {
+        let lane = lane(1);
+        post(&lane, &record(QoS::AtMostOnce, None));
+        let mut flush = Box::pin(lane.flush());
+        assert!(flush.as_mut().now_or_never().is_none());
+        assert_eq!(next_sequences(&lane), Some(vec![1]));
+        assert!(flush.as_mut().now_or_never().is_none());
+        assert_eq!(next_sequences(&lane), Some(vec![2]));
+        lane.close();
+        assert!(flush.now_or_never().is_some() && lane.flush().now_or_never().is_some());
     }
 
     #[test]

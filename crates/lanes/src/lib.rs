@@ -5,6 +5,7 @@
 //! [`Lane::push`] for sending, [`Inbound`] for receiving, and [`ack`] for acknowledgments.
 
 pub mod ack;
+mod barrier;
 mod in_doubt;
 mod inbound;
 mod lane;
@@ -17,6 +18,7 @@ mod run;
 mod sole_sender;
 mod unacked_batch;
 
+pub use barrier::LaneBarrier;
 pub use in_doubt::InDoubtDeliveries;
 pub use inbound::{Acks, Inbound, InboundState, Receiver, Times, accept_lane};
 pub use lane::{Lane, LaneCounters, LaneFull};

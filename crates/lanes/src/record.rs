@@ -13,7 +13,7 @@
 //!
 //! The body is encoded once and copied into the batch of every peer. Only the target and the waiting time differ per
 //! peer, and the receiver subtracts that time from the expiry. The properties are a `zwerm.records.v1.Properties`.
-//! Start at [`Body::encode`].
+//! From level 7 on, a record without marks is the marker of a flush (`lane/flush.rs`). Start at [`Body::encode`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use bytestring::ByteString;
@@ -53,6 +53,13 @@ pub struct Target {
     pub plain: bool,
     /// One member of each of these shared subscriptions (`$share/name/filter`).
     pub groups: Vec<GroupTarget>,
+}
+
+impl Target {
+    /// Returns whether it names no subscription, as in the marker of a flush.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.plain && self.groups.is_empty()
+    }
 }
 
 /// A shared subscription of which one member gets a message.
@@ -214,6 +221,11 @@ impl Body {
         let mut out = Vec::with_capacity(message.len(properties.as_deref()));
         message.put(properties.as_deref(), &mut out);
         Self(out.into())
+    }
+
+    /// Returns the shortest body that the peer acknowledges: QoS 1, no publisher, and the topic `-`.
+    pub(crate) fn marker() -> Self {
+        Self(Bytes::from_static(&[QoS::AtLeastOnce as u8, 0, 1, b'-']))
     }
 
     /// Returns the outbox position, if a shard published the message.

@@ -31,11 +31,11 @@ use crate::local_node::start_count;
 use crate::payload_cache::{MIN_CACHED_BYTES, PayloadCache, omit};
 use crate::proto::peer_client::PeerClient;
 use crate::proto::{
-    BackupReply, BackupRequest, BootstrapInfo, CachedPart, DeliverReply, DeliverRequest, FormReply,
-    ForwardAck, ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply, JoinRequest,
-    KickReply, KickRequest, LookupReply, LookupRequest, NodeInfo, ProbeReply, ProbeRequest, ProposeReply,
-    ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece, RetainedBatch,
-    RetainedRequest, SettleReply, SettleRequest,
+    BackupReply, BackupRequest, BootstrapInfo, CachedPart, DeliverReply, DeliverRequest, FlushRequest,
+    FormReply, ForwardAck, ForwardBatch, Grant, Heartbeat, InspectReply, InspectRequest, JoinReply,
+    JoinRequest, KickReply, KickRequest, LookupReply, LookupRequest, NodeInfo, ProbeReply, ProbeRequest,
+    ProposeReply, ProposeRequest, RaftCall, RaftReply, ReadIndexReply, ReadIndexRequest, RelayPiece,
+    RetainedBatch, RetainedRequest, SettleReply, SettleRequest,
 };
 use crate::raft_link::{RaftLink, Rpc, call_timeout, decode_reply};
 use crate::renewal::MAX_KEPT_BYTES;
@@ -489,6 +489,12 @@ impl Peers {
         let incarnation = response.metadata().get(INCARNATION_KEY);
         let incarnation = incarnation.and_then(|value| value.to_str().ok()?.parse().ok());
         Ok((incarnation, response.into_inner()))
+    }
+
+    /// Waits until this node has received everything that is in the node's lane to it. Requires feature level 7.
+    pub async fn flush(&self, node: NodeId) -> Result<(), CallError> {
+        let mut client = self.with_peer(node, |peer| peer.control.clone())?;
+        call_with_timeout(UNARY_TIMEOUT, client.flush(FlushRequest {})).await.map(drop)
     }
 
     /// Opens a stream that reads session queues from the node's replica of a shard.

@@ -27,6 +27,7 @@ const KINDS: &[(&str, [&str; 2])] = &[
     ("Batches", ["batches", "batches_reply"]),
     ("Proposals", ["proposals", "proposals_reply"]),
     ("Forward", ["forward", "forward_reply"]),
+    ("Flush", ["flush", "flush_reply"]),
     ("ReadIndex", ["read_index", "read_index_reply"]),
     ("ReadIndices", ["read_indices", "read_indices_reply"]),
     ("Retained", ["retained", "retained_reply"]),

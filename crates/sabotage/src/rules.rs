@@ -164,6 +164,10 @@ pub enum Rule {
     KeepQueuing,
     /// The mailbox delivers a filter's messages until every node routes them to the queue.
     SwitchAfterRoute,
+    /// The mailbox also delivers what was still in a lane by then.
+    FlushLanes,
+    /// The queue waits while subscriptions switch to it.
+    HoldQueueForSwitch,
     /// The QoS 0 subscriptions that overlap a queued filter move to the queue before that filter is removed.
     QueueOverlapping,
     /// The mailbox skips a message that another subscription of the session queues.
@@ -184,7 +188,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 86] = [
+    pub const ALL: [Self; 88] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -263,6 +267,8 @@ impl Rule {
         Self::AuthorizeStreamMessages,
         Self::KeepQueuing,
         Self::SwitchAfterRoute,
+        Self::FlushLanes,
+        Self::HoldQueueForSwitch,
         Self::QueueOverlapping,
         Self::SkipQueuedCopies,
         Self::RetainedAfterQueue,

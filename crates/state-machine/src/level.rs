@@ -92,7 +92,8 @@ pub const FEATURES: &[(Level, &str)] = &[
          times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`; \
          telling a leader's broken links from failed nodes: `NodeCondition.inactive_probers`; \
          elections during a shard move: `Moved.voters_index`, `Placement.voters_index`; redirecting a move whose new \
-         replica is on a leaving node",
+         replica is on a leaving node; flushing the lanes before a subscription switches to its queue: `Flush`, and \
+         forwarded records without a target",
     ),
 ];
 
@@ -101,6 +102,9 @@ pub const MEMORY_BUDGETS: Level = 7;
 
 /// The level at which a shard can go on queuing the messages of a subscription with QoS 0.
 pub const KEPT_FILTERS: Level = 7;
+
+/// The level at which a node can wait for the messages that are in the lanes to it.
+pub const FLUSHED_LANES: Level = 7;
 
 /// The level at which the times of a stream's messages never decrease.
 pub const ORDERED_STREAMS: Level = 7;

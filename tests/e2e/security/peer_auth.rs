@@ -88,6 +88,7 @@ impl Target {
             ("Batches", peers.propose_batch(node, ProposeRequest::default(), 0, DEADLINE).await.map(drop)),
             ("Proposals", streaming.propose(node, ProposeRequest::default(), DEADLINE).await.map(drop)),
             ("Forward", peers.forward(node, stream()).await.map(drop)),
+            ("Flush", peers.flush(node).await),
             ("ReadIndex", peers.read_index(node, ReadIndexRequest::default(), DEADLINE).await.map(drop)),
             (
                 "ReadIndices",

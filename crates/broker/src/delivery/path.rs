@@ -9,8 +9,8 @@
 //! 3. During a connection, messages only ever switch *toward* the queue. A filter that is subscribed again with QoS 0 is
 //!    *kept*: its messages are still queued, and sent with QoS 0. Before a queued filter is removed, the subscriptions that
 //!    relied on it under rule 2 are kept in the same way.
-//! 4. The mailbox goes on delivering until every node routes to the queue. A message that is published during that switch
-//!    can take both paths, and then gets an extra copy with QoS 0.
+//! 4. The mailbox goes on delivering until every node routes to the queue, and the lanes have delivered what was routed before.
+//!    A message that is published during that switch can take both paths, and then gets an extra copy with QoS 0.
 //!
 //! There is no switch back, because publishers choose the path, and nothing tells when the last message for the queue has
 //! been committed. The mailbox would also overtake the backlog. The next connection starts from rule 1 again.

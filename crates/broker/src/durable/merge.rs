@@ -9,6 +9,7 @@
 //! | A retained message in the mailbox | the queue, if the previous value of its topic may be there. | `online` with QoS 0 overtakes the will `offline`. |
 //! | A queued message | an older one of its topic in the mailbox. | A value that waits is overtaken in turn. |
 //! | Any message | the SUBACK of a filter that matches it. | Small libraries discard it. |
+//! | A queued message | the end of a switch to the queue. | It overtakes older ones that are still in a lane. |
 //!
 //! The replica that is read may lag, so only the shard knows where the queue ends, and asking takes a commit. The shard of a
 //! retained message therefore marks it if it replaces a value with QoS 1 or 2, and only a marked message asks. The values after it
@@ -40,7 +41,7 @@ use crate::wait_limit::WaitLimit;
 /// How long one path waits for the other. It outlasts the election of a shard's leader.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a message waits for a SUBACK, which itself has no deadline.
-const SUBACK_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const SUBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The messages of all topics wait for a SUBSCRIBE with more filters than this.
 const MAX_COMPARED_FILTERS: usize = 16;
 
@@ -233,10 +234,13 @@ impl Merge {
         // Until the SUBACK, it is not known whether this message is left over.
         let waits_for_suback = self.waits_for_suback(topic);
         let is_compared = may_have_older && !self.has_given_up && !waits_for_suback;
+        // This is read first, because what the switch has waited for is in the mailbox when it ends.
+        let waits_for_switch = is_compared && mailbox.is_switching();
+        inject_bug!(HoldQueueForSwitch, waits_for_switch = false);
         self.awaited = if is_compared { self.count_older(queued, topic, mailbox) } else { 0 };
         self.queue.stopped = match self.awaited {
             _ if waits_for_suback => Some(Cause::Suback),
-            0 => None,
+            0 if !waits_for_switch => None,
             _ => Some(Cause::OtherPath),
         };
         self.queue.has_moved |= self.queue.stopped.is_none();

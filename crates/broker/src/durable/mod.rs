@@ -33,6 +33,7 @@ pub(crate) use self::inflight::packet_id_of;
 use self::inflight::{Awaited, InflightPositions};
 pub(crate) use self::left_over::LeftOver;
 use self::merge::Merge;
+pub(crate) use self::merge::SUBACK_TIMEOUT;
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};

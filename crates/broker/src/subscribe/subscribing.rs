@@ -246,7 +246,6 @@ impl Subscribing {
             .zip(&subscribed)
             .filter_map(|(request, done)| request.into_wanted_replay(!done.existed));
         let replays = self.retained.look_up(wanted.collect()).await;
-        // This comes as late as possible, because messages that were routed only to the mailbox may still be in a lane.
         self.finish_switch(switching).await;
         let replays: Vec<Replay> = replays
             .into_iter()

@@ -11,9 +11,10 @@ use zwerm_wire::{QoS, TopicFilter};
 
 use super::subscribing::{Subscribing, route};
 use crate::delivery::{DeliveryPath, Scope, Subscriber};
+use crate::durable::SUBACK_TIMEOUT;
 use crate::message::is_sys;
 
-/// If one UNSUBSCRIBE removes more queued filters than this, they are assumed to overlap all others.
+/// If one packet changes more queued filters than this, they are assumed to overlap all others.
 const MAX_COMPARED_FILTERS: usize = 16;
 
 /// Subscriptions whose path is not confirmed yet.
@@ -58,6 +59,8 @@ impl Subscribing {
     /// Makes the shard queue the messages of these subscriptions, and waits until every node routes them there. If that fails,
     /// the connection is about to end, and the mailbox goes on delivering until then.
     pub(super) async fn switch_to_queue(&self, switching: Switching) {
+        // No SUBACK is pending that would hold the queue's first messages.
+        let _switch = self.mailbox.begin_switch();
         for chunk in switching.chunks(MAX_FILTERS) {
             let record = |(filter, subscriber): &(TopicFilter, Arc<Subscriber>)| {
                 let mut record = Subscription { filter: filter.to_string(), ..Subscription::default() };
@@ -83,8 +86,31 @@ impl Subscribing {
         self.finish_switch(switching).await;
     }
 
+    /// Returns whether the mailbox delivers messages that it will skip once these paths are confirmed. Shared subscriptions do
+    /// not count, because a message that their member skips is redispatched.
+    fn stops_mailbox(&self, switching: &Switching) -> bool {
+        inject_bug!(FlushLanes, return false);
+        let plain = || switching.iter().filter(|(filter, _)| !filter.is_shared());
+        let Some(scope) = plain().map(|(_, subscriber)| subscriber.path.queued).max() else { return false };
+        if scope < Scope::Everything && !self.mailbox.has_mixed_paths() {
+            return false;
+        }
+        // A filter that is raised overlaps itself.
+        let overlaps = |other: &TopicFilter| {
+            switching.len() > MAX_COMPARED_FILTERS || plain().any(|(filter, _)| filter.overlaps(other))
+        };
+        let others = self.local.subscriptions.select(self.key, |other| !other.is_shared() && overlaps(other));
+        others.iter().any(|(_, other)| other.path.skipped < scope)
+    }
+
     /// Makes the mailbox skip what every node now routes to the queue.
     pub(super) async fn finish_switch(&self, switching: Switching) {
+        if self.stops_mailbox(&switching) {
+            // Messages that were routed only to the mailbox may still be in a lane. A stalled one must not delay the reply
+            // for long (P15). Boxed because few subscriptions switch.
+            let _switch = self.mailbox.begin_switch();
+            Box::pin(self.cluster.lane_barrier.passed(SUBACK_TIMEOUT)).await;
+        }
         let subscriptions = &self.local.subscriptions;
         for (filter, old) in switching {
             let new = subscriptions.set_path(&filter, &old, old.path.confirmed());

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep};
@@ -124,6 +124,62 @@ async fn an_unsubscribe_that_switches_other_filters_is_not_overtaken_by_the_next
     let order: Vec<_> =
         subscriber.await_reply("both UNSUBACKs", FuturesUnordered::from_iter(replies).collect()).await;
     assert_eq!(order, ["t/a", "other"]);
+    world.shutdown().await;
+}
+
+/// Returns how often node 1 has asked another node to flush its lane.
+fn flushes(world: &Brokers) -> u64 {
+    let kinds = world.cluster(1).traffic.snapshot().kinds;
+    kinds.iter().find(|kind| kind.kind == "flush").unwrap().calls
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_subscription_that_takes_messages_from_the_mailbox_flushes_the_lanes() {
+    let (world, mut subscriber, _) = start(Config::default()).await;
+    for (filter, qos, is_flushed) in [
+        ("a", AtLeastOnce, false),
+        ("b/+", AtMostOnce, false),
+        ("c", AtMostOnce, false),
+        ("d", AtLeastOnce, false),
+        ("a", QoS::ExactlyOnce, false),
+        ("$share/g/b/1", AtLeastOnce, false),
+        ("b/1", AtLeastOnce, true),
+        ("c", AtLeastOnce, true),
+        ("c", AtMostOnce, false),
+        ("c", AtLeastOnce, false),
+    ] {
+        let before = flushes(&world);
+        subscriber.subscribe(vec![sub_filter(filter, qos)], 0).await;
+        assert_eq!(flushes(&world) - before, 2 * u64::from(is_flushed), "{filter} with {qos:?}");
+    }
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_switches_share_their_flushes() {
+    let world = Brokers::formed(Config::default()).await;
+    let barrier = &world.cluster(1).lane_barrier;
+    join_all((0..100).map(|_| barrier.passed(Duration::from_secs(1)))).await;
+    assert!((2..=4).contains(&flushes(&world)), "{} calls to two peers", flushes(&world));
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_lane_delays_only_the_first_switch_and_is_flushed_again_when_it_recovers() {
+    // The stall ends long before a node would be suspended.
+    const TIMEOUT: Duration = Duration::from_millis(100);
+    let world = Brokers::formed(Config::default()).await;
+    let pass = async || {
+        let (start, before) = (Instant::now(), flushes(&world));
+        world.cluster(1).lane_barrier.passed(TIMEOUT).await;
+        (start.elapsed() >= TIMEOUT, flushes(&world) - before)
+    };
+    assert_eq!(pass().await, (false, 2));
+    world.isolate(3);
+    assert_eq!([pass().await, pass().await], [(true, 2), (false, 1)]);
+    world.rejoin(3);
+    sleep(TIMEOUT).await;
+    assert_eq!(pass().await, (false, 2));
     world.shutdown().await;
 }
 

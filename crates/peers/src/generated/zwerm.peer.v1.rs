@@ -612,6 +612,10 @@ pub struct ForwardAck {
     #[prost(uint64, repeated, tag = "1")]
     pub runs: ::prost::alloc::vec::Vec<u64>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlushRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlushReply {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SettleRequest {
     /// The incarnations of the lane that carried the messages: the sender's, and the receiver's, which has ended.
@@ -1249,6 +1253,25 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Returns when the caller has received everything that is in the callee's lane to it. From feature level 7 on.
+        pub async fn flush(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FlushRequest>,
+        ) -> std::result::Result<tonic::Response<super::FlushReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/zwerm.peer.v1.Peer/Flush");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("zwerm.peer.v1.Peer", "Flush"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
         /// read.
         pub async fn read_index(
@@ -1601,6 +1624,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardBatch>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
+        /// Returns when the caller has received everything that is in the callee's lane to it. From feature level 7 on.
+        async fn flush(
+            &self,
+            request: tonic::Request<super::FlushRequest>,
+        ) -> std::result::Result<tonic::Response<super::FlushReply>, tonic::Status>;
         /// Returns, for shards that the callee leads, the log index that a replica must have applied to serve a linearizable
         /// read.
         async fn read_index(
@@ -2174,6 +2202,49 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/zwerm.peer.v1.Peer/Flush" => {
+                    #[allow(non_camel_case_types)]
+                    struct FlushSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::FlushRequest>
+                    for FlushSvc<T> {
+                        type Response = super::FlushReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FlushRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::flush(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FlushSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -111,6 +111,14 @@ pub(crate) enum Scenario {
     QosUpgrade,
     /// A persistent session removes a QoS 1 filter that overlaps a QoS 0 one, while messages are on their way.
     OverlapRemoved,
+    /// A persistent session subscribes again with QoS 1 while messages are in a slow lane.
+    UpgradeBehindLane,
+    /// A persistent session adds a QoS 1 filter that overlaps a QoS 0 one, while messages are in a slow lane.
+    OverlapBehindLane,
+    /// A persistent session removes such a filter, while messages for only the other one are in a slow lane.
+    RemovalBehindLane,
+    /// The same, while the queue is faster than that lane.
+    QueueAheadOfLane,
     /// A message matches a QoS 0 and a QoS 1 filter of a persistent session.
     OverlappingFilters,
     /// A retained QoS 0 message replaces a QoS 1 value that the subscriber's replica does not have yet.
@@ -337,6 +345,10 @@ impl World {
             Scenario::QosDowngrade => Self::qos_downgrade,
             Scenario::QosUpgrade => Self::qos_upgrade,
             Scenario::OverlapRemoved => Self::overlap_removed,
+            Scenario::UpgradeBehindLane => Self::upgrade_behind_lane,
+            Scenario::OverlapBehindLane => Self::overlap_behind_lane,
+            Scenario::RemovalBehindLane => Self::removal_behind_lane,
+            Scenario::QueueAheadOfLane => Self::queue_ahead_of_lane,
             Scenario::OverlappingFilters => Self::overlapping_filters,
             Scenario::LaggingQueue => Self::lagging_queue,
             Scenario::ResumedBacklog => Self::resumed_backlog,

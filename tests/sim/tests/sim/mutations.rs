@@ -431,6 +431,18 @@ fn detects_an_unsubscribe_that_loses_messages_of_an_overlapping_filter() {
 }
 
 #[test]
+fn detects_a_switch_that_loses_the_messages_in_a_lane() {
+    for scenario in ["upgrade-behind-lane", "overlap-behind-lane", "removal-behind-lane"] {
+        assert_detected(scenario, "FlushLanes", "P1 Lost");
+    }
+}
+
+#[test]
+fn detects_a_queue_that_overtakes_a_lane_during_an_unsubscribe() {
+    assert_detected("queue-ahead-of-lane", "HoldQueueForSwitch", "P9 Reordered");
+}
+
+#[test]
 fn detects_a_message_that_takes_both_the_mailbox_and_the_queue() {
     assert_detected("overlapping-filters", "SkipQueuedCopies", "P2 Twice");
 }

@@ -18,6 +18,19 @@ const USES_QUEUE: u8 = 1;
 const USES_ONLY_MAILBOX: u8 = 2;
 const MIXED_PATHS: u8 = USES_QUEUE | USES_ONLY_MAILBOX;
 const HAS_UNSUBSCRIBED: u8 = 4;
+/// The bits from this one on count the [`SwitchGuard`]s.
+const ONE_SWITCH: u8 = 8;
+
+/// Makes the queue wait until it is dropped, because older messages for the mailbox may still be in a lane.
+#[derive(Debug)]
+pub(crate) struct SwitchGuard<'a>(&'a Mailbox);
+
+impl Drop for SwitchGuard<'_> {
+    fn drop(&mut self) {
+        self.0.paths.fetch_sub(ONE_SWITCH, Ordering::AcqRel);
+        self.0.notifier().notify();
+    }
+}
 
 /// The messages in a mailbox while its connection takes some.
 #[derive(Debug)]
@@ -83,6 +96,16 @@ impl Mailbox {
     /// Returns whether the connection has had subscriptions of both kinds, so that messages may switch to the queue.
     pub(crate) fn has_mixed_paths(&self) -> bool {
         self.paths.load(Ordering::Acquire) & MIXED_PATHS == MIXED_PATHS
+    }
+
+    /// Records that subscriptions are switching to the queue.
+    pub(crate) fn begin_switch(&self) -> SwitchGuard<'_> {
+        self.paths.fetch_add(ONE_SWITCH, Ordering::AcqRel);
+        SwitchGuard(self)
+    }
+
+    pub(crate) fn is_switching(&self) -> bool {
+        self.paths.load(Ordering::Acquire) >= ONE_SWITCH
     }
 
     /// Records that the client or an administrator removes subscriptions, whose messages may stay in the queue.

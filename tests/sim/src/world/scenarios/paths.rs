@@ -18,6 +18,8 @@ use crate::world::World;
 const TOPIC: &str = "t/a";
 /// A filter that overlaps [`TOPIC`].
 const WILDCARD: &str = "t/+";
+/// A topic that only [`WILDCARD`] matches.
+const OTHER_TOPIC: &str = "t/b";
 /// Longer than the time in which the oracle expects an acknowledged message with any QoS.
 const DELIVERY_MS: u64 = 1_500;
 /// The interval of the messages that are published during a change.
@@ -28,32 +30,64 @@ const SHORT_DELAY_MS: u64 = 50;
 impl World {
     pub(super) fn qos_downgrade(&mut self) -> anyhow::Result<()> {
         let roles = self.roles()?;
-        let subscriber = self.connect_changing(roles, &[(TOPIC, QoS::AtLeastOnce)])?;
+        let subscriber =
+            self.connect_changing(roles.shard, roles.control_leader, &[(TOPIC, QoS::AtLeastOnce)])?;
         // The messages in flight reach the shard after the change.
         self.delay(roles.follower, roles.shard_leader, SLOW_LINK_MS);
-        self.publish_during_change(roles.follower, subscriber, Some(QoS::AtMostOnce))
+        self.publish_during_change(roles.follower, TOPIC, subscriber, Some(QoS::AtMostOnce))
     }
 
     pub(super) fn qos_upgrade(&mut self) -> anyhow::Result<()> {
         let roles = self.roles()?;
-        let subscriber = self.connect_changing(roles, &[(TOPIC, QoS::AtMostOnce)])?;
+        let subscriber =
+            self.connect_changing(roles.shard, roles.control_leader, &[(TOPIC, QoS::AtMostOnce)])?;
         // The publisher's node learns of the shard's route late.
         self.delay(roles.control_leader, roles.follower, SLOW_LINK_MS);
-        self.publish_during_change(roles.follower, subscriber, Some(QoS::AtLeastOnce))
+        self.publish_during_change(roles.follower, TOPIC, subscriber, Some(QoS::AtLeastOnce))
     }
 
     pub(super) fn overlap_removed(&mut self) -> anyhow::Result<()> {
         let roles = self.roles()?;
-        let subscriber =
-            self.connect_changing(roles, &[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)])?;
+        let subscriber = self.connect_changing(
+            roles.shard,
+            roles.control_leader,
+            &[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)],
+        )?;
         self.delay(roles.follower, roles.shard_leader, SLOW_LINK_MS);
-        self.publish_during_change(roles.follower, subscriber, None)
+        self.publish_during_change(roles.follower, TOPIC, subscriber, None)
+    }
+
+    pub(super) fn upgrade_behind_lane(&mut self) -> anyhow::Result<()> {
+        self.change_behind_lane(&[(TOPIC, QoS::AtMostOnce)], TOPIC, Some(QoS::AtLeastOnce))
+    }
+
+    pub(super) fn overlap_behind_lane(&mut self) -> anyhow::Result<()> {
+        self.change_behind_lane(&[(WILDCARD, QoS::AtMostOnce)], TOPIC, Some(QoS::AtLeastOnce))
+    }
+
+    pub(super) fn removal_behind_lane(&mut self) -> anyhow::Result<()> {
+        self.change_behind_lane(&[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)], OTHER_TOPIC, None)
+    }
+
+    pub(super) fn queue_ahead_of_lane(&mut self) -> anyhow::Result<()> {
+        let Roles { control_leader, follower, shard, .. } = self.roles()?;
+        let subscriber = self.connect_changing(
+            shard,
+            follower,
+            &[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)],
+        )?;
+        // The queue's messages take the healthy links to and from the shard's leader.
+        self.delay(control_leader, follower, SLOW_LINK_MS);
+        self.publish_during_change(control_leader, OTHER_TOPIC, subscriber, None)
     }
 
     pub(super) fn overlapping_filters(&mut self) -> anyhow::Result<()> {
         let roles = self.roles()?;
-        let subscriber =
-            self.connect_changing(roles, &[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)])?;
+        let subscriber = self.connect_changing(
+            roles.shard,
+            roles.control_leader,
+            &[(TOPIC, QoS::AtLeastOnce), (WILDCARD, QoS::AtMostOnce)],
+        )?;
         let publisher = self.connect("publisher", roles.follower, Plan::clean())?;
         self.publish(publisher, TOPIC, QoS::AtLeastOnce, 1)?;
         self.wait_received(subscriber, 1)
@@ -167,14 +201,27 @@ impl World {
         self.connect(&self.name_in(shard, "subscriber")?, node, plan)
     }
 
-    /// Connects a persistent session to the leader of the control group, and subscribes with identifiers.
+    /// Changes the filter [`TOPIC`] while the lane that carries `topic` is slow, and the cluster confirms routes quickly.
+    fn change_behind_lane(
+        &mut self,
+        filters: &[(&'static str, QoS)],
+        topic: &str,
+        qos: Option<QoS>,
+    ) -> anyhow::Result<()> {
+        let Roles { shard_leader, follower, shard, .. } = self.roles()?;
+        let subscriber = self.connect_changing(shard, shard_leader, filters)?;
+        self.delay(follower, shard_leader, SLOW_LINK_MS);
+        self.publish_during_change(follower, topic, subscriber, qos)
+    }
+
+    /// Connects a persistent session of `shard`, and subscribes with identifiers.
     fn connect_changing(
         &mut self,
-        roles: Roles,
+        shard: u32,
+        node: HostId,
         filters: &[(&'static str, QoS)],
     ) -> anyhow::Result<ClientIndex> {
-        let name = self.name_in(roles.shard, "subscriber")?;
-        let subscriber = self.connect(&name, roles.control_leader, Plan::persistent())?;
+        let subscriber = self.connect(&self.name_in(shard, "subscriber")?, node, Plan::persistent())?;
         for (filter, qos) in filters {
             self.client(subscriber).queue_change(filter, Some(*qos));
             self.wait_settled(subscriber)?;
@@ -186,18 +233,19 @@ impl World {
     fn publish_during_change(
         &mut self,
         node: HostId,
+        topic: &str,
         subscriber: ClientIndex,
         qos: Option<QoS>,
     ) -> anyhow::Result<()> {
         const MESSAGES: usize = 30;
         let publisher = self.connect("publisher", node, Plan { max_inflight: MESSAGES, ..Plan::clean() })?;
         // This opens the connections between the nodes.
-        self.publish(publisher, TOPIC, QoS::AtLeastOnce, 1)?;
+        self.publish(publisher, topic, QoS::AtLeastOnce, 1)?;
         for number in 0..MESSAGES {
             if number == MESSAGES / 2 {
                 self.client(subscriber).queue_change(TOPIC, qos);
             }
-            self.client(publisher).queue_publish(TOPIC, QoS::AtLeastOnce, false);
+            self.client(publisher).queue_publish(topic, QoS::AtLeastOnce, false);
             self.run_for(PUBLISH_INTERVAL_MS)?;
         }
         self.wait_settled(publisher)?;
