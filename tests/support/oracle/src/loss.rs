@@ -30,6 +30,8 @@ const CRASHES: [&str; 3] = ["Crash", "kill -9", "volume rolled back"];
 const UNCOMMITTED_MESSAGES: usize = 256;
 /// How long a message may stay in its queue after its client has received it, while the client is served.
 const ACKNOWLEDGMENT_DELAY: Duration = Duration::from_secs(1);
+/// How long a retained QoS 0 message may wait for the queue of a persistent session.
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The publications that each session received.
 struct Received {
@@ -193,7 +195,8 @@ fn lost_qos_0(
     let Some((acked, granted)) = sub.acked else { return Vec::new() };
     let progress = received.newest.get(&sub.session).copied().max(index.sessions[sub.session].drained);
     let client = &index.sessions[sub.session].client;
-    let is_listening = |from: usize, until: usize| {
+    let is_listening = |published: &Publication<'_>, until: usize| {
+        let from = published.sent;
         let own = index.connections.iter().filter(|connection| connection.client == *client);
         let mut during = own.filter(|connection| {
             connection.connect < until && connection.ended.is_none_or(|(ended, _)| ended > from)
@@ -203,24 +206,66 @@ fn lost_qos_0(
             only.session == Some(sub.session)
                 && only.connack.is_some_and(|connack| connack < from)
                 && only.ended.is_none_or(|(ended, _)| ended > until)
+                && !may_have_waited_for_queue(index, received, only, published, until)
         })
     };
-    let required = index.publications.iter().enumerate().filter(|(_, published)| {
+    let lost = index.publications.iter().enumerate().filter(|(publication, published)| {
         published.qos == 0
+            && !received.all.contains(&(sub.session, *publication))
             && !(sub.no_local && index.streams[published.stream].client == *client)
             && is_guaranteed(published)
             && sub.precedes(published)
             && sub.matches(published.topic)
             && published.guaranteed.is_some_and(|taken| {
                 sub.until.is_none_or(|until| until > taken)
-                    && is_listening(published.sent, taken)
+                    && is_listening(published, taken)
                     && progress.is_some_and(|progress| progress > taken)
             })
     });
-    let lost = required.map(|(publication, _)| publication);
-    let lost = lost.filter(|publication| !received.all.contains(&(sub.session, *publication)));
-    lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
+    lost.map(|(publication, _)| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
+}
+
+/// Returns whether a QoS 0 message that had been processed by the event `taken` may have been in the mailbox of a persistent
+/// session when its connection ended. A value that replaces a queued one waits there for the queue, and holds up all that follow it.
+fn may_have_waited_for_queue(
+    index: &HistoryIndex<'_>,
+    received: &Received,
+    connection: &Connection,
+    published: &Publication<'_>,
+    taken: usize,
+) -> bool {
+    let Some((session, (ended, _))) = connection.session.zip(connection.ended) else { return false };
+    let subs = || index.subscriptions.iter().filter(|sub| sub.session == session);
+    let is_sent_here = |value: &Publication<'_>| {
+        let is_own = index.streams[value.stream].client == connection.client;
+        let mut current =
+            subs().filter(|sub| sub.precedes(value) && sub.until.is_none_or(|until| until > value.sent));
+        value.sent > connection.connect
+            && current.any(|sub| sub.matches(value.topic) && !(sub.no_local && is_own))
+    };
+    let may_follow_queued = |value: &Publication<'_>| {
+        let mut earlier =
+            index.publications.iter().filter(|old| old.topic == value.topic && old.sent < taken);
+        earlier.any(|old| old.retain && (old.qos > 0 || old.empty))
+    };
+    let may_wait = |(number, value): (usize, &Publication<'_>)| {
+        let last_ahead = if value.connection == published.connection { published.sent } else { taken };
+        (value.qos, value.retain) == (0, true)
+            && value.sent <= last_ahead
+            && !received.all.contains(&(session, number))
+            && is_sent_here(value)
+            && may_follow_queued(value)
+    };
+    let arrivals =
+        index.arrivals.iter().filter(|arrival| arrival.session == session && arrival.event < ended);
+    let mut delivered = arrivals.filter_map(|arrival| index.publications.get(arrival.publication?));
+    index.sessions[session].is_durable()
+        && subs().any(|sub| sub.requested_qos > 0)
+        && index.at(ended) < index.at(taken) + PATH_TIMEOUT
+        && connection.drained.is_none_or(|drained| drained < taken)
+        && !delivered.any(|later| later.qos == 0 && later.sent > taken)
+        && index.publications.iter().enumerate().any(may_wait)
 }
 
 fn violation(

@@ -45,6 +45,27 @@ fn qos_0_may_be_lost_in_the_queue_of_a_slow_subscriber() {
 }
 
 #[test]
+fn qos_0_may_be_lost_with_a_connection_only_while_a_retained_value_can_wait_for_the_queue() {
+    let sent = |old_topic, retain| {
+        let setup = Script::new().durable("s", 1, false).subscribed("s", 1, "t/#").transient("p", 1);
+        let old = setup.published_retained("p", 4, old_topic).received("s", 1, 4, old_topic);
+        let sent = old.connect("v", 1, true, 0).publish_with("v", 1, 1, "t/a", 0, retain, false);
+        taken(sent.disconnected("v", 1), "v", 1).published_qos_1("p", 2, "t/c").received("s", 1, 2, "t/c")
+    };
+    let is_lost = |script: Script| {
+        let resumed = script.lost("s", 1).durable("s", 2, true).drained("s", 2);
+        resumed.violations().contains(&(Guarantee::P4, ViolationKind::Lost, Some(1)))
+    };
+    let waiting = || sent("t/a", true);
+    assert!(!is_lost(waiting()));
+    assert!(is_lost(sent("t/a", false)), "only a retained message waits");
+    assert!(is_lost(sent("t/b", true)), "it does not replace a queued value");
+    assert!(is_lost(waiting().wait(5)), "the wait has timed out");
+    assert!(is_lost(waiting().drained("s", 1)));
+    assert!(is_lost(waiting().publish("p", 1, 3, "t/b", 0).received_with("s", 1, 3, "t/b", 0, false)));
+}
+
+#[test]
 fn one_shot_retained_message_must_be_stored() {
     let publisher = Script::new().connect("v", 1, true, 0).publish_with("v", 1, 1, "t/a", 0, true, false);
     let read = taken(publisher.disconnected("v", 1), "v", 1).transient("s", 1).subscribed("s", 1, "t/#");
