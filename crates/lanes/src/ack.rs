@@ -80,8 +80,8 @@ struct WaitGroup {
     refusal: AtomicI32,
     /// The version that a shard assigned to the retained message.
     version: AtomicU64,
-    /// See [`AckWaiter::follows_queued`].
-    follows_queued: AtomicBool,
+    /// See [`AckWaiter::changes_path`].
+    changes_path: AtomicBool,
     notifier: Notifier,
 }
 
@@ -101,7 +101,7 @@ impl AckWaiter {
             outstanding: AtomicUsize::new(0),
             refusal: AtomicI32::new(NOT_REJECTED),
             version: AtomicU64::new(0),
-            follows_queued: AtomicBool::new(false),
+            changes_path: AtomicBool::new(false),
             notifier,
         }))
     }
@@ -140,11 +140,11 @@ impl AckWaiter {
         self.0.version.load(Ordering::Acquire)
     }
 
-    /// Returns whether a retained QoS 0 message has replaced one that persistent sessions get through their queues. The
+    /// Returns whether a retained message may have replaced one that takes the other path to persistent sessions. The
     /// result is final only once the waiter is complete.
     #[must_use]
-    pub fn follows_queued(&self) -> bool {
-        self.0.follows_queued.load(Ordering::Acquire)
+    pub fn changes_path(&self) -> bool {
+        self.0.changes_path.load(Ordering::Acquire)
     }
 }
 
@@ -196,7 +196,7 @@ impl WakeBatch {
 
     /// Like `accept`, and records the shard's reply to a retained message.
     pub fn accept_retained(&mut self, guard: AckGuard, retained: Retained) {
-        guard.0.follows_queued.store(retained.follows_queued, Ordering::Release);
+        guard.0.changes_path.store(retained.changes_path, Ordering::Release);
         self.accept_with_version(guard, retained.version);
     }
 }

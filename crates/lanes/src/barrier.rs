@@ -6,56 +6,71 @@
 //! Start at [`LaneBarrier::passed`].
 
 use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{mpsc, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use zwerm_control::NodeContext;
 use zwerm_peers::Peers;
 use zwerm_raft::NodeId;
 use zwerm_runtime::Tasks;
 use zwerm_state_machine::level::FLUSHED_LANES;
 
-/// The maximum number of waiters that share a round. Further callers wait in [`LaneBarrier::passed`].
-const QUEUE_CAPACITY: usize = 4_096;
-
 /// A handle for waiting on the lanes from all other nodes.
 #[derive(Debug)]
-pub struct LaneBarrier {
-    waiters: mpsc::Sender<Waiter>,
+pub struct LaneBarrier(Arc<Rounds>);
+
+#[derive(Debug, Default)]
+struct Rounds {
+    /// It is cancelled at the end of the round that has not begun, or at shutdown.
+    next: Mutex<CancellationToken>,
+    wanted: Notify,
 }
 
-#[derive(Debug)]
-struct Waiter {
-    timeout: Duration,
-    /// It signals by being dropped.
-    _passed: oneshot::Sender<()>,
+/// The future of [`LaneBarrier::passed`]. A caller may stop polling it without delaying the others.
+pub type LanesPassed = Pin<Box<WaitForCancellationFutureOwned>>;
+
+impl Rounds {
+    /// Makes later callers wait for a new round, which ends when the guard is dropped.
+    fn open_next(&self) -> DropGuard {
+        let next = CancellationToken::new();
+        *self.next.lock() = next.clone();
+        next.drop_guard()
+    }
 }
 
 impl LaneBarrier {
+    /// How long a round waits for a lane. A stalled one must not delay a SUBACK for long (P15).
+    pub const TIMEOUT: Duration = Duration::from_secs(1);
+
     /// Starts the task that runs the rounds.
     #[must_use]
     pub fn start(context: NodeContext, peers: Peers, tasks: &Tasks) -> Self {
-        let (waiters, queue) = mpsc::channel(QUEUE_CAPACITY);
-        tasks.spawn("lane barrier", async move { run_rounds(&context, &peers, queue).await });
-        Self { waiters }
+        let rounds = Arc::<Rounds>::default();
+        let next = rounds.open_next();
+        let barrier = Self(Arc::clone(&rounds));
+        tasks.spawn("lane barrier", async move { run_rounds(&context, &peers, &rounds, next).await });
+        barrier
     }
 
     /// Waits until everything that was in a lane to this node before the call has been delivered here. Cancel safe.
     ///
-    /// It gives up on a lane that takes longer than `timeout`, and on a node that is suspended or cannot be called. Below
-    /// feature level 7, it waits for nothing.
-    pub async fn passed(&self, timeout: Duration) {
-        let (sender, passed) = oneshot::channel();
-        if self.waiters.send(Waiter { timeout, _passed: sender }).await.is_ok() {
-            let _ = passed.await;
-        }
+    /// It gives up on a lane that takes longer than [`TIMEOUT`](Self::TIMEOUT), and on a node that is suspended or cannot be
+    /// called. Below feature level 7, it waits for nothing.
+    #[must_use = "it does not wait unless it is polled"]
+    pub fn passed(&self) -> LanesPassed {
+        let passed = self.0.next.lock().clone();
+        self.0.wanted.notify_one();
+        Box::pin(passed.cancelled_owned())
     }
 }
 
-async fn run_rounds(context: &NodeContext, peers: &Peers, mut queue: mpsc::Receiver<Waiter>) {
-    let mut waiters = Vec::new();
+async fn run_rounds(context: &NodeContext, peers: &Peers, rounds: &Rounds, mut next: DropGuard) {
     let mut calls = FuturesUnordered::new();
     let mut unanswered = BTreeSet::new();
     loop {
@@ -66,9 +81,9 @@ async fn run_rounds(context: &NodeContext, peers: &Peers, mut queue: mpsc::Recei
                 unanswered.remove(&node);
                 continue;
             }
-            _ = queue.recv_many(&mut waiters, QUEUE_CAPACITY) => {}
+            () = rounds.wanted.notified() => {}
         }
-        let Some(timeout) = waiters.iter().map(|waiter| waiter.timeout).min() else { return };
+        let current = std::mem::replace(&mut next, rounds.open_next());
         let mut awaited = &active_peers(context) - &unanswered;
         unanswered.extend(&awaited);
         calls.extend(awaited.iter().map(|node| flush(peers, *node)));
@@ -80,10 +95,10 @@ async fn run_rounds(context: &NodeContext, peers: &Peers, mut queue: mpsc::Recei
                 awaited.remove(&node);
             }
         };
-        if tokio::time::timeout(timeout, round).await.is_err() {
+        if tokio::time::timeout(LaneBarrier::TIMEOUT, round).await.is_err() {
             tracing::debug!(peers = awaited.len(), "timed out waiting for the lanes from other nodes");
         }
-        waiters.clear();
+        drop(current);
     }
 }
 

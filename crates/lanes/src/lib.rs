@@ -18,7 +18,7 @@ mod run;
 mod sole_sender;
 mod unacked_batch;
 
-pub use barrier::LaneBarrier;
+pub use barrier::{LaneBarrier, LanesPassed};
 pub use in_doubt::InDoubtDeliveries;
 pub use inbound::{Acks, Inbound, InboundState, Receiver, Times, accept_lane};
 pub use lane::{Lane, LaneCounters, LaneFull};

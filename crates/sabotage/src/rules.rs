@@ -174,6 +174,8 @@ pub enum Rule {
     SkipQueuedCopies,
     /// A retained QoS 0 message waits for the older values of its topic in the queue.
     RetainedAfterQueue,
+    /// A queued retained message waits for the previous value of its topic in a lane.
+    ValueAfterLanes,
     /// A resumed session gets its backlog before the contents of its mailbox.
     BacklogFirst,
     /// A queued message waits for an older one of its topic in the mailbox.
@@ -188,7 +190,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 88] = [
+    pub const ALL: [Self; 89] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -272,6 +274,7 @@ impl Rule {
         Self::QueueOverlapping,
         Self::SkipQueuedCopies,
         Self::RetainedAfterQueue,
+        Self::ValueAfterLanes,
         Self::BacklogFirst,
         Self::OlderValueFirst,
         Self::RouteValuesInOrder,

@@ -88,7 +88,8 @@ pub const FEATURES: &[(Level, &str)] = &[
         7,
         "memory budgets: `Node.memory`, `Claim.requires_session`, `Retain.max_superseded`; `RaftCall.cached`; \
          filters that stay queued with QoS 0: `Subscription.is_kept`, `Subscribe.only_keeps`; the order between a \
-         mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.follows_queued`; \
+         mailbox and a queue: `Resumed.queue_end`, `Subscribed.queue_end`, `Retained.changes_path`, \
+         `Message.follows_mailbox`; \
          times in streams that never decrease: `ShardBatch.orders_streams`, `StreamTimes`, `TrimStream.before_ms`; \
          telling a leader's broken links from failed nodes: `NodeCondition.inactive_probers`; \
          elections during a shard move: `Moved.voters_index`, `Placement.voters_index`; redirecting a move whose new \
@@ -389,6 +390,10 @@ impl ShardBatch {
             {
                 Some(KEPT_FILTERS)
             }
+            shard_command::Command::Enqueue(Enqueue {
+                message: Some(Message { follows_mailbox: true, .. }),
+                ..
+            }) => Some(FLUSHED_LANES),
             any if any.queued_properties().is_some_and(|properties| properties.is_counted) => {
                 Some(COUNTED_PROPERTIES)
             }

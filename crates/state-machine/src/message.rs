@@ -58,6 +58,7 @@ pub fn record(topic: &TopicName, payload: Bytes, header: Header<'_>, now_ms: u64
         received_ms: 0,
         user: String::new(),
         moved: None,
+        follows_mailbox: false,
     }
 }
 

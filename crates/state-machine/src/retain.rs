@@ -15,7 +15,7 @@ use crate::retained_entry::RetainedEntry;
 use crate::timers::Timer;
 
 /// The reply to a duplicate or stale write, which changes nothing.
-const STALE: Retained = Retained { replaced: false, repeated: true, version: 0, follows_queued: false };
+const STALE: Retained = Retained { replaced: false, repeated: true, version: 0, changes_path: false };
 
 impl Shard {
     pub(crate) fn retain(&mut self, retain: &Retain, now_ms: u64) -> Outcome {
@@ -25,7 +25,7 @@ impl Shard {
         outbox_dedup::check_origin(origin)?;
         if !self.outbox_dedup.is_new(origin, Destination::Retained) {
             let version = if retain.track_superseded { self.version_of_duplicate(&topic) } else { 0 };
-            return Ok(Reply::Retained(Retained { version, follows_queued: message.qos == 0, ..STALE }));
+            return Ok(Reply::Retained(Retained { version, changes_path: true, ..STALE }));
         }
         // A write from a fenced node, or from an earlier connection of the publisher, may arrive late. It has been
         // resent and acknowledged elsewhere, and must not replace newer messages.
@@ -39,8 +39,9 @@ impl Shard {
             return Ok(Reply::Retained(STALE));
         }
         // The QoS of a deletion is not recorded.
-        let follows_queued = message.qos == 0
-            && old.as_ref().map_or_else(|| self.superseded.has_topic(&topic), |old| old.qos > 0);
+        let changes_path = old
+            .as_ref()
+            .map_or_else(|| self.superseded.has_topic(&topic), |old| (old.qos == 0) != (message.qos == 0));
         // A message that arrives expired still deletes the previous one.
         let stored = !message.payload.is_empty() && !message::is_expired(message, now_ms);
         let mut version = 0;
@@ -54,7 +55,7 @@ impl Shard {
         }
         let stored = stored.then(|| self.store_retained(message, version, retain.out_of_line));
         let replaced = self.set_retained(topic, stored);
-        Ok(Reply::Retained(Retained { replaced, repeated: false, version, follows_queued }))
+        Ok(Reply::Retained(Retained { replaced, repeated: false, version, changes_path }))
     }
 
     /// Returns the version with which an outbox message is routed when it is repeated.

@@ -34,6 +34,7 @@ impl RetainedEntry {
             user: message.user.clone(),
             version,
             moved: None,
+            follows_mailbox: false,
             ..*message
         };
         Self { encoded: stored.encode_to_vec().into(), expires_at_ms: message.expires_at_ms, out_of_line }

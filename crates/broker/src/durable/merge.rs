@@ -10,12 +10,13 @@
 //! | A queued message | an older one of its topic in the mailbox. | A value that waits is overtaken in turn. |
 //! | Any message | the SUBACK of a filter that matches it. | Small libraries discard it. |
 //! | A queued message | the end of a switch to the queue. | It overtakes older ones that are still in a lane. |
+//! | A retained message in the queue | [the lanes](super::lane_wait), if the previous value of its topic may be in one. | The will `offline` overtakes `online` with QoS 0. |
 //!
 //! The replica that is read may lag, so only the shard knows where the queue ends, and asking takes a commit. The shard of a
-//! retained message therefore marks it if it replaces a value with QoS 1 or 2, and only a marked message asks. The values after it
-//! follow it through the mailbox, so a topic with one QoS costs nothing. The exception is that every value asks while
-//! [left-over messages](super::left_over) are unsent. Messages that are not retained have no version to compare. They are ordered
-//! only within each QoS, as MQTT requires.
+//! retained message therefore marks it if it replaces a value of the other path, and only a marked message asks or waits for the
+//! lanes. The values after it follow it on its path, so a topic with one QoS costs nothing. The exception is that every value
+//! asks while [left-over messages](super::left_over) are unsent. Messages that are not retained have no version to compare. They
+//! are ordered only within each QoS, as MQTT requires.
 //!
 //! The third wait releases everything up to the awaited message. Without versions, that message may in fact be newer, and so may
 //! a value that waits ahead of it. The wait then applies only to a topic that has switched to the queue, and not to a replay, a
@@ -27,11 +28,13 @@
 use std::task::Poll;
 
 use tokio::time::Duration;
-use zwerm_cluster::QueuedMessage;
 use zwerm_cluster::ack::{AckGuard, AckWaiter};
+use zwerm_cluster::forward::LaneBarrier;
+use zwerm_cluster::{QueueReader, QueuedMessage};
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::{QoS, TopicFilter, TopicName};
 
+use super::lane_wait::LaneWait;
 use super::left_over::LeftOver;
 use super::owner::Owner;
 use crate::delivery::{Mailbox, Waiting};
@@ -40,8 +43,8 @@ use crate::wait_limit::WaitLimit;
 
 /// How long one path waits for the other. It outlasts the election of a shard's leader.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a message waits for a SUBACK, which itself has no deadline.
-pub(crate) const SUBACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a message waits for a SUBACK, which itself has no deadline, and may wait this long for the lanes.
+const SUBACK_TIMEOUT: Duration = LaneBarrier::TIMEOUT;
 /// The messages of all topics wait for a SUBSCRIBE with more filters than this.
 const MAX_COMPARED_FILTERS: usize = 16;
 
@@ -81,6 +84,14 @@ struct Unanswered {
     answered: AckWaiter,
 }
 
+/// The two paths of a session, and its owner.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Paths<'a> {
+    pub(super) mailbox: &'a Mailbox,
+    pub(super) queue: &'a QueueReader,
+    pub(super) owner: &'a Owner,
+}
+
 /// The order between one connection's mailbox and its queue. A round is one call of
 /// [`Attachment::take`](crate::Attachment::take), and ends with [`end_round`](Self::end_round).
 #[derive(Debug)]
@@ -100,6 +111,7 @@ pub(super) struct Merge {
     /// The first message of the queue while it is not due. Reading it again in each round could mean a fetch from the disk or
     /// another node, whose completion would begin the next round.
     held: Option<Box<(QueuedMessage, TopicName)>>,
+    lanes: LaneWait,
     unanswered: Vec<Unanswered>,
     mailbox: PathState,
     queue: PathState,
@@ -121,6 +133,7 @@ impl Merge {
             before_queue_end: 0,
             awaited: 0,
             held: None,
+            lanes: LaneWait::default(),
             unanswered: Vec::new(),
             mailbox: PathState::default(),
             queue: PathState::default(),
@@ -221,26 +234,28 @@ impl Merge {
     }
 
     /// Returns the message at which the queue has stopped, if any, once it is due.
-    pub(super) fn poll_held(&mut self, mailbox: &Mailbox) -> Poll<Option<QueuedMessage>> {
+    pub(super) fn poll_held(&mut self, paths: Paths<'_>) -> Poll<Option<QueuedMessage>> {
         let Some((queued, topic)) = self.held.take().map(|held| *held) else { return Poll::Ready(None) };
-        if self.is_due(&queued, &topic, mailbox) { Poll::Ready(Some(queued)) } else { Poll::Pending }
+        if self.is_due(&queued, &topic, paths) { Poll::Ready(Some(queued)) } else { Poll::Pending }
     }
 
     /// Returns whether the next message of the queue is due. If not, it is [held](Self::poll_held).
-    pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, mailbox: &Mailbox) -> bool {
+    pub(super) fn is_due(&mut self, queued: &QueuedMessage, topic: &TopicName, paths: Paths<'_>) -> bool {
+        let Paths { mailbox, queue, owner } = paths;
         let may_have_older =
             queued.position > self.backlog_end && (queued.message.retain || mailbox.has_mixed_paths());
         inject_bug!(OlderValueFirst, may_have_older = false);
         // Until the SUBACK, it is not known whether this message is left over.
         let waits_for_suback = self.waits_for_suback(topic);
         let is_compared = may_have_older && !self.has_given_up && !waits_for_suback;
-        // This is read first, because what the switch has waited for is in the mailbox when it ends.
+        // These are read first, because what they have waited for is in the mailbox when they end.
         let waits_for_switch = is_compared && mailbox.is_switching();
         inject_bug!(HoldQueueForSwitch, waits_for_switch = false);
+        let waits_for_lanes = is_compared && self.lanes.holds(queued, queue, owner);
         self.awaited = if is_compared { self.count_older(queued, topic, mailbox) } else { 0 };
         self.queue.stopped = match self.awaited {
             _ if waits_for_suback => Some(Cause::Suback),
-            0 if !waits_for_switch => None,
+            0 if !waits_for_switch && !waits_for_lanes => None,
             _ => Some(Cause::OtherPath),
         };
         self.queue.has_moved |= self.queue.stopped.is_none();

@@ -8,6 +8,7 @@
 mod acknowledgments;
 mod inbound;
 mod inflight;
+mod lane_wait;
 mod left_over;
 mod merge;
 mod owner;
@@ -32,8 +33,7 @@ use self::inbound::Inbound;
 pub(crate) use self::inflight::packet_id_of;
 use self::inflight::{Awaited, InflightPositions};
 pub(crate) use self::left_over::LeftOver;
-use self::merge::Merge;
-pub(crate) use self::merge::SUBACK_TIMEOUT;
+use self::merge::{Merge, Paths};
 use self::owner::Owner;
 use self::reassign::Reassignments;
 use self::space_wait::{Arrival, SpaceWait};
@@ -161,7 +161,8 @@ impl Durable {
             return;
         }
         let max = max.min(self.acknowledgments.capacity());
-        let held = self.merge.as_mut().map_or(Poll::Ready(None), |merge| merge.poll_held(mailbox));
+        let paths = Paths { mailbox, queue: &self.reader, owner: &self.owner };
+        let held = self.merge.as_mut().map_or(Poll::Ready(None), |merge| merge.poll_held(paths));
         let Poll::Ready(held) = held else { return };
         let mut batch = std::mem::take(&mut self.batch);
         batch.extend(held.filter(|_| max > 0));
@@ -191,11 +192,12 @@ impl Durable {
             let (now_ms, now) = *now.get_or_insert_with(|| (self.owner.cluster.now_ms(), Instant::now()));
             let delivery = self.delivery(&queued, now_ms, now);
             let topic = delivery.as_ref().map(|delivery| delivery.message.topic());
+            let paths = Paths { mailbox, queue: &self.reader, owner: &self.owner };
             if self
                 .merge
                 .as_mut()
                 .zip(topic)
-                .is_some_and(|(merge, topic)| !merge.is_due(&queued, topic, mailbox))
+                .is_some_and(|(merge, topic)| !merge.is_due(&queued, topic, paths))
             {
                 break;
             }

@@ -67,6 +67,8 @@ struct MessageExtras {
     version: u64,
     /// See [`Message::follows_queued`].
     follows_queued: bool,
+    /// See [`Message::following_mailbox`].
+    follows_mailbox: bool,
     /// See [`Message::replayed_after`].
     replayed_after: Option<u64>,
     /// Whether it was given to another member of a shared subscription before.
@@ -270,10 +272,17 @@ impl Message {
         if (version, follows_queued) == (self.version(), self.follows_queued()) {
             return self;
         }
-        let message = Arc::try_unwrap(self).unwrap_or_else(|shared| shared.copy());
-        Arc::new(
-            message.with_extras(|extras| (extras.version, extras.follows_queued) = (version, follows_queued)),
-        )
+        self.reshared_with(|extras| (extras.version, extras.follows_queued) = (version, follows_queued))
+    }
+
+    /// Marks a retained message that takes the queue of a persistent session, while an older value of its topic may still be
+    /// on its way to the mailbox. Requires feature level 7.
+    pub(crate) fn following_mailbox(self: Arc<Self>) -> Arc<Self> {
+        self.reshared_with(|extras| extras.follows_mailbox = true)
+    }
+
+    fn reshared_with(self: Arc<Self>, set: impl FnOnce(&mut MessageExtras)) -> Arc<Self> {
+        Arc::new(Arc::try_unwrap(self).unwrap_or_else(|shared| shared.copy()).with_extras(set))
     }
 
     /// Returns whether it is a retained message that takes the mailbox, while an older value of its topic may still be in
@@ -477,8 +486,9 @@ impl Message {
 
     /// Builds the command that queues the message for a shard's persistent sessions.
     pub(crate) fn enqueue_command(&self, target: &Target, stamp: Stamp<'_>, routed_by: u64) -> Enqueue {
+        let follows_mailbox = self.extras.as_ref().is_some_and(|extras| extras.follows_mailbox);
         Enqueue {
-            message: Some(self.to_record(stamp)),
+            message: Some(records::Message { follows_mailbox, ..self.to_record(stamp) }),
             plain: target.plain,
             groups: target.groups.iter().map(|group| group.filter.to_string()).collect(),
             members: target.groups.iter().map(|group| group.member).collect(),

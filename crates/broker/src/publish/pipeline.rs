@@ -455,6 +455,10 @@ impl<T> Pipeline<T> {
     /// Advances all messages as far as possible, and flushes the batches.
     pub(crate) fn advance(&mut self) {
         self.advance_stages();
+        self.flush_batches();
+    }
+
+    fn flush_batches(&mut self) {
         self.flush_local();
         self.peer_batches.flush_all(&self.cluster.lanes);
     }
@@ -545,8 +549,7 @@ impl<T> Pipeline<T> {
             each(token, reason);
         }
         // Flush again, in case a message was rerouted.
-        self.flush_local();
-        self.peer_batches.flush_all(&self.cluster.lanes);
+        self.flush_batches();
     }
 
     /// Flushes the local batch to the mailboxes. A slow subscriber takes a guard, which delays the acknowledgment.
@@ -697,7 +700,7 @@ impl<T> Pipeline<T> {
                 None => {
                     pending.value_id = value_steps::value_id(&message);
                     self.local.trace(Step::Stored, &message, "as the retained message of its topic");
-                    let message = message.with_version(ack_waiter.version(), ack_waiter.follows_queued());
+                    let message = self.order_value(message, &ack_waiter);
                     self.pick(message, None, &mut picks, acknowledged)
                 }
                 Some(refusal) => {

@@ -246,6 +246,7 @@ impl Subscribing {
             .zip(&subscribed)
             .filter_map(|(request, done)| request.into_wanted_replay(!done.existed));
         let replays = self.retained.look_up(wanted.collect()).await;
+        // This comes as late as possible, because it cannot flush the lanes below feature level 7.
         self.finish_switch(switching).await;
         let replays: Vec<Replay> = replays
             .into_iter()

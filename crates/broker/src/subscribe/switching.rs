@@ -11,7 +11,6 @@ use zwerm_wire::{QoS, TopicFilter};
 
 use super::subscribing::{Subscribing, route};
 use crate::delivery::{DeliveryPath, Scope, Subscriber};
-use crate::durable::SUBACK_TIMEOUT;
 use crate::message::is_sys;
 
 /// If one packet changes more queued filters than this, they are assumed to overlap all others.
@@ -35,14 +34,11 @@ impl Subscribing {
             .filter(|(filter, path)| !filter.is_shared() && path.is_sticky && path.routed != Scope::Nothing)
             .collect();
         let Some(scope) = queued.iter().map(|(_, path)| path.routed).max() else { return Vec::new() };
-        let overlaps = |other: &TopicFilter| {
-            queued.len() > MAX_COMPARED_FILTERS || queued.iter().any(|(filter, _)| filter.overlaps(other))
-        };
         let mut removed: Vec<&TopicFilter> = filters.iter().collect();
         removed.sort_unstable();
         let stays = |other: &TopicFilter| removed.binary_search(&other).is_err();
-        let others =
-            subscriptions.select(self.key, |other| !other.is_shared() && overlaps(other) && stays(other));
+        let mut others = self.overlapping(&queued.iter().map(|(filter, _)| *filter).collect::<Vec<_>>());
+        others.retain(|(other, _)| stays(other));
         let keep = |(filter, old): (TopicFilter, Arc<Subscriber>)| {
             // `$SYS` values reach only mailboxes.
             let scope = if is_sys(filter.parts().filter) { Scope::Qos1And2 } else { scope };
@@ -96,20 +92,24 @@ impl Subscribing {
             return false;
         }
         // A filter that is raised overlaps itself.
-        let overlaps = |other: &TopicFilter| {
-            switching.len() > MAX_COMPARED_FILTERS || plain().any(|(filter, _)| filter.overlaps(other))
-        };
-        let others = self.local.subscriptions.select(self.key, |other| !other.is_shared() && overlaps(other));
+        let others = self.overlapping(&plain().map(|(filter, _)| filter).collect::<Vec<_>>());
         others.iter().any(|(_, other)| other.path.skipped < scope)
+    }
+
+    /// Returns the session's subscriptions that may overlap one of these filters, except for shared ones.
+    fn overlapping(&self, filters: &[&TopicFilter]) -> Vec<(TopicFilter, Arc<Subscriber>)> {
+        let overlaps = |other: &TopicFilter| {
+            filters.len() > MAX_COMPARED_FILTERS || filters.iter().any(|filter| filter.overlaps(other))
+        };
+        self.local.subscriptions.select(self.key, |other| !other.is_shared() && overlaps(other))
     }
 
     /// Makes the mailbox skip what every node now routes to the queue.
     pub(super) async fn finish_switch(&self, switching: Switching) {
         if self.stops_mailbox(&switching) {
-            // Messages that were routed only to the mailbox may still be in a lane. A stalled one must not delay the reply
-            // for long (P15). Boxed because few subscriptions switch.
+            // Messages that were routed only to the mailbox may still be in a lane.
             let _switch = self.mailbox.begin_switch();
-            Box::pin(self.cluster.lane_barrier.passed(SUBACK_TIMEOUT)).await;
+            self.cluster.lane_barrier.passed().await;
         }
         let subscriptions = &self.local.subscriptions;
         for (filter, old) in switching {

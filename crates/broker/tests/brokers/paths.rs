@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use zwerm_broker::{
     ClientProtocol, Config, ConnectionInfo, Overlapping, QueueLimits, SessionQueue, Transport,
 };
+use zwerm_cluster::forward::LaneBarrier;
 use zwerm_wire::QoS::{AtLeastOnce, AtMostOnce};
 use zwerm_wire::{
     PacketId, Protocol, Publish, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, TopicFilter,
@@ -156,29 +157,45 @@ async fn only_a_subscription_that_takes_messages_from_the_mailbox_flushes_the_la
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_values_that_replace_one_with_qos_0_flush_the_lanes_and_a_backlog_of_them_does_so_once() {
+    let (world, mut subscriber, mut publisher) = start(Config::default()).await;
+    subscriber.subscribe(vec![sub_filter("#", AtLeastOnce)], 0).await;
+    let topics = ["a", "b", "c"];
+    let mut count = 0;
+    for (qos, expected) in
+        [(AtMostOnce, 0), (AtLeastOnce, 2), (AtLeastOnce, 0), (AtMostOnce, 0), (AtLeastOnce, 2)]
+    {
+        let before = flushes(&world);
+        send(&mut publisher, true, &topics.map(|topic| (topic, "value", qos))).await;
+        count += topics.len();
+        assert_eq!(timed(&mut subscriber, count).await.1, 0);
+        assert_eq!(flushes(&world) - before, expected, "up to message {count}");
+    }
+    world.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_switches_share_their_flushes() {
     let world = Brokers::formed(Config::default()).await;
     let barrier = &world.cluster(1).lane_barrier;
-    join_all((0..100).map(|_| barrier.passed(Duration::from_secs(1)))).await;
+    join_all((0..100).map(|_| barrier.passed())).await;
     assert!((2..=4).contains(&flushes(&world)), "{} calls to two peers", flushes(&world));
     world.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_lane_delays_only_the_first_switch_and_is_flushed_again_when_it_recovers() {
-    // The stall ends long before a node would be suspended.
-    const TIMEOUT: Duration = Duration::from_millis(100);
     let world = Brokers::formed(Config::default()).await;
     let pass = async || {
         let (start, before) = (Instant::now(), flushes(&world));
-        world.cluster(1).lane_barrier.passed(TIMEOUT).await;
-        (start.elapsed() >= TIMEOUT, flushes(&world) - before)
+        world.cluster(1).lane_barrier.passed().await;
+        (start.elapsed() >= LaneBarrier::TIMEOUT, flushes(&world) - before)
     };
     assert_eq!(pass().await, (false, 2));
     world.isolate(3);
     assert_eq!([pass().await, pass().await], [(true, 2), (false, 1)]);
     world.rejoin(3);
-    sleep(TIMEOUT).await;
+    sleep(Duration::from_millis(100)).await;
     assert_eq!(pass().await, (false, 2));
     world.shutdown().await;
 }

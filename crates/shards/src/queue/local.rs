@@ -112,6 +112,10 @@ impl LocalReader {
         self.view.state().session(&self.client_id).is_some_and(Session::is_half_full)
     }
 
+    pub(super) fn known_end(&self) -> u64 {
+        self.view.state().session(&self.client_id).map_or(0, Session::last_position)
+    }
+
     /// Reads up to `max` messages after position `after`. If it returns fewer, the reader is woken when another read is
     /// worthwhile. Returns `false` if its fence has ended, so no more messages will come.
     pub(super) fn read(&mut self, after: u64, max: usize, into: &mut Vec<QueuedMessage>) -> bool {

@@ -141,6 +141,16 @@ impl QueueReader {
         matches!(&self.source, Source::Local(reader) if reader.is_half_full())
     }
 
+    /// Returns a position up to which the queue has been committed. A remote replica shows only what it has sent.
+    #[must_use]
+    pub fn known_end(&self) -> u64 {
+        match &self.source {
+            Source::Local(reader) => reader.known_end(),
+            Source::Remote(reader) => reader.known_end(),
+            Source::Closed => 0,
+        }
+    }
+
     /// Returns whether a read has found that the fence has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {

@@ -343,6 +343,11 @@ impl RemoteReader {
         !is_done
     }
 
+    pub(super) fn known_end(&self) -> u64 {
+        let arrived = self.inbox.lock();
+        arrived.messages.back().map_or(arrived.after, |last| last.position)
+    }
+
     fn send_request(&self, after: u64, max: usize) -> u64 {
         let (epoch, session) = match self.fence {
             Fence::Owner(epoch) => (epoch, 0),

@@ -350,6 +350,7 @@ mod tests {
             version: 0,
             received_ms: 0,
             moved: None,
+            follows_mailbox: false,
             user: String::new(),
         };
         let record = message.encode_to_vec();

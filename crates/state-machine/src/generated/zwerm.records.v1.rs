@@ -1574,6 +1574,10 @@ pub struct Message {
     /// it with `LIMIT` instead of dropping a message. From level 5.
     #[prost(message, optional, boxed, tag = "12")]
     pub moved: ::core::option::Option<::prost::alloc::boxed::Box<Relocation>>,
+    /// For a queued message: true if it is retained, and the previous value of its topic may still be on its way to the
+    /// session's mailbox. From level 7.
+    #[prost(bool, tag = "13")]
+    pub follows_mailbox: bool,
 }
 /// What a message carries from one queue of a connector to another.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1743,10 +1747,10 @@ pub struct Retained {
     /// The version of the message; 0 if it has none or was stale. A duplicate gets one just below the current value's.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// True if the message has QoS 0 and the topic's previous value may have had a higher one. A shard leader that predates
-    /// level 7 never sets it.
+    /// True if, of this message and the topic's previous value, possibly only one has QoS 0. They then take different paths to a
+    /// persistent session. A shard leader that predates level 7 never sets it.
     #[prost(bool, tag = "4")]
-    pub follows_queued: bool,
+    pub changes_path: bool,
 }
 /// Drops the oldest messages of a queue. One command drops a bounded number, so it is repeated until it drops none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -46,6 +46,7 @@ fn full_message() -> Message {
         version: 0,
         received_ms: 0,
         moved: None,
+        follows_mailbox: false,
         user: String::new(),
     }
 }
@@ -248,7 +249,7 @@ fn the_bytes_of_every_reply_are_frozen() {
             replaced: true,
             repeated: true,
             version: 0,
-            follows_queued: false,
+            changes_path: false,
         }),
         shard_reply::Reply::Subscribed(Subscribed {
             queue_end: 0,

@@ -4,13 +4,18 @@ use bytes::Bytes;
 use zwerm_state_machine::limits::MAX_DUE;
 use zwerm_state_machine::records::shard_command::Command;
 use zwerm_state_machine::records::shard_reply::Reply;
-use zwerm_state_machine::records::{Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained, Tick};
+use zwerm_state_machine::records::{
+    Enqueue, Message, Origin, OwnerLost, Properties, Refusal, Retain, Retained, ShardBatch, ShardCommand,
+    Tick,
+};
 
 use crate::commands::*;
 
-const NEW: Retained = Retained { replaced: false, repeated: false, version: 0, follows_queued: false };
-const REPLACED: Retained = Retained { replaced: true, repeated: false, version: 0, follows_queued: false };
-const REPEATED: Retained = Retained { replaced: false, repeated: true, version: 0, follows_queued: false };
+const NEW: Retained = Retained { replaced: false, repeated: false, version: 0, changes_path: false };
+const REPLACED: Retained = Retained { replaced: true, repeated: false, version: 0, changes_path: false };
+const REPEATED: Retained = Retained { replaced: false, repeated: true, version: 0, changes_path: false };
+/// What a duplicate from an outbox has replaced is no longer known.
+const DUPLICATE: Retained = Retained { changes_path: true, ..REPEATED };
 
 #[test]
 fn a_retained_message_replaces_the_one_before_and_an_empty_one_deletes_it() {
@@ -71,12 +76,12 @@ fn duplicate_from_an_outbox_does_not_overwrite_a_newer_message() {
     };
     assert_eq!(retain(2, "will"), Reply::Retained(NEW));
     assert_eq!(retain(0, "newer"), Reply::Retained(REPLACED));
-    assert_eq!(retain(2, "will"), Reply::Retained(REPEATED));
+    assert_eq!(retain(2, "will"), Reply::Retained(DUPLICATE));
     assert_eq!(shard.retained_payloads("a", NOW), ["newer"]);
     let mut shard = shard.restored();
     let origin = Some(Origin { shard: 3, sequence: 2 });
     let repeat = Retain { message: Some(message("a", "will")), origin, ..Retain::default() };
-    assert_eq!(shard.reply(NOW, Command::Retain(repeat)), Reply::Retained(REPEATED));
+    assert_eq!(shard.reply(NOW, Command::Retain(repeat)), Reply::Retained(DUPLICATE));
     let origin = Some(Origin { shard: 9_999, sequence: 1 });
     let nowhere = Retain { message: Some(message("a", "x")), origin, ..Retain::default() };
     assert_eq!(shard.apply_rejected(Command::Retain(nowhere)), Refusal::Invalid);
@@ -127,26 +132,36 @@ fn stale_write_from_an_older_connection_or_dead_node_is_ignored() {
 }
 
 #[test]
-fn a_qos_0_value_is_marked_if_its_predecessor_may_be_queued() {
+fn a_value_is_marked_if_its_predecessor_may_have_taken_the_other_path() {
     let mut shard = Replica::new();
     for (topic, payload, qos, expected) in [
         ("ab", "first", 0, false),
         ("ab", "same QoS", 0, false),
-        ("ab", "queued", 1, false),
+        ("ab", "queued", 1, true),
         ("ab", "queued too", 2, false),
         ("ab", "follows", 0, true),
         ("ab", "same QoS", 0, false),
-        ("ab", "", 1, false),
+        ("ab", "", 1, true),
         ("a", "another topic", 0, false),
         ("ab", "follows the deletion", 0, true),
+        ("ab", "", 0, false),
+        ("b", "a new topic", 1, false),
+        ("ab", "follows this deletion too", 1, true),
     ] {
         let message = Some(Message { qos, publisher_epoch: 1, ..message(topic, payload) });
         let reply = shard
             .reply(NOW, Command::Retain(Retain { message, track_superseded: true, ..Retain::default() }));
-        assert!(
-            matches!(reply, Reply::Retained(retained) if retained.follows_queued == expected),
-            "{payload}"
-        );
+        assert!(matches!(reply, Reply::Retained(retained) if retained.changes_path == expected), "{payload}");
+    }
+}
+
+#[test]
+fn a_queued_message_is_marked_only_from_level_7() {
+    for (follows_mailbox, level) in [(false, 1), (true, 7)] {
+        let message = Some(Message { follows_mailbox, ..message("a", "value") });
+        let command = Some(Command::Enqueue(Enqueue { message, ..Enqueue::default() }));
+        let commands = vec![ShardCommand { command, ..ShardCommand::default() }];
+        assert_eq!(ShardBatch { commands, ..ShardBatch::default() }.required_level(), Some(level));
     }
 }
 
@@ -169,7 +184,10 @@ fn stale_write_is_detected_after_the_value_was_superseded_or_deleted() {
     assert_eq!(shard.reply(NOW, retain("", "q", 3, true)), stored(REPLACED, 4));
     assert_eq!(shard.reply(NOW, retain("deleted", "q", 2, true)), Reply::Retained(REPEATED));
     assert!(shard.retained_payloads("a", NOW).is_empty());
-    assert_eq!(shard.reply(NOW, retain("new", "q", 3, true)), stored(NEW, 5));
+    assert_eq!(
+        shard.reply(NOW, retain("new", "q", 3, true)),
+        stored(Retained { changes_path: true, ..NEW }, 5)
+    );
     // This is the behavior before feature level 3. It must be preserved while any older node remains.
     let mut shard = Replica::new();
     shard.reply(NOW, retain("sent again", "p", 2, false));

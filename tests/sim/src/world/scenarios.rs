@@ -123,6 +123,10 @@ pub(crate) enum Scenario {
     OverlappingFilters,
     /// A retained QoS 0 message replaces a QoS 1 value that the subscriber's replica does not have yet.
     LaggingQueue,
+    /// A retained QoS 1 message replaces a QoS 0 value that is in a slow lane.
+    ValueBehindLane,
+    /// The same with QoS 2, so that another node publishes the message from an outbox.
+    OutboxValueBehindLane,
     /// A QoS 0 message arrives while a resumed session receives its backlog.
     ResumedBacklog,
     /// A client publishes retained messages with QoS 1, 0 and 1 in one write.
@@ -351,6 +355,8 @@ impl World {
             Scenario::QueueAheadOfLane => Self::queue_ahead_of_lane,
             Scenario::OverlappingFilters => Self::overlapping_filters,
             Scenario::LaggingQueue => Self::lagging_queue,
+            Scenario::ValueBehindLane => Self::value_behind_lane,
+            Scenario::OutboxValueBehindLane => Self::outbox_value_behind_lane,
             Scenario::ResumedBacklog => Self::resumed_backlog,
             Scenario::ValueBetweenQueued => Self::value_between_queued,
             Scenario::PipelinedValues => Self::pipelined_values,

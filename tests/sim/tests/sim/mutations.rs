@@ -453,6 +453,13 @@ fn detects_a_retained_message_that_overtakes_the_queue() {
 }
 
 #[test]
+fn detects_a_queued_value_that_overtakes_the_previous_one_in_a_lane() {
+    for scenario in ["value-behind-lane", "outbox-value-behind-lane"] {
+        assert_detected(scenario, "ValueAfterLanes", "out of order");
+    }
+}
+
+#[test]
 fn detects_a_message_that_overtakes_the_backlog_of_a_resumed_session() {
     assert_detected("resumed-backlog", "BacklogFirst", "out of order");
 }

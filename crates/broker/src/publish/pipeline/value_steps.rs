@@ -1,9 +1,14 @@
 //! Keeps a publisher's retained values of one topic in order when their QoS differs.
 //!
 //! A QoS 0 value waits at a persistent subscriber for what its queue holds (`durable/merge.rs`). A QoS 1 or 2 value that the
-//! publisher has sent just before it must therefore be in the queues first. Start at [`Pipeline::waits_for_values`].
+//! publisher has sent just before it must therefore be in the queues first. Conversely, a QoS 1 or 2 value waits there for
+//! what the lanes hold, so a QoS 0 value must be in the lanes first. Start at [`Pipeline::order_value`].
+
+use std::sync::Arc;
 
 use tokio::time::Duration;
+use zwerm_cluster::ack::AckWaiter;
+use zwerm_cluster::level::FLUSHED_LANES;
 use zwerm_routing::stable_id;
 use zwerm_sabotage::inject_bug;
 use zwerm_wire::QoS;
@@ -26,6 +31,17 @@ pub(super) fn value_id(message: &Message) -> u32 {
 }
 
 impl<T> Pipeline<T> {
+    /// Gives a retained message what its shard has said about its place among the values of its topic.
+    pub(super) fn order_value(&mut self, message: Arc<Message>, stored: &AckWaiter) -> Arc<Message> {
+        let is_queued = message.qos() != QoS::AtMostOnce;
+        let message = message.with_version(stored.version(), stored.changes_path() && !is_queued);
+        if !(stored.changes_path() && is_queued) || self.cluster.control.level() < FLUSHED_LANES {
+            return message;
+        }
+        self.flush_batches();
+        message.following_mailbox()
+    }
+
     /// Returns whether the entry at the cursor must wait until an earlier one is accepted. Once a wait has timed out, no
     /// later value waits until the entries before that one are accepted.
     pub(super) fn waits_for_values(&mut self) -> bool {
@@ -39,7 +55,7 @@ impl<T> Pipeline<T> {
             // It must not be routed if it completes after this check.
             return true;
         }
-        if !stored.follows_queued() {
+        if !stored.changes_path() || message.qos() != QoS::AtMostOnce {
             return false;
         }
         let id = topic_id(message);

@@ -105,6 +105,14 @@ impl World {
         self.expect_in_order(subscriber, 2)
     }
 
+    pub(super) fn value_behind_lane(&mut self) -> anyhow::Result<()> {
+        self.replace_value_in_lane(QoS::AtLeastOnce)
+    }
+
+    pub(super) fn outbox_value_behind_lane(&mut self) -> anyhow::Result<()> {
+        self.replace_value_in_lane(QoS::ExactlyOnce)
+    }
+
     pub(super) fn resumed_backlog(&mut self) -> anyhow::Result<()> {
         const BACKLOG: usize = 5;
         let Roles { control_leader, follower, shard, .. } = self.roles()?;
@@ -199,6 +207,19 @@ impl World {
     fn connect_subscriber(&mut self, shard: u32, node: HostId, topic: &str) -> anyhow::Result<ClientIndex> {
         let plan = Plan::persistent().subscribed(topic, QoS::AtLeastOnce);
         self.connect(&self.name_in(shard, "subscriber")?, node, plan)
+    }
+
+    /// Replaces a retained QoS 0 value that is in a slow lane with one that takes the healthy links to and from the shard's leader.
+    fn replace_value_in_lane(&mut self, qos: QoS) -> anyhow::Result<()> {
+        let Roles { control_leader, shard_leader, follower, shard } = self.roles()?;
+        let topic = self.name_led_by(shard_leader, "status")?;
+        let subscriber = self.connect_subscriber(shard, follower, &topic)?;
+        let publisher =
+            self.connect(&self.name_in(shard, "publisher")?, control_leader, Plan::persistent())?;
+
+        self.delay(control_leader, follower, SLOW_LINK_MS);
+        self.publish_values(publisher, &topic, &[QoS::AtMostOnce, qos])?;
+        self.expect_in_order(subscriber, 2)
     }
 
     /// Changes the filter [`TOPIC`] while the lane that carries `topic` is slow, and the cluster confirms routes quickly.
