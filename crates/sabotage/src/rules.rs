@@ -176,6 +176,8 @@ pub enum Rule {
     RetainedAfterQueue,
     /// A queued retained message waits for the previous value of its topic in a lane.
     ValueAfterLanes,
+    /// What the queue waits for passes the values of other topics that wait in the mailbox, and does not release them.
+    PassWaitingValues,
     /// A resumed session gets its backlog before the contents of its mailbox.
     BacklogFirst,
     /// A queued message waits for an older one of its topic in the mailbox.
@@ -190,7 +192,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 89] = [
+    pub const ALL: [Self; 90] = [
         Self::AcknowledgeWhenSafe,
         Self::ApplyOnce,
         Self::OneOwner,
@@ -275,6 +277,7 @@ impl Rule {
         Self::SkipQueuedCopies,
         Self::RetainedAfterQueue,
         Self::ValueAfterLanes,
+        Self::PassWaitingValues,
         Self::BacklogFirst,
         Self::OlderValueFirst,
         Self::RouteValuesInOrder,

@@ -18,9 +18,10 @@
 //! asks while [left-over messages](super::left_over) are unsent. Messages that are not retained have no version to compare. They
 //! are ordered only within each QoS, as MQTT requires.
 //!
-//! The third wait releases everything up to the awaited message. Without versions, that message may in fact be newer, and so may
-//! a value that waits ahead of it. The wait then applies only to a topic that has switched to the queue, and not to a replay, a
-//! left-over message or a shared subscription's copy. That topic's messages pass the others, whose values go on waiting.
+//! The third wait releases everything up to the awaited message. But a value of another topic that waits ahead of it may be
+//! newer, because lanes differ in speed. The awaited topic's messages then pass the others, whose values go on waiting. Without
+//! versions, the awaited message may itself be newer. Behind a value that waits, the wait then applies only to a topic that has
+//! switched to the queue, and not to a replay, a left-over message or a shared subscription's copy.
 //!
 //! The third wait overrides the first two, so they cannot deadlock. Every wait ends at a time limit, or when the path that waits
 //! is half full. The paths then interleave until they have caught up. Start at [`Merge::count_due`].
@@ -268,8 +269,7 @@ impl Merge {
         let record = &*queued.message;
         let is_left_over = self.left_over.contains(queued.position);
         let (mut has_value, mut has_other_value, mut must_pass) = (false, false, false);
-        // The messages of the topic so far, those of them that `queue_end` is not valid for, and both at the last older one.
-        let (mut all, mut late, mut older) = (0, 0, (0, 0));
+        let mut of_topic = Vec::new();
         let count = mailbox.count_through(|index, message| {
             let replayed_after = message.replayed_after();
             let may_wait = match replayed_after {
@@ -281,10 +281,8 @@ impl Merge {
                 has_other_value |= may_wait;
                 return false;
             }
-            all += 1;
-            late += usize::from(index >= self.before_queue_end);
-            let has_versions = message.retain() && record.retain;
-            let is_older = if has_versions {
+            of_topic.push(index);
+            let is_older = if message.retain() && record.retain {
                 message.version() < record.version
             } else {
                 // The mailbox usually got such a message before its topic switched to the queue, or from a replay.
@@ -292,18 +290,19 @@ impl Merge {
                 let precedes_switch = !may_be_newer && replayed_after.is_none();
                 message.qos() != QoS::AtMostOnce && (precedes_switch || !has_value)
             };
-            if is_older {
-                must_pass |= has_other_value && !has_versions;
-                older = (all, late);
-            }
+            must_pass |= is_older && has_other_value;
             is_older
         });
-        let (all, late) = older;
-        let Some(moved) = must_pass.then(|| mailbox.bring_forward(topic, all)).flatten() else {
+        inject_bug!(PassWaitingValues, must_pass = false);
+        of_topic.retain(|index| *index < count);
+        let Some(moved) = must_pass.then(|| mailbox.bring_forward(topic, of_topic.len())).flatten() else {
             return count;
         };
-        // Otherwise the values that are passed would ask for the queue's end again each time, and might never reach it.
-        self.before_queue_end += late;
+        // The messages that are passed must stay within these counts. A value would otherwise ask for the queue's end again each
+        // time, and might never reach it.
+        for front in [&mut self.before_queue_end, &mut self.before_unsubscribe] {
+            *front += of_topic.iter().filter(|index| **index >= *front).count();
+        }
         moved
     }
 

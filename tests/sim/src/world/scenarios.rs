@@ -127,6 +127,8 @@ pub(crate) enum Scenario {
     ValueBehindLane,
     /// The same with QoS 2, so that another node publishes the message from an outbox.
     OutboxValueBehindLane,
+    /// The value in a slow lane arrives behind one of another topic, which waits for the queue.
+    CrossedValues,
     /// A QoS 0 message arrives while a resumed session receives its backlog.
     ResumedBacklog,
     /// A client publishes retained messages with QoS 1, 0 and 1 in one write.
@@ -357,6 +359,7 @@ impl World {
             Scenario::LaggingQueue => Self::lagging_queue,
             Scenario::ValueBehindLane => Self::value_behind_lane,
             Scenario::OutboxValueBehindLane => Self::outbox_value_behind_lane,
+            Scenario::CrossedValues => Self::crossed_values,
             Scenario::ResumedBacklog => Self::resumed_backlog,
             Scenario::ValueBetweenQueued => Self::value_between_queued,
             Scenario::PipelinedValues => Self::pipelined_values,

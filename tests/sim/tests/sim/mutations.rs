@@ -460,6 +460,11 @@ fn detects_a_queued_value_that_overtakes_the_previous_one_in_a_lane() {
 }
 
 #[test]
+fn detects_a_late_value_that_releases_one_of_another_topic() {
+    assert_detected("crossed-values", "PassWaitingValues", "out of order");
+}
+
+#[test]
 fn detects_a_message_that_overtakes_the_backlog_of_a_resumed_session() {
     assert_detected("resumed-backlog", "BacklogFirst", "out of order");
 }

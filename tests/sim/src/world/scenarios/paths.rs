@@ -113,6 +113,23 @@ impl World {
         self.replace_value_in_lane(QoS::ExactlyOnce)
     }
 
+    pub(super) fn crossed_values(&mut self) -> anyhow::Result<()> {
+        let Roles { control_leader, shard_leader, follower, shard } = self.roles()?;
+        let (slow_topic, fast_topic) = (self.name_in(shard, "slow")?, self.name_in(shard, "fast")?);
+        let plan = Plan::persistent()
+            .subscribed(&slow_topic, QoS::AtLeastOnce)
+            .subscribed(&fast_topic, QoS::AtLeastOnce);
+        let subscriber = self.connect(&self.name_in(shard, "subscriber")?, follower, plan)?;
+        let slow = self.connect("slow", control_leader, Plan::clean())?;
+        let fast = self.connect("fast", shard_leader, Plan::clean())?;
+
+        // The mailbox gets the fourth message before the first, while the queue has the second and the third.
+        self.delay(control_leader, follower, SLOW_LINK_MS);
+        self.publish_values(slow, &slow_topic, &[QoS::AtMostOnce, QoS::AtLeastOnce])?;
+        self.publish_values(fast, &fast_topic, &[QoS::AtLeastOnce, QoS::AtMostOnce])?;
+        self.expect_in_order(subscriber, 4)
+    }
+
     pub(super) fn resumed_backlog(&mut self) -> anyhow::Result<()> {
         const BACKLOG: usize = 5;
         let Roles { control_leader, follower, shard, .. } = self.roles()?;
