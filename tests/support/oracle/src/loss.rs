@@ -28,12 +28,13 @@ const CRASHES: [&str; 3] = ["Crash", "kill -9", "volume rolled back"];
 
 /// How many messages beyond its window a session that still exists may keep after the failure of its node.
 const UNCOMMITTED_MESSAGES: usize = 256;
-/// How long a message may stay in its queue after its client has received it, while the client is served.
+/// How long a message may stay in its queue after its client has received it or, with QoS 2, its PUBREL.
 const ACKNOWLEDGMENT_DELAY: Duration = Duration::from_secs(1);
 /// How long a retained QoS 0 message may wait for the queue of a persistent session.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The publications that each session received.
+#[derive(Default)]
 struct Received {
     /// All pairs of session and publication.
     all: HashSet<(usize, usize)>,
@@ -42,6 +43,8 @@ struct Received {
     live: HashMap<(usize, usize), Vec<(usize, usize)>>,
     /// The event at which the newest message that a session received was published.
     newest: HashMap<usize, usize>,
+    /// The QoS 2 deliveries of each session that were released, as the events of PUBLISH and PUBREL in order of arrival.
+    released: HashMap<usize, Vec<(usize, usize)>>,
 }
 
 /// Finds lost messages.
@@ -94,8 +97,11 @@ pub(crate) fn check(index: &HistoryIndex<'_>, options: &CheckOptions) -> Vec<Vio
 
 impl Received {
     fn new(index: &HistoryIndex<'_>) -> Self {
-        let mut received = Self { all: HashSet::new(), live: HashMap::new(), newest: HashMap::new() };
+        let mut received = Self::default();
         for arrival in &index.arrivals {
+            if let Some(release) = index.release_of(arrival).filter(|_| arrival.qos == 2) {
+                received.released.entry(arrival.session).or_default().push((arrival.event, release));
+            }
             let Some(publication) = arrival.publication else { continue };
             received.all.insert((arrival.session, publication));
             let newest = received.newest.entry(arrival.session).or_default();
@@ -107,6 +113,14 @@ impl Received {
             }
         }
         received
+    }
+
+    /// Returns the event at which a client could finish a delivery and all earlier ones. A QoS 2 message is finished
+    /// only after its PUBREL, which a failure of its shard can delay.
+    fn finished_at(&self, session: usize, delivery: usize) -> usize {
+        let released = self.released.get(&session).map_or(&[][..], Vec::as_slice);
+        let earlier = &released[..released.partition_point(|(event, _)| *event <= delivery)];
+        earlier.last().map_or(delivery, |(_, release)| delivery.max(*release))
     }
 }
 
@@ -145,7 +159,7 @@ fn lost_in_stream(
         let is_overtaken_by = |last| *publication < last && !may_be_rejected(index, *publication, last);
         is_guaranteed(published) && (by_now || (published.sent < until && last.is_some_and(is_overtaken_by)))
     });
-    let lost = required.filter(|publication| !may_have_overflowed(index, sub, live, *publication));
+    let lost = required.filter(|publication| !may_have_overflowed(index, received, sub, live, *publication));
     lost.map(|publication| (publication, violation(index, received, sub, acked, granted, publication)))
         .collect()
 }
@@ -157,6 +171,7 @@ fn lost_in_stream(
 /// the next message of the stream arrived. Each of them may have been queued again for every retransmission.
 fn may_have_overflowed(
     index: &HistoryIndex<'_>,
+    received: &Received,
     sub: &Subscription<'_>,
     live: &[(usize, usize)],
     publication: usize,
@@ -165,7 +180,9 @@ fn may_have_overflowed(
     let sent = index.at(index.publications[publication].sent);
     let earlier =
         &live[..live.partition_point(|(delivery, _)| index.at(*delivery) + ACKNOWLEDGMENT_DELAY < sent)];
-    let settled = earlier.iter().rfind(|(delivery, _)| is_acknowledged_by(index, *delivery, sent));
+    let settled = earlier
+        .iter()
+        .rfind(|(delivery, _)| is_acknowledged_by(index, received.finished_at(sub.session, *delivery), sent));
     let from = settled.map_or(0, |(_, earlier)| index.publications[*earlier].sent);
     let next = live.iter().find(|(_, later)| *later > publication);
     let until = next.map_or(index.events.len(), |(event, _)| *event);
@@ -174,8 +191,8 @@ fn may_have_overflowed(
     index.events[from.min(until)..until].iter().filter(is_queued).nth(limit).is_some()
 }
 
-/// Returns whether the broker has had the acknowledgment of a delivery by `time`. That needs a connection that lasts long
-/// enough, either the one of the delivery or a later one, on which it would have been repeated.
+/// Returns whether the broker has had the acknowledgment of a delivery, a PUBLISH or a PUBREL, by `time`. That needs a
+/// connection that lasts long enough, either the one of the delivery or a later one, on which it would have been repeated.
 fn is_acknowledged_by(index: &HistoryIndex<'_>, delivery: usize, time: Duration) -> bool {
     let own =
         index.connections.iter().filter(|connection| connection.client == index.events[delivery].client);

@@ -4,13 +4,19 @@ use zwerm_oracle::{EventKind, Guarantee, Stage, ViolationKind};
 
 use crate::script::Script;
 
-/// Returns a history in which `s` has completed message 1, and has gone offline with the packet ID of message 2.
-fn holding() -> Script {
+/// Returns a history in which `p` is connected, and `s` has subscribed to `t` with a queue of four messages.
+fn small_queue() -> Script {
     let connect =
         Script::new().transient("p", 1).connect("s", 1, false, 60).event("s", 1, EventKind::QueueLimit(4));
-    let subscribed = connect.connack("s", 1, false).subscribed("s", 1, "t");
-    let first =
-        subscribed.published_qos_2("p", 1, "t").received_with("s", 1, 1, "t", 2, false).released("s", 1, 1);
+    connect.connack("s", 1, false).subscribed("s", 1, "t")
+}
+
+/// Returns a history in which `s` has completed message 1, and has gone offline with the packet ID of message 2.
+fn holding() -> Script {
+    let first = small_queue()
+        .published_qos_2("p", 1, "t")
+        .received_with("s", 1, 1, "t", 2, false)
+        .released("s", 1, 1);
     first.published_qos_2("p", 2, "t").received_with("s", 1, 2, "t", 2, false).lost("s", 1).wait(2)
 }
 
@@ -141,13 +147,7 @@ fn a_queue_drops_a_message_only_if_it_is_full() {
 #[test]
 fn a_message_that_arrived_just_before_its_connection_ended_may_still_be_queued() {
     let without_message_5 = |seconds_until_end, is_resumed| {
-        let limited = Script::new().transient("p", 1).connect("s", 1, false, 60).event(
-            "s",
-            1,
-            EventKind::QueueLimit(4),
-        );
-        let subscribed = limited.connack("s", 1, false).subscribed("s", 1, "t");
-        let received = (1..=4).fold(subscribed, |script, message| {
+        let received = (1..=4).fold(small_queue(), |script, message| {
             script.published_qos_1("p", message, "t").received("s", 1, message, "t")
         });
         let mut offline = received.wait(seconds_until_end).lost("s", 1).wait(2);
@@ -160,4 +160,21 @@ fn a_message_that_arrived_just_before_its_connection_ended_may_still_be_queued()
     without_message_5(0, false).passes();
     without_message_5(0, true).fails(Guarantee::P4, ViolationKind::Lost, 5);
     without_message_5(2, false).fails(Guarantee::P1, ViolationKind::Lost, 5);
+}
+
+#[test]
+fn a_qos_2_message_stays_queued_until_its_release() {
+    // Messages 1 to 3 have QoS 2. Message 4 has QoS 1, like the missing one.
+    let without_message_5 = |is_release_late: bool| {
+        let held = (1..=3).fold(small_queue(), |script, message| {
+            script.published_qos_2("p", message, "t").received_with("s", 1, message, "t", 2, false)
+        });
+        let received = held.published_qos_1("p", 4, "t").received("s", 1, 4, "t");
+        let release = |script| (1..=3).fold(script, |script: Script, id| script.released("s", 1, id));
+        let publish = |script: Script| script.wait(2).published_qos_1("p", 5, "t");
+        let dropped = if is_release_late { release(publish(received)) } else { publish(release(received)) };
+        dropped.published_qos_1("p", 6, "t").received("s", 1, 6, "t")
+    };
+    without_message_5(true).passes();
+    without_message_5(false).fails(Guarantee::P1, ViolationKind::Lost, 5);
 }
