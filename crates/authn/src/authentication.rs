@@ -144,10 +144,12 @@ impl UserEntry {
         self.password.map(Proof::Password)
     }
 
-    /// Returns the key for brute-force protection. It includes the credentials, so a password change lifts a lockout.
+    /// Returns the key for brute-force protection. It identifies the credentials, so a password change lifts a lockout.
     fn throttle_key(&self) -> String {
-        let credentials = self.credentials.iter().map(ToString::to_string);
-        std::iter::once(self.name.to_string()).chain(credentials).collect::<Vec<_>>().join("\n")
+        match self.password {
+            Some(Fingerprint(password)) => format!("{}\n{password}", self.name),
+            None => self.name.to_string(),
+        }
     }
 }
 

@@ -85,14 +85,15 @@ impl PasswordChecker {
         password: &[u8],
         has_left: HasLeft<'_>,
     ) -> Result<(), Denial> {
-        let attempt = self.passwords().attempt(&login.user, credentials, password);
+        // Most logins of a storm never get their turn, so this is left until it is needed.
+        let prepare = || self.passwords().attempt(&login.user, credentials, password);
         // Any other login must wait for its turn even if it is cached. A client could otherwise test guesses without being
         // counted, by leaving whenever the answer does not come at once.
-        if login.reputation == Reputation::Known && self.passwords().is_cached(&attempt) {
+        if login.reputation == Reputation::Known && self.passwords().is_cached(&prepare()) {
             return Ok(());
         }
         let priority = if login.reputation == Reputation::Suspect { Priority::Low } else { Priority::Normal };
-        let memory_hard_permit = if attempt.is_memory_hard() {
+        let memory_hard_permit = if PasswordVerifier::is_memory_hard(credentials) {
             Some(self.memory_hard_checks.acquire_with(priority).await.ok_or(Denial::Busy)?)
         } else {
             None
@@ -103,6 +104,7 @@ impl PasswordChecker {
             return Err(Denial::Abandoned);
         }
         self.recheck(&login)?;
+        let attempt = prepare();
         if self.passwords().is_cached(&attempt) {
             return self.record(&login, true);
         }

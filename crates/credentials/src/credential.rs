@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use thiserror::Error;
 
@@ -199,7 +200,8 @@ impl fmt::Display for Credential {
             StoredHash::Keys(keys) => keys,
             StoredHash::Imported(imported) => return f.write_str(&imported.text),
         };
-        let [salt, stored_key, server_key] = [salt, stored_key, server_key].map(|bytes| BASE64.encode(bytes));
+        let [salt, stored_key, server_key] =
+            [salt, stored_key, server_key].map(|bytes| Base64Display::new(bytes, &BASE64));
         write!(f, "{}${iterations}:{salt}${stored_key}:{server_key}", mechanism.name())
     }
 }

@@ -47,12 +47,9 @@ impl fmt::Debug for LoginAttempt {
     }
 }
 
-impl LoginAttempt {
-    /// Returns whether the check is memory-hard (up to 128 MiB), so that only a few may run concurrently.
-    #[must_use]
-    pub fn is_memory_hard(&self) -> bool {
-        self.credential.as_ref().is_some_and(Credential::is_memory_hard)
-    }
+/// Returns the one of a user's credentials against which a password is checked.
+fn preferred(credentials: &[Credential]) -> Option<&Credential> {
+    credentials.iter().min_by_key(|credential| credential.rank())
 }
 
 impl PasswordVerifier {
@@ -62,11 +59,18 @@ impl PasswordVerifier {
         Self { secret, verified: Mutex::default() }
     }
 
+    /// Returns whether a check against a user's credentials is memory-hard (up to 128 MiB), so that only a few may run
+    /// concurrently.
+    #[must_use]
+    pub fn is_memory_hard(credentials: &[Credential]) -> bool {
+        preferred(credentials).is_some_and(Credential::is_memory_hard)
+    }
+
     /// Prepares a password check. `credentials` are the user's stored hashes, and are empty for an unknown user. They
     /// are assumed to be for the same password, so only one is checked, preferably a SCRAM credential.
     #[must_use]
     pub fn attempt(&self, name: &str, credentials: &[Credential], password: &[u8]) -> LoginAttempt {
-        let credential = credentials.iter().min_by_key(|credential| credential.rank()).cloned();
+        let credential = preferred(credentials).cloned();
         let text = credential.as_ref().map(Credential::to_string).unwrap_or_default();
         let cache_key = self.keyed_hash(&[name.as_bytes(), text.as_bytes(), password]);
         LoginAttempt { credential, password: password.to_vec(), cache_key }
@@ -169,10 +173,10 @@ mod tests {
         let passwords = PasswordVerifier::new([7; 32]);
         let argon2: Credential =
             "$argon2id$v=19$m=64,t=1,p=1$AAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAA".parse().unwrap();
-        assert!(passwords.attempt("anna", std::slice::from_ref(&argon2), b"pencil").is_memory_hard());
+        assert!(PasswordVerifier::is_memory_hard(std::slice::from_ref(&argon2)));
         let both = [argon2, credential(Mechanism::Sha512, "pencil")];
         let attempt = passwords.attempt("anna", &both, b"pencil");
-        assert!(!attempt.is_memory_hard() && passwords.verify(&attempt));
+        assert!(!PasswordVerifier::is_memory_hard(&both) && passwords.verify(&attempt));
     }
 
     #[test]

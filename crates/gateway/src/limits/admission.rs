@@ -2,8 +2,8 @@
 //!
 //! Accepts are rate limited, and the excess waits in the kernel's listen backlog at no cost. Each expensive step (the
 //! computation of a TLS handshake, a password hash, a token, and the claim of a client ID) has its own [`WaitQueue`]. A client holds no
-//! permit while it waits for another, and is dropped if it has left when its turn comes. A CONNECT that gets no permit is
-//! rejected after a random delay, because clients that are rejected at the same time would retry at the same time. Start at [`Admission::new`].
+//! permit while it waits for another, and is dropped if it has left when its turn comes. A client that gets no permit and is still
+//! there is rejected after a random delay, because clients that are rejected at the same time would retry at the same time. Start at [`Admission::new`].
 
 use std::sync::Arc;
 use std::time::Duration;

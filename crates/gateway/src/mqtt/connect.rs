@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::debug;
 use zwerm_authn::{Denial, Login};
-use zwerm_broker::{AttachError, Attempt, SendWindow};
+use zwerm_broker::{AttachError, Attempt, EventCause, SendWindow};
 use zwerm_session::Input;
 use zwerm_transport::{Link, Peer, wait_for_budget};
 use zwerm_wire::{Connect, Protocol, ReasonCode};
@@ -58,13 +58,13 @@ impl<L: Link, E: Extension> Driver<L, E> {
             Err(Denial::Abandoned) => return self.record_abandoned(),
             Err(Denial::Busy) => {
                 drop(connect);
-                return self.reject_as_busy().await;
+                return self.reject_after_wait().await;
             }
             Err(denial) => return self.reject_login(&connect, denial),
         };
         let Some(permit) = shared.connect_permit().await else {
             drop((connect, login));
-            return self.reject_as_busy().await;
+            return self.reject_after_wait().await;
         };
         // The claim of a client that has left would publish its will.
         if self.has_hung_up().await {
@@ -85,6 +85,18 @@ impl<L: Link, E: Extension> Driver<L, E> {
             attachment
                 .monitor()
                 .connected(describe(&self.link, &self.peer, &self.session, expiry), is_resumed);
+        }
+    }
+
+    /// Rejects a client that got no permit. In a storm, most have left by then, and delaying and answering them would take
+    /// CPU time from the logins that can still succeed.
+    async fn reject_after_wait(&mut self) {
+        if self.has_hung_up().await {
+            self.shared.counters.connects_busy_total.increment();
+            let reason = "ServerBusy (0x89), and the client had already left";
+            self.log_event("client rejected", EventCause::Other, &reason);
+        } else {
+            self.reject_as_busy().await;
         }
     }
 

@@ -1,5 +1,8 @@
 //! Tests of how connections are closed.
 
+use std::time::Duration;
+
+use zwerm_fixture::soon;
 use zwerm_gateway::Config;
 use zwerm_gateway_socketio::SocketIoConfig;
 use zwerm_transport::{MemoryLink, Peer};
@@ -97,7 +100,7 @@ async fn closed_accept_gate_rejects_new_clients_only() {
 /// The runtime has one thread, so all CONNECTs are read before the first one can be answered.
 #[tokio::test]
 async fn excess_connects_are_rejected_as_busy_and_counted() {
-    let jitter = std::time::Duration::from_millis(5);
+    let jitter = Duration::from_millis(5);
     let config = Config { max_handshakes: 1, max_waiting: 3, busy_jitter: jitter, ..Config::default() };
     let server = Server::start_with(config).await;
     let mut clients = Vec::new();
@@ -129,8 +132,27 @@ async fn excess_connects_are_rejected_as_busy_and_counted() {
 }
 
 #[tokio::test]
+async fn a_client_that_has_left_when_its_wait_ends_is_not_kept_for_a_rejection() {
+    let (busy_after, busy_jitter) = (Duration::from_millis(10), Duration::from_hours(24 * 365));
+    let server =
+        Server::start_with(Config { max_handshakes: 1, busy_after, busy_jitter, ..Config::default() }).await;
+    let _permit = server.connections.shared().connect_permit().await;
+    let (client_end, server_end) = MemoryLink::pair(1_024);
+    let client = Client::send_connect_over(client_end, transient(Protocol::V5, "c")).await;
+    let serving = server.connections.clone().serve(server_end, Peer::local(), server.stop.child_token());
+    let mut serving = Box::pin(serving);
+    assert!(futures::poll!(&mut serving).is_pending());
+    drop(client);
+    soon("the connection ends", serving).await;
+    assert_eq!(server.connections.counters().connects_busy_total.get(), 1);
+    let events = server.broker().client_events("c", 2);
+    assert!(matches!(&events[..], [event] if event.detail.starts_with("ServerBusy")), "{events:?}");
+    server.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_browser_that_leaves_while_it_waits_is_not_attached() {
-    let busy_after = std::time::Duration::from_secs(3_600);
+    let busy_after = Duration::from_secs(3_600);
     let config = Config { max_handshakes: 1, busy_after, ..Config::default() };
     let server = Server::start_with_socketio(config, Some(SocketIoConfig::default())).await;
     let permit = server.connections.shared().connect_permit().await;
