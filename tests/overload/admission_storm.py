@@ -14,6 +14,7 @@ from packets import Connect
 from rates import RateMeter, open_loop
 from recovery import ANSWER_SECONDS
 from storm import WILL_PAYLOAD, Storm
+from storm_client import StormClient
 
 PEAK_CLIENTS_PER_NODE = 20
 PEAK_WARM_UP_SECONDS, PEAK_END_SECONDS = 3, 15
@@ -36,7 +37,7 @@ class AdmissionStorm(Storm):
 
     def device(self, node: Node, number: int) -> Client:
         """Returns a client whose admission is expensive for the node."""
-        return Client(node, self.device_login(number))
+        return StormClient(node, self.device_login(number))
 
     def returning_login(self, number: int) -> Connect:
         """Returns the login of a client that must be able to reconnect throughout the storm."""
@@ -94,7 +95,9 @@ class AdmissionStorm(Storm):
         thresholds = gc.get_threshold()
         gc.set_threshold(GC_THRESHOLD)
         try:
-            await open_loop(attempt, rate, seconds, min(math.ceil(rate * LONGEST_ATTEMPT_SECONDS), self.max_sockets))
+            at_once = min(math.ceil(rate * LONGEST_ATTEMPT_SECONDS), self.max_sockets)
+            delay = await open_loop(attempt, rate, seconds, at_once)
+            self.notes.append(f"the generator was up to {delay:.1f} s late")
         finally:
             gc.set_threshold(*thresholds)
         self._judge(peak, offered, completed)

@@ -8,6 +8,7 @@ from checks import require
 from mqtt_client import Client
 from node import Node
 from packets import Connect
+from storm_client import StormClient
 from users_file import write_users_file
 
 USERS = 50_000
@@ -32,7 +33,7 @@ class LoginStorm(AdmissionStorm):
         index = self._used[node]
         self._used[node] += 1
         require(index < USERS, f"the test needs more than its {USERS} users per node; lower --cpu or --seconds")
-        return Client(node, replace(self.device_login(number), user=_user(index), password=PASSWORD))
+        return StormClient(node, replace(self.device_login(number), user=_user(index), password=PASSWORD))
 
     def returning_login(self, number: int) -> Connect:
         return replace(super().returning_login(number), user=RETURNING_USER, password=PASSWORD)

@@ -33,8 +33,7 @@ class Client(Connection):
         self._last_id = 0
 
     async def connect(self) -> None:
-        await self.dial(self.port)
-        connack = await self._exchange("CONNECT", 0, self.login.encode())
+        connack = await self._log_in()
         if connack[1]:
             self.abort()
             raise Refused(self.node, "CONNECT", hex(connack[1]))
@@ -88,6 +87,11 @@ class Client(Connection):
                 return
             self._handle(self.input[0], bytes(self.input[body]))
             del self.input[: body.stop]
+
+    async def _log_in(self) -> bytes:
+        """Returns the body of the CONNACK."""
+        await self.dial(self.port)
+        return await self._exchange("CONNECT", 0, self.login.encode())
 
     def _handle(self, first_byte: int, body: bytes) -> None:
         match first_byte >> 4:

@@ -121,15 +121,19 @@ bind = "{LOOPBACK}:{self.websocket_port}"
                     total += Path(directory, name).stat().st_blocks * 512
         return total
 
-    async def dial(self, port: int) -> socket.socket:
+    def client_socket(self) -> socket.socket:
+        """Returns a non-blocking socket that can reach the node on loopback."""
         with self._network.inside(self._index):
-            link = socket.socket(proto=socket.IPPROTO_TCP)
+            link = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, proto=socket.IPPROTO_TCP)
+        # Small buffers and no TIME_WAIT keep the test from exhausting the machine's TCP memory and ports.
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        return link
+
+    async def dial(self, port: int) -> socket.socket:
+        link = self.client_socket()
         try:
-            link.setblocking(False)
-            # Small buffers and no TIME_WAIT keep the test from exhausting the machine's TCP memory and ports.
-            link.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
-            link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
-            link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             await asyncio.get_running_loop().sock_connect(link, (LOOPBACK, port))
         except BaseException:
             link.close()

@@ -7,15 +7,22 @@ from collections.abc import Awaitable, Callable
 from checks import for_each
 
 
-async def open_loop(action: Callable[[], Awaitable[object]], rate: float, seconds: float, at_once: int) -> None:
-    """Starts `rate` actions per second without waiting for earlier ones, as long as fewer than `at_once` run."""
-    began = time.monotonic()
+async def open_loop(action: Callable[[], Awaitable[object]], rate: float, seconds: float, at_once: int) -> float:
+    """Starts `rate` actions per second without waiting for earlier ones, as long as fewer than `at_once` run.
+
+    Returns the longest time by which a start was late.
+    """
+    began, longest_delay = time.monotonic(), 0.0
 
     async def start_when_due(index: int) -> None:
-        await asyncio.sleep(began + index / rate - time.monotonic())
+        nonlocal longest_delay
+        due = began + index / rate
+        await asyncio.sleep(due - time.monotonic())
+        longest_delay = max(longest_delay, time.monotonic() - due)
         await action()
 
     await for_each(range(round(rate * seconds)), start_when_due, at_once)
+    return longest_delay
 
 
 class RateMeter:
