@@ -1,13 +1,20 @@
-"""Compares the rate at which a cluster admits clients during a storm with its peak rate."""
+"""Compares the rate at which a cluster admits clients during a storm with its peak rate.
+
+On a shared host, the work that a CPU quota allows can halve within seconds. A separate node therefore serves patient
+clients of the same kind throughout. It is the control: the peak rate is taken to rise and fall with its rate.
+"""
 
 import asyncio
 import gc
 import math
 import time
-from dataclasses import replace
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from checks import PATIENCE_SECONDS, race, require, retry, together
+from cluster import Cluster
 from mqtt_client import Client, Inbox
 from node import Node
 from packets import Connect
@@ -18,6 +25,8 @@ from storm_client import StormClient
 
 PEAK_CLIENTS_PER_NODE = 20
 PEAK_WARM_UP_SECONDS, PEAK_END_SECONDS = 3, 15
+CONTROL_MILLICORES = 100
+CONTROL_CLIENTS = 4
 GIVE_UP_SECONDS = 5
 # A device that is admitted at the last moment can wait another 5 s for the end of its connection.
 LONGEST_ATTEMPT_SECONDS = GIVE_UP_SECONDS + 5
@@ -27,6 +36,14 @@ MIN_COMPLETED_SHARE = 0.7
 MIN_OFFERED_SHARE = 0.9
 # At Python's default threshold, the generator spends half of its time collecting garbage while 10,000 devices wait.
 GC_THRESHOLD = 200_000
+
+
+@dataclass(frozen=True)
+class Logins:
+    """The completed logins of one phase."""
+
+    cluster: RateMeter = field(default_factory=RateMeter)
+    control: RateMeter = field(default_factory=RateMeter)
 
 
 class AdmissionStorm(Storm):
@@ -56,12 +73,19 @@ class AdmissionStorm(Storm):
             await (await retry(partial(self.connect, index, login))).disconnect()
 
     async def push(self) -> None:
-        peak = await self._measure_peak()
-        self.notes.append(f"peak {peak:.0f}/s")
-        require(peak > 0, "no patient client was admitted")
         self._reconnect_seconds: list[float] = []
         self._failed_reconnects = 0
-        await race(self._offer(peak), *map(self._keep_returning, self.cluster.nodes, self._returning))
+        async with self._start_control() as control:
+            peak, control_peak = await self._measure_peak(control)
+            self.notes.append(f"peak {peak:.0f}/s")
+            require(peak > 0 and control_peak > 0, "no patient client was admitted")
+            offered, completed = RateMeter(), Logins()
+            await race(
+                self._offer(peak, offered, completed.cluster),
+                control._keep_visiting(CONTROL_CLIENTS, completed.control),
+                *map(self._keep_returning, self.cluster.nodes, self._returning),
+            )
+        self._judge(peak, control_peak, offered, completed)
         self.notes.append(f"returning clients took up to {max(self._reconnect_seconds, default=0):.1f} s")
         self.expect(
             not self._failed_reconnects,
@@ -71,20 +95,38 @@ class AdmissionStorm(Storm):
     async def settle(self) -> None:
         self.notes.append(f"{len(self._wills.numbers - self.accepted)} wills from attempts without a CONNACK")
 
-    async def _measure_peak(self) -> float:
-        completed = RateMeter()
+    @asynccontextmanager
+    async def _start_control(self) -> AsyncIterator[AdmissionStorm]:
+        root = self.cluster.root / f"{self.name}-control"
+        root.mkdir()
+        settings = replace(self.settings, nodes=1, millicores=CONTROL_MILLICORES, mbit=0, charge_sockets=False)
+        with ExitStack() as cleanup:
+            control = type(self)(Cluster(root, settings, cleanup))
+            cleanup.callback(control.close_connections)
+            control.configure()
+            await control.cluster.start()
+            yield control
 
+    async def _measure_peak(self, control: AdmissionStorm) -> tuple[float, float]:
+        """Returns the rates of the cluster and of the control."""
+        completed = Logins()
+        await together([
+            self._keep_visiting(PEAK_CLIENTS_PER_NODE, completed.cluster, PEAK_END_SECONDS),
+            control._keep_visiting(CONTROL_CLIENTS, completed.control, PEAK_END_SECONDS),
+        ])
+        period = PEAK_WARM_UP_SECONDS, PEAK_END_SECONDS
+        return completed.cluster.rate(*period), completed.control.rate(*period)
+
+    async def _keep_visiting(self, clients_per_node: int, completed: RateMeter, seconds: float = math.inf) -> None:
         async def keep_visiting(node: Node) -> None:
-            while completed.elapsed() < PEAK_END_SECONDS:
+            while completed.elapsed() < seconds:
                 if not await self._visit(node, PATIENCE_SECONDS, completed):
                     await asyncio.sleep(0.25)
 
-        await together(map(keep_visiting, self.cluster.nodes * PEAK_CLIENTS_PER_NODE))
-        return completed.rate(PEAK_WARM_UP_SECONDS, PEAK_END_SECONDS)
+        await together(map(keep_visiting, self.cluster.nodes * clients_per_node))
 
-    async def _offer(self, peak: float) -> None:
+    async def _offer(self, peak: float, offered: RateMeter, completed: RateMeter) -> None:
         rate, seconds = self.settings.factor * peak, self.settings.seconds
-        offered, completed = RateMeter(), RateMeter()
 
         async def attempt() -> None:
             # A generator that has fallen behind must not prolong the storm.
@@ -100,17 +142,19 @@ class AdmissionStorm(Storm):
             self.notes.append(f"the generator was up to {delay:.1f} s late")
         finally:
             gc.set_threshold(*thresholds)
-        self._judge(peak, offered, completed)
 
-    def _judge(self, peak: float, offered: RateMeter, completed: RateMeter) -> None:
+    def _judge(self, peak: float, control_peak: float, offered: RateMeter, completed: Logins) -> None:
         target, seconds = self.settings.factor * peak, self.settings.seconds
         reached = offered.rate(WARM_UP_SECONDS, seconds)
         starts = range(0, int(seconds) - INTERVAL_SECONDS + 1, INTERVAL_SECONDS)
-        rates = {start: completed.rate(start, start + INTERVAL_SECONDS) for start in starts}
-        lowest = min(rate for start, rate in rates.items() if start >= WARM_UP_SECONDS)
+        rates = {start: completed.cluster.rate(start, start + INTERVAL_SECONDS) for start in starts}
+        speeds = {start: completed.control.rate(start, start + INTERVAL_SECONDS) / control_peak for start in starts}
+        require(all(speeds.values()), "the control stopped admitting clients")
+        lowest = min(rates[start] / speeds[start] for start in starts if start >= WARM_UP_SECONDS)
         history = " ".join(f"{rate:.0f}" for rate in rates.values())
         self.notes.append(f"offered {reached:.0f}/s ({reached / peak:.1f} times the peak)")
         self.notes.append(f"completed [{history}]/s in intervals of {INTERVAL_SECONDS} s")
+        self.notes.append(f"the control ran at [{' '.join(f'{speed:.0%}' for speed in speeds.values())}]")
         self.notes.append(f"at least {lowest / peak:.0%} of the peak after {WARM_UP_SECONDS} s")
         self.expect(
             reached >= MIN_OFFERED_SHARE * target,

@@ -26,7 +26,7 @@ class Node:
         self.log = root / f"{self.name}.log"
         self.mqtt_port, self.websocket_port, self.http_port = (next(network.ports) for _ in range(3))
         self.peer_address = f"{network.peer_host(index)}:{next(network.ports)}"
-        self.cgroups = Cgroups(self.name, settings, cleanup)
+        self.cgroups = Cgroups(f"{root.name}-{self.name}", settings, cleanup)
         self.binary = settings.filled_by or settings.binary
         self.peak_rss = self.peak_charge = 0
         self._sockets = None
