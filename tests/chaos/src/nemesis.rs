@@ -102,6 +102,10 @@ async fn run_fault(cluster: &mut Cluster, world: &Rc<World>, fault: Fault, leade
     }
     watchdog::watch_until(cluster.nodes(), end).await?;
     notes.extend(cluster.check_during_fault(&fault).await?);
+    if fault.kind == Kind::RollBack {
+        // So far there is only a snapshot. The oracle must know when the node's process ends.
+        world.record_fault(&format!("kill -9 to restore the snapshot: node {}", fault.node), true);
+    }
     cluster.heal(&fault).await?;
     let healed = world.now();
     watchdog::wait_ready(cluster.nodes()).await?;

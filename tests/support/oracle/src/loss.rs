@@ -21,10 +21,13 @@ use crate::report::{Guarantee, Violation, ViolationKind};
 /// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
 /// election.
 const MEMBERSHIP_PROPAGATION: Duration = Duration::from_secs(2);
+/// The maximum time until the shards learn of a crash. It takes about 4 s if the node led the control group, because the
+/// next leader must be elected first.
+const CRASH_DETECTION: Duration = Duration::from_secs(5);
 /// How long after a crash a client may notice that its connection has ended.
 const CRASH_DELAY: Duration = Duration::from_secs(1);
 /// How the simulation and the chaos run begin the descriptions of the faults that end a node's process.
-const CRASHES: [&str; 3] = ["Crash", "kill -9", "volume rolled back"];
+const CRASHES: [&str; 2] = ["Crash", "kill -9"];
 
 /// How many messages beyond its window a session that still exists may keep after the failure of its node.
 const UNCOMMITTED_MESSAGES: usize = 256;
@@ -585,6 +588,6 @@ fn may_seem_connected(index: &HistoryIndex<'_>, connection: &Connection, sent: u
     let ended_at = index.at(ended);
     let mut recent = index.events[..ended].iter().rev().take_while(|event| event.at + CRASH_DELAY > ended_at);
     let is_crash = |description: &str| CRASHES.iter().any(|crash| description.starts_with(crash));
-    index.at(sent) < ended_at + MEMBERSHIP_PROPAGATION
+    index.at(sent) < ended_at + CRASH_DETECTION
         && recent.any(|event| matches!(&event.kind, EventKind::Fault(description) if is_crash(description)))
 }

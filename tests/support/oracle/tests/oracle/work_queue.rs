@@ -102,7 +102,10 @@ fn a_member_keeps_its_window_of_what_is_published_before_the_crash_of_its_node_i
     };
     lost("kill -9", 0, 1).passes();
     lost("kill -9", 0, 2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
-    lost("kill -9", 3, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
+    lost("kill -9", 4, 1).passes();
+    lost("kill -9", 4, 2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
+    lost("kill -9", 5, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
+    lost("volume rolled back", 0, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
     lost("repaired: Join(1)", 0, 1).fails(Guarantee::P2, ViolationKind::Lost, 1);
 }
 
