@@ -18,8 +18,8 @@ use crate::index::{Connection, HistoryIndex, Publication, Subscription};
 use crate::order::may_be_rejected;
 use crate::report::{Guarantee, Violation, ViolationKind};
 
-/// The maximum time until all nodes learn that a member has left. It covers the detection of a failed leader and an
-/// election.
+/// The time allowed for all nodes to learn that a member has left. It covers an election, but not the detection of a
+/// crash, which has [`CRASH_DETECTION`].
 const MEMBERSHIP_PROPAGATION: Duration = Duration::from_secs(2);
 /// The maximum time until the shards learn of a crash. It takes about 4 s if the node led the control group, because the
 /// next leader must be elected first.
