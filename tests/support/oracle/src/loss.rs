@@ -570,6 +570,7 @@ fn may_be_lost_with_member(
                 && sub.withdrawn.is_none()
                 && max_kept(index, options, sub, drained).is_some();
             is_in_doubt(index, sub, published)
+                || (is_limited && may_have_resumed(index, sub, published.sent))
                 || connections.any(|connection| {
                     connection.ended.is_none_or(|(ended, _)| ended > published.sent)
                         || (is_limited && may_seem_connected(index, connection, published.sent))
@@ -590,4 +591,16 @@ fn may_seem_connected(index: &HistoryIndex<'_>, connection: &Connection, sent: u
     let is_crash = |description: &str| CRASHES.iter().any(|crash| description.starts_with(crash));
     index.at(sent) < ended_at + CRASH_DETECTION
         && recent.any(|event| matches!(&event.kind, EventKind::Fault(description) if is_crash(description)))
+}
+
+/// Returns whether a member was trying to resume its session at the event `sent`, and never got the CONNACK. Its node may
+/// still have accepted it, and counted a window as sent, which [`lost_beyond_windows`] limits.
+fn may_have_resumed(index: &HistoryIndex<'_>, sub: &Subscription<'_>, sent: usize) -> bool {
+    index.connections.iter().any(|connection| {
+        connection.client == index.sessions[sub.session].client
+            && !connection.clean
+            && connection.connack.is_none()
+            && connection.connect < sent
+            && connection.ended.is_none_or(|(ended, _)| ended > sent)
+    })
 }

@@ -122,3 +122,29 @@ fn a_member_whose_suback_never_arrived_has_the_same_window() {
     lost(1).passes();
     lost(2).fails(Guarantee::P13, ViolationKind::Stranded, 2);
 }
+
+#[test]
+fn an_attempt_to_resume_without_a_connack_can_keep_a_window_too() {
+    let offline = || {
+        let member = Script::new().connect("a", 1, false, 5).event("a", 1, EventKind::ReceiveMaximum(1));
+        let members = member.connack("a", 1, false).subscribed("a", 1, GROUP).transient("b", 1);
+        members.subscribed("b", 1, GROUP).transient("p", 1).lost("a", 1).wait(1)
+    };
+    let attempt =
+        |script: Script| script.connect("a", 2, false, 5).event("a", 2, EventKind::ReceiveMaximum(1));
+    let jobs =
+        |script, count| (1..=count).fold(script, |it: Script, job| it.published_qos_2("p", job, "t/1"));
+    let expired = |script: Script| script.wait(30).durable("a", 3, false).drained("b", 1);
+    let during_attempt = |count| expired(jobs(attempt(offline()), count).lost("a", 2));
+    during_attempt(1).passes();
+    // The windows of a member's connections are added up.
+    during_attempt(2).passes();
+    during_attempt(3).fails(Guarantee::P13, ViolationKind::Stranded, 3);
+
+    let before_attempt = attempt(jobs(offline(), 1).wait(30));
+    let after_attempt = jobs(attempt(offline()).lost("a", 2), 1);
+    let without_window = jobs(offline().connect("a", 2, false, 5), 1);
+    for script in [before_attempt.lost("a", 2), after_attempt, without_window.lost("a", 2)] {
+        expired(script).fails(Guarantee::P2, ViolationKind::Lost, 1);
+    }
+}
